@@ -50,7 +50,7 @@ BENCHES = {
         "Real-time server",
         ["--seconds", "1", "--pairs", "1", "--clients", "500", "--only", "fanout,bursts,stalled"],
     ),
-    "keyspace": ("micro.bench_keyspace", "Commands on keys in memory", ["--quick"]),
+    "keyspace": ("micro.bench_keyspace", "Keyspace commands", ["--quick"]),
     "kv": ("load.kv.standalone", "Key-value server", ["--requests", "30000", "--pairs", "1"]),
     "kv-cluster": ("load.kv.cluster", "Key-value store, three nodes", ["--seconds", "1", "--pairs", "1"]),
     "store": (
@@ -60,7 +60,7 @@ BENCHES = {
     ),
     "transfers": (
         "load.gateway.transfers",
-        "Small requests beside large transfers",
+        "Small requests during large transfers",
         ["--seconds", "1", "--pairs", "1"],
     ),
 }
@@ -68,7 +68,7 @@ RESULTS_PAGE = ROOT / "docs/benchmarks.md"
 MARKS = ("<!-- results: written by `python -m perf.run --docs` -->", "<!-- end of results -->")
 
 
-def present() -> list[str]:
+def available_benchmarks() -> list[str]:
     return [name for name, (file, _, _) in BENCHES.items() if (ROOT / f"perf/{file.replace('.', '/')}.py").exists()]
 
 
@@ -117,22 +117,22 @@ def replace_results(file: Path, text: str) -> None:
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description="run the benchmarks and print one table")
     parser.add_argument(
-        "names", nargs="*", metavar="NAME", help=f"benchmarks to run (default: all): {' '.join(present())}"
+        "names", nargs="*", metavar="NAME", help=f"benchmarks to run (default: all): {' '.join(available_benchmarks())}"
     )
     parser.add_argument("--docs", action="store_true", help="also replace all results in docs/benchmarks.md")
     parser.add_argument(
         "--quick", action="store_true", help="smoke test with the shortest runs; the results are not meaningful"
     )
-    chosen = parser.parse_args(argv)
-    if unknown := set(chosen.names) - set(present()):
-        parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; choose from {' '.join(present())}")
-    if chosen.quick and chosen.docs:
+    args = parser.parse_args(argv)
+    if unknown := set(args.names) - set(available_benchmarks()):
+        parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; choose from {' '.join(available_benchmarks())}")
+    if args.quick and args.docs:
         parser.error("--docs cannot be combined with --quick, whose results are not meaningful")
-    found = {name: run(name, chosen.quick) for name in chosen.names or present()}
+    found = {name: run(name, args.quick) for name in args.names or available_benchmarks()}
     tables = [table(BENCHES[name][1], lines) for name, lines in found.items() if lines]
     for name, lines in found.items():
         print(f"\n{BENCHES[name][1]}", *(" | ".join(line) for line in lines or [["failed"]]), sep="\n")
-    if chosen.docs and tables:
+    if args.docs and tables:
         on = f"Measured {datetime.date.today().isoformat()} on {machine_name()} by `make bench`."
         replace_results(RESULTS_PAGE, "\n\n".join([on, *tables]))
     failed = [name for name, lines in found.items() if lines is None]

@@ -16,7 +16,7 @@ from perf.support import loadlib
 def main() -> None:
     seconds = float(sys.argv[1]) if len(sys.argv) > 1 else 5.0
     out = Path(sys.argv[2]) if len(sys.argv) > 2 else loadlib.RESULTS / "gateway.svg"
-    with loadlib.workplace() as folder, ExitStack() as stack:
+    with loadlib.temp_directory() as folder, ExitStack() as stack:
         backend = stack.enter_context(loadlib.running(proxies.backend(folder), folder))
         gateway = proxies.fastcore(folder, backend.port, access_log=False)
         stack.enter_context(loadlib.running(gateway, folder))

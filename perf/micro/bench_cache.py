@@ -1,12 +1,13 @@
-"""Caches in process: fastcore.cache against dict, cachetools, lru-dict and cachebox, one thread, in turns.
+"""Compare the in-process caches of fastcore.cache with dict, cachetools, lru-dict and cachebox on one thread.
 
     python -m perf.micro.bench_cache [--rounds N] [--quick]
 
-The mixed load is what a cache is for: look up with `get`, set when it is not there; keys by Zipf's law, texts of some
-10 characters; every contender is full before it is timed. The share of hits is that of an exact LRU (cachebox's TTL
-cache evicts by age, and has fewer). Small caches show what the code costs; with 10,000 items and ten times as many keys
-half of the time goes to fetching the key objects from memory, the same for all. The loop is Python, and a good third of
-the fastest figures. The peers' other ways (`c[key]` and KeyError, `in` first) are slower for all of them.
+The mixed workload calls `get` and sets the key on a miss. Keys are Zipf-distributed strings of about 10 characters, and
+every cache is full before it is timed. The hit ratios are those of an exact LRU; cachebox's TTL cache evicts by age and
+gets fewer hits. Catching KeyError or testing with `in` is slower than `get` for all peers.
+
+Small caches show the cost of the code. With 10,000 items and ten times as many keys, every contender spends half of its
+time on CPU cache misses for the key objects. The Python loop accounts for about a third of the fastest results.
 """
 
 import random
@@ -25,13 +26,13 @@ from perf.support import microbench
 SIZE = 1_000
 LARGE = 10_000
 Loop = Callable[[Any, list[str]], None]
-KEEP = 3600.0  # seconds: nothing expires while it is timed
-# Size, number of keys and Zipf's exponent that give these shares of hits.
+TTL_SECONDS = 3600.0  # Long enough that nothing expires during a run.
+# The cache size, key count and Zipf exponent that produce each hit ratio.
 LOADS = {
     "95 % hits": (SIZE, 2_000, 1.2),
     "50 % hits": (SIZE, 20_000, 0.95),
-    "95 % hits of 10,000": (LARGE, 30_000, 1.2),
-    "50 % hits of 10,000": (LARGE, 100_000, 0.83),
+    "95 % hits, 10,000 items": (LARGE, 30_000, 1.2),
+    "50 % hits, 10,000 items": (LARGE, 100_000, 0.83),
 }
 
 
@@ -48,7 +49,7 @@ def mixed(cache: Any, keys: list[str]) -> None:
             cache[key] = key
 
 
-def subscribe(cache: Any, keys: list[str]) -> None:
+def subscript(cache: Any, keys: list[str]) -> None:
     for key in keys:
         cache[key]
 
@@ -64,14 +65,16 @@ def missing(cache: Any, keys: list[str]) -> None:
         get(key)
 
 
-def own(loop: Loop, cache: Any, keys: list[str]) -> Callable[[], None]:
-    """The loop with a code object of its own. The interpreter specialises each place of a code object for the types it
-    meets there; a loop that all contenders share is specialised for whoever came first, or for nobody."""
-    mine = FunctionType(loop.__code__.replace(), loop.__globals__)
-    return lambda: mine(cache, keys)
+def isolated(loop: Loop, cache: Any, keys: list[str]) -> Callable[[], None]:
+    """Bind `loop` to a private copy of its code object.
+
+    CPython specializes bytecode for the types it sees, so a shared loop would favor the first contender.
+    """
+    copy = FunctionType(loop.__code__.replace(), loop.__globals__)
+    return lambda: copy(cache, keys)
 
 
-def makers(size: int) -> tuple[dict[str, Any], dict[str, Any]]:
+def make_caches(size: int) -> tuple[dict[str, Any], dict[str, Any]]:
     lru = {
         "ours": LRUCache(size),
         "cachetools": cachetools.LRUCache(size),
@@ -79,9 +82,9 @@ def makers(size: int) -> tuple[dict[str, Any], dict[str, Any]]:
         "cachebox": cachebox.LRUCache(size),
     }
     ttl = {
-        "ours": TTLCache(size, KEEP),
-        "cachetools": cachetools.TTLCache(size, KEEP),
-        "cachebox": cachebox.TTLCache(size, KEEP),
+        "ours": TTLCache(size, TTL_SECONDS),
+        "cachetools": cachetools.TTLCache(size, TTL_SECONDS),
+        "cachebox": cachebox.TTLCache(size, TTL_SECONDS),
     }
     return lru, ttl
 
@@ -91,25 +94,25 @@ def main() -> None:
     bench = microbench.start("cache", __doc__.splitlines()[0], {name: version(name) for name in packages}, rounds=9)
     count = 5_000 if bench.quick else 200_000
     for load, (size, keys, exponent) in LOADS.items():
-        wanted = zipf(keys, exponent, count)
-        for kind, caches in zip(("LRU", "TTL"), makers(size), strict=True):
+        lookups = zipf(keys, exponent, count)
+        for kind, caches in zip(("LRU", "TTL"), make_caches(size), strict=True):
             for cache in caches.values():
-                mixed(cache, wanted)
+                mixed(cache, lookups)
             before = caches["ours"].stats()
-            mixed(caches["ours"], wanted)
-            share = (caches["ours"].stats().hits - before.hits) / count
-            what = f"{kind} mixed, {load} ({share:.0%} measured)"
-            bench.rate(what, count, {name: own(mixed, cache, wanted) for name, cache in caches.items()})
+            mixed(caches["ours"], lookups)
+            hit_ratio = (caches["ours"].stats().hits - before.hits) / count
+            label = f"{kind} mixed, {load} ({hit_ratio:.0%} measured)"
+            bench.rate(label, count, {name: isolated(mixed, cache, lookups) for name, cache in caches.items()})
     present = [f"key:{number}" for number in range(SIZE)]
-    wanted = random.Random(3).choices(present, k=count)
+    lookups = random.Random(3).choices(present, k=count)
     absent = [f"none:{number}" for number in range(count)]
-    for kind, caches in zip(("LRU", "TTL"), makers(SIZE), strict=True):
+    for kind, caches in zip(("LRU", "TTL"), make_caches(SIZE), strict=True):
         for cache in caches.values():
             insert(cache, present)
         peers = {**caches, "dict": dict.fromkeys(present)}
-        bench.rate(f"{kind} hit by []", count, {n: own(subscribe, c, wanted) for n, c in peers.items()})
-        bench.rate(f"{kind} miss by get", count, {n: own(missing, c, absent) for n, c in peers.items()})
-        bench.rate(f"{kind} insert and evict", count, {n: own(insert, c, absent) for n, c in caches.items()})
+        bench.rate(f"{kind} hit by []", count, {n: isolated(subscript, c, lookups) for n, c in peers.items()})
+        bench.rate(f"{kind} miss by get", count, {n: isolated(missing, c, absent) for n, c in peers.items()})
+        bench.rate(f"{kind} insert and evict", count, {n: isolated(insert, c, absent) for n, c in caches.items()})
     microbench.finish(bench)
 
 

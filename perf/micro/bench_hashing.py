@@ -1,9 +1,8 @@
-"""What placing a key costs, by kind, and checksums: `python -m perf.micro.bench_hashing [--rounds N] [--quick]`.
+"""Benchmark consistent hashing and checksums: `python -m perf.micro.bench_hashing [--rounds N] [--quick]`.
 
-Placements are asked for 10,000 different str keys. uhashring is the ring people use from Python: ketama on both
-sides is the same answer by the same algorithm; its default (MD5 as one large number) against our own kinds is what
-somebody gains who need not agree with memcached clients. There is no Python peer for CRC-32C; zlib.crc32, another
-polynomial and as fast as zlib makes it, is there for scale.
+Each algorithm looks up 10,000 distinct str keys. The peer is uhashring. In ketama mode, both sides run the same
+algorithm. The other rows compare with uhashring's default (MD5), and apply when memcached compatibility is not needed.
+CRC-32C has no Python peer; zlib.crc32 uses another polynomial and is shown for scale.
 """
 
 import zlib
@@ -21,7 +20,7 @@ except ImportError:
 KEYS = [f"user:{i * 7919}" for i in range(10_000)]
 
 
-def each(function: Callable[[str], object]) -> Callable[[], None]:
+def over_keys(function: Callable[[str], object]) -> Callable[[], None]:
     def work() -> None:
         for key in KEYS:
             function(key)
@@ -40,7 +39,7 @@ def over_bytes(function: Callable[[bytes], int], pieces: Iterable[bytes]) -> Cal
 
 
 def held_and_released(bounded: BoundedLoad) -> Callable[[], None]:
-    """Half of the keys are held at any time, as requests in flight are."""
+    """Keep half of the keys acquired at any time, to simulate requests in flight."""
 
     def work() -> None:
         held = [bounded.acquire(key) for key in KEYS[:5000]]
@@ -56,32 +55,36 @@ def held_and_released(bounded: BoundedLoad) -> Callable[[], None]:
 
 def main() -> None:
     versions = {"uhashring": version("uhashring")} if uhashring else {}
-    bench = microbench.start("hashing", "placing keys and checksums", versions)
+    bench = microbench.start("hashing", "benchmark consistent hashing and checksums", versions)
     for n in (10, 1000):
         nodes = [f"10.0.{i // 256}.{i % 256}:6379" for i in range(n)]
-        peers = {"uhashring": each(uhashring.HashRing(nodes=nodes).get_node)} if uhashring else {}
-        ketama = {"uhashring": each(uhashring.HashRing(nodes=nodes, hash_fn="ketama").get_node)} if uhashring else {}
+        peers = {"uhashring": over_keys(uhashring.HashRing(nodes=nodes).get_node)} if uhashring else {}
+        ketama = (
+            {"uhashring": over_keys(uhashring.HashRing(nodes=nodes, hash_fn="ketama").get_node)} if uhashring else {}
+        )
         count = len(KEYS)
-        bench.rate(f"ring, {n} nodes", count, {"ours": each(Ring(nodes).lookup), **peers})
-        bench.rate(f"ring with ketama, {n} nodes", count, {"ours": each(Ring(nodes, ketama=True).lookup), **ketama})
-        bench.rate(f"rendezvous, {n} nodes", count, {"ours": each(Rendezvous(nodes).lookup), **peers})
-        bench.rate(f"maglev, {n} nodes", count, {"ours": each(Maglev(nodes).lookup), **peers})
-        bench.rate(f"jump, {n} nodes", count, {"ours": each(Jump(nodes).lookup), **peers})
+        bench.rate(f"ring, {n} nodes", count, {"ours": over_keys(Ring(nodes).lookup), **peers})
+        bench.rate(
+            f"ring with ketama, {n} nodes", count, {"ours": over_keys(Ring(nodes, ketama=True).lookup), **ketama}
+        )
+        bench.rate(f"rendezvous, {n} nodes", count, {"ours": over_keys(Rendezvous(nodes).lookup), **peers})
+        bench.rate(f"maglev, {n} nodes", count, {"ours": over_keys(Maglev(nodes).lookup), **peers})
+        bench.rate(f"jump, {n} nodes", count, {"ours": over_keys(Jump(nodes).lookup), **peers})
     ring = Ring(nodes)
-    bench.rate("three replicas, ring of 1000", len(KEYS), {"ours": each(lambda key: ring.lookup_n(key, 3))})
+    bench.rate("three replicas, ring of 1000", len(KEYS), {"ours": over_keys(lambda key: ring.lookup_n(key, 3))})
     bench.rate(
         "bounded load over a ring of 1000, acquire and release",
         len(KEYS),
         {"ours": held_and_released(BoundedLoad(ring))},
     )
-    bench.rate("Redis slot", len(KEYS), {"ours": each(crc16_slot)})
+    bench.rate("Redis slot", len(KEYS), {"ours": over_keys(crc16_slot)})
     encoded = [key.encode() for key in KEYS]
     bench.rate("hash64 of 12 bytes", len(KEYS), {"ours": over_bytes(hash64, encoded)})
-    for size, what in ((100, "100-byte records"), (4096, "4 KiB blocks"), (1 << 20, "1 MiB")):
+    for size, label in ((100, "100-byte records"), (4096, "4 KiB blocks"), (1 << 20, "1 MiB")):
         times = max((32 << 20) // size // (20 if bench.quick else 1), 1)
         pieces = [bytes(size)] * times
         contenders = {"ours": over_bytes(crc32c, pieces), "zlib.crc32": over_bytes(zlib.crc32, pieces)}
-        bench.rate(f"CRC-32C, bytes in {what}", size * times, contenders)
+        bench.rate(f"CRC-32C, bytes in {label}", size * times, contenders)
     microbench.finish(bench)
 
 

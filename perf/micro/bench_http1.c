@@ -1,6 +1,9 @@
-/* Cost of parsing one browser-shaped request head, with framing and Host rules and field identification.
- * usage: bench_http1 [millions]; prints one line per variant: name, ns per request, bytes per request.
- * Each variant is the best of five runs: the minimum is what the code costs, the rest is what the machine does. */
+/* Benchmarks parsing a typical browser request head, including header identification and Host and framing checks.
+ *
+ * usage: bench_http1 [millions]
+ *
+ * Prints the name, ns per request and bytes per request of each variant. Each result is the best of five runs, to
+ * exclude machine noise. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -41,7 +44,7 @@ static double best_ns(const char *text, size_t len, uint32_t flags, unsigned lon
         for (unsigned long i = 0; i < count; i++) {
             if (fc_http1_parse_request(text, len, 0, &limits, &head) != (int)len)
                 abort();
-            __asm__ volatile("" : : "r"(&head) : "memory"); /* or the loop would be one call */
+            __asm__ volatile("" : : "r"(&head) : "memory"); /* Keeps the compiler from collapsing the loop. */
         }
         double ns = (double)(fc_monotonic_ns() - begin) / (double)count;
         best = ns < best ? ns : best;
@@ -50,7 +53,7 @@ static double best_ns(const char *text, size_t len, uint32_t flags, unsigned lon
 }
 
 #ifdef WITH_PICO
-/* The peer, which finds the parts and stops there: no names known, no framing, no Host. */
+/* Times picohttpparser, which only tokenizes: it does not identify headers or check framing and Host. */
 static double pico_ns(const char *text, size_t len, unsigned long count)
 {
     const char *method, *path;

@@ -1,9 +1,9 @@
-/* What the job index costs in C, without Python: `name value` lines for perf/micro/bench_jobindex.py.
+/* Benchmarks the job index and timer wheel in thread CPU time. Prints `name value` lines for bench_jobindex.py.
  *
  * usage: bench_jobindex JOBS
  *
- * Jobs have 24-character ids, as Faktory's; 4 queues, 3 priorities, run_at spread over an hour: random ones
- * (`scattered`) and growing ones (`in_turn`, as a broker adds them). CPU time of the thread. */
+ * Jobs have 24-character IDs as in Faktory, 4 queues and 3 priorities. Their run_at values span an hour, in random
+ * (`scattered`) or `ascending` order. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -21,9 +21,9 @@ static uint64_t now_ns(void)
     return (uint64_t)t.tv_sec * 1000000000ull + (uint64_t)t.tv_nsec;
 }
 
-static void report(const char *order, const char *what, uint64_t begin, uint64_t n)
+static void report(const char *order, const char *label, uint64_t begin, uint64_t n)
 {
-    printf("%s_%s %.4f\n", what, order, (double)n * 1e3 / (double)(now_ns() - begin));
+    printf("%s_%s %.4f\n", label, order, (double)n * 1e3 / (double)(now_ns() - begin));
 }
 
 static fc_job_id name_id(uint64_t i, char buf[25])
@@ -98,7 +98,7 @@ static void timers(uint64_t n)
 int main(int argc, char **argv)
 {
     uint64_t n = argc > 1 ? strtoull(argv[1], NULL, 10) : 1000000;
-    jobs("in_turn", false, n);
+    jobs("ascending", false, n);
     jobs("scattered", true, n);
     timers(n);
     return 0;

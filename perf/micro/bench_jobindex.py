@@ -1,17 +1,16 @@
-"""The job index and the timer wheel against what one writes in Python: `what | ours | peer | ratio`.
+"""Compare the job index and the timer wheel with typical pure-Python implementations.
 
 usage: python -m perf.micro.bench_jobindex [--rounds N] [--quick]
 
-A million jobs with 24-character ids wait in 4 queues with 3 priorities, run_at spread over an hour; each operation is
-done to 100,000 of them. Peers: a sorted list (sortedcontainers) for each queue and priority beside a dict by id; and a
-heap for each, where claiming skips what has left the dict. Both keep the order ours keeps; neither has fair shares,
-protection from starvation, counts of ready jobs or bounds. Goals: to add, remove and claim faster than the sorted list,
-and to add and claim faster than the heap, whose removing is deleting from a dict and cannot be beaten.
+The index holds a million jobs with 24-character IDs in 4 queues with 3 priorities, and run_at spread over an hour. Each
+operation is applied to 100,000 jobs. The peers use a dict by ID plus, per queue and priority, a SortedList or a heap
+with lazy deletion. They keep the same order, but lack fair scheduling, starvation protection, ready counts and size
+limits. The goal is to beat both at every operation, except the heap's removal, which is only a dict deletion.
 
-Timers: a million in the wheel; peers are a heap with lazily deleted entries, which is what asyncio does, and sched of
-the standard library, which searches its heap to cancel and is therefore asked for 50 of them.
+The timer benchmark uses a million timers. Its peers are a heap with lazy deletion, as in asyncio, and `sched`, which
+cancels in linear time and therefore gets only 50 cancellations.
 
-C figures (perf/micro/bench_jobindex.c, compiled here with the flags of setup.py) have no peer; best of five.
+The C results are the best of five runs of bench_jobindex.c, and have no peer.
 """
 
 import heapq
@@ -35,7 +34,7 @@ Entry = tuple[str, str, int, int]  # id, queue, priority, run_at
 
 
 class SortedIndex:
-    """A sorted list for each queue and priority, a dict by id."""
+    """A job index made of a dict by ID and a sorted list per queue and priority."""
 
     def __init__(self) -> None:
         self.lists: dict[tuple[str, int], Any] = {}
@@ -64,7 +63,7 @@ class SortedIndex:
 
 
 class HeapIndex:
-    """A heap for each queue and priority, a dict by id; what has left the dict is skipped when it comes up."""
+    """A job index made of a dict by ID and a heap per queue and priority, with lazy deletion."""
 
     def __init__(self) -> None:
         self.heaps: dict[tuple[str, int], list[tuple[int, str]]] = {}
@@ -105,29 +104,29 @@ def filled(index: Any, jobs: list[Entry]) -> Any:
 
 
 class Contestant:
-    """One index, and what brings it back to where it was: a million jobs and, if asked for, some more."""
+    """An index under test, with its timed operations and a reset between runs."""
 
-    def __init__(self, index: Any, base: list[Entry], more: list[Entry]) -> None:
+    def __init__(self, index: Any, base: list[Entry], extra: list[Entry]) -> None:
         self.index = filled(index, base)
-        self.more = more
+        self.extra = extra
         self.claimed: list[Entry] = []
 
-    def with_more(self, wanted: bool) -> None:
+    def reset(self, with_extra: bool) -> None:
         jobs = self.index.jobs if hasattr(self.index, "jobs") else self.index
         for job in self.claimed:
             self.index.add(*job)
         self.claimed = []
-        for job in self.more:
-            if (job[0] in jobs) is not wanted:
-                self.index.add(*job) if wanted else self.index.remove(job[0])
+        for job in self.extra:
+            if (job[0] in jobs) is not with_extra:
+                self.index.add(*job) if with_extra else self.index.remove(job[0])
 
     def add(self) -> None:
         add = self.index.add
-        for job in self.more:
+        for job in self.extra:
             add(*job)
 
     def add_many(self) -> None:
-        self.index.add_many([job[0] for job in self.more], QUEUES[0], 0, HOUR)
+        self.index.add_many([job[0] for job in self.extra], QUEUES[0], 0, HOUR)
 
     def remove(self, ids: list[str]) -> None:
         remove = self.index.remove
@@ -136,54 +135,58 @@ class Contestant:
 
     def claim(self) -> None:
         claim = self.index.claim
-        for _ in self.more:
+        for _ in self.extra:
             self.claimed.append(claim(QUEUES, HOUR))
 
     def claim_each(self) -> None:
         claim = self.index.claim
-        for _ in self.more:
+        for _ in self.extra:
             self.claimed += claim(QUEUES, HOUR)
 
     def claim_hundreds(self) -> None:
         claim = self.index.claim
-        for _ in range(len(self.more) // 100):
+        for _ in range(len(self.extra) // 100):
             self.claimed += claim(QUEUES, HOUR, 100)
 
 
-def index_rows(bench: microbench.Bench, jobs: int, part: int) -> None:
-    base, more = entries(jobs, 1), entries(part, 2)
-    shuffled = random.Random(3).sample([job[0] for job in more], part)
+def index_rows(bench: microbench.Bench, jobs: int, operations: int) -> None:
+    base, extra = entries(jobs, 1), entries(operations, 2)
+    shuffled = random.Random(3).sample([job[0] for job in extra], operations)
     begin = JobIndex().nbytes
-    ours = Contestant(JobIndex(), base, more)
-    bench.alone(f"memory of a waiting job, {jobs:,} of them", "bytes", (ours.index.nbytes - begin) / jobs)
+    ours = Contestant(JobIndex(), base, extra)
+    bench.report(f"memory per job, {jobs:,} waiting", "bytes", (ours.index.nbytes - begin) / jobs)
     peers = {
-        "sortedcontainers": Contestant(SortedIndex(), base, more),
-        "heapq": Contestant(HeapIndex(), base, more),
+        "sortedcontainers": Contestant(SortedIndex(), base, extra),
+        "heapq": Contestant(HeapIndex(), base, extra),
     }
-    everyone = {"fastcore": ours, **peers}
-    full = {name: lambda one=one: one.with_more(True) for name, one in everyone.items()}
-    base_only = {name: lambda one=one: one.with_more(False) for name, one in everyone.items()}
+    contestants = {"fastcore": ours, **peers}
+    full = {name: lambda contestant=contestant: contestant.reset(True) for name, contestant in contestants.items()}
+    base_only = {
+        name: lambda contestant=contestant: contestant.reset(False) for name, contestant in contestants.items()
+    }
     waiting = f"{jobs:,} waiting"
-    bench.rate(f"add, {waiting}", part, {name: one.add for name, one in everyone.items()}, base_only)
+    bench.rate(
+        f"add, {waiting}", operations, {name: contestant.add for name, contestant in contestants.items()}, base_only
+    )
     bench.rate(
         f"remove, {waiting}",
-        part,
-        {name: lambda one=one: one.remove(shuffled) for name, one in everyone.items()},
+        operations,
+        {name: lambda contestant=contestant: contestant.remove(shuffled) for name, contestant in contestants.items()},
         full,
     )
-    claims = {name: one.claim for name, one in peers.items()}
-    bench.rate(f"claim one, {waiting}", part, {"fastcore": ours.claim_each, **claims}, full)
-    bench.rate(f"claim 100 (peers: one), {waiting}", part, {"fastcore": ours.claim_hundreds, **claims}, full)
+    claims = {name: contestant.claim for name, contestant in peers.items()}
+    bench.rate(f"claim one, {waiting}", operations, {"fastcore": ours.claim_each, **claims}, full)
+    bench.rate(f"claim 100 (peers: one), {waiting}", operations, {"fastcore": ours.claim_hundreds, **claims}, full)
     bench.rate(
         f"add_many (peers: add), {waiting}",
-        part,
-        {"fastcore": ours.add_many, **{name: one.add for name, one in peers.items()}},
+        operations,
+        {"fastcore": ours.add_many, **{name: contestant.add for name, contestant in peers.items()}},
         base_only,
     )
 
 
 class HeapTimers:
-    """As asyncio does it: cancelled entries stay in the heap until they come up."""
+    """A timer heap with lazy deletion, as in asyncio."""
 
     def __init__(self) -> None:
         self.heap: list[list[Any]] = []
@@ -227,12 +230,12 @@ def timer_rows(bench: microbench.Bench, count: int) -> None:
             timers.advance(now)
 
     bench.rate(
-        f"timers: set {count:,}, cancel 9 of 10, the rest comes due",
+        f"timers: set {count:,}, cancel 90 %, fire the rest",
         count,
         {"fastcore": lambda: wheel(True), "heap, lazy": lambda: heap(True)},
     )
     bench.rate(
-        f"timers: set {count:,}, all come due",
+        f"timers: set {count:,}, fire all",
         count,
         {"fastcore": lambda: wheel(False), "heap, lazy": lambda: heap(False)},
     )
@@ -252,21 +255,21 @@ def timer_rows(bench: microbench.Bench, count: int) -> None:
         for event in [clock.enterabs(deadline, 0, int) for deadline in deadlines[:few]]:
             clock.cancel(event)
 
-    bench.rate(f"timers: set and cancel beside {count // 10:,}", few, {"fastcore": wheel_few, "sched": sched_few})
+    bench.rate(f"timers: set and cancel with {count // 10:,} pending", few, {"fastcore": wheel_few, "sched": sched_few})
 
 
 def c_rows(bench: microbench.Bench, jobs: int) -> None:
     best: dict[str, float] = {}
-    with cprogram.compiled("micro/bench_jobindex", "ds/*.c", "base/*.c", "shm/*.c") as program:
+    with cprogram.compiled("micro/bench_jobindex", "ds/**/*.c", "base/*.c", "shm/**/*.c") as program:
         for _ in range(1 if bench.quick else 5):
             for name, value in program(jobs):
                 better = min if name.startswith("bytes") else max
                 best[name] = better(best.get(name, float(value)), float(value))
-    for name, figure in best.items():
-        what, _, order = name.partition("_")
-        unit = "bytes" if what == "bytes" else "M/s"
+    for name, result in best.items():
+        operation, _, order = name.partition("_")
+        unit = "bytes" if operation == "bytes" else "M/s"
         text = "timers" if order == "timer" else f"{jobs:,} jobs, {order.replace('_', ' ')}"
-        bench.alone(f"C: {what}, {text}", unit, figure)
+        bench.report(f"C: {operation}, {text}", unit, result)
 
 
 def main() -> int:

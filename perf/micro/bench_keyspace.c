@@ -1,10 +1,9 @@
-/* What commands on a keyspace cost in C, without sockets and Python: `name value` lines for
- * perf/micro/bench_keyspace.py.
+/* Benchmarks keyspace commands in thread CPU time, without sockets. Prints `name value` lines for bench_keyspace.py.
  *
  * usage: bench_keyspace KEYS
  *
- * Keys of 16 bytes, values of 100, in random order. `wait` is what one look at memory costs that is not in the cache: a
- * command cannot do without two. CPU time of the thread. */
+ * Uses 16-byte keys in random order and 100-byte values. `wait` is the latency of one CPU cache miss; every command
+ * incurs at least two. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,7 +12,7 @@
 #include "fc/base/hash.h"
 #include "fc/kv/keyspace.h"
 
-#define TOGETHER 16u
+#define PREFETCH_BATCH 16u
 
 static uint64_t now_ns(void)
 {
@@ -25,17 +24,17 @@ static uint64_t now_ns(void)
 static char (*keys)[16];
 static char value[100];
 
-static void measure(const char *name, fc_keyspace *k, const char *command, uint32_t argc, uint64_t n, bool warm)
+static void measure(const char *name, fc_keyspace *k, const char *command, uint32_t argc, uint64_t n, bool prefetch)
 {
     static fc_call call = {.now_ms = 1};
     fc_resp_out out = fc_resp_out_growing(1 << 20, 2);
-    fc_slice args[] = {{command, strlen(command)}, {NULL, 16}, {value, sizeof value}}, next[TOGETHER];
+    fc_slice args[] = {{command, strlen(command)}, {NULL, 16}, {value, sizeof value}}, next[PREFETCH_BATCH];
     uint64_t begin = now_ns();
     for (uint64_t i = 0; i < n; i++) {
-        for (uint64_t j = 0; warm && i % TOGETHER == 0 && j < TOGETHER; j++)
+        for (uint64_t j = 0; prefetch && i % PREFETCH_BATCH == 0 && j < PREFETCH_BATCH; j++)
             next[j] = (fc_slice){keys[(i + j) % n], 16};
-        if (warm && i % TOGETHER == 0)
-            fc_keyspace_prefetch(k, next, TOGETHER);
+        if (prefetch && i % PREFETCH_BATCH == 0)
+            fc_keyspace_prefetch(k, next, PREFETCH_BATCH);
         args[1].p = keys[i];
         call.index++;
         out.n = 0;
@@ -45,24 +44,24 @@ static void measure(const char *name, fc_keyspace *k, const char *command, uint3
     fc_resp_out_free(&out);
 }
 
-/* Words that name each other in one random circle, over as much memory as the keys take. */
-static void wait_for_memory(uint64_t n)
+/* Measures memory latency by chasing a random cycle of indexes through as much memory as the keys occupy. */
+static void measure_memory_latency(uint64_t n)
 {
-    uint32_t (*circle)[32] = calloc(n, sizeof *circle), at = 0;
-    uint64_t chance = 1;
+    uint32_t (*cycle)[32] = calloc(n, sizeof *cycle), at = 0;
+    uint64_t rng = 1;
     for (uint64_t i = 0; i < n; i++)
-        circle[i][0] = (uint32_t)i;
+        cycle[i][0] = (uint32_t)i;
     for (uint64_t i = n - 1; i > 0; i--) { /* Sattolo's shuffle */
-        uint64_t j = fc_hash_next(&chance) % i;
-        uint32_t other = circle[i][0];
-        circle[i][0] = circle[j][0];
-        circle[j][0] = other;
+        uint64_t j = fc_hash_next(&rng) % i;
+        uint32_t other = cycle[i][0];
+        cycle[i][0] = cycle[j][0];
+        cycle[j][0] = other;
     }
     uint64_t begin = now_ns();
     for (uint64_t i = 0; i < n; i++)
-        at = circle[at][0];
+        at = cycle[at][0];
     printf("wait %.1f\n", (double)(now_ns() - begin) / (double)n + (at == n));
-    free(circle);
+    free(cycle);
 }
 
 int main(int argc, char **argv)
@@ -76,7 +75,7 @@ int main(int argc, char **argv)
         memcpy(keys[i], text, 16);
     }
     measure("add", k, "set", 3, n, false);
-    for (uint64_t i = n - 1; i > 0; i--) { /* not in the order in which memory has them */
+    for (uint64_t i = n - 1; i > 0; i--) { /* Shuffle, so that access order differs from memory order. */
         uint64_t j = fc_hash_mix(i) % (i + 1);
         memcpy(text, keys[i], 16);
         memcpy(keys[i], keys[j], 16);
@@ -85,10 +84,10 @@ int main(int argc, char **argv)
     printf("bytes %.1f\n", (double)fc_keyspace_stats_of(k).bytes / (double)n);
     measure("get", k, "get", 2, n, false);
     measure("set", k, "set", 3, n, false);
-    measure("get_together", k, "get", 2, n, true);
-    measure("set_together", k, "set", 3, n, true);
+    measure("get_prefetched", k, "get", 2, n, true);
+    measure("set_prefetched", k, "set", 3, n, true);
     measure("delete", k, "del", 2, n, false);
     fc_keyspace_free(k);
-    wait_for_memory(n);
+    measure_memory_latency(n);
     return 0;
 }

@@ -1,10 +1,10 @@
-"""Commands on a million keys in C, without sockets and Python: `what | ours | peer | ratio`; there is no peer.
+"""Benchmark commands on a million keys in C, without sockets or Python. There is no peer.
 
 usage: python -m perf.micro.bench_keyspace [--rounds N] [--quick]
 
-Keys of 16 bytes, values of 100; the median of the runs. A command on a random key waits for memory twice, for the table
-and for the entry; what one wait costs on this machine is a row of its own. Together: the keys of 16 commands are
-fetched before they run. perf/load/kv/standalone.py compares the whole server with Redis.
+Keys have 16 bytes and values 100; results are medians. A command on a random key incurs two CPU cache misses, for the
+table and the entry, so one row shows the cost of a miss. The prefetch rows load the keys of 16 commands before running
+them. perf/load/kv/standalone.py compares the whole server with Redis.
 """
 
 from statistics import median
@@ -16,7 +16,7 @@ SOURCES = (
     "kv/commands/*.c",
     "base/*.c",
     "ds/wheel.c",
-    "ds/skiplist*.c",
+    "ds/skiplist/*.c",
     "shm/pidlock.c",
     "proto/resp/*.c",
 )
@@ -24,22 +24,22 @@ ROWS = {
     "add": "SET of a new key, ns",
     "get": "GET, ns",
     "set": "SET, ns",
-    "get_together": "GET, 16 together, ns",
-    "set_together": "SET, 16 together, ns",
+    "get_prefetched": "GET, prefetching 16 keys, ns",
+    "set_prefetched": "SET, prefetching 16 keys, ns",
     "delete": "DEL, ns",
-    "wait": "one wait for memory, ns",
-    "bytes": "memory of a key and its value, bytes",
+    "wait": "one CPU cache miss, ns",
+    "bytes": "memory per key and value, bytes",
 }
 
 
 def main() -> None:
-    bench = microbench.start("keyspace", "commands on keys in memory", {}, rounds=5)
+    bench = microbench.start("keyspace", "benchmark keyspace commands", {}, rounds=5)
     keys = 1000 if bench.quick else 1_000_000
     with cprogram.compiled("micro/bench_keyspace", *SOURCES) as program:
         runs = [{name: float(value) for name, value in program(keys)} for _ in range(bench.rounds)]
-    for name, what in ROWS.items():
-        title, unit = what.rsplit(", ", 1)
-        bench.alone(title, unit, median(run[name] for run in runs))
+    for name, label in ROWS.items():
+        title, unit = label.rsplit(", ", 1)
+        bench.report(title, unit, median(run[name] for run in runs))
     microbench.finish(bench)
 
 

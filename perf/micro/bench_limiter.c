@@ -1,5 +1,4 @@
-/* What a check costs in C, best of several runs: lines of "name ns". Compiled and run by perf/micro/bench_limiter.py.
- */
+/* Benchmarks rate limit checks. Prints the best of several runs as `name ns` lines for bench_limiter.py. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,7 +13,7 @@ static char names[KEYS][16];
 static size_t lengths[KEYS];
 static fc_limiter table;
 static fc_gcra quota;
-static uint64_t admitted; /* so that nothing is optimised away */
+static uint64_t admitted; /* Keeps the compiler from removing the checks. */
 
 static void decision(void)
 {
@@ -26,7 +25,7 @@ static void decision(void)
     }
 }
 
-static void check_given(void)
+static void check_without_clock(void)
 {
     fc_gcra_result a;
     uint64_t now = fc_monotonic_ns();
@@ -47,7 +46,7 @@ static void check_clock(void)
         }
 }
 
-static void clock_alone(void)
+static void clock_only(void)
 {
     for (int i = 0; i < KEYS * LOOPS; i++)
         admitted += fc_monotonic_ns() & 1;
@@ -55,16 +54,16 @@ static void clock_alone(void)
 
 static void best(const char *name, void (*run)(void))
 {
-    uint64_t least = UINT64_MAX;
+    uint64_t best_ns = UINT64_MAX;
     for (int i = 0; i < RUNS; i++) {
         struct timespec begin, end;
         clock_gettime(CLOCK_THREAD_CPUTIME_ID, &begin);
         run();
         clock_gettime(CLOCK_THREAD_CPUTIME_ID, &end);
         uint64_t ns = (uint64_t)((end.tv_sec - begin.tv_sec) * (int64_t)FC_NS_PER_S + end.tv_nsec - begin.tv_nsec);
-        least = ns < least ? ns : least;
+        best_ns = ns < best_ns ? ns : best_ns;
     }
-    printf("%s %.2f\n", name, (double)least / KEYS / LOOPS);
+    printf("%s %.2f\n", name, (double)best_ns / KEYS / LOOPS);
 }
 
 int main(void)
@@ -78,10 +77,10 @@ int main(void)
         lengths[i] = (size_t)snprintf(names[i], sizeof names[i], "user:%d", i);
     fc_gcra_init(&quota, 1000000, FC_NS_PER_S, 1000);
     best("decision", decision);
-    best("check", check_given);
+    best("check", check_without_clock);
     best("check-clock", check_clock);
-    best("clock", clock_alone);
+    best("clock", clock_only);
     fc_gcra_init(&quota, 1, 3600 * FC_NS_PER_S, 1);
-    best("refused", check_given);
+    best("refused", check_without_clock);
     return admitted == 0;
 }

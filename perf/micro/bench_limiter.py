@@ -1,10 +1,10 @@
-"""Rate limiters: checks a second, ours against `limits` in memory, and what a check costs in C.
+"""Compare the rate limiter with the in-memory limiters of the `limits` package, and time a check in C.
 
 usage: python -m perf.micro.bench_limiter [--rounds N] [--quick]
 
-Peers: limits' fixed window, moving window and sliding window counter over its MemoryStorage, which are all it has (no
-GCRA, no token bucket). Every contender is asked about the same 1,000 keys in turn, once under a limit that admits
-everything and once under one that refuses nearly everything. Goals: 3 M checks/s from Python, 20 M/s in C on one core.
+The peers are the fixed window, moving window and sliding window counter; `limits` has no GCRA or token bucket. Each
+contender cycles through the same 1,000 keys, once with a limit that admits everything and once with one that rejects
+almost everything. The goals are 3 M checks/s from Python and 20 M/s in C on one core.
 """
 
 from importlib.metadata import version
@@ -20,10 +20,10 @@ from perf.support.microbench import Bench, Contender
 
 KEYS = [f"user:{i}" for i in range(1000)]
 C_ROWS = {
-    "decision": "C, the decision alone",
-    "check": "C, hash of the key and check, time given",
-    "check-clock": "C, the same and reading the clock",
-    "refused": "C, hash of the key and check, refused",
+    "decision": "C, GCRA decision only",
+    "check": "C, hash and check, without clock read",
+    "check-clock": "C, hash and check, with clock read",
+    "refused": "C, hash and check, rejected",
 }
 
 
@@ -37,7 +37,7 @@ def ours(limiter: RateLimiter | RateLimits, loops: int) -> Contender:
     return run
 
 
-def theirs(strategy: type, quota: str, loops: int) -> Contender:
+def peer(strategy: type, quota: str, loops: int) -> Contender:
     limiter, item = strategy(MemoryStorage()), limits.parse(quota)
 
     def run() -> None:
@@ -63,9 +63,9 @@ def python_rows(bench: Bench) -> None:
     loops = 2 if bench.quick else 20
     operations = loops * len(KEYS)
     region = Region(1 << 24)
-    for what, quota, options in (
+    for label, quota, options in (
         ("checks, admitted", "1000000 per 1 second", {"rate": 1_000_000_000, "period": 1.0}),
-        ("checks, refused", "1 per 1 day", {"rate": 1, "period": 86400.0}),
+        ("checks, rejected", "1 per 1 day", {"rate": 1, "period": 86400.0}),
     ):
         contenders = {"fastcore": ours(RateLimiter(**options), loops)}
         for name, strategy in (
@@ -73,14 +73,14 @@ def python_rows(bench: Bench) -> None:
             ("limits moving window", MovingWindowRateLimiter),
             ("limits sliding window", SlidingWindowCounterRateLimiter),
         ):
-            if what == "checks, admitted" and strategy is MovingWindowRateLimiter:
-                quota = "1000 per 1 second"  # it keeps every hit of the window, and looks through them
-            contenders[name] = theirs(strategy, quota, loops)
-        bench.rate(what, operations, contenders)
+            if label == "checks, admitted" and strategy is MovingWindowRateLimiter:
+                quota = "1000 per 1 second"  # The moving window stores and scans every hit.
+            contenders[name] = peer(strategy, quota, loops)
+        bench.rate(label, operations, contenders)
     bench.rate("checks in a shared region", operations, {"fastcore": ours(RateLimiter(10**6, region=region), loops)})
-    bench.rate("checks, keys of two parts", operations, {"fastcore": tuples(RateLimiter(10**6), loops)})
-    several = RateLimits.parse("1000000/s; 10000000/m")
-    bench.rate("checks of two limits at once", operations, {"fastcore": ours(several, loops)})
+    bench.rate("checks, two-part keys", operations, {"fastcore": tuples(RateLimiter(10**6), loops)})
+    combined = RateLimits.parse("1000000/s; 10000000/m")
+    bench.rate("checks against two limits", operations, {"fastcore": ours(combined, loops)})
 
 
 def c_rows(bench: Bench) -> None:
@@ -88,11 +88,11 @@ def c_rows(bench: Bench) -> None:
         lines = program()
     for name, ns in lines:
         if name in C_ROWS:
-            bench.alone(C_ROWS[name], "M/s", 1e3 / float(ns))
+            bench.report(C_ROWS[name], "M/s", 1e3 / float(ns))
 
 
 def main() -> None:
-    bench = microbench.start("limiter", "checks a second of rate limiters", {"limits": version("limits")})
+    bench = microbench.start("limiter", "benchmark rate limit checks", {"limits": version("limits")})
     python_rows(bench)
     c_rows(bench)
     microbench.finish(bench)

@@ -1,29 +1,27 @@
-"""The store against plyvel (LevelDB), rocksdict (RocksDB) and lmdb, `what | ours | peer | ratio` (over 1: ours is
-faster).
+"""Compare the LSM store with plyvel (LevelDB), rocksdict (RocksDB) and lmdb. A ratio above 1 favors fastcore.
 
-    python -m perf.micro.bench_lsm [--rounds N] [--quick] [--folder DIR]
+    python -m perf.micro.bench_lsm [--rounds N] [--quick] [--directory DIR]
 
-16-byte random keys, 100-byte values, 1 M of them, from one Python thread. Rates are thousands a second on the wall
-clock, what the store's own threads cost included; the contenders run in turns in the same folder.
+One Python thread uses a million random 16-byte keys with 100-byte values. Rates are in wall-clock time, so they include
+background work. Runs are interleaved and use the same directory.
 
-  put     unsynced, one by one, in random order, into a new store, each with memtables of 64 MiB; no compression.
-          All three stores use their default level: one write(2) per put, which survives the death of the process.
-          Our durability="memory" has no peer with the same guarantee, so it is shown without a ratio.
-  get     of keys that are there and of keys that are not, in random order, from stores that were compacted
-  scan    all of it, forwards and backwards
-  durable puts of 100 bytes by 64 greenlets, by 16 and by one (ours), by 64 threads (plyvel, rocksdict with sync on)
+  put      Unsynced single puts into a new store, with 64 MiB memtables and no compression.
+           The three LSM stores use their default: one write(2) per put, which survives a process crash.
+           durability="memory" has no equivalent peer, so it has no ratio.
+  get      Present and absent keys in random order, after a full compaction.
+  scan     All keys, forwards and backwards.
+  durable  Synced puts from 1, 16 and 64 greenlets (fastcore), or from 64 threads (plyvel and rocksdict).
 
-lmdb, whose puts are those of one transaction and whose reads are those of another, is shown beside: it has neither a
-log nor writers side by side. Its puts are lost if the process dies before the commit, so they have no ratio either.
+lmdb has no log and no concurrent writers. It uses one transaction for all puts and another for all reads. Its puts are
+lost if the process dies before the commit, so they have no ratio either.
 
-How long a durable put takes is told in syncs: its p99 over the median, and over the p99, of the syncs that the log made
-in the same run; the median of all runs' quotients. 64 greenlets also wait for each other: one turn of all of them takes
-longer than a sync of a fast disk. syncs per put is the log's own count. Where there is strace, the kernel counts the
-fdatasync calls of durable puts in a process of their own, too: what is more are a segment's, a table's, a manifest's.
+The p99 latency of durable puts is also reported as a multiple of the median and p99 sync times of the same run. With 64
+greenlets, scheduling all of them takes longer than a sync on a fast disk. "syncs per put" is the log's own count. If
+strace is installed, it also counts fdatasync calls, which include those for segments, tables and the manifest.
 
---quick only checks that the benchmark runs. Its 20,000 puts coincide with our zero-filling of the log's spare files.
+--quick only checks that the benchmark runs: its 20,000 puts overlap with the zero-filling of spare log segments.
 
-DIR decides which disk is measured; the default is a folder under build/. /tmp may be memory.
+DIR selects the disk to measure. The default is build/, because /tmp may be in memory.
 """
 
 import argparse
@@ -59,45 +57,45 @@ CACHE = 64 << 20
 GREENLETS = 64
 FEW_GREENLETS = 16
 COUNTED_PUTS = 16_000
-LMDB_ROOM = 4 << 30
+LMDB_MAP_BYTES = 4 << 30
 
 
 class Ours:
     name = "ours"
 
-    def __init__(self, folder: Path, buffer: int = BUFFER) -> None:
-        log = max(1 << 30, 2 * buffer)  # not the log's length is what flushes
-        self.db = Store(folder, memtable_bytes=buffer, cache_bytes=CACHE, log_bytes_max=log)
+    def __init__(self, directory: Path, buffer: int = BUFFER) -> None:
+        log = max(1 << 30, 2 * buffer)  # Keep the log size from triggering flushes.
+        self.db = Store(directory, memtable_bytes=buffer, cache_bytes=CACHE, log_bytes_max=log)
         self.put, self.get, self.close = self.db.put, self.db.get, self.db.close
 
     def items(self, reverse: bool) -> Iterable[Any]:
         return self.db.scan(reverse=reverse)
 
-    def settle(self) -> None:
+    def compact(self) -> None:
         self.db.flush()
         self.db.compact()
 
     def durable(self, key: bytes) -> None:
         self.db.put(key, VALUE, durability="flushed")
 
-    def done(self) -> None:
+    def commit(self) -> None:
         pass
 
 
 class OursInMemory(Ours):
     name = "ours, durability=memory"
 
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder)
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
         self.put = lambda key, value: self.db.put(key, value, durability="memory")  # type: ignore[assignment,misc]
 
 
 class Plyvel:
     name = "plyvel"
 
-    def __init__(self, folder: Path, buffer: int = BUFFER) -> None:
+    def __init__(self, directory: Path, buffer: int = BUFFER) -> None:
         self.db = plyvel.DB(
-            str(folder),
+            str(directory),
             create_if_missing=True,
             write_buffer_size=buffer,
             lru_cache_size=CACHE,
@@ -109,20 +107,20 @@ class Plyvel:
     def items(self, reverse: bool) -> Iterable[Any]:
         return self.db.iterator(reverse=reverse)
 
-    def settle(self) -> None:
+    def compact(self) -> None:
         self.db.compact_range()
 
     def durable(self, key: bytes) -> None:
         self.db.put(key, VALUE, sync=True)
 
-    def done(self) -> None:
+    def commit(self) -> None:
         pass
 
 
 class Rocksdict:
     name = "rocksdict"
 
-    def __init__(self, folder: Path, buffer: int = BUFFER) -> None:
+    def __init__(self, directory: Path, buffer: int = BUFFER) -> None:
         options = Options(raw_mode=True)
         options.create_if_missing(True)
         options.set_write_buffer_size(buffer)
@@ -131,7 +129,7 @@ class Rocksdict:
         tables.set_block_cache(Cache(CACHE))
         tables.set_bloom_filter(10, False)
         options.set_block_based_table_factory(tables)
-        self.db = Rdict(str(folder), options)
+        self.db = Rdict(str(directory), options)
         self.put, self.get, self.close = self.db.put, self.db.get, self.db.close
         self.sync = WriteOptions()
         self.sync.sync = True
@@ -139,32 +137,32 @@ class Rocksdict:
     def items(self, reverse: bool) -> Iterable[Any]:
         return self.db.items(backwards=reverse)
 
-    def settle(self) -> None:
+    def compact(self) -> None:
         self.db.flush()
         self.db.compact_range(None, None)
 
     def durable(self, key: bytes) -> None:
         self.db.put(key, VALUE, write_opt=self.sync)
 
-    def done(self) -> None:
+    def commit(self) -> None:
         pass
 
 
 class Lmdb:
     name = "lmdb"
 
-    def __init__(self, folder: Path) -> None:
-        self.env = lmdb.open(str(folder), map_size=LMDB_ROOM, sync=False)
+    def __init__(self, directory: Path) -> None:
+        self.env = lmdb.open(str(directory), map_size=LMDB_MAP_BYTES, sync=False)
         self.transaction = self.env.begin(write=True)
         self.put, self.get, self.close = self.transaction.put, self.transaction.get, self.env.close
 
     def items(self, reverse: bool) -> Iterable[Any]:
         return self.transaction.cursor().iterprev() if reverse else self.transaction.cursor()
 
-    def done(self) -> None:
+    def commit(self) -> None:
         self.transaction.commit()
 
-    def settle(self) -> None:
+    def compact(self) -> None:
         self.transaction = self.env.begin()
         self.get = self.transaction.get
 
@@ -172,28 +170,28 @@ class Lmdb:
 KINDS: tuple[Callable[[Path], Any], ...] = (Ours, Plyvel, Rocksdict, Lmdb)
 
 
-def turns(bench: Bench, names: list[str]) -> Iterable[tuple[bool, str]]:
-    """(does it count, who) for each run: all in every round, every second round backwards, the first to warm up."""
-    for turn in range(0 if bench.quick else -1, bench.rounds):
-        for name in names if turn % 2 == 0 else reversed(names):
+def schedule(bench: Bench, names: list[str]) -> Iterable[tuple[bool, str]]:
+    """Yield (is measured, contender name) for each run. The first round is a warm-up, and the order alternates."""
+    for round_number in range(0 if bench.quick else -1, bench.rounds):
+        for name in names if round_number % 2 == 0 else reversed(names):
             gc.collect()
-            yield turn >= 0, name
+            yield round_number >= 0, name
 
 
-def table(bench: Bench, what: str, rates: dict[str, list[float]]) -> None:
-    bench.raw[what] = rates
+def table(bench: Bench, label: str, rates: dict[str, list[float]]) -> None:
+    bench.raw[label] = rates
     for name in rates:
         if name != "ours":
-            bench.add(loadlib.row(f"{what} (peer: {name})", "k/s", rates["ours"], rates[name]))
+            bench.add(loadlib.row(f"{label} (peer: {name})", "k/s", rates["ours"], rates[name]))
 
 
-def puts(bench: Bench, folder: Path, keys: list[bytes]) -> None:
+def puts(bench: Bench, directory: Path, keys: list[bytes]) -> None:
     kinds = {kind.name: kind for kind in (*KINDS, OursInMemory)}  # type: ignore[attr-defined]
     rates: dict[str, list[float]] = {name: [] for name in kinds}
     slowest: dict[str, list[float]] = {name: [] for name in kinds}
     clock = time.perf_counter
-    for counts, name in turns(bench, list(kinds)):
-        path = folder / "put"
+    for is_measured, name in schedule(bench, list(kinds)):
+        path = directory / "put"
         db = kinds[name](path)
         put, longest = db.put, 0.0
         begin = last = clock()
@@ -203,29 +201,29 @@ def puts(bench: Bench, folder: Path, keys: list[bytes]) -> None:
             if now - last > longest:
                 longest = now - last
             last = now
-        db.done()
+        db.commit()
         seconds = clock() - begin
         db.close()
         shutil.rmtree(path)
-        if counts:
+        if is_measured:
             rates[name].append(len(keys) / seconds / 1e3)
             slowest[name].append(longest * 1e3)
     weaker = {name: rates.pop(name) for name in (OursInMemory.name, Lmdb.name)}
-    table(bench, "put, survives the process", rates)
+    table(bench, "put, survives a process crash", rates)
     for name, found in weaker.items():
-        bench.alone(f"put, lost with the process, {name}", "k/s", statistics.median(found))
+        bench.report(f"put, lost in a process crash, {name}", "k/s", statistics.median(found))
     for name, found in slowest.items():
-        bench.alone(f"slowest put, {name}", "ms", statistics.median(found))
+        bench.report(f"slowest put, {name}", "ms", statistics.median(found))
 
 
-def reads(bench: Bench, folder: Path, keys: list[bytes], absent: list[bytes]) -> None:
+def reads(bench: Bench, directory: Path, keys: list[bytes], absent: list[bytes]) -> None:
     stores: dict[str, Any] = {}
     for kind in KINDS:
-        db = kind(folder / f"read {kind.name}")  # type: ignore[attr-defined]
+        db = kind(directory / f"read {kind.name}")  # type: ignore[attr-defined]
         for key in keys:
             db.put(key, VALUE)
-        db.done()
-        db.settle()
+        db.commit()
+        db.compact()
         stores[db.name] = db
 
     def get_all(db: Any, wanted: list[bytes]) -> None:
@@ -234,55 +232,55 @@ def reads(bench: Bench, folder: Path, keys: list[bytes], absent: list[bytes]) ->
             get(key)
 
     shuffled = random.Random(2).sample(keys, len(keys))
-    for what, work in (
+    for label, work in (
         ("get, present", lambda db: get_all(db, shuffled)),
         ("get, absent", lambda db: get_all(db, absent)),
         ("scan, forwards", lambda db: [None for _ in db.items(False)] and None),
         ("scan, backwards", lambda db: [None for _ in db.items(True)] and None),
     ):
         rates: dict[str, list[float]] = {name: [] for name in stores}
-        for counts, name in turns(bench, list(stores)):
+        for is_measured, name in schedule(bench, list(stores)):
             begin = time.perf_counter()
             work(stores[name])
             seconds = time.perf_counter() - begin
-            if counts:
+            if is_measured:
                 rates[name].append(len(keys) / seconds / 1e3)
-        table(bench, what, rates)
+        table(bench, label, rates)
     for db in stores.values():
         db.close()
 
 
-def by_greenlets(db: Any, keys: list[bytes], how_many: int) -> list[float]:
-    workers = [gevent.spawn(durable_puts, db, keys[i::how_many]) for i in range(how_many)]
+def by_greenlets(db: Any, keys: list[bytes], concurrency: int) -> list[float]:
+    workers = [gevent.spawn(durable_puts, db, keys[i::concurrency]) for i in range(concurrency)]
     gevent.joinall(workers, raise_error=True)
-    return [taken for worker in workers for taken in worker.value]
+    return [durations for worker in workers for durations in worker.value]
 
 
-def by_threads(db: Any, keys: list[bytes], how_many: int) -> list[float]:
-    taken: list[float] = []
+def by_threads(db: Any, keys: list[bytes], concurrency: int) -> list[float]:
+    durations: list[float] = []
     threads = [
-        threading.Thread(target=lambda part=keys[i::how_many]: taken.extend(durable_puts(db, part)))
-        for i in range(how_many)
+        threading.Thread(target=lambda part=keys[i::concurrency]: durations.extend(durable_puts(db, part)))
+        for i in range(concurrency)
     ]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    return taken
+    return durations
 
 
 def durable_puts(db: Any, keys: list[bytes]) -> list[float]:
-    taken = []
+    durations = []
     put, clock = db.durable, time.perf_counter
     for key in keys:
         begin = clock()
         put(key)
-        taken.append(clock() - begin)
-    return taken
+        durations.append(clock() - begin)
+    return durations
 
 
 def quantile(counts: Counter[float], q: float) -> float:
-    """The value of that rank; counts: how often each is there."""
+    """Return quantile `q` of a histogram that maps values to counts."""
     rank = q * counts.total()
     for value in sorted(counts):
         rank -= counts[value]
@@ -291,28 +289,32 @@ def quantile(counts: Counter[float], q: float) -> float:
     return 0.0
 
 
-def durable(bench: Bench, folder: Path, keys: list[bytes]) -> None:
-    ours, theirs, rocks = Ours(folder / "durable"), Plyvel(folder / "durable p"), Rocksdict(folder / "durable r")
+def durable(bench: Bench, directory: Path, keys: list[bytes]) -> None:
+    ours, leveldb, rocks = (
+        Ours(directory / "durable"),
+        Plyvel(directory / "durable p"),
+        Rocksdict(directory / "durable r"),
+    )
     few = keys[: 128 if bench.quick else 2000]
     many = keys[: 640 if bench.quick else 16000]
     contenders: dict[str, Callable[[], list[float]]] = {
         "1 greenlet": lambda: by_greenlets(ours, few, 1),
         "64 greenlets": lambda: by_greenlets(ours, many, GREENLETS),
         "16 greenlets": lambda: by_greenlets(ours, many, FEW_GREENLETS),
-        "plyvel, 64 threads": lambda: by_threads(theirs, many, GREENLETS),
+        "plyvel, 64 threads": lambda: by_threads(leveldb, many, GREENLETS),
         "rocksdict, 64 threads": lambda: by_threads(rocks, many, GREENLETS),
     }
     one, many_ours, few_ours, *peers = contenders
     rates: dict[str, list[float]] = {name: [] for name in contenders}
     p99: dict[str, list[float]] = {name: [] for name in contenders}
     syncs: dict[str, list[Counter[float]]] = {name: [] for name in contenders}
-    for counts, name in turns(bench, list(contenders)):
+    for is_measured, name in schedule(bench, list(contenders)):
         before, begin = ours.db.stats().log, time.perf_counter()
-        taken = sorted(contenders[name]())
+        durations = sorted(contenders[name]())
         seconds = time.perf_counter() - begin
-        if counts:
-            rates[name].append(len(taken) / seconds)
-            p99[name].append(taken[int(len(taken) * 0.99)])
+        if is_measured:
+            rates[name].append(len(durations) / seconds)
+            p99[name].append(durations[int(len(durations) * 0.99)])
             syncs[name].append(Counter(dict(ours.db.stats().log.sync_times)) - Counter(dict(before.sync_times)))
     bench.raw["durable"] = {
         "puts_per_second": rates,
@@ -323,52 +325,54 @@ def durable(bench: Bench, folder: Path, keys: list[bytes]) -> None:
         bench.add(loadlib.row(f"durable puts, {many_ours} (peer: {peer})", "/s", rates[many_ours], rates[peer]))
     for name in (one, many_ours):
         per_run = len(few) if name == one else len(many)
-        bench.alone(f"syncs per put, {name}", "", sum(found.total() for found in syncs[name]) / per_run / bench.rounds)
+        bench.report(f"syncs per put, {name}", "", sum(found.total() for found in syncs[name]) / per_run / bench.rounds)
     for name in (many_ours, few_ours):
-        bench.alone(f"p99 of a put, {name}", "ms", statistics.median(p99[name]) * 1e3)
-        for which, q in (("median", 0.5), ("p99", 0.99)):
-            of_syncs = [quantile(found, q) for found in syncs[name]]
-            quotients = [put / max(sync, 1e-9) for put, sync in zip(p99[name], of_syncs, strict=True)]
-            bench.alone(f"{which} of a sync, {name}", "ms", statistics.median(of_syncs) * 1e3)
-            bench.alone(f"p99 of a put, {name}, in a sync's {which}", "", statistics.median(quotients))
-    for db in (ours, theirs, rocks):
+        bench.report(f"put p99, {name}", "ms", statistics.median(p99[name]) * 1e3)
+        for statistic, q in (("median", 0.5), ("p99", 0.99)):
+            sync_times = [quantile(found, q) for found in syncs[name]]
+            quotients = [put / max(sync, 1e-9) for put, sync in zip(p99[name], sync_times, strict=True)]
+            bench.report(f"sync {statistic}, {name}", "ms", statistics.median(sync_times) * 1e3)
+            bench.report(f"put p99 / sync {statistic}, {name}", "", statistics.median(quotients))
+    for db in (ours, leveldb, rocks):
         db.close()
 
 
-def counted_puts(folder: str) -> None:
-    """In a process of its own: prints how many syncs the log says it made for so many durable puts."""
-    db = Ours(Path(folder))
-    chance = random.Random(1)
-    by_greenlets(db, [chance.randbytes(16) for _ in range(COUNTED_PUTS)], GREENLETS)
+def counted_puts(directory: str) -> None:
+    """Run COUNTED_PUTS durable puts and print the log's sync count. Runs in a subprocess under strace."""
+    db = Ours(Path(directory))
+    rng = random.Random(1)
+    by_greenlets(db, [rng.randbytes(16) for _ in range(COUNTED_PUTS)], GREENLETS)
     print(db.db.stats().log.syncs)
     db.close()
 
 
-def counted_syncs(bench: Bench, folder: Path) -> None:
+def counted_syncs(bench: Bench, directory: Path) -> None:
     if shutil.which("strace") is None:
         return
-    counts = folder / "strace"
-    code = f"from perf.micro.bench_lsm import counted_puts; counted_puts({str(folder / 'counted')!r})"
+    counts = directory / "strace"
+    code = f"from perf.micro.bench_lsm import counted_puts; counted_puts({str(directory / 'counted')!r})"
     strace = ["strace", "-f", "-c", "-e", "trace=fdatasync", "-o", str(counts)]
-    said = subprocess.run([*strace, sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    result = subprocess.run([*strace, sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     found = re.search(r"(\d+)\s+fdatasync$", counts.read_text(), re.MULTILINE)
-    bench.alone(f"fdatasync calls for {COUNTED_PUTS} durable puts, the log's count", "", int(said.stdout))
-    bench.alone(f"fdatasync calls for {COUNTED_PUTS} durable puts, the kernel's", "", int(found[1]) if found else 0)
+    bench.report(f"fdatasync calls for {COUNTED_PUTS} durable puts, counted by the log", "", int(result.stdout))
+    bench.report(
+        f"fdatasync calls for {COUNTED_PUTS} durable puts, counted by strace", "", int(found[1]) if found else 0
+    )
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(add_help=False)
-    parser.add_argument("--folder", type=Path, default=ROOT / "build")
-    chosen, rest = parser.parse_known_args()
+    parser.add_argument("--directory", type=Path, default=ROOT / "build")
+    args, rest = parser.parse_known_args()
     sys.argv[1:] = rest
     versions = {name: version(name) for name in ("plyvel", "rocksdict", "lmdb")}
     bench = microbench.start("lsm", __doc__ or "", versions, rounds=5)
-    chance = random.Random(1)
+    rng = random.Random(1)
     n = 20_000 if bench.quick else 1_000_000
-    keys = [chance.randbytes(16) for _ in range(n)]
-    absent = [chance.randbytes(16) for _ in range(n)]
-    chosen.folder.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=chosen.folder) as name:
+    keys = [rng.randbytes(16) for _ in range(n)]
+    absent = [rng.randbytes(16) for _ in range(n)]
+    args.directory.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=args.directory) as name:
         puts(bench, Path(name), keys)
         reads(bench, Path(name), keys, absent)
         durable(bench, Path(name), keys)

@@ -1,4 +1,5 @@
-/* What the C entry points of fc/proto/resp.h cost: `name ns` lines, the best of five runs, for bench_resp.py.
+/* Benchmarks the functions of fc/proto/resp.h. Prints the best of five runs as `name ns` lines for bench_resp.py.
+ *
  * usage: bench_resp [thousands] */
 #include <stdio.h>
 #include <stdlib.h>
@@ -10,7 +11,7 @@
 #define RUNS 5
 #define TOKENS 64
 
-/* Of this thread: the machine may be busy with something else. */
+/* Returns thread CPU time, which excludes other load on the machine. */
 static uint64_t cpu_ns(void)
 {
     struct timespec t;
@@ -28,7 +29,7 @@ static void make(const char *head, const char *element, int count)
         wire_n += (size_t)sprintf(wire + wire_n, "%s", element);
 }
 
-/* Nanoseconds for each of `count` things in the wire. */
+/* Returns the nanoseconds to parse each of the `count` elements in `wire`. */
 static double replies(unsigned long rounds, double count)
 {
     double best = 1e18;

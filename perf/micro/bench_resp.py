@@ -1,11 +1,10 @@
-"""RESP against hiredis-py 3, its C parser and packer: `what | ours | peer | ratio` (over 1: ours is faster).
+"""Compare the RESP parser and encoder with hiredis-py 3. A ratio above 1 means that fastcore is faster.
 
     python -m perf.micro.bench_resp [--rounds N] [--quick]
 
-A reply is fed and taken whole, as one read of a socket gives it; the reader is kept, as for a connection. The C figures
-are those of perf/micro/bench_resp.c, compiled here with the flags of setup.py; they have no peer: the request parser is what
-the key-value store reads with, its goal 600,000 requests a second of one core with everything else in them (80 ns would
-be 5 % of that).
+Each reply is fed in one piece to a long-lived reader, as on a connection. The C results come from bench_resp.c and have
+no peer. The key-value store uses that request parser and aims for 600,000 requests/s per core, so 80 ns are 5% of its
+budget.
 """
 
 from collections.abc import Callable
@@ -73,7 +72,7 @@ def packing(pack: Callable[[tuple[Any, ...]], bytes], command: tuple[Any, ...], 
 
 
 def pipelined(make: Callable[..., Any], count: int) -> Callable[[], None]:
-    """One feed of many replies, then take them all."""
+    """Feed `count` replies at once and then read them all."""
     wire = blob(b"x" * 100) * count
     reader = make()
 
@@ -87,7 +86,7 @@ def pipelined(make: Callable[..., Any], count: int) -> Callable[[], None]:
 
 
 def large(make: Callable[..., Any], size: int) -> Callable[[], None]:
-    """One string in pieces of 64 KB from a buffer that is used again, as redis-py reads."""
+    """Feed one string in 64 KB chunks from a reused buffer, as redis-py does."""
     piece = bytearray(65536)
 
     def run() -> None:
@@ -112,7 +111,7 @@ def serving(count: int) -> Callable[[], None]:
     return run
 
 
-def c_figures(bench: Bench) -> None:
+def c_results(bench: Bench) -> None:
     with cprogram.compiled("micro/bench_resp", "proto/resp/*.c") as program:
         lines = program(1 if bench.quick else 3)
     names = {
@@ -123,13 +122,13 @@ def c_figures(bench: Bench) -> None:
         "write_blob": "C, writing a string of 100 bytes",
     }
     for name, ns in lines:
-        bench.alone(names[name], "ns", float(ns))
+        bench.report(names[name], "ns", float(ns))
 
 
 def main() -> None:
     assert __doc__
     bench = microbench.start("resp", __doc__.splitlines()[0], {"hiredis": hiredis.__version__}, rounds=9)
-    budget = 20_000 if bench.quick else 2_000_000  # bytes of wire for each run
+    budget = 20_000 if bench.quick else 2_000_000  # Input bytes per run.
     for name, (wire, options) in REPLIES.items():
         times = max(budget // (len(wire) + 40), 1)
         contenders = {
@@ -157,7 +156,7 @@ def main() -> None:
         }
         bench.rate(f"pack {name}", times, contenders)
     bench.rate("requests into lists of bytes (SET, 100 bytes)", count, {"ours": serving(count)})
-    c_figures(bench)
+    c_results(bench)
     microbench.finish(bench)
 
 

@@ -1,13 +1,11 @@
-"""What a route table costs per request: ten routes against 10,000, per kind of rule.
+"""Compare the time per match with 10 routes and with 10,000 routes, for each kind of rule.
 
-    python perf/micro/bench_router.py
+    python -m perf.micro.bench_router
 
-Prints `table | ns per match with 10 routes | with 10,000 | ratio`. Both tables are asked 10,000 requests in a random
-order, 20 times over; measurements of the two are interleaved and the fastest round of each is shown, since noise only
-adds. Each request is an object of its own in both cases, as each request of a server is, so both pay for fetching it.
-The large table is asked for each of its routes equally often, so it pays for cache misses that real traffic, which has
-favourites, pays less of. The loop over requests is Cython: about 2 ns of it are in each figure. A whole proxied request
-costs some 20,000 ns.
+Prints `table | ns per match with 10 routes | with 10,000 | ratio`. Each table matches 10,000 distinct request objects
+in random order, 20 times. Rounds are interleaved and the fastest is reported, because noise only adds time. Requests
+are spread uniformly over the routes, so the large table has more CPU cache misses than with real, skewed traffic. Each
+result includes about 2 ns of loop overhead. For scale, a whole proxied request takes about 20,000 ns.
 """
 
 import random
@@ -28,11 +26,11 @@ SHAPES: dict[str, Shape] = {
         {"template": f"/api/service{i}/users/{{user}}/files/{{file}}", "methods": ["GET"]},
         ("GET", "api.example.com", f"/api/service{i}/users/{i * 7}/files/readme.txt"),
     ),
-    "host each": lambda i: (
+    "one host per route": lambda i: (
         {"prefix": "/", "hosts": [f"shop{i}.example.com"]},
         ("GET", f"shop{i}.example.com", "/cart/items/42"),
     ),
-    "wildcard host each": lambda i: (
+    "one wildcard per route": lambda i: (
         {"prefix": "/", "hosts": [f"*.tenant{i}.example.com"]},
         ("GET", f"www.tenant{i}.example.com", "/cart/items/42"),
     ),

@@ -1,5 +1,7 @@
-/* What the shared cache costs in C: prints "name ns" of CPU time per operation, the best of five runs. 64-byte keys,
- * 100-byte values. usage: bench_sharedcache LOOPS */
+/* Benchmarks the shared cache with 64-byte keys and 100-byte values. Prints the CPU time per operation as `name ns`
+ * lines, the best of five runs.
+ *
+ * usage: bench_sharedcache LOOPS */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -62,8 +64,8 @@ int main(int argc, char **argv)
 {
     static const struct {
         const char *name;
-        void (*act)(uint64_t i, uint64_t now);
-    } acts[] = {{"set", set}, {"hit", hit}, {"hot-hit", hot}, {"miss", miss}, {"set-evict", evict}};
+        void (*call)(uint64_t i, uint64_t now);
+    } operations[] = {{"set", set}, {"hit", hit}, {"hot-hit", hot}, {"miss", miss}, {"set-evict", evict}};
     uint64_t loops = argc > 1 ? strtoull(argv[1], NULL, 10) : 1000000, seed = 1;
     fc_cache_options o = {
         .capacity = 8 << 20, .item_max = 100000, .shards = 8, .block = 256, .tag_slots = 4096, .key = {1, 2}};
@@ -73,16 +75,16 @@ int main(int argc, char **argv)
         return 1;
     for (size_t i = 0; i < sizeof keys / 8; i++)
         ((uint64_t *)(void *)keys)[i] = fc_hash_next(&seed);
-    for (size_t a = 0; a < FC_ARRAY_LEN(acts); a++) {
+    for (size_t a = 0; a < FC_ARRAY_LEN(operations); a++) {
         double best = 0;
         for (int run = 0; run < RUNS; run++) {
             uint64_t now = fc_monotonic_ns(), begin = cpu_ns();
             for (uint64_t i = 0; i < loops; i++)
-                acts[a].act(i + (uint64_t)run * loops, now);
+                operations[a].call(i + (uint64_t)run * loops, now);
             double ns = (double)(cpu_ns() - begin) / (double)loops;
             best = run == 0 || ns < best ? ns : best;
         }
-        printf("%s %.1f\n", acts[a].name, best);
+        printf("%s %.1f\n", operations[a].name, best);
     }
     return 0;
 }

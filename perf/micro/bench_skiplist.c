@@ -1,6 +1,8 @@
-/* The skip list in C: ns of processor time per operation, `what ns` lines. Keys are 8 random bytes unless said
- * otherwise, values 8 bytes; look-ups ask in another random order than keys were inserted. usage: bench_skiplist
- * [keys] */
+/* Benchmarks the skip list. Prints the CPU time per operation as `name ns` lines.
+ *
+ * usage: bench_skiplist [keys]
+ *
+ * Values have 8 bytes. Lookups use a different random order than inserts. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -32,7 +34,7 @@ static size_t word_key(char *buf, uint64_t i)
     return 8;
 }
 
-/* A queue and a priority, a time, an id: the index of jobs. */
+/* Builds a key like those of the job index: queue and priority, time, ID. */
 static size_t job_key(char *buf, uint64_t i)
 {
     uint64_t words[3] = {__builtin_bswap64(i % 4), __builtin_bswap64(mix(i) >> 24), __builtin_bswap64(i)};
@@ -49,15 +51,15 @@ static size_t rising_key(char *buf, uint64_t i)
     return 8;
 }
 
-static void report(const char *kind, const char *what, uint64_t begin, uint64_t n)
+static void report(const char *kind, const char *label, uint64_t begin, uint64_t n)
 {
-    printf("%s-%s %.1f\n", kind, what, (double)(now_ns() - begin) / (double)n);
+    printf("%s-%s %.1f\n", kind, label, (double)(now_ns() - begin) / (double)n);
     fflush(stdout);
 }
 
-static void fail(const char *what)
+static void fail(const char *label)
 {
-    fprintf(stderr, "bench_skiplist: %s\n", what);
+    fprintf(stderr, "bench_skiplist: %s\n", label);
     exit(1);
 }
 
@@ -67,7 +69,7 @@ static void run(const char *kind, make_key *make, uint64_t n)
     fc_skiplist_cursor c;
     char buf[64];
     if (fc_skiplist_open(&l, 0, FC_SKIPLIST_MAX_BYTES) != 0)
-        fail("no memory");
+        fail("out of memory");
     uint64_t begin = now_ns();
     for (uint64_t i = 0; i < n; i++)
         if (fc_skiplist_put(&l, (fc_slice){buf, make(buf, i)}, (fc_slice){(char *)&i, 8}) != 1)
@@ -114,7 +116,7 @@ int main(int argc, char **argv)
 {
     uint64_t n = argc > 1 ? strtoull(argv[1], NULL, 10) : 1000000;
     if (n < 4)
-        fail("at least 4 keys");
+        fail("the number of keys must be at least 4");
     run("word", word_key, n);
     run("job", job_key, n);
     run("text", text_key, n);

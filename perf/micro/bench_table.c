@@ -1,7 +1,9 @@
-/* Cost of the storage engine below the store: memtable, tables, views. 16-byte keys, 100-byte values, one thread.
- * usage: bench_table [thousands of keys] [folder]; prints one line for each: what, ns.
- * Each figure is the best of three runs over all keys in random order: the minimum is what the code costs. Processor
- * time, not time passed: the files are in the page cache, and nothing waits. */
+/* Benchmarks memtables, tables and views on one thread, with 16-byte keys and 100-byte values.
+ *
+ * usage: bench_table [thousands of keys] [directory]
+ *
+ * Prints the nanoseconds per key of each operation, the best of three runs over all keys in random order. It measures
+ * CPU time, because the files are in the page cache and nothing blocks. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,18 +24,18 @@ static uint64_t cpu_ns(void)
 
 static const fc_hash_key HASH = {11, 22};
 static uint64_t keys;
-static uint32_t *order;   /* a permutation: keys are asked and put in random order */
-static char values[4096]; /* a value is a piece of it, another for each key */
+static uint32_t *order;   /* Random order in which keys are inserted and looked up. */
+static char values[4096]; /* Each value is a slice of this buffer. */
 
-static void must(bool what)
+static void must(bool ok)
 {
-    if (!what) {
+    if (!ok) {
         fprintf(stderr, "bench_table: a call failed\n");
         exit(1);
     }
 }
 
-/* Even numbers are there, odd ones are not. */
+/* Formats key number `i`. Only even keys are inserted. */
 static fc_slice key_of(uint64_t i, char out[24])
 {
     for (int k = 15; k >= 0; k--, i /= 10)
@@ -43,18 +45,18 @@ static fc_slice key_of(uint64_t i, char out[24])
 
 static void shuffle(void)
 {
-    uint64_t chance = 1;
+    uint64_t rng = 1;
     for (uint64_t i = 0; i < keys; i++)
         order[i] = (uint32_t)i;
     for (uint64_t i = keys - 1; i > 0; i--) {
-        uint64_t k = fc_hash_next(&chance) % (i + 1);
+        uint64_t k = fc_hash_next(&rng) % (i + 1);
         uint32_t t = order[i];
         order[i] = order[k];
         order[k] = t;
     }
 }
 
-static void report(const char *what, uint64_t ns) { printf("%-28s %8.1f\n", what, (double)ns / (double)keys); }
+static void report(const char *label, uint64_t ns) { printf("%-28s %8.1f\n", label, (double)ns / (double)keys); }
 
 static fc_memtable *fill(uint64_t *ns)
 {
@@ -76,8 +78,8 @@ static uint64_t get_all(const fc_memtable *m, fc_table *t, uint64_t odd)
     for (uint64_t i = 0; i < keys; i++) {
         fc_lookup l = fc_lookup_of(key_of(2ull * order[i] + odd, buf), FC_SEQ_MAX, 0, &HASH);
         fc_found found;
-        int answer = m ? fc_memtable_get(m, &l, &found) : fc_table_get(t, &l, &found);
-        must(answer == (odd ? FC_ABSENT : FC_FOUND));
+        int result = m ? fc_memtable_get(m, &l, &found) : fc_table_get(t, &l, &found);
+        must(result == (odd ? FC_ABSENT : FC_FOUND));
         fc_block_release(found.block);
     }
     return cpu_ns() - begin;
@@ -100,7 +102,7 @@ static uint64_t build(fc_disk *disk, const fc_memtable *m, const fc_table_option
 {
     fc_table_writer *w;
     fc_table_properties p;
-    fc_disk_remove(disk, "bench.tbl"); /* of the run before, if there was one */
+    fc_disk_remove(disk, "bench.tbl"); /* Left over from the previous run, if any. */
     uint64_t begin = cpu_ns();
     must(fc_table_writer_open(disk, "bench.tbl", o, &w) == 0);
     fc_iter *it = fc_memtable_iter(m, NULL);
@@ -113,35 +115,35 @@ static uint64_t build(fc_disk *disk, const fc_memtable *m, const fc_table_option
     return cpu_ns() - begin;
 }
 
-#define BEST(what, expression)                 \
+#define BEST(label, expression)                \
     do {                                       \
         uint64_t best = UINT64_MAX;            \
         for (int run = 0; run < RUNS; run++) { \
             uint64_t ns = (expression);        \
             best = ns < best ? ns : best;      \
         }                                      \
-        report(what, best);                    \
+        report(label, best);                   \
     } while (0)
 
 static void bench_table(fc_disk *disk, const fc_memtable *m, const fc_table_options *o, const char *name)
 {
-    char what[64];
+    char label[64];
     uint64_t bytes = 0;
     fc_block_cache *cache = fc_block_cache_new(keys * 300 + (8 << 20), 0);
     fc_table *t;
-    snprintf(what, sizeof what, "%s build", name);
-    BEST(what, build(disk, m, o, &bytes));
-    printf("%-28s %8.1f\n", "  bytes a key", (double)bytes / (double)keys);
+    snprintf(label, sizeof label, "%s build", name);
+    BEST(label, build(disk, m, o, &bytes));
+    printf("%-28s %8.1f\n", "  bytes per key", (double)bytes / (double)keys);
     must(fc_table_open(disk, "bench.tbl", cache, o->codecs, NULL, &t) == 0);
-    walk(fc_source_table(t, NULL), false); /* into the cache */
-    snprintf(what, sizeof what, "%s get present", name);
-    BEST(what, get_all(NULL, t, 0));
-    snprintf(what, sizeof what, "%s get absent", name);
-    BEST(what, get_all(NULL, t, 1));
-    snprintf(what, sizeof what, "%s scan", name);
-    BEST(what, walk(fc_source_table(t, NULL), false));
-    snprintf(what, sizeof what, "%s scan back", name);
-    BEST(what, walk(fc_source_table(t, NULL), true));
+    walk(fc_source_table(t, NULL), false); /* Warm the block cache. */
+    snprintf(label, sizeof label, "%s get present", name);
+    BEST(label, get_all(NULL, t, 0));
+    snprintf(label, sizeof label, "%s get absent", name);
+    BEST(label, get_all(NULL, t, 1));
+    snprintf(label, sizeof label, "%s scan", name);
+    BEST(label, walk(fc_source_table(t, NULL), false));
+    snprintf(label, sizeof label, "%s scan back", name);
+    BEST(label, walk(fc_source_table(t, NULL), true));
     fc_table_close(t);
     fc_block_cache_free(cache);
 }
@@ -149,14 +151,14 @@ static void bench_table(fc_disk *disk, const fc_memtable *m, const fc_table_opti
 int main(int argc, char **argv)
 {
     keys = (argc > 1 ? strtoull(argv[1], NULL, 10) : 1000) * 1000;
-    const char *folder = argc > 2 ? argv[2] : "/tmp/fc_bench_table";
+    const char *directory = argc > 2 ? argv[2] : "/tmp/fc_bench_table";
     order = malloc(keys * sizeof *order);
     fc_disk *disk;
     fc_codecs codecs;
-    must(keys > 0 && order && fc_disk_open(folder, true, &disk) == 0);
+    must(keys > 0 && order && fc_disk_open(directory, true, &disk) == 0);
     fc_codecs_open(&codecs);
     shuffle();
-    for (size_t i = 0; i < sizeof values; i++) /* half of it compresses */
+    for (size_t i = 0; i < sizeof values; i++) /* Half of the bytes are compressible. */
         values[i] = (char)(i % 16 < 8 ? 'v' : fc_hash_mix(i));
     uint64_t best = UINT64_MAX, ns;
     fc_memtable *m = NULL;
@@ -166,7 +168,7 @@ int main(int argc, char **argv)
         best = ns < best ? ns : best;
     }
     report("memtable put", best);
-    printf("%-28s %8.1f\n", "  bytes a key", (double)fc_memtable_bytes(m) / (double)keys);
+    printf("%-28s %8.1f\n", "  bytes per key", (double)fc_memtable_bytes(m) / (double)keys);
     BEST("memtable get present", get_all(m, NULL, 0));
     BEST("memtable get absent", get_all(m, NULL, 1));
     BEST("memtable scan", walk(fc_source_memtable(m, NULL), false));
@@ -181,7 +183,7 @@ int main(int argc, char **argv)
     fc_codecs_close(&codecs);
     fc_disk_remove(disk, "bench.tbl");
     fc_disk_close(disk);
-    rmdir(folder);
+    rmdir(directory);
     free(order);
     return 0;
 }

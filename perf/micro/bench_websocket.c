@@ -1,4 +1,4 @@
-/* What WebSocket frames cost in C: name, figure, unit a line. Built and run by bench_websocket.py. */
+/* Benchmarks WebSocket framing. Prints `name value unit` lines for bench_websocket.py. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -21,17 +21,17 @@ static char a[SIZE + 64], b[SIZE + 64];
 
 typedef void work(unsigned loops, int arg);
 
-/* Best of the rounds, in ns for one loop. */
+/* Returns the nanoseconds per iteration of the fastest round. */
 static double best(work *f, unsigned loops, int arg)
 {
-    double least = 1e18;
+    double best_ns = 1e18;
     for (int round = 0; round < ROUNDS; round++) {
         uint64_t begin = now_ns();
         f(loops, arg);
         double ns = (double)(now_ns() - begin) / loops;
-        least = ns < least ? ns : least;
+        best_ns = ns < best_ns ? ns : best_ns;
     }
-    return least;
+    return best_ns;
 }
 
 static void copy(unsigned loops, int unused)
@@ -67,7 +67,7 @@ static void check_text(unsigned loops, int unused)
 static size_t frame_size;
 static fc_ws_reader reader;
 
-/* Unmasking in place undoes itself: every second turn the payload is not masked, which costs the same. */
+/* Unmasking is an in-place XOR, so the payload alternates between masked and unmasked. Both cost the same. */
 static void parse(unsigned loops, int unused)
 {
     (void)unused;

@@ -1,11 +1,11 @@
-"""WebSocket frames in C and from Python: `what | ours | peer | ratio` (a ratio over 1: we are faster).
+"""Benchmark WebSocket framing in C and from Python. A ratio above 1 means that fastcore is faster.
 
     python -m perf.micro.bench_websocket [--rounds N] [--quick]
 
-Goals: parsing and building masked 256-byte frames at least 5 times wsproto, like for like (its frame layer against
-pieces, its connection against messages); masking 64 KB at the speed of memcpy. wsproto masks in Python; websockets has
-a C function for masking and is shown at its best, its frame layer alone. Peers draw a key for each frame as they always
-do (os.urandom or secrets). The C figures are best of nine; those with a peer are medians of interleaved rounds.
+The goals are to parse and build masked 256-byte frames at least 5 times as fast as the equivalent layer of wsproto, and
+to mask 64 KB at memcpy speed. wsproto masks in Python. websockets masks in C, and only its frame layer is timed. Both
+generate a masking key per frame (os.urandom or secrets). The C results are the best of nine runs; the others are
+medians of interleaved rounds.
 """
 
 import importlib.metadata
@@ -100,12 +100,15 @@ def ours_text(stream: bytes) -> Callable[[], None]:
     return run
 
 
-def c_figures() -> Iterator[tuple[str, float, str]]:
-    """Name, figure and unit, from the C program."""
-    sources = [f"proto/{name}.c" for name in ("mask", "utf8", "deflate", "websocket", "websocket_build", "ws_reader")]
+def c_results() -> Iterator[tuple[str, float, str]]:
+    """Run the C benchmark and yield (name, value, unit)."""
+    sources = [
+        "proto/utf8.c",
+        *(f"proto/websocket/{name}.c" for name in ("mask", "deflate", "parser", "writer", "reader")),
+    ]
     with cprogram.compiled("micro/bench_websocket", *sources) as program:
-        for name, figure, unit in program():
-            yield name, float(figure), unit
+        for name, value, unit in program():
+            yield name, float(value), unit
 
 
 def parsing(bench: microbench.Bench, count: int) -> None:
@@ -126,7 +129,7 @@ def parsing(bench: microbench.Bench, count: int) -> None:
         {"ours": times(count, ours_text(text)), "wsproto": times(count, wsproto_messages(text))},
     )
     bench.rate(
-        "parse, 256 bytes binary, 64 in a feed",
+        "parse, 256 bytes binary, 64 frames per feed",
         count,
         {
             "ours": times(count // 64, ours(one * 64)),
@@ -193,7 +196,7 @@ def building(bench: microbench.Bench, count: int) -> None:
 
 def deflating(bench: microbench.Bench, count: int) -> None:
     params = Deflate()
-    encoder, theirs = Encoder(deflate=params), WebsocketsDeflate(False, False, 15, 15)
+    encoder, peer = Encoder(deflate=params), WebsocketsDeflate(False, False, 15, 15)
     data = JSON.encode()
     bench.rate(
         f"compress, {len(data)} bytes of JSON, context takeover",
@@ -201,33 +204,33 @@ def deflating(bench: microbench.Bench, count: int) -> None:
         {
             "ours": times(count, lambda: encoder.text(data)),
             "websockets": times(
-                count, lambda: Frame(WebsocketsOpcode.TEXT, data).serialize(mask=False, extensions=[theirs])
+                count, lambda: Frame(WebsocketsOpcode.TEXT, data).serialize(mask=False, extensions=[peer])
             ),
         },
     )
     no_context = Deflate(server_no_context_takeover=True)
-    alone = WebsocketsDeflate(False, True, 15, 15)
+    peer_no_context = WebsocketsDeflate(False, True, 15, 15)
     frame = PreparedMessage(data).frame(no_context)
     bench.rate(
-        "expand it, no context takeover",
+        "decompress, no context takeover",
         count,
         {
             "ours": times(count, ours(frame, role="client", deflate=no_context)),
             "websockets": times(count, websockets_frames(frame, 1, False, WebsocketsDeflate(True, False, 15, 15))),
         },
     )
-    kept = Encoder(deflate=no_context, keep_memory=True)
-    given_back = Encoder(deflate=no_context)
+    reused = Encoder(deflate=no_context, keep_memory=True)
+    freed = Encoder(deflate=no_context)
     small = Encoder(deflate=Deflate(server_no_context_takeover=True, server_max_window_bits=10), mem_level=3)
     bench.rate(
-        "compress it alone, memory kept",
+        "compress, no context takeover, compressor reused",
         count,
         {
-            "ours": times(count, lambda: kept.text(data)),
-            "ours, memory given back": times(count, lambda: given_back.text(data)),
-            "ours, memory given back, 10 bits and mem_level 3": times(count, lambda: small.text(data)),
+            "ours": times(count, lambda: reused.text(data)),
+            "ours, compressor freed": times(count, lambda: freed.text(data)),
+            "ours, compressor freed, 10 bits and mem_level 3": times(count, lambda: small.text(data)),
             "websockets": times(
-                count, lambda: Frame(WebsocketsOpcode.TEXT, data).serialize(mask=False, extensions=[alone])
+                count, lambda: Frame(WebsocketsOpcode.TEXT, data).serialize(mask=False, extensions=[peer_no_context])
             ),
         },
     )
@@ -235,9 +238,9 @@ def deflating(bench: microbench.Bench, count: int) -> None:
 
 def main() -> None:
     versions = {name: importlib.metadata.version(name) for name in ("websockets", "wsproto")}
-    bench = microbench.start("websocket", "cost of WebSocket frames", versions)
-    for name, figure, unit in c_figures():
-        bench.alone(f"C, {name}", unit, figure)
+    bench = microbench.start("websocket", "benchmark WebSocket framing", versions)
+    for name, value, unit in c_results():
+        bench.report(f"C, {name}", unit, value)
     count = 256 if bench.quick else 8192
     parsing(bench, count)
     building(bench, count)

@@ -8,7 +8,7 @@ STEPS = 100_000
 SLOWEST_KEPT = 20
 
 
-class Times:
+class LatencyHistogram:
     """Call durations, in 100 ns buckets up to 10 ms and exact above that, so that 50 million calls fit in memory."""
 
     def __init__(self) -> None:
@@ -22,7 +22,7 @@ class Times:
         else:
             self.slow.append(ns)
 
-    def figures(self) -> dict[str, Any]:
+    def summary(self) -> dict[str, Any]:
         """Return the number of calls, and the percentiles and slowest durations in milliseconds."""
         total = sum(self.counts) + len(self.slow)
         slow = sorted(self.slow)

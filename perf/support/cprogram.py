@@ -31,8 +31,8 @@ def built(name: str, *sources: str, flags: Sequence[str | Path] = ()) -> Iterato
         if not found:
             raise ValueError(f"perf/{name}.c: there is no cext/{pattern}")
         files += found
-    with tempfile.TemporaryDirectory() as folder:
-        program = Path(folder, Path(name).name)
+    with tempfile.TemporaryDirectory() as directory:
+        program = Path(directory, Path(name).name)
         command = [
             "cc",
             *CFLAGS,

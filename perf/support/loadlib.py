@@ -112,13 +112,13 @@ class Service:
 
 
 @contextmanager
-def running(service: Service, folder: Path) -> Iterator[Service]:
+def running(service: Service, directory: Path) -> Iterator[Service]:
     """Start the service on its core, wait until it listens, and stop it when the block exits."""
-    log = folder / f"{service.name.replace('/', '-')}.log"
+    log = directory / f"{service.name.replace('/', '-')}.log"
     with log.open("wb") as out:
         service.process = subprocess.Popen(
             ["taskset", "-c", str(service.core), *service.command],
-            cwd=folder,
+            cwd=directory,
             env={**os.environ, **service.environ},
             stdout=out,
             stderr=subprocess.STDOUT,
@@ -155,11 +155,11 @@ def _wait_for(service: Service, log: Path) -> None:
 
 
 @contextmanager
-def workplace() -> Iterator[Path]:
+def temp_directory() -> Iterator[Path]:
     """Yield a temporary directory for settings and logs, in memory if possible so that the disk is not measured."""
     parent = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108
-    with tempfile.TemporaryDirectory(prefix="fastcore-perf-", dir=parent) as folder:
-        yield Path(folder)
+    with tempfile.TemporaryDirectory(prefix="fastcore-perf-", dir=parent) as directory:
+        yield Path(directory)
 
 
 def fastcore_command() -> list[str]:
@@ -276,7 +276,7 @@ def cost(service: Service, load: Callable[[], Load]) -> Cost:
     return Cost(seen, cpu_seconds(service.pid) - before)
 
 
-def in_turns(services: Sequence[_Named], pairs: int, measure: Callable[[_Named], _T]) -> dict[str, list[_T]]:
+def interleave(services: Sequence[_Named], pairs: int, measure: Callable[[_Named], _T]) -> dict[str, list[_T]]:
     """Measure each service `pairs` times, interleaved so that machine noise affects all alike.
 
     Every second round runs in reverse order, so that no service benefits from running first.
@@ -303,7 +303,7 @@ class Row:
 
     def __str__(self) -> str:
         what = f"{self.what}, {self.unit}" if self.unit else self.what
-        return f"{what} | {shown(self.ours)} | {shown(self.peer)} | {self.ratio:.2f}"
+        return f"{what} | {format_number(self.ours)} | {format_number(self.peer)} | {self.ratio:.2f}"
 
 
 HEADER = "what | ours | peer | ratio"
@@ -318,7 +318,7 @@ def _ratio(over: float, under: float) -> float:
     return over / under if under else float("inf")
 
 
-def shown(value: float) -> str:
+def format_number(value: float) -> str:
     """Format a number with at least three significant digits: 41234, 85.2, 1.27."""
     return f"{value:.0f}" if abs(value) >= 1000 else f"{value:.3g}"
 

@@ -19,7 +19,7 @@ from perf.support.loadlib import Row
 Contender = Callable[[], object]
 
 
-def in_turns_ns(
+def time_interleaved(
     contenders: Mapping[str, Contender], rounds: int, before: Mapping[str, Contender] | None = None
 ) -> dict[str, list[int]]:
     """Return the CPU nanoseconds of each run of each contender, after one warm-up round and without garbage collection.
@@ -27,7 +27,7 @@ def in_turns_ns(
     Args:
         before: An untimed set-up function for each contender, which is called before each run.
     """
-    taken: dict[str, list[int]] = {name: [] for name in contenders}
+    durations: dict[str, list[int]] = {name: [] for name in contenders}
     enabled = gc.isenabled()
     gc.disable()
     try:
@@ -38,12 +38,12 @@ def in_turns_ns(
                 begin = time.thread_time_ns()
                 contenders[name]()
                 if round_number >= 0:
-                    taken[name].append(time.thread_time_ns() - begin)
+                    durations[name].append(time.thread_time_ns() - begin)
             gc.collect()
     finally:
         if enabled:
             gc.enable()
-    return taken
+    return durations
 
 
 @dataclass
@@ -63,7 +63,7 @@ class Bench:
 
     def rate(
         self,
-        what: str,
+        label: str,
         operations: int,
         contenders: Mapping[str, Contender],
         before: Mapping[str, Contender] | None = None,
@@ -71,19 +71,19 @@ class Bench:
         """Measure millions of operations per second, and add a row that compares the first contender with each other
         one.
         """
-        taken = in_turns_ns(contenders, self.rounds, before)
-        self.raw[what] = {"operations": operations, "ns": taken}
-        rates = {name: [operations * 1e3 / ns for ns in runs] for name, runs in taken.items()}
+        durations = time_interleaved(contenders, self.rounds, before)
+        self.raw[label] = {"operations": operations, "ns": durations}
+        rates = {name: [operations * 1e3 / ns for ns in runs] for name, runs in durations.items()}
         (_, ours), *peers = rates.items()
-        for name, theirs in peers:
-            self.add(loadlib.row(f"{what} (peer: {name})", "M/s", ours, theirs))
+        for name, peer_values in peers:
+            self.add(loadlib.row(f"{label} (peer: {name})", "M/s", ours, peer_values))
         if not peers:
-            self.alone(what, "M/s", statistics.median(ours))
+            self.report(label, "M/s", statistics.median(ours))
 
-    def alone(self, what: str, unit: str, value: float) -> None:
+    def report(self, label: str, unit: str, value: float) -> None:
         """Report a result that has no peer to compare with."""
-        print(f"{what}, {unit} | {loadlib.shown(value)} | - | -", flush=True)
-        self.raw[what] = {"unit": unit, "value": value}
+        print(f"{label}, {unit} | {loadlib.format_number(value)} | - | -", flush=True)
+        self.raw[label] = {"unit": unit, "value": value}
 
 
 def start(name: str, description: str, versions: Mapping[str, str], rounds: int = 7) -> Bench:
@@ -95,9 +95,9 @@ def start(name: str, description: str, versions: Mapping[str, str], rounds: int 
     parser.add_argument(
         "--quick", action="store_true", help="smoke test with the shortest runs; the results are not meaningful"
     )
-    chosen = parser.parse_args()
+    args = parser.parse_args()
     print(loadlib.HEADER)
-    return Bench(name, 1 if chosen.quick else chosen.rounds, chosen.quick, versions)
+    return Bench(name, 1 if args.quick else args.rounds, args.quick, versions)
 
 
 def finish(bench: Bench) -> None:

@@ -1,11 +1,11 @@
-"""More load than an upstream can bear: what becomes of it, with adaptive concurrency and without.
+"""Measure an overloaded upstream with and without adaptive concurrency limiting.
 
-usage: python -m perf.load.gateway.overload [--seconds S] [--pairs N] [--times X]
+usage: python -m perf.load.gateway.overload [--seconds S] [--pairs N] [--load-factor X]
 
-The target answers so many requests at a time, each after 10 ms of service; what else comes waits in its queue, as at a
-server with a pool of threads. First its peak is measured (closed loop), then it gets `--times` as much in an open loop,
-a tenth of it on a route of high importance and the rest on one of low. Rows: answers a second against the peak, and p99
-of the important requests against what they take without load. What this does not show: a target whose capacity changes.
+The upstream models a thread pool: it serves 16 requests concurrently in 10 ms each, and queues the rest. Its peak rate
+is measured in a closed loop. It then gets X times that rate in an open loop, 10% on a high-importance route and the
+rest on a low-importance one. The rows compare goodput with the peak, and the p99 of important requests with their
+unloaded p99. Not covered: an upstream whose capacity changes.
 """
 
 import argparse
@@ -20,22 +20,22 @@ from perf.load.gateway import proxies
 from perf.support import loadlib
 from perf.support.loadlib import LOAD_CORE, ROOT, SOURCES, Service
 
-AT_ONCE = 16
+POOL_SIZE = 16
 SERVICE_SECONDS = 0.01
-ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
 async def serve(port: int) -> None:
-    """The target: a pool of AT_ONCE, and a queue without end before it."""
-    places = asyncio.Semaphore(AT_ONCE)
+    """Run the upstream, with POOL_SIZE concurrent requests and an unbounded queue."""
+    permits = asyncio.Semaphore(POOL_SIZE)
 
     async def connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
             try:
                 await reader.readuntil(b"\r\n\r\n")
-                async with places:
+                async with permits:
                     await asyncio.sleep(SERVICE_SECONDS)
-                writer.write(ANSWER)
+                writer.write(RESPONSE)
                 await writer.drain()
             except (OSError, asyncio.IncompleteReadError):
                 writer.close()
@@ -58,14 +58,14 @@ routes:
 """
 
 
-def gateway(folder: Path, name: str, target: int, adaptive: bool) -> Service:
+def gateway(directory: Path, name: str, target: int, adaptive: bool) -> Service:
     port, control = loadlib.free_port(), loadlib.free_port()
-    file = folder / f"{name}.yaml"
+    file = directory / f"{name}.yaml"
     file.write_text(settings(target, port, control, adaptive))
     return Service(name, [*loadlib.fastcore_command(), "gateway", "-c", str(file)], port, environ=SOURCES)
 
 
-def offered(service: Service, path: str, rate: int, seconds: float, connections: int) -> "subprocess.Popen[str]":
+def start_load(service: Service, path: str, rate: int, seconds: float, connections: int) -> "subprocess.Popen[str]":
     url = f"http://127.0.0.1:{service.port}{path}"
     options = [
         "-c",
@@ -90,54 +90,56 @@ def offered(service: Service, path: str, rate: int, seconds: float, connections:
 
 
 def report(process: "subprocess.Popen[str]") -> tuple[float, float]:
-    """Answers with 2xx a second, and p99 of all in ms."""
+    """Return the 2xx responses per second, and the p99 of all responses in milliseconds."""
     found = json.loads(process.communicate()[0])
     return found["status_classes"]["2xx"] / found["seconds"], (found["latency_us"] or {"p99": 0})["p99"] / 1000
 
 
 def main(argv: list[str] | None = None) -> None:
-    parser = argparse.ArgumentParser(description="more load than an upstream can bear")
+    parser = argparse.ArgumentParser(description="measure the gateway with an overloaded upstream")
     parser.add_argument("--seconds", type=float, default=10, help="length of one run (10)")
-    parser.add_argument("--pairs", type=int, default=5, help="runs of each, in turns (5)")
-    parser.add_argument("--times", type=float, default=3, help="of the target's peak (3)")
+    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument(
+        "--load-factor", type=float, default=3, help="offered load as a multiple of the upstream's peak rate (3)"
+    )
     parser.add_argument("--target", type=int, help=argparse.SUPPRESS)
-    chosen = parser.parse_args(argv)
-    if chosen.target:
-        asyncio.run(serve(chosen.target))
+    args = parser.parse_args(argv)
+    if args.target:
+        asyncio.run(serve(args.target))
         return
     rows = []
     raw: dict[str, object] = {}
-    with loadlib.workplace() as folder, ExitStack() as stack:
+    with loadlib.temp_directory() as directory, ExitStack() as stack:
         port = loadlib.free_port()
         command = [sys.executable, "-m", "perf.load.gateway.overload", "--target", str(port)]
         target = Service("target", command, port, core=LOAD_CORE, environ={"PYTHONPATH": f"{ROOT}:{ROOT / 'src'}"})
-        stack.enter_context(loadlib.running(target, folder))
-        services = [gateway(folder, "adaptive", port, True), gateway(folder, "without", port, False)]
+        stack.enter_context(loadlib.running(target, directory))
+        services = [gateway(directory, "adaptive", port, True), gateway(directory, "without", port, False)]
         for service in services:
-            stack.enter_context(loadlib.running(service, folder))
-        peaks, alone = [], []
+            stack.enter_context(loadlib.running(service, directory))
+        peaks, baseline = [], []
         goodput: dict[str, list[float]] = {service.name: [] for service in services}
         important: dict[str, list[float]] = {service.name: [] for service in services}
-        for _ in range(chosen.pairs):
-            peak = loadlib.bench(f"http://127.0.0.1:{services[1].port}/", "-c", str(AT_ONCE * 2), "-d", "3s").rate
+        for _ in range(args.pairs):
+            peak = loadlib.bench(f"http://127.0.0.1:{services[1].port}/", "-c", str(POOL_SIZE * 2), "-d", "3s").rate
             peaks.append(peak)
-            rate = round(peak * chosen.times)
-            alone.append(report(offered(services[0], "/high", max(1, rate // 100), 3, 4))[1])
+            rate = round(peak * args.load_factor)
+            baseline.append(report(start_load(services[0], "/high", max(1, rate // 100), 3, 4))[1])
             for service in services:
-                high = offered(service, "/high", rate // 10, chosen.seconds, 256)
-                low = offered(service, "/", rate - rate // 10, chosen.seconds, 1024)
+                high = start_load(service, "/high", rate // 10, args.seconds, 256)
+                low = start_load(service, "/", rate - rate // 10, args.seconds, 1024)
                 (good, p99), (rest, _) = report(high), report(low)
                 goodput[service.name].append(good + rest)
                 important[service.name].append(p99)
     for name in goodput:
-        what = f"{name}: {chosen.times:g} times the peak (peer: the peak)"
-        rows.append(loadlib.row(what, "answers a second", goodput[name], peaks))
-        what = f"{name}: important requests beside it (peer: without load)"
-        rows.append(loadlib.row(what, "p99 in ms", important[name], alone, less_is_better=True))
+        title = f"{name}: {args.load_factor:g} times the peak (peer: the peak)"
+        rows.append(loadlib.row(title, "2xx responses/s", goodput[name], peaks))
+        title = f"{name}: important requests during overload (peer: without load)"
+        rows.append(loadlib.row(title, "p99 in ms", important[name], baseline, less_is_better=True))
     print(loadlib.HEADER)
     for row in rows:
         print(row)
-    raw |= {"peaks": peaks, "alone": alone, "goodput": goodput, "important": important}
+    raw |= {"peaks": peaks, "baseline": baseline, "goodput": goodput, "important": important}
     file = loadlib.write_results("overload", rows, raw, proxies.versions())
     print(f"raw results: {Path(file).relative_to(loadlib.ROOT)}", file=sys.stderr)
 

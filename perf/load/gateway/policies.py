@@ -1,16 +1,15 @@
-"""What the gateway's policies cost: `what | ours | peer | ratio`.
+"""Measure the overhead of the gateway's policies.
 
-usage: python -m perf.load.gateway.policies [--seconds S] [--pairs N] [--only WORDS] [--list]
+usage: python -m perf.load.gateway.policies [--seconds S] [--pairs N] [--only NAMES] [--list]
 
-  all-on   everything there is at once (a JWT that has been seen, a limit for its user, metrics, access log, trace
-           context) against our bare proxy and against nginx, which proxies and does nothing else; 64 connections
-  tokens   other traffic at a fixed rate while never-seen JWTs (ES256) come at --tokens a second: its p99 against the
-           same without them, and how many of them were admitted
-  cached   answers out of the response cache, 99 bytes and 10 KB, against nginx proxy_cache with its files in memory; 64
-           connections, and what that is a second by the clock
+  all-on   A cached JWT, a per-user rate limit, metrics, access log and trace context on 64 connections,
+           compared with the gateway and nginx as plain proxies.
+  tokens   p99 of fixed-rate traffic with and without --tokens uncached ES256 JWTs per second,
+           and the rate at which those are admitted.
+  cached   Cache hits of 99 bytes and 10 KB on 64 connections, compared with nginx's proxy_cache on tmpfs.
 
-One worker on one core; backend and generators on another. As in perf.load.gateway.http1 the figure is requests per server
-CPU-second. What this does not show: JWKS over a network, many users, several workers.
+One worker runs on one core; the backend and generators share another. The main result is requests per server
+CPU-second. Not covered: JWKS over a network, many users, multiple workers.
 """
 
 import argparse
@@ -34,23 +33,23 @@ from perf.support import loadlib
 from perf.support.loadlib import LOAD_CORE, ROOT, SOURCES, Service
 
 ISSUER = "https://issuer.example"
-OTHER_RATE = 5_000  # requests a second of traffic that has nothing to do with new tokens
-FAR = 4_000_000_000  # when tokens expire: 2096
+BACKGROUND_RATE = 5_000  # Requests per second with an already cached token.
+TOKEN_EXPIRY = 4_000_000_000  # Unix time in the year 2096.
 
 
 class Issuer:
-    """Signs tokens with ES256; its public key lies in a file, as the gateway reads it."""
+    """Signs ES256 tokens, and writes its public key to a file for the gateway."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self.file = folder / "issuer.pem"
+        self.file = directory / "issuer.pem"
         public = self._key.public_key()
         self.file.write_bytes(
             public.public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
         )
 
     def token(self, subject: str) -> str:
-        claims = {"iss": ISSUER, "sub": subject, "exp": FAR, "jti": secrets.token_hex(8)}
+        claims = {"iss": ISSUER, "sub": subject, "exp": TOKEN_EXPIRY, "jti": secrets.token_hex(8)}
         return jwt.encode(claims, self._key, algorithm="ES256")
 
     def settings(self) -> str:
@@ -64,29 +63,29 @@ auth:
 
 
 def all_on(bench: Bench, _: argparse.Namespace) -> None:
-    with loadlib.workplace() as folder, ExitStack() as stack:
-        issuer = Issuer(folder)
-        backend = stack.enter_context(loadlib.running(proxies.backend(folder), folder))
+    with loadlib.temp_directory() as directory, ExitStack() as stack:
+        issuer = Issuer(directory)
+        backend = stack.enter_context(loadlib.running(proxies.backend(directory), directory))
         policies = f"""\
 {issuer.settings()}
 rate_limits: {{each: {{rate: 100000000, by: [user], send_headers: always}}}}
 tracing: {{sample: 0.01}}
 """
-        everything = proxies.gateway(
-            folder,
+        with_policies = proxies.gateway(
+            directory,
             "all-on",
             backend.port,
             '  - {path: "/", upstream: backend, auth: issuer, rate_limits: [each]}',
             access_log=True,
             settings=policies,
         )
-        bare = proxies.fastcore(folder, backend.port, access_log=False)
+        bare = proxies.fastcore(directory, backend.port, access_log=False)
         bare.name = "bare"
-        services = [everything, bare, proxies.nginx(folder, backend.port, access_log=False)]
-        header = f"Authorization: Bearer {issuer.token('somebody')}"
-        headers = {everything.name: [header]}
+        services = [with_policies, bare, proxies.nginx(directory, backend.port, access_log=False)]
+        header = f"Authorization: Bearer {issuer.token('testuser')}"
+        headers = {with_policies.name: [header]}
         for service in services:
-            stack.enter_context(loadlib.running(service, folder))
+            stack.enter_context(loadlib.running(service, directory))
             loadlib.wrk(service.url, 8, 1, headers=headers.get(service.name, ()))
         bench.per_cpu_second(
             "all policies on, 99 bytes, 64 connections",
@@ -96,39 +95,39 @@ tracing: {{sample: 0.01}}
 
 
 def tokens(bench: Bench, options: argparse.Namespace) -> None:
-    with loadlib.workplace() as folder, ExitStack() as stack:
-        issuer = Issuer(folder)
-        backend = stack.enter_context(loadlib.running(proxies.backend(folder), folder))
+    with loadlib.temp_directory() as directory, ExitStack() as stack:
+        issuer = Issuer(directory)
+        backend = stack.enter_context(loadlib.running(proxies.backend(directory), directory))
         service = proxies.gateway(
-            folder,
+            directory,
             "tokens",
             backend.port,
             '  - {path: "/", upstream: backend, auth: issuer}\n  - {path: "/open", upstream: backend}',
             settings=issuer.settings(),
         )
-        stack.enter_context(loadlib.running(service, folder))
+        stack.enter_context(loadlib.running(service, directory))
         other = f"http://127.0.0.1:{service.port}/"
         seen = f"Authorization: Bearer {issuer.token('known')}"
-        load = ("-c", "16", "-d", f"{bench.seconds}s", "-w", "500ms", "-R", str(OTHER_RATE), "-H", seen)
-        alone, beside, admitted = [], [], []
+        load = ("-c", "16", "-d", f"{bench.seconds}s", "-w", "500ms", "-R", str(BACKGROUND_RATE), "-H", seen)
+        baseline, loaded, admitted = [], [], []
         for _ in range(bench.pairs):
-            alone.append(loadlib.bench(other, *load).p99_ms)
-            made = "\n".join(issuer.token(f"user{i}") for i in range(int(options.tokens * (bench.seconds + 1.5))))
-            with _stream(folder, service, options.tokens, made) as stream:
-                beside.append(loadlib.bench(other, *load).p99_ms)
+            baseline.append(loadlib.bench(other, *load).p99_ms)
+            new_tokens = "\n".join(issuer.token(f"user{i}") for i in range(int(options.tokens * (bench.seconds + 1.5))))
+            with _stream(directory, service, options.tokens, new_tokens) as stream:
+                loaded.append(loadlib.bench(other, *load).p99_ms)
                 report = json.loads(stream.communicate()[0])
             admitted.append(report["admitted"] / report["seconds"])
             if report["refused"]:
                 print(f"note: {report['refused']} new tokens were refused", file=sys.stderr)
-    bench.raw["tokens"] = {"alone": alone, "beside": beside, "admitted": admitted, "asked": options.tokens}
-    what = f"{OTHER_RATE} requests/s beside {options.tokens} new JWTs/s (peer: without them)"
-    bench.add(loadlib.row(what, "p99 in ms", beside, alone, less_is_better=True))
-    bench.add(loadlib.row("new JWTs admitted (peer: offered)", "a second", admitted, [options.tokens] * bench.pairs))
+    bench.raw["tokens"] = {"baseline": baseline, "loaded": loaded, "admitted": admitted, "offered": options.tokens}
+    title = f"{BACKGROUND_RATE} requests/s with {options.tokens} new JWTs/s (peer: without them)"
+    bench.add(loadlib.row(title, "p99 in ms", loaded, baseline, less_is_better=True))
+    bench.add(loadlib.row("new JWTs admitted (peer: offered)", "tokens/s", admitted, [options.tokens] * bench.pairs))
 
 
-def _stream(folder: Path, service: Service, rate: int, made: str) -> "subprocess.Popen[str]":
-    file = folder / "tokens"
-    file.write_text(made)
+def _stream(directory: Path, service: Service, rate: int, new_tokens: str) -> "subprocess.Popen[str]":
+    file = directory / "tokens"
+    file.write_text(new_tokens)
     command = [sys.executable, "-m", "perf.load.gateway.policies", "--stream", str(file), str(service.port), str(rate)]
     return subprocess.Popen(
         ["taskset", "-c", str(LOAD_CORE), *command], cwd=ROOT, env=SOURCES, stdout=subprocess.PIPE, text=True
@@ -136,20 +135,20 @@ def _stream(folder: Path, service: Service, rate: int, made: str) -> "subprocess
 
 
 def stream(file: str, port: str, rate: str) -> None:
-    """Each token of the file once, in an open loop, over one connection; prints what came of them."""
+    """Send each token in `file` once, at `rate` per second on one connection, and print the counts as JSON."""
     waiting = Path(file).read_text().split()
-    step, answered = 0.005, 0
+    step, completed = 0.005, 0
     admitted = 0
     with socket.create_connection(("127.0.0.1", int(port))) as client:
         client.settimeout(10)
         reader = client.makefile("rb")
         started = time.perf_counter()
-        while answered < len(waiting):
+        while completed < len(waiting):
             due = min(len(waiting), int((time.perf_counter() - started) * int(rate)))
-            for token in waiting[answered:due]:
+            for token in waiting[completed:due]:
                 client.sendall(f"GET / HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n".encode())
                 admitted += reader.readline().startswith(b"HTTP/1.1 200")
-                answered += 1
+                completed += 1
                 length = 0
                 while (line := reader.readline()) != b"\r\n":
                     if line.lower().startswith(b"content-length:"):
@@ -161,13 +160,13 @@ def stream(file: str, port: str, rate: str) -> None:
 
 
 def cached(bench: Bench, _: argparse.Namespace) -> None:
-    with loadlib.workplace() as folder, ExitStack() as stack:
-        backend = stack.enter_context(loadlib.running(proxies.backend(folder), folder))
+    with loadlib.temp_directory() as directory, ExitStack() as stack:
+        backend = stack.enter_context(loadlib.running(proxies.backend(directory), directory))
         route = '  - {path: "/", upstream: backend, cache: {default_ttl: 1h}}'
-        ours = proxies.gateway(folder, "cached", backend.port, route, settings="cache: {memory: 64MB}")
-        services = [ours, proxies.nginx_cache(folder, backend.port)]
+        ours = proxies.gateway(directory, "cached", backend.port, route, settings="cache: {memory: 64MB}")
+        services = [ours, proxies.nginx_cache(directory, backend.port)]
         for service in services:
-            stack.enter_context(loadlib.running(service, folder))
+            stack.enter_context(loadlib.running(service, directory))
         for path, size in (("/", "99 bytes"), ("/10k", "10 KB")):
             rates: dict[str, list[float]] = {service.name: [] for service in services}
 
@@ -178,21 +177,23 @@ def cached(bench: Bench, _: argparse.Namespace) -> None:
 
             for service in services:
                 loadlib.wrk(f"http://127.0.0.1:{service.port}{path}", 8, 1)
-            bench.per_cpu_second(f"cached answers, {size}, 64 connections", services, load)
-            what = f"cached answers, {size} (one core; the generator has another)"
-            bench.add(loadlib.row(what, "a second by the clock", rates[ours.name], rates[services[1].name]))
+            bench.per_cpu_second(f"cache hits, {size}, 64 connections", services, load)
+            title = f"cache hits, {size} (one core; the generator has another)"
+            bench.add(loadlib.row(title, "requests/s", rates[ours.name], rates[services[1].name]))
 
 
 SCENARIOS = {"all-on": all_on, "tokens": tokens, "cached": cached}
 
 
 def main(argv: list[str] | None = None) -> None:
-    parser = argparse.ArgumentParser(description="what the gateway's policies cost")
+    parser = argparse.ArgumentParser(description="measure the overhead of the gateway's policies")
     parser.add_argument("--seconds", type=float, default=10, help="length of one run (10)")
-    parser.add_argument("--pairs", type=int, default=5, help="runs of each, in turns (5)")
-    parser.add_argument("--tokens", type=int, default=500, help="new JWTs a second (500)")
-    parser.add_argument("--only", default="", metavar="WORDS", help=f"of {', '.join(SCENARIOS)}")
-    parser.add_argument("--list", action="store_true", help="name the scenarios")
+    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--tokens", type=int, default=500, help="new JWTs per second (500)")
+    parser.add_argument(
+        "--only", default="", metavar="NAMES", help=f"comma-separated scenarios: {', '.join(SCENARIOS)}"
+    )
+    parser.add_argument("--list", action="store_true", help="list the scenarios")
     parser.add_argument("--stream", nargs=3, help=argparse.SUPPRESS)
     options = parser.parse_args(argv)
     if options.stream:
@@ -201,15 +202,15 @@ def main(argv: list[str] | None = None) -> None:
     if options.list:
         print(f"scenarios: {' '.join(SCENARIOS)}")
         return
-    words = [word for word in options.only.split(",") if word]
-    if unknown := set(words) - SCENARIOS.keys():
-        raise SystemExit(f"--only: no {', '.join(sorted(unknown))}; there are {' '.join(SCENARIOS)}")
+    selected = [word for word in options.only.split(",") if word]
+    if unknown := set(selected) - SCENARIOS.keys():
+        raise SystemExit(f"--only: unknown scenario {', '.join(sorted(unknown))}; choose from {' '.join(SCENARIOS)}")
     if not shutil.which("nginx") or not shutil.which("wrk"):
         raise SystemExit("needs nginx (it is the backend, too) and wrk: tools/system-packages bench")
     bench = Bench(options.seconds, options.pairs, 0)
     print(loadlib.HEADER)
     for name, scenario in SCENARIOS.items():
-        if name in words or not words:
+        if name in selected or not selected:
             scenario(bench, options)
     part = f"policies: {options.only}" if options.only else "policies"
     file = loadlib.write_results(part, bench.rows, bench.raw, proxies.versions())

@@ -1,4 +1,4 @@
-"""Our gateway and its peers as services to measure: each a reverse proxy before one backend, at its best settings."""
+"""Tuned configurations of the gateway and its peers as reverse proxies for one backend."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -8,7 +8,7 @@ from perf.support.loadlib import LOAD_CORE, SOURCES, Service, fastcore_command, 
 SMALL_BYTES = 99
 LARGE_BYTES = 10 * 1024
 
-# nginx without the modules' default paths under /var, so that any user may start it
+# Overrides nginx's default paths under /var, so that any user can start it.
 NGINX = """\
 daemon off; worker_processes 1; pid {name}.pid; error_log stderr error;
 events {{ worker_connections 65536; }}
@@ -22,18 +22,18 @@ http {{
 """
 
 
-def _nginx(folder: Path, name: str, rest: str, log: str = "off", core: int | None = None) -> Service:
+def _nginx(directory: Path, name: str, rest: str, log: str = "off", core: int | None = None) -> Service:
     port = free_port()
-    file = folder / f"{name}.conf"
+    file = directory / f"{name}.conf"
     file.write_text(NGINX.format(name=name, log=log, rest=rest.replace("PORT", str(port))))
-    service = Service(name, ["nginx", "-p", str(folder), "-c", str(file)], port)
+    service = Service(name, ["nginx", "-p", str(directory), "-c", str(file)], port)
     if core is not None:
         service.core = core
     return service
 
 
-def backend(folder: Path) -> Service:
-    """nginx that answers from memory: 99 bytes at /, 10 KB at /10k. It shares the generator's core."""
+def backend(directory: Path) -> Service:
+    """Configure an nginx backend on the generator's core. It serves 99 bytes at / and 10 KB at /10k from memory."""
     rest = f"""\
     server {{
         listen 127.0.0.1:PORT backlog=4096;
@@ -41,11 +41,11 @@ def backend(folder: Path) -> Service:
         location /10k {{ return 200 "{"x" * 1024}{"$kb" * (LARGE_BYTES // 1024 - 1)}"; }}
         set $kb "{"x" * 1024}";
     }}"""
-    return _nginx(folder, "backend", rest, core=LOAD_CORE)
+    return _nginx(directory, "backend", rest, core=LOAD_CORE)
 
 
-def nginx(folder: Path, target: int, *, access_log: bool, bulk: int | None = None) -> Service:
-    """`bulk`: port of a second target, at /bulk, whose bodies are streamed both ways and may have any size."""
+def nginx(directory: Path, target: int, *, access_log: bool, bulk: int | None = None) -> Service:
+    """Configure nginx. `bulk` is the port of a second upstream at /bulk, with unbuffered bodies of any size."""
     streamed = "proxy_buffering off; proxy_request_buffering off; client_max_body_size 0;"
     location = f"location /bulk {{ proxy_pass http://127.0.0.1:{bulk}; {streamed} }}" if bulk else ""
     rest = f"""\
@@ -58,12 +58,12 @@ def nginx(folder: Path, target: int, *, access_log: bool, bulk: int | None = Non
         {location}
         location /10k {{ proxy_pass http://backend; proxy_buffer_size 16k; proxy_buffers 4 16k; }}
     }}"""
-    return _nginx(folder, "nginx", rest, "nginx-access.log combined buffer=64k flush=1s" if access_log else "off")
+    return _nginx(directory, "nginx", rest, "nginx-access.log combined buffer=64k flush=1s" if access_log else "off")
 
 
-def nginx_cache(folder: Path, target: int) -> Service:
-    """nginx that keeps what the target answers for an hour: files in memory, and their descriptors kept open."""
-    folder.chmod(0o755)  # started by root, its worker is nobody
+def nginx_cache(directory: Path, target: int) -> Service:
+    """Configure nginx to cache responses for an hour and keep the cache files open."""
+    directory.chmod(0o755)  # If root starts nginx, its worker runs as an unprivileged user.
     rest = f"""\
     proxy_cache_path nginx-cache levels=1:2 keys_zone=kept:16m max_size=256m inactive=1h use_temp_path=off;
     open_file_cache max=1000 inactive=1h; open_file_cache_valid 1h; sendfile on;
@@ -72,13 +72,13 @@ def nginx_cache(folder: Path, target: int) -> Service:
         proxy_cache kept; proxy_cache_valid 200 1h;
         location / {{ proxy_pass http://127.0.0.1:{target}; }}
     }}"""
-    return _nginx(folder, "nginx", rest)
+    return _nginx(directory, "nginx", rest)
 
 
-def haproxy(folder: Path, target: int, *, access_log: bool) -> Service:
+def haproxy(directory: Path, target: int, *, access_log: bool) -> Service:
     port = free_port()
-    file = folder / "haproxy.cfg"
-    # haproxy writes its log to a socket, and leaves the file to syslog; standard output is the nearest to a file.
+    file = directory / "haproxy.cfg"
+    # haproxy cannot log to a file; redirected standard output is the closest equivalent.
     log = "log stdout len 1024 format raw local0" if access_log else "no log"
     file.write_text(f"""\
 global
@@ -101,9 +101,9 @@ backend back
     return Service("haproxy", ["haproxy", "-db", "-f", str(file)], port)
 
 
-def caddy(folder: Path, target: int, *, access_log: bool) -> Service:
+def caddy(directory: Path, target: int, *, access_log: bool) -> Service:
     port = free_port()
-    file = folder / "Caddyfile"
+    file = directory / "Caddyfile"
     file.write_text(f"""\
 {{
     admin off
@@ -119,12 +119,17 @@ http://:{port} {{
     }}
 }}
 """)
-    environ = {"GOMAXPROCS": "1", "HOME": str(folder), "XDG_DATA_HOME": str(folder), "XDG_CONFIG_HOME": str(folder)}
+    environ = {
+        "GOMAXPROCS": "1",
+        "HOME": str(directory),
+        "XDG_DATA_HOME": str(directory),
+        "XDG_CONFIG_HOME": str(directory),
+    }
     return Service("caddy", ["caddy", "run", "--config", str(file), "--adapter", "caddyfile"], port, environ=environ)
 
 
-def nghttpx(folder: Path, target: int) -> Service:
-    """One worker thread, HTTP/2 in the clear before it and HTTP/1.1 kept alive behind it, nothing logged."""
+def nghttpx(directory: Path, target: int) -> Service:
+    """Configure nghttpx with one worker, a cleartext HTTP/2 frontend, a keep-alive HTTP/1.1 backend and no log."""
     port = free_port()
     command = ["nghttpx", f"--frontend=127.0.0.1,{port};no-tls", f"--backend=127.0.0.1,{target}", "--workers=1"]
     more = ["--accesslog-file=/dev/null", "--errorlog-file=/dev/stderr", "--backend-keep-alive-timeout=10m"]
@@ -132,16 +137,16 @@ def nghttpx(folder: Path, target: int) -> Service:
     return Service("nghttpx", [*command, *more], port)
 
 
-def fastcore(folder: Path, target: int, *, access_log: bool, bulk: int | None = None) -> Service:
-    """`bulk` as with nginx."""
+def fastcore(directory: Path, target: int, *, access_log: bool, bulk: int | None = None) -> Service:
+    """Configure the gateway as a plain proxy. `bulk` is the port of a second upstream at /bulk."""
     upstream = f'  bulk: {{targets: ["127.0.0.1:{bulk}"]}}\n' if bulk else ""
     route = '  - {path: "/bulk", upstream: bulk}\n' if bulk else ""
     routes = f'{route}  - {{path: "/", upstream: backend}}'
-    return gateway(folder, "fastcore", target, routes, access_log=access_log, upstreams=upstream)
+    return gateway(directory, "fastcore", target, routes, access_log=access_log, upstreams=upstream)
 
 
 def gateway(
-    folder: Path,
+    directory: Path,
     name: str,
     target: int,
     routes: str,
@@ -151,15 +156,21 @@ def gateway(
     settings: str = "",
     backend: str = "",
 ) -> Service:
-    """Ours with these routes and upstreams (YAML lists and mappings, indented), further settings at the top, and
-    further keys of the upstream `backend`, each behind a comma."""
+    """Configure the gateway from YAML fragments.
+
+    Args:
+        routes: Indented items of the `routes` list.
+        upstreams: Additional indented entries of `upstreams`.
+        settings: Additional top-level settings.
+        backend: Additional keys of the upstream "backend", each preceded by a comma.
+    """
     port, control = free_port(), free_port()
-    file = folder / f"{name}.yaml"
+    file = directory / f"{name}.yaml"
     file.write_text(f"""\
 listen: ["127.0.0.1:{port}"]
 control: "127.0.0.1:{control}"
 workers: 1
-access_log: "{folder / f"{name}-access.log" if access_log else "off"}"
+access_log: "{directory / f"{name}-access.log" if access_log else "off"}"
 timeouts: {{idle: 10m}}
 limits: {{body_bytes: 0}}
 {settings}

@@ -1,12 +1,13 @@
-"""What new settings cost the traffic that is under way: p99 beside reloads, and alone; and whether anything broke.
+"""Measure the effect of configuration reloads on p99 latency, and check that they break no traffic.
 
 usage: python -m perf.load.gateway.reloads [--seconds S] [--pairs N] [--reloads N] [--routes N] [--sockets N] [--rate R]
 
-A gateway with many routes and open WebSockets takes requests at a fixed rate. All the time of a measured run, settings
-that change one route and one upstream are put by `PUT /config`, and every fifth time ones with an error are. The row
-compares the gateway with itself: ours with the reloads, `peer` without. Requests that failed, sockets that closed and
-refused settings that changed something are counted; the program fails if there is one. What this does not show:
-more workers than CPUs; the check of the settings runs beside, and needs a CPU of its own to go unnoticed.
+A gateway with many routes and open WebSockets serves requests at a fixed rate. Meanwhile, `PUT /config` repeatedly
+changes one route and one upstream, and every fifth change is followed by an invalid one. `ours` is the result with
+reloads and `peer` without. The program fails if a request fails, a WebSocket closes or an invalid configuration is
+accepted.
+
+Not covered: more workers than CPUs. Validation runs concurrently, and affects latency unless it has a spare CPU.
 """
 
 import argparse
@@ -26,12 +27,12 @@ from perf.support import loadlib
 from perf.support.loadlib import Service
 
 CONNECTIONS = 16
-SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
-ASK = b"GET /sockets HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+UPGRADE_RESPONSE = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+UPGRADE_REQUEST = b"GET /sockets HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
 
 
 class EchoTarget:
-    """Upgrades every connection and sends back what comes over it: one thread, as many sockets as there are."""
+    """A single-threaded upstream that accepts every upgrade and then echoes data."""
 
     def __init__(self) -> None:
         import selectors
@@ -47,12 +48,12 @@ class EchoTarget:
             for key, _ in self._selector.select():
                 sock: Any = key.fileobj
                 if sock is self.listener:
-                    made, _ = sock.accept()
-                    self._selector.register(made, 1)
+                    accepted, _ = sock.accept()
+                    self._selector.register(accepted, 1)
                     continue
                 data = sock.recv(65536)
                 if data:
-                    sock.sendall(SWITCH if data.startswith(b"GET") else data)
+                    sock.sendall(UPGRADE_RESPONSE if data.startswith(b"GET") else data)
                 else:
                     self._selector.unregister(sock)
                     sock.close()
@@ -60,12 +61,12 @@ class EchoTarget:
 
 def open_socket(port: int) -> socket.socket:
     sock = socket.create_connection(("127.0.0.1", port), timeout=10)
-    sock.sendall(ASK)
+    sock.sendall(UPGRADE_REQUEST)
     got = b""
     while not got.endswith(b"\r\n\r\n"):
         got += sock.recv(4096)
     if not got.startswith(b"HTTP/1.1 101"):
-        raise RuntimeError(f"no tunnel: {got!r}")
+        raise RuntimeError(f"WebSocket upgrade failed: {got!r}")
     return sock
 
 
@@ -78,7 +79,7 @@ def still_open(sock: socket.socket) -> bool:
 
 
 class Settings:
-    """Many routes; `text` makes the file after so many changes."""
+    """Generates a configuration with many routes. `text(change)` varies one route and one upstream."""
 
     def __init__(self, backend: int, sockets: int, routes: int, listen: int, control: int):
         self.control = control
@@ -98,20 +99,20 @@ class Settings:
         return f"{self._start}{upstream}{self._routes}  - {{path: /changed{change}, upstream: changing}}\n"
 
 
-class Changes:
-    """Puts settings one after the other while the block lasts; keeps what became of them."""
+class Reloader:
+    """Context manager that reloads the configuration periodically and records the results."""
 
-    def __init__(self, settings: Settings, every: float):
-        self.settings, self.every = settings, every
+    def __init__(self, settings: Settings, interval: float):
+        self.settings, self.interval = settings, interval
         self.done = self.refused = 0
-        self.wrong: list[str] = []
+        self.errors: list[str] = []
         self.propagation_ms: list[float] = []
         self.validation_ms: list[float] = []
         self._number = 0
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
 
-    def __enter__(self) -> "Changes":
+    def __enter__(self) -> "Reloader":
         self._thread.start()
         return self
 
@@ -123,97 +124,103 @@ class Changes:
         connection = http.client.HTTPConnection("127.0.0.1", self.settings.control, timeout=60)
         with closing(connection):
             connection.request("PUT", "/config", text.encode(), {"Content-Type": "application/yaml"})
-            answer = connection.getresponse()
-            found: dict[str, Any] = json.loads(answer.read())
-            return answer.status, found
+            response = connection.getresponse()
+            found: dict[str, Any] = json.loads(response.read())
+            return response.status, found
 
     def _run(self) -> None:
         due = time.monotonic()
         while not self._stop.is_set():
             self._number += 1
             change = time.time_ns()
-            status, told = self.put(self.settings.text(change))
-            if status == 200 and told["active"]:
+            status, body = self.put(self.settings.text(change))
+            if status == 200 and body["active"]:
                 self.done += 1
-                self.propagation_ms.append(told["propagation_ms"])
-                self.validation_ms.append(told["validation_ms"])
+                self.propagation_ms.append(body["propagation_ms"])
+                self.validation_ms.append(body["validation_ms"])
             else:
-                self.wrong.append(f"{status} {told}")
+                self.errors.append(f"{status} {body}")
             if self._number % 5 == 0:
-                status, told = self.put(self.settings.text(change + 1) + "  - {path: x, upstream: nobody}\n")
+                status, body = self.put(self.settings.text(change + 1) + "  - {path: x, upstream: missing}\n")
                 self.refused += 1
                 if status != 422:
-                    self.wrong.append(f"settings with an error: {status} {told}")
-            due = max(due + self.every, time.monotonic())
+                    self.errors.append(f"invalid configuration was not rejected with 422: {status} {body}")
+            due = max(due + self.interval, time.monotonic())
             self._stop.wait(due - time.monotonic())
 
 
 def main(argv: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(description="p99 of requests beside reloads")
+    parser = argparse.ArgumentParser(description="measure p99 latency during configuration reloads")
     parser.add_argument("--seconds", type=float, default=60, help="length of one run with reloads (60)")
-    parser.add_argument("--pairs", type=int, default=10, help="runs with and without, in turns (10)")
-    parser.add_argument("--reloads", type=int, default=50, help="in each run (50)")
-    parser.add_argument("--routes", type=int, default=5000, help="in the settings (5000)")
+    parser.add_argument("--pairs", type=int, default=10, help="interleaved runs with and without reloads (10)")
+    parser.add_argument("--reloads", type=int, default=50, help="reloads per run (50)")
+    parser.add_argument("--routes", type=int, default=5000, help="number of routes (5000)")
     parser.add_argument("--sockets", type=int, default=1000, help="open WebSockets (1000)")
-    parser.add_argument("--rate", type=int, default=5000, help="requests a second (5000)")
-    chosen = parser.parse_args(argv)
-    wrong: list[str] = []
-    beside, alone, spread, checked = [], [], [], []
+    parser.add_argument("--rate", type=int, default=5000, help="requests per second (5000)")
+    args = parser.parse_args(argv)
+    errors: list[str] = []
+    loaded, baseline, propagation, validation = [], [], [], []
     done = refused = unsent = 0
-    with loadlib.workplace() as folder, ExitStack() as stack:
-        backend = stack.enter_context(loadlib.running(proxies.backend(folder), folder))
+    with loadlib.temp_directory() as directory, ExitStack() as stack:
+        backend = stack.enter_context(loadlib.running(proxies.backend(directory), directory))
         echo = EchoTarget()
-        settings = Settings(backend.port, echo.port, chosen.routes, loadlib.free_port(), loadlib.free_port())
-        service = gateway(folder, settings)
-        stack.enter_context(loadlib.running(service, folder))
-        sockets = [stack.enter_context(closing(open_socket(service.port))) for _ in range(chosen.sockets)]
-        options = ("-c", str(CONNECTIONS), "-w", "500ms", "-R", str(chosen.rate))
-        for _ in range(chosen.pairs):
-            load = loadlib.bench(service.url, *options, "-d", f"{round(chosen.seconds * 500)}ms")
-            alone.append(load.p99_ms)
-            with Changes(settings, chosen.seconds / chosen.reloads) as changes:
-                beside_load = loadlib.bench(service.url, *options, "-d", f"{round(chosen.seconds * 1000)}ms")
-            beside.append(beside_load.p99_ms)
-            wrong += [
-                f"{run.failed - run.unsent} requests failed" for run in (load, beside_load) if run.failed > run.unsent
+        settings = Settings(backend.port, echo.port, args.routes, loadlib.free_port(), loadlib.free_port())
+        service = gateway(directory, settings)
+        stack.enter_context(loadlib.running(service, directory))
+        sockets = [stack.enter_context(closing(open_socket(service.port))) for _ in range(args.sockets)]
+        options = ("-c", str(CONNECTIONS), "-w", "500ms", "-R", str(args.rate))
+        for _ in range(args.pairs):
+            load = loadlib.bench(service.url, *options, "-d", f"{round(args.seconds * 500)}ms")
+            baseline.append(load.p99_ms)
+            with Reloader(settings, args.seconds / args.reloads) as reloader:
+                reload_run = loadlib.bench(service.url, *options, "-d", f"{round(args.seconds * 1000)}ms")
+            loaded.append(reload_run.p99_ms)
+            errors += [
+                f"{run.failed - run.unsent} requests failed" for run in (load, reload_run) if run.failed > run.unsent
             ]
-            unsent += load.unsent + beside_load.unsent
-            wrong += changes.wrong
-            done += changes.done
-            refused += changes.refused
-            spread += changes.propagation_ms
-            checked += changes.validation_ms
+            unsent += load.unsent + reload_run.unsent
+            errors += reloader.errors
+            done += reloader.done
+            refused += reloader.refused
+            propagation += reloader.propagation_ms
+            validation += reloader.validation_ms
             print(
-                f"{done} reloads, {refused} refused, p99 {load.p99_ms:.2f} -> {beside_load.p99_ms:.2f} ms",
+                f"{done} reloads, {refused} refused, p99 {load.p99_ms:.2f} -> {reload_run.p99_ms:.2f} ms",
                 file=sys.stderr,
             )
         closed = sum(not still_open(sock) for sock in sockets)
-        wrong += [f"{closed} sockets closed"] if closed else []
+        errors += [f"{closed} sockets closed"] if closed else []
     row = loadlib.row(
-        f"{chosen.rate} requests/s beside reloads of {chosen.routes} routes (peer: without)",
+        f"{args.rate} requests/s during reloads of {args.routes} routes (peer: no reloads)",
         "p99 in ms",
-        beside,
-        alone,
+        loaded,
+        baseline,
         less_is_better=True,
     )
     print(loadlib.HEADER)
     print(row)
     print(
-        f"{done} reloads and {refused} refused; a check took {statistics.median(checked):.0f} ms, putting it in force "
-        f"{statistics.median(spread):.1f} ms (most {max(spread):.1f}); {len(wrong)} things went wrong, {unsent} "
-        "requests were due and never sent because the generator was behind",
+        f"{done} reloads applied, {refused} rejected; median validation {statistics.median(validation):.0f} ms, median "
+        f"propagation {statistics.median(propagation):.1f} ms (max {max(propagation):.1f}); {len(errors)} errors; "
+        f"{unsent} requests were not sent because the generator could not keep up",
         file=sys.stderr,
     )
-    raw = {"beside": beside, "alone": alone, "propagation_ms": spread, "validation_ms": checked, "wrong": wrong}
+    raw = {
+        "loaded": loaded,
+        "baseline": baseline,
+        "propagation_ms": propagation,
+        "validation_ms": validation,
+        "errors": errors,
+    }
     file = loadlib.write_results("reloads", [row], raw, proxies.versions())
     print(f"raw results: {Path(file).relative_to(loadlib.ROOT)}", file=sys.stderr)
-    for each in wrong[:20]:
+    for each in errors[:20]:
         print(each, file=sys.stderr)
-    return 1 if wrong else 0
+    return 1 if errors else 0
 
 
-def gateway(folder: Path, settings: Settings) -> Service:
-    file = folder / "reloads.yaml"
+def gateway(directory: Path, settings: Settings) -> Service:
+    file = directory / "reloads.yaml"
     file.write_text(settings.text(0))
     port = int(settings.text(0).partition("127.0.0.1:")[2].partition("'")[0])
     command = [*loadlib.fastcore_command(), "gateway", "-c", str(file)]

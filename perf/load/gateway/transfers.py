@@ -1,12 +1,13 @@
-"""What large transfers cost the other connections: p99 of small requests, beside them and alone.
+"""Measure the p99 latency of small requests with and without concurrent large transfers.
 
 usage: python -m perf.load.gateway.transfers [--seconds S] [--pairs N] [--rate R]
 
-All the time that is measured, one body is downloaded through the proxy by a client that reads a burst and pauses, and
-one uploaded to a target that does the same, again and again. Each row compares a proxy with itself: ours with the
-transfers, `peer` without, and a ratio of 1 means that nobody noticed. What this does not show: the transfers' own
-speed, which the pauses set: a client on a slow line. With bursts of 4 MB every 20 ms both ways the generator, which
-shares its core with the transfers' ends, is late itself: p99 is then four times as high beside nginx as well.
+One download and one upload run continuously through the proxy. Their receivers read in bursts to simulate a slow link,
+so transfer speed is not measured. Each row compares a proxy with itself: `ours` with the transfers and `peer` without.
+A ratio of 1 means no impact.
+
+The bursts are small because the transfers share the generator's core. With 4 MB every 20 ms, the generator itself lags,
+and p99 quadruples for nginx too.
 """
 
 import argparse
@@ -31,11 +32,11 @@ CONNECTIONS = 16
 
 
 def read_in_bursts(sock: socket.socket, size: int, stop: threading.Event) -> None:
-    """Take `size` bytes: a burst, a pause, a burst. Ends early when told to or cut off."""
-    scrap = bytearray(len(BLOCK))
+    """Read `size` bytes, pausing after each burst. Return early on EOF or when `stop` is set."""
+    scratch = bytearray(len(BLOCK))
     burst = 0
     while size > 0 and not stop.is_set():
-        got = sock.recv_into(scrap)
+        got = sock.recv_into(scratch)
         if not got:
             return
         size -= got
@@ -52,18 +53,18 @@ def write_all(sock: socket.socket, size: int, stop: threading.Event) -> None:
 
 
 def read_head(sock: socket.socket) -> bytes:
-    """A head, byte by byte: what follows is left in the socket."""
+    """Read an HTTP head one byte at a time, so that the body stays in the socket."""
     head = b""
     while not head.endswith(b"\r\n\r\n"):
         byte = sock.recv(1)
         if not byte:
-            raise ConnectionResetError("no head")
+            raise ConnectionResetError("connection closed before the end of the HTTP head")
         head += byte
     return head
 
 
 class BulkTarget:
-    """Answers GET with a large body as fast as it is taken; takes the body of a POST in bursts."""
+    """An upstream that sends a large body for GET, and reads the body of a POST in bursts."""
 
     def __init__(self) -> None:
         self.stop = threading.Event()
@@ -89,7 +90,7 @@ class BulkTarget:
                     read_in_bursts(sock, BODY_BYTES, self.stop)
                     sock.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
             except OSError:
-                return  # cut off at the end of a run
+                return  # The client disconnects at the end of a run.
 
     def close(self) -> None:
         self.stop.set()
@@ -97,12 +98,14 @@ class BulkTarget:
 
 
 class Transfers:
-    """A download and an upload through a proxy, one after the other until the block is left."""
+    """Context manager that runs continuous downloads and uploads through a proxy."""
 
     def __init__(self, service: Service):
         self.service = service
         self.stop = threading.Event()
-        self.threads = [threading.Thread(target=self._repeat, args=(one,)) for one in (self._download, self._upload)]
+        self.threads = [
+            threading.Thread(target=self._repeat, args=(transfer,)) for transfer in (self._download, self._upload)
+        ]
 
     def __enter__(self) -> Self:
         for thread in self.threads:
@@ -114,10 +117,10 @@ class Transfers:
         for thread in self.threads:
             thread.join()
 
-    def _repeat(self, one: Callable[[socket.socket], None]) -> None:
+    def _repeat(self, transfer: Callable[[socket.socket], None]) -> None:
         while not self.stop.is_set():
             with socket.create_connection(("127.0.0.1", self.service.port), timeout=10) as sock:
-                one(sock)
+                transfer(sock)
 
     def _download(self, sock: socket.socket) -> None:
         sock.sendall(b"GET /bulk HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -131,32 +134,32 @@ class Transfers:
 
 
 def main(argv: list[str] | None = None) -> None:
-    parser = argparse.ArgumentParser(description="p99 of small requests beside large transfers")
+    parser = argparse.ArgumentParser(description="measure the p99 latency of small requests during large transfers")
     parser.add_argument("--seconds", type=float, default=8, help="length of one run (8)")
-    parser.add_argument("--pairs", type=int, default=5, help="runs with and without, in turns (5)")
-    parser.add_argument("--rate", type=int, default=2000, help="small requests a second (2000)")
-    chosen = parser.parse_args(argv)
-    os.sched_setaffinity(0, {loadlib.LOAD_CORE})  # both ends of the transfers; the services pin themselves
-    options = ("-c", str(CONNECTIONS), "-d", f"{round(chosen.seconds * 1000)}ms", "-w", "500ms", "-R", str(chosen.rate))
+    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs with and without transfers (5)")
+    parser.add_argument("--rate", type=int, default=2000, help="small requests per second (2000)")
+    args = parser.parse_args(argv)
+    os.sched_setaffinity(0, {loadlib.LOAD_CORE})  # Pin the transfer threads. Servers are pinned separately.
+    options = ("-c", str(CONNECTIONS), "-d", f"{round(args.seconds * 1000)}ms", "-w", "500ms", "-R", str(args.rate))
     rows: list[Row] = []
     raw: dict[str, object] = {}
     print(loadlib.HEADER)
-    with loadlib.workplace() as folder, ExitStack() as stack:
-        backend = stack.enter_context(loadlib.running(proxies.backend(folder), folder))
+    with loadlib.temp_directory() as directory, ExitStack() as stack:
+        backend = stack.enter_context(loadlib.running(proxies.backend(directory), directory))
         bulk = stack.enter_context(closing(BulkTarget()))
         for name in ("fastcore", "nginx"):
-            made = proxies.PROXIES[name](folder, backend.port, access_log=False, bulk=bulk.port)
-            with loadlib.running(made, folder) as service:
+            proxy = proxies.PROXIES[name](directory, backend.port, access_log=False, bulk=bulk.port)
+            with loadlib.running(proxy, directory) as service:
                 loadlib.bench(service.url, *options)
-                beside, alone = [], []
-                for _ in range(chosen.pairs):
-                    alone.append(loadlib.bench(service.url, *options))
+                loaded, baseline = [], []
+                for _ in range(args.pairs):
+                    baseline.append(loadlib.bench(service.url, *options))
                     with Transfers(service):
-                        beside.append(loadlib.bench(service.url, *options))
-                raw[name] = {"beside": beside, "alone": alone}
-                what = f"{name}: {chosen.rate} requests/s beside transfers (peer: alone)"
-                figures = [[run.p99_ms for run in runs] for runs in (beside, alone)]
-                rows.append(loadlib.row(what, "p99 in ms", *figures, less_is_better=True))
+                        loaded.append(loadlib.bench(service.url, *options))
+                raw[name] = {"loaded": loaded, "baseline": baseline}
+                title = f"{name}: {args.rate} requests/s during transfers (peer: no transfers)"
+                results = [[run.p99_ms for run in runs] for runs in (loaded, baseline)]
+                rows.append(loadlib.row(title, "p99 in ms", *results, less_is_better=True))
                 print(rows[-1], flush=True)
     file = loadlib.write_results("transfers", rows, raw, proxies.versions())
     print(f"raw results: {file.relative_to(loadlib.ROOT)}", file=sys.stderr)

@@ -1,16 +1,16 @@
-"""For how long clients cannot write to a cluster of the key-value store when something happens to its nodes.
+"""Measure how long a key-value cluster is unavailable for writes during failures and membership changes.
 
-usage: python -m perf.load.kv.failover [--only NAME[,NAME]] [--folder DIR] [--megabytes N]
+usage: python -m perf.load.kv.failover [--only NAME[,NAME]] [--directory DIR] [--megabytes N]
 
-  kill      the node that leads most groups is killed
-  crash     the same, with --megabytes of values, and started again at once: when is it ready?
-  restart   every node in turn is told to end, and started again
-  stall     the disk of the node that leads most takes nothing for two seconds
-  join      a fourth node gets its share, while 1,000 counters are incremented 100 times a second
+  kill      Kill the node that leads the most groups.
+  crash     Load --megabytes of values, kill that node, restart it, and time its recovery.
+  restart   Perform a rolling restart.
+  stall     Stall the disk of the node that leads the most groups for two seconds.
+  join      Add a fourth node while 1,000 counters receive 100 increments per second.
 
-Three nodes with 64 groups on this machine, stock settings. Each group has a client that writes, and 20 ms after the
-answer again; it follows MOVED, and asks again after TRYAGAIN and CLUSTERDOWN. A gap is the longest time between two
-answers to the same client. What else is answered, and connections that break under a request, have failed.
+The cluster has three local nodes, 64 groups and default settings. One client per group writes 20 ms after each reply.
+It follows MOVED and retries after TRYAGAIN and CLUSTERDOWN. A gap is the longest time between two successful writes of
+one client. Other errors, and connections lost during a request, count as failures.
 """
 
 import argparse
@@ -35,7 +35,7 @@ from fastcore_services.cli.kv.cluster import write_settings
 from fastcore_services.cli.kv.node_directory import free_ports
 from fastcore_services.cli.kv.node_directory import write_settings as write_file
 from fastcore_services.kv.config import Kv, checked
-from perf.load.kv.writers import Broken, Caller, Writers
+from perf.load.kv.writers import ClusterClient, UnknownOutcomeError, Writers
 from perf.support import loadlib
 from perf.support.loadlib import ROOT, SOURCES
 
@@ -52,11 +52,11 @@ class Node:
         assert settings is not None
         self.settings: Kv = settings
         self.port = settings.listen[0].port or 0
-        self._file, self.broken, self._shim = file, file.with_suffix(".broken"), shim
+        self._file, self.fault_file, self._shim = file, file.with_suffix(".broken"), shim
         self.start()
 
     def start(self) -> None:
-        environ = {"LD_PRELOAD": str(self._shim), "FASTCORE_FAILING_DISK": str(self.broken)}
+        environ = {"LD_PRELOAD": str(self._shim), "FASTCORE_FAILING_DISK": str(self.fault_file)}
         with self._file.with_suffix(".log").open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "fastcore_services.cli.main", "kv", "-c", str(self._file)],
@@ -66,8 +66,8 @@ class Node:
             )
 
     def get(self, path: str) -> Any:
-        with urllib.request.urlopen(f"http://{self.settings.control}{path}", timeout=5) as answer:
-            return json.loads(answer.read())
+        with urllib.request.urlopen(f"http://{self.settings.control}{path}", timeout=5) as response:
+            return json.loads(response.read())
 
     def is_ready(self) -> bool:
         try:
@@ -75,9 +75,9 @@ class Node:
         except OSError:
             return False
 
-    def leads(self) -> int:
-        leads: int = self.get("/status")["led_groups"]
-        return leads
+    def led_groups(self) -> int:
+        led_groups: int = self.get("/status")["led_groups"]
+        return led_groups
 
     def kill(self) -> None:
         for pid in loadlib.tree(self.process.pid):
@@ -86,42 +86,44 @@ class Node:
         self.process.wait()
 
 
-async def until(holds: Callable[[], bool], what: str, seconds: float = READY_SECONDS) -> None:
+async def wait_until(condition: Callable[[], bool], message: str, seconds: float = READY_SECONDS) -> None:
     end = time.monotonic() + seconds
-    while not await asyncio.to_thread(holds):
+    while not await asyncio.to_thread(condition):
         if time.monotonic() > end:
-            raise TimeoutError(what)
+            raise TimeoutError(message)
         await asyncio.sleep(0.05)
 
 
 class Trial:
-    """A new cluster under load, and something that happens to it."""
+    """Runs one scenario against a new cluster under write load."""
 
-    def __init__(self, folder: Path, megabytes: int):
-        self._folder, self._megabytes = folder, megabytes
-        self._shim = folder / "failing_disk.so"
+    def __init__(self, directory: Path, megabytes: int):
+        self._folder, self._megabytes = directory, megabytes
+        self._shim = directory / "failing_disk.so"
         source = ROOT / "tests/support/kv/failing_disk.c"
         subprocess.run(["gcc", "-shared", "-fPIC", "-O1", "-o", self._shim, source], check=True)
-        self.nodes = [Node(file, self._shim) for file in write_settings(folder, 3)]
+        self.nodes = [Node(file, self._shim) for file in write_settings(directory, 3)]
 
-    async def run(self, name: str, happens: Callable[["Trial"], Awaitable[None]]) -> None:
+    async def run(self, name: str, scenario: Callable[["Trial"], Awaitable[None]]) -> None:
         try:
-            await until(lambda: all(node.is_ready() for node in self.nodes), "the nodes are ready")
-            await until(lambda: max(node.leads() for node in self.nodes) <= GROUPS // 3 + 2, "leaders are spread")
-            if happens in (join, crash):
+            await wait_until(lambda: all(node.is_ready() for node in self.nodes), "the nodes did not become ready")
+            await wait_until(
+                lambda: max(node.led_groups() for node in self.nodes) <= GROUPS // 3 + 2, "leadership was not balanced"
+            )
+            if scenario in (join, crash):
                 await self._fill()
             self.writers = Writers([node.port for node in self.nodes], GROUPS, PAUSE)
             await asyncio.sleep(3)
             self.begun = time.monotonic()
-            await happens(self)
+            await scenario(self)
             await asyncio.sleep(2)
             gaps = sorted(self.writers.gaps(self.begun))
-            (longest, at), middle = gaps[-1], gaps[len(gaps) // 2][0]
+            (longest, at), median = gaps[-1], gaps[len(gaps) // 2][0]
             await self.writers.stop()
             failed = dict(self.writers.failed) or "none"
             print(
-                f"{name} | longest gap {longest * 1000:.0f} ms, {at - self.begun:.2f} s after the beginning; "
-                f"of the middle group {middle * 1000:.0f} ms | failed: {failed} | load {os.getloadavg()[0]:.1f}",
+                f"{name} | longest gap {longest * 1000:.0f} ms, at {at - self.begun:.2f} s; median over groups "
+                f"{median * 1000:.0f} ms | failed: {failed} | load {os.getloadavg()[0]:.1f}",
                 flush=True,
             )
         finally:
@@ -129,39 +131,39 @@ class Trial:
                 node.kill()
 
     def leader(self) -> Node:
-        return max(self.nodes, key=Node.leads)
+        return max(self.nodes, key=Node.led_groups)
 
     async def _fill(self) -> None:
         async def write(part: int) -> None:
-            caller, value = Caller([node.port for node in self.nodes]), "x" * VALUE_BYTES
+            caller, value = ClusterClient([node.port for node in self.nodes]), "x" * VALUE_BYTES
             for i in range(part, self._megabytes * 1_000_000 // VALUE_BYTES, 64):
-                await caller.ask("SET", f"filler:{i}", value)
+                await caller.execute("SET", f"filler:{i}", value)
             caller.close()
 
         await asyncio.gather(*(write(part) for part in range(64)))
 
     async def count(self, stop: asyncio.Event) -> str:
-        """What is wrong with the counters in the end."""
-        callers = [Caller([node.port for node in self.nodes]) for _ in range(10)]
+        """Increment counters until `stop` is set, then verify them and return a summary."""
+        callers = [ClusterClient([node.port for node in self.nodes]) for _ in range(10)]
         expected: Counter[str] = Counter()
         unknown = 0
 
-        async def add(caller: Caller) -> None:
+        async def add(caller: ClusterClient) -> None:
             nonlocal unknown
             while not stop.is_set():
                 key = f"counter:{random.randrange(COUNTERS)}"
                 began = time.monotonic()
                 try:
-                    await caller.ask("INCR", key)
+                    await caller.execute("INCR", key)
                     expected[key] += 1
-                except Broken:
+                except UnknownOutcomeError:
                     unknown += 1
                 await asyncio.sleep(max(0.0, began + len(callers) / INCREMENTS - time.monotonic()))
 
         await asyncio.gather(*map(add, callers))
         wrong = 0
         for key, value in expected.items():
-            wrong += int((await callers[0].ask("INCRBY", key, "0"))[1:]) != value
+            wrong += int((await callers[0].execute("INCRBY", key, "0"))[1:]) != value
         for caller in callers:
             caller.close()
         return f"{expected.total()} increments, {unknown} with unknown outcome, {wrong} wrong counters"
@@ -194,7 +196,7 @@ async def crash(trial: Trial) -> None:
     node.kill()
     began = time.monotonic()
     node.start()
-    await until(node.is_ready, "it is back")
+    await wait_until(node.is_ready, "the restarted node did not become ready")
     print(f"  ready after {time.monotonic() - began:.1f} s", flush=True)
 
 
@@ -205,18 +207,18 @@ async def restart(trial: Trial) -> None:
         await asyncio.to_thread(node.process.wait)
         ended = time.monotonic()
         node.start()
-        await until(node.is_ready, "it is back")
-        took = f"ended after {ended - began:.2f} s, ready {time.monotonic() - ended:.2f} s later"
+        await wait_until(node.is_ready, "the restarted node did not become ready")
+        took = f"stopped after {ended - began:.2f} s, ready {time.monotonic() - ended:.2f} s later"
         print(f"  node {node.settings.node}: {took}", flush=True)
 
 
 async def stall(trial: Trial) -> None:
-    await asyncio.sleep(3)  # who has led for less than five seconds does not hand over
+    await asyncio.sleep(3)  # A leader does not transfer leadership during its first five seconds.
     node = await asyncio.to_thread(trial.leader)
     trial.begun = time.monotonic()
-    node.broken.write_text("stalls")
+    node.fault_file.write_text("stalls")
     await asyncio.sleep(STALL_SECONDS)
-    node.broken.unlink()
+    node.fault_file.unlink()
 
 
 async def join(trial: Trial) -> None:
@@ -224,15 +226,19 @@ async def join(trial: Trial) -> None:
     counting = asyncio.create_task(trial.count(stop))
     before = trial.writers.p99(trial.begun - 3, trial.begun)
     await trial.add_node()
-    share = GROUPS // 4 - 1  # group 0 counts as well, and has no slots
+    share = GROUPS // 4 - 1  # Rebalancing also counts group 0, which has no slots.
     new = trial.nodes[-1]
-    await until(new.is_ready, "the new node is ready")
+    await wait_until(new.is_ready, "the new node did not become ready")
     began = time.monotonic()
-    await until(lambda: new.get("/status")["groups"] >= 3 * share and new.leads() >= share, "it has its share", 120)
+    await wait_until(
+        lambda: new.get("/status")["groups"] >= 3 * share and new.led_groups() >= share,
+        "rebalancing to the new node did not finish",
+        120,
+    )
     now = time.monotonic()
     after = trial.writers.p99(began, now)
     stop.set()
-    p99 = f"p99 of writes before {before * 1000:.1f} ms, meanwhile {after * 1000:.1f} ms"
+    p99 = f"write p99 {before * 1000:.1f} ms before and {after * 1000:.1f} ms during rebalancing"
     print(f"  {now - began:.1f} s; {p99}; {await counting}", flush=True)
 
 
@@ -241,19 +247,23 @@ SCENARIOS = {"kill": kill, "crash": crash, "restart": restart, "stall": stall, "
 
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", default=",".join(SCENARIOS), metavar="NAMES", help="some of them, with commas")
-    parser.add_argument("--folder", type=Path, default=ROOT / "build", metavar="DIR", help="where the data is kept")
-    parser.add_argument("--megabytes", type=int, default=300, help="of values, where a node joins or crashes (300)")
-    parser.add_argument("--keep", action="store_true", help="the folders, with the nodes' logs")
-    chosen = parser.parse_args(argv)
-    chosen.folder.mkdir(exist_ok=True)
-    for name in chosen.only.split(","):
-        folder = Path(tempfile.mkdtemp(prefix=f"gaps-{name}-", dir=chosen.folder))
+    parser.add_argument(
+        "--only", default=",".join(SCENARIOS), metavar="NAMES", help="comma-separated scenarios (default: all)"
+    )
+    parser.add_argument(
+        "--directory", type=Path, default=ROOT / "build", metavar="DIR", help="parent of the data directories"
+    )
+    parser.add_argument("--megabytes", type=int, default=300, help="size of the data for join and crash (300)")
+    parser.add_argument("--keep", action="store_true", help="keep the data directories and node logs")
+    args = parser.parse_args(argv)
+    args.directory.mkdir(exist_ok=True)
+    for name in args.only.split(","):
+        directory = Path(tempfile.mkdtemp(prefix=f"gaps-{name}-", dir=args.directory))
         try:
-            asyncio.run(Trial(folder, chosen.megabytes).run(name, SCENARIOS[name]))
+            asyncio.run(Trial(directory, args.megabytes).run(name, SCENARIOS[name]))
         finally:
-            if not chosen.keep:
-                shutil.rmtree(folder)
+            if not args.keep:
+                shutil.rmtree(directory)
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""How long a node of the key-value store takes to serve again after kill -9.
+"""Measure how long a key-value node takes to serve again after SIGKILL.
 
-usage: python -m perf.load.kv.restart [--keys N] [--value BYTES] [--folder DIR]
+usage: python -m perf.load.kv.restart [--keys N] [--value BYTES] [--directory DIR]
 
-Prints memory of the keys, seconds until a client has its first answer, and processor seconds until then. A machine that
-does other things as well changes the first of them, and hardly the second.
+Prints the data set's memory, and the wall-clock and CPU seconds until the first reply. CPU time is less sensitive to
+other load on the machine.
 """
 
 import argparse
@@ -17,53 +17,62 @@ from fastcore_services.common.runtime.progress import readable_bytes
 from perf.support.loadlib import ROOT, SOURCES, Service, cpu_seconds, fastcore_command, free_port, kill, running
 
 
-def service(folder: Path) -> Service:
+def service(directory: Path) -> Service:
     port = free_port()
-    flags = ["--data", str(folder / "keys"), "--listen", f"127.0.0.1:{port}", "--control", f"127.0.0.1:{free_port()}"]
+    flags = [
+        "--data",
+        str(directory / "keys"),
+        "--listen",
+        f"127.0.0.1:{port}",
+        "--control",
+        f"127.0.0.1:{free_port()}",
+    ]
     return Service("fastcore", [*fastcore_command(), "kv", *flags], port, environ=SOURCES)
 
 
-def ask(port: int, command: bytes) -> bytes:
-    """Blocks until the node answers: its port listens while the keys are loaded."""
+def execute(port: int, command: bytes) -> bytes:
+    """Send an inline command and return the reply. This blocks while the node is loading its keys."""
     with socket.create_connection(("127.0.0.1", port)) as connection:
         connection.sendall(command + b"\r\n")
         return connection.recv(1 << 16)
 
 
 def memory(port: int) -> int:
-    line = next(line for line in ask(port, b"INFO memory").splitlines() if line.startswith(b"used_memory:"))
+    line = next(line for line in execute(port, b"INFO memory").splitlines() if line.startswith(b"used_memory:"))
     return int(line.partition(b":")[2])
 
 
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--keys", type=int, default=6_000_000, help="(6000000)")
-    parser.add_argument("--value", type=int, default=100, metavar="BYTES", help="of each value (100)")
-    parser.add_argument("--folder", type=Path, default=ROOT / "build", metavar="DIR", help="where the data is kept")
-    chosen = parser.parse_args(argv)
-    chosen.folder.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix="restart-kv-", dir=chosen.folder) as name:
-        folder = Path(name)
-        with running(service(folder), folder) as first:
-            ask(first.port, b"PING")
+    parser.add_argument("--keys", type=int, default=6_000_000, help="number of keys (6000000)")
+    parser.add_argument("--value", type=int, default=100, metavar="BYTES", help="size of each value (100)")
+    parser.add_argument(
+        "--directory", type=Path, default=ROOT / "build", metavar="DIR", help="parent of the data directories"
+    )
+    args = parser.parse_args(argv)
+    args.directory.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="restart-kv-", dir=args.directory) as name:
+        directory = Path(name)
+        with running(service(directory), directory) as first:
+            execute(first.port, b"PING")
             respload.run(
                 "127.0.0.1",
                 first.port,
                 clients=8,
                 pipeline=128,
-                keys=chosen.keys,
-                value_bytes=chosen.value,
+                keys=args.keys,
+                value_bytes=args.value,
                 fill=True,
                 duration=0.1,
                 warmup=0,
             )
-            kept = memory(first.port)
+            used_memory = memory(first.port)
             kill(first)
         began = time.monotonic()
-        with running(service(folder), folder) as again:
-            ask(again.port, b"PING")
-            seconds, cpu = time.monotonic() - began, cpu_seconds(again.pid)
-            print(f"{readable_bytes(kept)}  {seconds:.1f} s  {cpu:.1f} processor seconds")
+        with running(service(directory), directory) as restarted:
+            execute(restarted.port, b"PING")
+            seconds, cpu = time.monotonic() - began, cpu_seconds(restarted.pid)
+            print(f"{readable_bytes(used_memory)}  {seconds:.1f} s  {cpu:.1f} CPU seconds")
 
 
 if __name__ == "__main__":

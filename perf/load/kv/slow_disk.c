@@ -1,4 +1,4 @@
-/* Preloaded into a server: each sync takes FASTCORE_SYNC_MS longer, as on a slower disk. */
+/* LD_PRELOAD library that simulates a slow disk by delaying each sync by FASTCORE_SYNC_MS. */
 #include <stdlib.h>
 #include <sys/syscall.h>
 #include <unistd.h>

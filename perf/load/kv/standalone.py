@@ -1,18 +1,17 @@
-"""Our key-value server against redis-server, both under redis-benchmark: `what | ours | peer | ratio`, over 1: ours is
-better.
+"""Compare the key-value server with redis-server under redis-benchmark. A ratio above 1 favors fastcore.
 
-usage: python -m perf.load.kv.standalone [--requests N] [--pairs N] [--only WORDS] [--folder DIR]
+usage: python -m perf.load.kv.standalone [--requests N] [--pairs N] [--only NAMES] [--directory DIR]
 
-Each server has one core, the clients another. Values have 100 bytes, a million keys.
+The server runs on one core and the clients on another. There are a million keys with 100-byte values.
 
-  memory   GET and SET without pipelines and in pipelines of 16; nothing is kept on a disk: commands per CPU-second
-  durable  SET answered when it is on the disk (redis-server: appendfsync always), 64 clients: commands per second
-  mixed    nine GETs for each such SET: the p99 of GET
+  memory   Commands per CPU-second for GET and SET without persistence, unpipelined and in pipelines of 16.
+  durable  Synced SETs per second from 64 clients (redis-server: appendfsync always).
+  mixed    p99 of GET, with 45 clients reading and 5 sending synced SETs.
 
-Both of the latter once more with syncs that take 1 and 4 ms longer (perf/load/kv/slow_disk.c): a virtual disk's are so quick
-that it matters little how many commands share one.
+The last two are repeated with syncs delayed by 1 and 4 ms (slow_disk.c), because a virtual disk syncs so fast that
+group commit hardly matters.
 
-What this does not show: other commands, larger values, networks, several nodes.
+Not covered: other commands, larger values, real networks, clusters.
 """
 
 import argparse
@@ -52,29 +51,29 @@ class Run:
 class Bench:
     requests: int
     pairs: int
-    folder: Path
+    directory: Path
     rows: list[Row] = field(default_factory=list)
     raw: dict[str, Any] = field(default_factory=dict)
 
     def compare(
         self,
-        what: str,
+        label: str,
         unit: str,
         measured: dict[str, list[Run]],
-        figure: Callable[[Run], float],
+        metric: Callable[[Run], float],
         *,
-        less: bool = False,
+        less_is_better: bool = False,
     ) -> None:
-        self.raw[what] = measured
-        ours, peer = ([figure(run) for run in runs] for runs in measured.values())
-        self.rows.append(loadlib.row(f"{what} (peer: redis-server)", unit, ours, peer, less_is_better=less))
+        self.raw[label] = measured
+        ours, peer = ([metric(run) for run in runs] for runs in measured.values())
+        self.rows.append(loadlib.row(f"{label} (peer: redis-server)", unit, ours, peer, less_is_better=less_is_better))
         print(self.rows[-1], flush=True)
 
 
-def ours(folder: Path, *, durable: bool) -> Service:
+def ours(directory: Path, *, durable: bool) -> Service:
     port, control = free_port(), free_port()
     command = [
-        *fastcore_command(), "kv", "--data", str(folder / "fastcore"),
+        *fastcore_command(), "kv", "--data", str(directory / "fastcore"),
         "--listen", f"127.0.0.1:{port}", "--control", f"127.0.0.1:{control}",
         "--write", "flushed" if durable else "memory",
     ]  # fmt: skip
@@ -83,72 +82,74 @@ def ours(folder: Path, *, durable: bool) -> Service:
 
 @contextmanager
 def start_servers(bench: Bench, *, durable: bool, slower_ms: int = 0) -> Iterator[Sequence[Service]]:
-    """slower_ms: by so much each sync takes longer than the disk needs."""
-    with tempfile.TemporaryDirectory(dir=bench.folder) as name, ExitStack() as stack:
-        folder = Path(name)
-        made = [ours(folder, durable=durable), servers.redis(folder, synced=durable)]
+    """Start fastcore and redis-server, with each sync delayed by `slower_ms`."""
+    with tempfile.TemporaryDirectory(dir=bench.directory) as name, ExitStack() as stack:
+        directory = Path(name)
+        services = [ours(directory, durable=durable), servers.redis(directory, synced=durable)]
         if slower_ms:
             disk = stack.enter_context(cprogram.built("load/kv/slow_disk", flags=["-shared", "-fPIC"]))
-            for service in made:
+            for service in services:
                 service.environ = {
                     **service.environ, "LD_PRELOAD": str(disk), "FASTCORE_SYNC_MS": str(slower_ms)
                 }  # fmt: skip
-        yield [stack.enter_context(loadlib.running(service, folder)) for service in made]
+        yield [stack.enter_context(loadlib.running(service, directory)) for service in services]
 
 
-def command(service: Service, verb: str, requests: int, clients: int, pipeline: int) -> list[str]:
+def command(service: Service, operation: str, requests: int, clients: int, pipeline: int) -> list[str]:
     return [
         "taskset", "-c", str(loadlib.LOAD_CORE),
-        "redis-benchmark", "-p", str(service.port), "-t", verb, "-n", str(requests), "-c", str(clients),
+        "redis-benchmark", "-p", str(service.port), "-t", operation, "-n", str(requests), "-c", str(clients),
         "-P", str(pipeline), "-r", str(KEYS), "-d", "100", "--csv",
     ]  # fmt: skip
 
 
-def read(text: str) -> tuple[float, float, float]:
-    """Requests a second, p50 and p99 in ms, of `redis-benchmark --csv`."""
+def parse_csv(text: str) -> tuple[float, float, float]:
+    """Parse `redis-benchmark --csv` output into (requests per second, p50 in ms, p99 in ms)."""
     lines = [line for line in text.splitlines() if line.startswith('"')]
     [found] = csv.DictReader(io.StringIO("\n".join(lines)))
     return float(found["rps"]), float(found["p50_latency_ms"]), float(found["p99_latency_ms"])
 
 
-def once(service: Service, verb: str, requests: int, *, clients: int = 50, pipeline: int = 1) -> Run:
+def run_once(service: Service, operation: str, requests: int, *, clients: int = 50, pipeline: int = 1) -> Run:
     before = loadlib.cpu_seconds(service.pid)
     done = subprocess.run(
-        command(service, verb, requests, clients, pipeline), capture_output=True, text=True, check=True
+        command(service, operation, requests, clients, pipeline), capture_output=True, text=True, check=True
     )
-    rate, p50, p99 = read(done.stdout)
+    rate, p50, p99 = parse_csv(done.stdout)
     return Run(rate, p50, p99, requests, loadlib.cpu_seconds(service.pid) - before)
 
 
-# --- what is measured -----------------------------------------------------------------------------------------------
+# --- Scenarios ------------------------------------------------------------------------------------------------------
 
 
 def memory(bench: Bench) -> None:
     with start_servers(bench, durable=False) as services:
         for service in services:
-            once(service, "set", 2 * KEYS, pipeline=64)  # most keys are there
+            run_once(service, "set", 2 * KEYS, pipeline=64)  # Populate most of the keys.
         for pipeline in (1, 16):
-            for verb in ("get", "set"):
+            for operation in ("get", "set"):
                 requests = bench.requests * (1 if pipeline == 1 else 8)
-                measured = loadlib.in_turns(
-                    services, bench.pairs, lambda s, v=verb, n=requests, p=pipeline: once(s, v, n, pipeline=p)
+                measured = loadlib.interleave(
+                    services, bench.pairs, lambda s, v=operation, n=requests, p=pipeline: run_once(s, v, n, pipeline=p)
                 )
-                what = f"{verb.upper()}, {'no pipelines' if pipeline == 1 else f'pipelines of {pipeline}'}"
-                bench.compare(what, "commands per CPU-second", measured, lambda run: run.per_cpu_second)
+                label = f"{operation.upper()}, {'no pipelines' if pipeline == 1 else f'pipelines of {pipeline}'}"
+                bench.compare(label, "commands per CPU-second", measured, lambda run: run.per_cpu_second)
 
 
-def slowed(what: str, ms: int) -> str:
-    return f"{what}, syncs {ms} ms slower" if ms else what
+def slowed(label: str, ms: int) -> str:
+    return f"{label}, syncs {ms} ms slower" if ms else label
 
 
 def durable(bench: Bench) -> None:
     for ms in SLOWER_MS:
         requests = bench.requests // 2 // (1 + ms)
         with start_servers(bench, durable=True, slower_ms=ms) as services:
-            measured = loadlib.in_turns(services, bench.pairs, lambda s, n=requests: once(s, "set", n, clients=64))
-        what = slowed("SET, on the disk", ms)
-        bench.compare(what, "commands/s", measured, lambda run: run.rate)
-        bench.compare(what, "p99 in ms", measured, lambda run: run.p99_ms, less=True)
+            measured = loadlib.interleave(
+                services, bench.pairs, lambda s, n=requests: run_once(s, "set", n, clients=64)
+            )
+        label = slowed("SET, synced", ms)
+        bench.compare(label, "commands/s", measured, lambda run: run.rate)
+        bench.compare(label, "p99 in ms", measured, lambda run: run.p99_ms, less_is_better=True)
 
 
 def mixed(bench: Bench) -> None:
@@ -156,15 +157,15 @@ def mixed(bench: Bench) -> None:
         writes = command(service, "set", bench.requests * 10, 5, 1)
         with subprocess.Popen(writes, stdout=subprocess.DEVNULL) as writing:
             try:
-                return once(service, "get", requests, clients=45)
+                return run_once(service, "get", requests, clients=45)
             finally:
                 writing.terminate()
 
     for ms in SLOWER_MS:
         with start_servers(bench, durable=True, slower_ms=ms) as services:
-            measured = loadlib.in_turns(services, bench.pairs, lambda s, n=bench.requests // (1 + ms): both(s, n))
-        what = slowed("GET beside SETs that are synced", ms)
-        bench.compare(what, "p99 in ms", measured, lambda run: run.p99_ms, less=True)
+            measured = loadlib.interleave(services, bench.pairs, lambda s, n=bench.requests // (1 + ms): both(s, n))
+        label = slowed("GET during synced SETs", ms)
+        bench.compare(label, "p99 in ms", measured, lambda run: run.p99_ms, less_is_better=True)
 
 
 SCENARIOS: dict[str, Callable[[Bench], None]] = {scenario.__name__: scenario for scenario in (memory, durable, mixed)}
@@ -172,17 +173,23 @@ SCENARIOS: dict[str, Callable[[Bench], None]] = {scenario.__name__: scenario for
 
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--requests", type=int, default=300_000, help="of a run; eight times as many in pipelines")
-    parser.add_argument("--pairs", type=int, default=5, help="runs of each, in turns (5)")
-    parser.add_argument("--only", default=",".join(SCENARIOS), metavar="WORDS", help="scenarios, as in memory,mixed")
-    parser.add_argument("--folder", type=Path, default=ROOT / "build", metavar="DIR", help="where the data is kept")
-    chosen = parser.parse_args(argv)
-    names = chosen.only.split(",")
+    parser.add_argument(
+        "--requests", type=int, default=300_000, help="requests per run; pipelined runs use eight times as many"
+    )
+    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument(
+        "--only", default=",".join(SCENARIOS), metavar="NAMES", help="scenarios to run, such as memory,mixed"
+    )
+    parser.add_argument(
+        "--directory", type=Path, default=ROOT / "build", metavar="DIR", help="parent of the data directories"
+    )
+    args = parser.parse_args(argv)
+    names = args.only.split(",")
     if unknown := set(names) - set(SCENARIOS):
-        parser.error(f"no scenario called {', '.join(sorted(unknown))}; there are {' '.join(SCENARIOS)}")
-    chosen.folder.mkdir(exist_ok=True)
+        parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {' '.join(SCENARIOS)}")
+    args.directory.mkdir(exist_ok=True)
     print(loadlib.HEADER)
-    bench = Bench(chosen.requests, chosen.pairs, chosen.folder)
+    bench = Bench(args.requests, args.pairs, args.directory)
     for name in names:
         SCENARIOS[name](bench)
     file = loadlib.write_results(

@@ -1,21 +1,20 @@
-"""Our real-time backend against the quickest WebSocket servers for Python, under the same clients in C:
-`what | ours | peer | ratio`, over 1: ours is better.
+"""Compare the real-time server with the fastest Python WebSocket servers. A ratio above 1 favors fastcore.
 
-usage: python -m perf.load.realtime.fanout [--seconds S] [--pairs N] [--clients N] [--only WORDS]
+usage: python -m perf.load.realtime.fanout [--seconds S] [--pairs N] [--clients N] [--only NAMES]
 
-The peers are the shortest broadcast servers their manuals suggest (perf/load/realtime/peers): picows and websockets on
-uvloop, and uWebSockets steered by socketify. Ours speaks Centrifugal's protocol, with channels, rights, history of 100
-messages and positions, in frames that are some 60 bytes longer for it. One worker on one core, the clients on another.
-A message has 128 bytes of JSON.
+The peers are minimal broadcast servers (perf/load/realtime/peers): picows and websockets on uvloop, and uWebSockets
+through socketify. fastcore uses the Centrifugo protocol with channels, permissions, a 100-message history and offsets,
+which adds about 60 bytes per frame. One worker runs on one core, and the C load generator on another. Each message is
+128 bytes of JSON.
 
-  fanout    one message at a time to all clients: the next one when all have it; --clients, and 2.5 times as many
-  bursts    the same with 16 messages at once
-  idle      15,000 clients of a worker, and 30,000 of two, that hear nothing: memory each, and what pings cost
-  latency   10,000 clients of 100 channels, two workers on both cores: 20,000 and 60,000 deliveries a second
-  storm     10,000 clients cut at once, with 50 messages missed each, until all are back and have them
-  stalled   1 % of the clients never read: what the others notice, and memory
+  fanout    Broadcast one message at a time to --clients clients, and to 2.5 times as many.
+  bursts    The same with bursts of 16 messages.
+  idle      Memory and ping CPU of 15,000 idle clients on one worker, and of 30,000 on two.
+  latency   20,000 and 60,000 deliveries/s to 10,000 clients in 100 channels, with two workers on both cores.
+  storm     Time for 10,000 clients to reconnect simultaneously and recover 50 missed messages each.
+  stalled   Latency and memory when 1% of the clients never read.
 
-What this does not show: networks, browsers, TLS, and machines where the clients are on others.
+Not covered: real networks, browsers, TLS, clients on other machines.
 """
 
 import argparse
@@ -33,7 +32,7 @@ from perf.load.realtime.realtime_client import OURS, Clients, Run
 from perf.support import loadlib
 from perf.support.loadlib import ROOT, SOURCES, Row, Service, fastcore_command, free_port
 
-IDLE, FIRST = 15_000, 1_000
+IDLE_CLIENTS, BASELINE_CLIENTS = 15_000, 1_000
 PEERS = ("picows", "socketify", "websockets")
 SETTINGS = """\
 api_key: bench
@@ -54,25 +53,25 @@ class Bench:
     seconds: float
     pairs: int
     clients: int
-    folder: Path
+    directory: Path
     load: Clients
     rows: list[Row] = field(default_factory=list)
     raw: dict[str, Any] = field(default_factory=dict)
 
     def compare(
-        self, what: str, unit: str, ours: Sequence[float], peer: Sequence[float], *, less: bool = False
+        self, label: str, unit: str, ours: Sequence[float], peer: Sequence[float], *, less_is_better: bool = False
     ) -> None:
-        self.rows.append(loadlib.row(what, unit, ours, peer, less_is_better=less))
+        self.rows.append(loadlib.row(label, unit, ours, peer, less_is_better=less_is_better))
         print(self.rows[-1], flush=True)
 
-    def tell(self, what: str, unit: str, value: float) -> None:
-        """A figure of ours alone."""
-        self.compare(what, unit, [value], [value])
+    def report(self, label: str, unit: str, value: float) -> None:
+        """Report a result that has no peer."""
+        self.compare(label, unit, [value], [value])
 
 
-def ours(folder: Path, workers: int = 1) -> Service:
+def ours(directory: Path, workers: int = 1) -> Service:
     port, control = free_port(), free_port()
-    file = folder / f"realtime-{port}.yaml"
+    file = directory / f"realtime-{port}.yaml"
     file.write_text(SETTINGS.format(workers=workers))
     addresses = ["--listen", f"127.0.0.1:{port}", "--control", f"127.0.0.1:{control}"]
     return Service(OURS, [*fastcore_command(), "realtime", "-c", str(file), *addresses], port, environ=SOURCES)
@@ -87,25 +86,25 @@ def peer(name: str) -> Service:
 @contextmanager
 def running(bench: Bench, *services: Service) -> Iterator[Sequence[Service]]:
     with ExitStack() as stack:
-        yield [stack.enter_context(loadlib.running(service, bench.folder)) for service in services]
+        yield [stack.enter_context(loadlib.running(service, bench.directory)) for service in services]
 
 
-# --- what is measured -----------------------------------------------------------------------------------------------
+# --- Scenarios ------------------------------------------------------------------------------------------------------
 
 
-def _against_peers(bench: Bench, clients: int, burst: int, what: str) -> None:
-    def once(service: Service) -> Run:
+def _against_peers(bench: Bench, clients: int, burst: int, label: str) -> None:
+    def run_once(service: Service) -> Run:
         run = bench.load(service, "fanout", c=clients, s=bench.seconds, b=burst)
-        if run.wrong:
-            print(f"note: {service.name}: {run.wrong} messages lost or doubled, or clients cut", file=sys.stderr)
+        if run.errors:
+            print(f"note: {service.name}: {run.errors} lost or duplicated messages or disconnects", file=sys.stderr)
         return run
 
-    with running(bench, ours(bench.folder), *map(peer, PEERS)) as services:
-        measured = loadlib.in_turns(services, bench.pairs, once)
-    bench.raw[what] = measured
+    with running(bench, ours(bench.directory), *map(peer, PEERS)) as services:
+        measured = loadlib.interleave(services, bench.pairs, run_once)
+    bench.raw[label] = measured
     for name in PEERS:
         pair = ([run.per_cpu_second for run in measured[one]] for one in (OURS, name))
-        bench.compare(f"{what} (peer: {name})", "deliveries per CPU-second", *pair)
+        bench.compare(f"{label} (peer: {name})", "deliveries per CPU-second", *pair)
 
 
 def fanout(bench: Bench) -> None:
@@ -124,51 +123,51 @@ def _on_both_cores(service: Service) -> Service:
 
 
 def idle(bench: Bench) -> None:
-    """A process may often open 20,000 files: so two workers for 30,000, and clients from two processes."""
+    """Measure idle clients. 30,000 need two workers and two generators, because the file limit is often 20,000."""
     for workers in (1, 2):
-        clients = workers * IDLE
-        made = ours(bench.folder, workers)
-        with running(bench, made if workers == 1 else _on_both_cores(made)) as [service]:
-            first = bench.load(service, "idle", c=FIRST, s=1)  # what a process needs once is not theirs
+        clients = workers * IDLE_CLIENTS
+        server = ours(bench.directory, workers)
+        with running(bench, server if workers == 1 else _on_both_cores(server)) as [service]:
+            first = bench.load(service, "idle", c=BASELINE_CLIENTS, s=1)  # Baseline that excludes fixed costs.
             with ThreadPoolExecutor(workers) as pool:
-                runs = list(pool.map(lambda _: bench.load(service, "idle", c=IDLE, s=30), range(workers)))
+                runs = list(pool.map(lambda _: bench.load(service, "idle", c=IDLE_CLIENTS, s=30), range(workers)))
         bench.raw[f"{clients} idle"] = runs
         memory = max(run.memory for run in runs) - first.memory
-        bench.tell(f"{clients} idle clients", "bytes of memory each", memory / (clients - FIRST))
+        bench.report(f"{clients} idle clients", "bytes per client", memory / (clients - BASELINE_CLIENTS))
         pings = max(run.cpu / run.seconds for run in runs)
-        bench.tell(f"{clients} idle clients, pings", "% of a core", 100 * pings)
+        bench.report(f"{clients} idle clients, pings", "% of a core", 100 * pings)
 
 
 def latency(bench: Bench) -> None:
     for rate in (20_000, 60_000):
-        with running(bench, _on_both_cores(ours(bench.folder, workers=2))) as [service]:
+        with running(bench, _on_both_cores(ours(bench.directory, workers=2))) as [service]:
             run = bench.load(service, "paced", c=10_000, k=100, r=rate / 100, s=bench.seconds)
-        what = f"10000 clients, {rate} deliveries/s"
-        bench.raw[what] = run
+        label = f"10000 clients, {rate} deliveries/s"
+        bench.raw[label] = run
         for unit, value in {"p50 in ms": run.p50_ms, "p99 in ms": run.p99_ms, "max in ms": run.max_ms}.items():
-            bench.tell(what, unit, value)
+            bench.report(label, unit, value)
 
 
 def storm(bench: Bench) -> None:
-    with running(bench, _on_both_cores(ours(bench.folder, workers=2))) as [service]:
+    with running(bench, _on_both_cores(ours(bench.directory, workers=2))) as [service]:
         run = bench.load(service, "storm", c=10_000, m=50)
     bench.raw["storm"] = run
-    bench.tell("10000 clients cut at once, all back with 50 missed messages each", "s", run.seconds)
-    bench.tell("of them recovered without a gap", "clients", run.recovered)
+    bench.report("10000 clients reconnect and recover 50 messages each", "s", run.seconds)
+    bench.report("recovered without a gap", "clients", run.recovered)
 
 
 def stalled(bench: Bench) -> None:
-    def once(service: Service) -> tuple[Run, Run]:
+    def run_once(service: Service) -> tuple[Run, Run]:
         options = {"c": bench.clients, "r": 20, "s": bench.seconds}
         return bench.load(service, "paced", **options, x=bench.clients // 100), bench.load(service, "paced", **options)
 
-    with running(bench, ours(bench.folder)) as services:
-        measured = loadlib.in_turns(services, bench.pairs, once)[OURS]
+    with running(bench, ours(bench.directory)) as services:
+        measured = loadlib.interleave(services, bench.pairs, run_once)[OURS]
     bench.raw["stalled"] = measured
     with_stalled, without = zip(*measured, strict=True)
     p99 = ([run.p99_ms for run in runs] for runs in (with_stalled, without))
-    bench.compare("1 % of the clients never read (peer: all read)", "p99 in ms", *p99, less=True)
-    bench.tell("memory for those that never read", "KB", max(run.grown for run in with_stalled) / 1024)
+    bench.compare("1 % of the clients never read (peer: all read)", "p99 in ms", *p99, less_is_better=True)
+    bench.report("memory growth with stalled clients", "KB", max(run.memory_growth for run in with_stalled) / 1024)
 
 
 SCENARIOS: dict[str, Callable[[Bench], None]] = {
@@ -179,16 +178,18 @@ SCENARIOS: dict[str, Callable[[Bench], None]] = {
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=4.0, help="length of a run (4)")
-    parser.add_argument("--pairs", type=int, default=5, help="runs of each, in turns (5)")
-    parser.add_argument("--clients", type=int, default=2000, help="for fanout, bursts and stalled (2000)")
-    parser.add_argument("--only", default=",".join(SCENARIOS), metavar="WORDS", help="scenarios, as in fanout,idle")
-    chosen = parser.parse_args(argv)
-    names = chosen.only.split(",")
+    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--clients", type=int, default=2000, help="clients for fanout, bursts and stalled (2000)")
+    parser.add_argument(
+        "--only", default=",".join(SCENARIOS), metavar="NAMES", help="scenarios to run, such as fanout,idle"
+    )
+    args = parser.parse_args(argv)
+    names = args.only.split(",")
     if unknown := set(names) - set(SCENARIOS):
-        parser.error(f"no scenario called {', '.join(sorted(unknown))}; there are {' '.join(SCENARIOS)}")
+        parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {' '.join(SCENARIOS)}")
     print(loadlib.HEADER)
-    with loadlib.workplace() as folder, realtime_client.clients() as load:
-        bench = Bench(chosen.seconds, chosen.pairs, chosen.clients, folder, load)
+    with loadlib.temp_directory() as directory, realtime_client.clients() as load:
+        bench = Bench(args.seconds, args.pairs, args.clients, directory, load)
         for name in names:
             SCENARIOS[name](bench)
     versions = {name: version(name) for name in (*PEERS, "uvloop")}

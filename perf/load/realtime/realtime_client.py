@@ -1,4 +1,4 @@
-"""Many WebSocket clients in C, perf/load/realtime/realtime_load.c, and what one run of them cost the server."""
+"""Runs the WebSocket load generator (realtime_load.c) and measures the server's CPU and memory use."""
 
 import json
 import subprocess
@@ -21,20 +21,20 @@ class Run:
     published: int
     seconds: float
     cpu: float
-    """Seconds of the server, all its processes."""
+    """CPU seconds of all server processes."""
     p50_ms: float
     p99_ms: float
     max_ms: float
-    wrong: int
-    """Messages lost or doubled, and clients cut."""
+    errors: int
+    """Lost messages, duplicated messages and disconnects."""
     recovered: int
     refused: int
     connect_seconds: float
     generator_cpu: float
     memory: int
-    """Bytes of the server, with all clients there."""
-    grown: int
-    """Bytes of it since they were there."""
+    """Server memory in bytes once all clients are connected."""
+    memory_growth: int
+    """Additional server memory in bytes at the end of the run."""
 
     @property
     def per_cpu_second(self) -> float:
@@ -45,10 +45,12 @@ class Run:
 class Clients:
     program: Path
 
-    def __call__(self, service: Service, work: str, **options: float) -> Run:
-        """work: fanout, paced, idle or storm; options are realtime_load's. Raises RuntimeError."""
+    def __call__(self, service: Service, workload: str, **options: float) -> Run:
+        """Run one workload (fanout, paced, idle or storm) with realtime_load's options. Raise RuntimeError if it
+        fails.
+        """
         words = [word for name, value in options.items() for word in (f"-{name}", str(value))]
-        command = [str(self.program), str(service.port), OURS if service.name == OURS else "plain", work, *words]
+        command = [str(self.program), str(service.port), OURS if service.name == OURS else "plain", workload, *words]
         with subprocess.Popen(
             ["taskset", "-c", str(loadlib.LOAD_CORE), *command],
             stdin=subprocess.PIPE,
@@ -58,11 +60,11 @@ class Clients:
         ) as process:
             connected = self._line(process, command)
             memory, cpu = loadlib.memory_bytes(service.pid), loadlib.cpu_seconds(service.pid)
-            self._go_on(process)
+            self._resume(process)
             found = self._line(process, command)
             cpu = loadlib.cpu_seconds(service.pid) - cpu
-            grown = loadlib.memory_bytes(service.pid) - memory
-            self._go_on(process)
+            memory_growth = loadlib.memory_bytes(service.pid) - memory
+            self._resume(process)
         latency = found["latency_ms"]
         return Run(
             found["received"],
@@ -72,13 +74,13 @@ class Clients:
             latency["p50"],
             latency["p99"],
             latency["max"],
-            found["lost"] + found["doubled"] + found["cut"],
+            found["lost"] + found["duplicated"] + found["disconnects"],
             found["recovered"],
             found["refused"],
             connected["connect_seconds"],
             found["generator_cpu"],
             memory,
-            grown,
+            memory_growth,
         )
 
     @staticmethod
@@ -91,7 +93,7 @@ class Clients:
         return found
 
     @staticmethod
-    def _go_on(process: "subprocess.Popen[str]") -> None:
+    def _resume(process: "subprocess.Popen[str]") -> None:
         assert process.stdin is not None
         process.stdin.write("\n")
         process.stdin.flush()

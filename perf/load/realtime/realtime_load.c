@@ -1,18 +1,16 @@
-/* realtime_load.c - WebSocket clients that hear what one publisher says; prints one line of JSON.
- * perf/load/realtime/realtime_client.py runs it.
+/* WebSocket load generator with many subscribers and one publisher. It prints JSON for realtime_client.py.
  *
  * usage: realtime_load PORT fastcore|plain fanout|paced|idle|storm [-c CLIENTS] [-k CHANNELS] [-b BURST]
- *                      [-r MESSAGES_A_SECOND] [-s SECONDS] [-m MISSED] [-x STALLED]
+ *                      [-r MESSAGES_PER_SECOND] [-s SECONDS] [-m MISSED] [-x STALLED]
  *
- *   fanout  -b messages at once; when all clients have them, the next; for -s seconds
- *   paced   -r messages a second, to one channel after the other, for -s seconds
- *   idle    nothing is said; pings are answered
- *   storm   all clients are cut at once, miss -m messages of each channel, and come back at once
+ *   fanout  Publish -b messages, wait until all clients have them, and repeat for -s seconds.
+ *   paced   Publish -r messages per second, round-robin over the channels, for -s seconds.
+ *   idle    Only reply to pings.
+ *   storm   Disconnect all clients, publish -m messages per channel, and reconnect all clients at once.
  *
- * Client number i listens to channel i % -k. The last -x clients never read. `plain`: a server that sends to all at /
- * what somebody at /publish says; `fastcore`: Centrifugal's protocol, and the API of backends for who publishes. A
- * message is 128 bytes of JSON with its number in the channel and the time it was sent, so that each client sees what
- * is lost, doubled or late. */
+ * Client i subscribes to channel i % CHANNELS. The last -x clients never read. A `plain` server broadcasts messages
+ * from /publish to all clients at /. `fastcore` uses the Centrifugo protocol, and the HTTP API for publishing. Each
+ * message is 128 bytes of JSON with a sequence number and a timestamp, which reveal losses, duplicates and latency. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <inttypes.h>
@@ -31,25 +29,25 @@
 #include "fc/base/hist.h"
 
 #define CHANNELS_MAX 10000
-#define AT_ONCE 512      /* that connect, but in a storm */
-#define AN_ADDRESS 20000 /* clients: the kernel has some 28,000 ports for each */
+#define CONNECTING_MAX 512        /* Concurrent handshakes, except in a storm. */
+#define CLIENTS_PER_ADDRESS 20000 /* Each source address has about 28,000 ephemeral ports. */
 #define IN_BYTES (1 << 20)
 #define MESSAGE_BYTES 128
 #define API_KEY "bench"
-#define PATIENCE_US 30000000 /* without any progress */
+#define TIMEOUT_US 30000000 /* Maximum time without progress. */
 #define LATENCY ((fc_hist_layout){.sub = 6, .min_log2 = 0, .max_log2 = 36})
 
-enum work { FANOUT, PACED, IDLE, STORM };
-enum state { AWAY, CONNECTING, ASKING, SUBSCRIBING, LIVE };
+enum workload { FANOUT, PACED, IDLE, STORM };
+enum state { DISCONNECTED, CONNECTING, UPGRADING, SUBSCRIBING, LIVE };
 
 typedef struct client {
     int fd;
     enum state state;
-    uint32_t next;     /* number of the message that must come */
-    uint64_t offset;   /* of the last one, as the server counts */
-    uint64_t retry_us; /* away until then */
-    char *held;        /* a frame that has not come whole */
-    uint32_t held_len;
+    uint32_t next;     /* Next expected sequence number. */
+    uint64_t offset;   /* Server-side offset of the last message. */
+    uint64_t retry_us; /* Earliest time to reconnect. */
+    char *partial;     /* Incomplete frame. */
+    uint32_t partial_len;
 } client;
 
 typedef struct channel {
@@ -59,16 +57,16 @@ typedef struct channel {
 
 static struct {
     uint16_t port;
-    in_addr_t own_address; /* no other process's: ports are few */
+    in_addr_t source_address; /* Per-process source address, to avoid port exhaustion. */
     bool plain, recovers;
-    enum work work;
+    enum workload workload;
     unsigned clients, channels, burst, missed, stalled;
     double rate, seconds;
     int epoll;
     client *all, publisher;
     channel channel[CHANNELS_MAX];
     unsigned connecting, live, next_client;
-    uint64_t published, received, lost, doubled, refused, cut, recovered, bytes;
+    uint64_t published, received, lost, duplicated, refused, disconnects, recovered, bytes;
     uint64_t *latency;
     char *in;
 } l;
@@ -80,15 +78,15 @@ static uint64_t now_us(void)
     return (uint64_t)t.tv_sec * 1000000 + (uint64_t)t.tv_nsec / 1000;
 }
 
-_Noreturn static void die(const char *why)
+_Noreturn static void die(const char *message)
 {
-    fprintf(stderr, "realtime_load: %s%s%s\n", why, errno ? ": " : "", errno ? strerror(errno) : "");
+    fprintf(stderr, "realtime_load: %s%s%s\n", message, errno ? ": " : "", errno ? strerror(errno) : "");
     exit(1);
 }
 
-/* --- saying ------------------------------------------------------------------------------------------------------- */
+/* --- Sending --- */
 
-/* A text frame of a client; its mask is 0, which leaves the text as it is. */
+/* Encodes a client text frame. The masking key is 0, which leaves the payload unchanged. */
 static size_t frame(char *out, const char *text, size_t n)
 {
     size_t head = n < 126 ? 6 : 8;
@@ -103,30 +101,30 @@ static size_t frame(char *out, const char *text, size_t n)
     return head + n;
 }
 
-static void say(int fd, const char *p, size_t n)
+static void send_all(int fd, const char *p, size_t n)
 {
     while (n) {
         ssize_t sent = send(fd, p, n, MSG_NOSIGNAL);
         if (sent < 0 && errno == EAGAIN)
-            continue; /* the publisher's: it reads as fast as the server */
+            continue; /* Spin until the server has read more. */
         if (sent < 0)
-            return; /* closed: that is told by reading */
+            return; /* The next read detects the closed connection. */
         p += sent;
         n -= (size_t)sent;
     }
 }
 
-static void tell(client *c, const char *format, ...)
+static void send_text(client *c, const char *format, ...)
 {
     char text[512], out[600];
-    va_list more;
-    va_start(more, format);
-    int n = vsnprintf(text, sizeof text, format, more);
-    va_end(more);
-    say(c->fd, out, frame(out, text, (size_t)n));
+    va_list args;
+    va_start(args, format);
+    int n = vsnprintf(text, sizeof text, format, args);
+    va_end(args);
+    send_all(c->fd, out, frame(out, text, (size_t)n));
 }
 
-/* One request to the API, which is not waited for. */
+/* Sends an HTTP API request without waiting for the response. */
 static void post(const char *body, size_t n)
 {
     char head[200];
@@ -134,8 +132,8 @@ static void post(const char *body, size_t n)
                        "POST /api/batch HTTP/1.1\r\nHost: 127.0.0.1\r\nX-API-Key: " API_KEY
                        "\r\nContent-Type: application/json\r\nContent-Length: %zu\r\n\r\n",
                        n);
-    say(l.publisher.fd, head, (size_t)len);
-    say(l.publisher.fd, body, n);
+    send_all(l.publisher.fd, head, (size_t)len);
+    send_all(l.publisher.fd, body, n);
 }
 
 static void publish(unsigned at, unsigned count)
@@ -155,7 +153,7 @@ static void publish(unsigned at, unsigned count)
                                    len ? "," : "{\"commands\":[", at, message);
         if (i % 32 == 31 || i + 1 == count) {
             if (l.plain)
-                say(l.publisher.fd, out, len);
+                send_all(l.publisher.fd, out, len);
             else
                 post(out, len + (size_t)sprintf(out + len, "]}"));
             len = 0;
@@ -164,13 +162,14 @@ static void publish(unsigned at, unsigned count)
     l.published += count;
 }
 
-/* --- connecting --------------------------------------------------------------------------------------------------- */
+/* --- Connecting --- */
 
-static void begin(client *c, unsigned number)
+static void start_connect(client *c, unsigned number)
 {
     struct sockaddr_in to = {
         .sin_family = AF_INET, .sin_port = htons(l.port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-    struct sockaddr_in from = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(l.own_address + number / AN_ADDRESS)};
+    struct sockaddr_in from = {.sin_family = AF_INET,
+                               .sin_addr.s_addr = htonl(l.source_address + number / CLIENTS_PER_ADDRESS)};
     int one = 1;
     c->fd = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
     if (c->fd < 0)
@@ -194,14 +193,14 @@ static void end(client *c)
     else
         l.connecting--;
     close(c->fd);
-    free(c->held);
-    c->held = NULL;
-    c->held_len = 0;
-    c->state = AWAY;
-    c->retry_us = now_us() + 200000 + (uint64_t)rand() % 1000000; /* as clients do, with jitter */
+    free(c->partial);
+    c->partial = NULL;
+    c->partial_len = 0;
+    c->state = DISCONNECTED;
+    c->retry_us = now_us() + 200000 + (uint64_t)rand() % 1000000; /* Jittered, as in real clients. */
 }
 
-static void is_live(client *c)
+static void mark_live(client *c)
 {
     c->state = LIVE;
     l.connecting--;
@@ -221,30 +220,30 @@ static void on_connected(client *c)
                      path);
     epoll_ctl(l.epoll, EPOLL_CTL_MOD, c->fd, &event);
     if (c == &l.publisher && !l.plain) {
-        is_live(c);
+        mark_live(c);
         return;
     }
-    say(c->fd, out, (size_t)n);
-    c->state = ASKING;
+    send_all(c->fd, out, (size_t)n);
+    c->state = UPGRADING;
 }
 
 static void on_upgraded(client *c)
 {
     if (l.plain) {
-        is_live(c);
+        mark_live(c);
         return;
     }
     c->state = SUBSCRIBING;
     unsigned at = (unsigned)(c - l.all) % l.channels;
     char recovery[100] = "";
-    int n = l.work == STORM ? snprintf(recovery, sizeof recovery, ",\"recoverable\":true") : 0;
+    int n = l.workload == STORM ? snprintf(recovery, sizeof recovery, ",\"recoverable\":true") : 0;
     if (l.recovers)
         snprintf(recovery + n, sizeof recovery - (size_t)n, ",\"recover\":true,\"epoch\":\"%s\",\"offset\":%" PRIu64,
                  l.channel[at].epoch, c->offset);
-    tell(c, "{\"id\":1,\"connect\":{}}\n{\"id\":2,\"subscribe\":{\"channel\":\"bench%u\"%s}}", at, recovery);
+    send_text(c, "{\"id\":1,\"connect\":{}}\n{\"id\":2,\"subscribe\":{\"channel\":\"bench%u\"%s}}", at, recovery);
 }
 
-/* --- hearing ------------------------------------------------------------------------------------------------------ */
+/* --- Receiving --- */
 
 static const char *after(const char *p, size_t n, const char *mark)
 {
@@ -255,31 +254,31 @@ static const char *after(const char *p, size_t n, const char *mark)
 static void on_subscribed(client *c, const char *p, size_t n)
 {
     const char *epoch = after(p, n, "\"epoch\":\""), *offset = after(p, n, "},\"offset\":");
-    channel *of = &l.channel[(unsigned)(c - l.all) % l.channels];
+    channel *ch = &l.channel[(unsigned)(c - l.all) % l.channels];
     if (!l.recovers) {
         offset = after(p, n, "\"offset\":");
         c->offset = offset ? strtoull(offset, NULL, 10) : 0;
         if (epoch)
-            snprintf(of->epoch, sizeof of->epoch, "%.8s", epoch);
+            snprintf(ch->epoch, sizeof ch->epoch, "%.8s", epoch);
     } else if (after(p, n, "\"recovered\":true")) {
         l.recovered++;
     }
-    is_live(c);
+    mark_live(c);
 }
 
 static void on_text(client *c, const char *p, size_t n, uint64_t now)
 {
     if (n == 2) { /* {}: a ping */
-        tell(c, "{}");
+        send_text(c, "{}");
         return;
     }
-    bool answers = c->state == SUBSCRIBING && after(p, n, "\"id\":2");
+    bool is_subscribe_reply = c->state == SUBSCRIBING && after(p, n, "\"id\":2");
     const char *end = p + n, *at = p;
     while ((at = after(at, (size_t)(end - at), "{\"n\":\""))) {
         uint32_t number = (uint32_t)strtoul(at, NULL, 10);
         uint64_t sent = strtoull(at + 17, NULL, 10);
         if (number < c->next) {
-            l.doubled++;
+            l.duplicated++;
             continue;
         }
         l.lost += number - c->next;
@@ -288,11 +287,11 @@ static void on_text(client *c, const char *p, size_t n, uint64_t now)
         l.received++;
         fc_hist_record(LATENCY, l.latency, now - sent);
     }
-    if (answers)
+    if (is_subscribe_reply)
         on_subscribed(c, p, n);
 }
 
-/* How much of it was whole frames. */
+/* Handles the complete frames in `p` and returns the number of bytes consumed. */
 static size_t on_frames(client *c, const char *p, size_t n, uint64_t now)
 {
     size_t used = 0;
@@ -314,8 +313,8 @@ static size_t on_frames(client *c, const char *p, size_t n, uint64_t now)
         if (opcode == 1) {
             on_text(c, (const char *)f + head, size, now);
         } else if (opcode == 9) {
-            char pong[] = "\x8a\x80\0\0\0"; /* an empty one serves: the server looks for any */
-            say(c->fd, pong, 6);
+            char pong[] = "\x8a\x80\0\0\0"; /* The servers accept an empty pong. */
+            send_all(c->fd, pong, 6);
         } else if (opcode == 8) {
             return n;
         }
@@ -326,25 +325,25 @@ static size_t on_frames(client *c, const char *p, size_t n, uint64_t now)
 
 static void on_readable(client *c, uint64_t now)
 {
-    if (c == &l.publisher && c->state == LIVE) { /* answers */
+    if (c == &l.publisher && c->state == LIVE) { /* Discard API responses. */
         while (recv(c->fd, l.in, IN_BYTES, 0) > 0)
             ;
         return;
     }
-    memcpy(l.in, c->held, c->held_len);
-    size_t n = c->held_len, used = 0;
+    memcpy(l.in, c->partial, c->partial_len);
+    size_t n = c->partial_len, used = 0;
     ssize_t got = recv(c->fd, l.in + n, IN_BYTES - n, 0);
     if (got <= 0) {
         if (got < 0 && errno == EAGAIN)
             return;
         if (c->state == LIVE)
-            l.cut++;
+            l.disconnects++;
         end(c);
         return;
     }
     n += (size_t)got;
     l.bytes += (uint64_t)got;
-    if (c->state == ASKING) {
+    if (c->state == UPGRADING) {
         const char *head_end = after(l.in, n, "\r\n\r\n");
         if (head_end) {
             if (!after(l.in, 13, " 101")) {
@@ -356,18 +355,18 @@ static void on_readable(client *c, uint64_t now)
             on_upgraded(c);
         }
     }
-    if (c->state != ASKING)
+    if (c->state != UPGRADING)
         used += on_frames(c, l.in + used, n - used, now);
-    free(c->held);
-    c->held = NULL;
-    c->held_len = (uint32_t)(n - used);
-    if (c->held_len) {
-        c->held = malloc(c->held_len);
-        memcpy(c->held, l.in + used, c->held_len);
+    free(c->partial);
+    c->partial = NULL;
+    c->partial_len = (uint32_t)(n - used);
+    if (c->partial_len) {
+        c->partial = malloc(c->partial_len);
+        memcpy(c->partial, l.in + used, c->partial_len);
     }
 }
 
-static void turn(int timeout_ms)
+static void poll_events(int timeout_ms)
 {
     struct epoll_event events[512];
     int n = epoll_wait(l.epoll, events, 512, timeout_ms);
@@ -376,13 +375,13 @@ static void turn(int timeout_ms)
         client *c = events[i].data.ptr;
         if (c->state == CONNECTING)
             on_connected(c);
-        else if (c->state != AWAY)
+        else if (c->state != DISCONNECTED)
             on_readable(c, now);
     }
 }
 
-/* Until all are live. limit: how many may be connecting at a time. */
-static void gather(unsigned limit)
+/* Connects all clients, with at most `limit` concurrent handshakes. */
+static void connect_all(unsigned limit)
 {
     uint64_t progress = now_us();
     unsigned seen = l.live;
@@ -390,40 +389,40 @@ static void gather(unsigned limit)
         uint64_t now = now_us();
         for (unsigned i = 0; i < l.clients && l.connecting < limit; i++) {
             client *c = &l.all[l.next_client++ % l.clients];
-            if (c->state == AWAY && now >= c->retry_us)
-                begin(c, (unsigned)(c - l.all));
+            if (c->state == DISCONNECTED && now >= c->retry_us)
+                start_connect(c, (unsigned)(c - l.all));
         }
-        if (l.publisher.state == AWAY)
-            begin(&l.publisher, 0);
-        turn(10);
+        if (l.publisher.state == DISCONNECTED)
+            start_connect(&l.publisher, 0);
+        poll_events(10);
         if (l.live != seen) {
             seen = l.live;
             progress = now;
         }
         errno = 0;
-        if (now > progress + PATIENCE_US)
-            die("clients do not get in");
+        if (now > progress + TIMEOUT_US)
+            die("timed out connecting the clients");
     }
 }
 
-/* Until so many have been received, or nothing more comes. */
-static void hear(uint64_t wanted)
+/* Runs the event loop until `wanted` deliveries are received or known to be lost. Exits on a timeout. */
+static void await_deliveries(uint64_t wanted)
 {
     uint64_t seen = l.received, progress = now_us();
     while (l.received + l.lost < wanted) {
-        turn(100);
+        poll_events(100);
         uint64_t now = now_us();
         if (l.received != seen) {
             seen = l.received;
             progress = now;
         }
         errno = 0;
-        if (now > progress + PATIENCE_US)
-            die("messages do not come");
+        if (now > progress + TIMEOUT_US)
+            die("timed out waiting for messages");
     }
 }
 
-/* --- work --------------------------------------------------------------------------------------------------------- */
+/* --- Workloads --- */
 
 static void fanout(uint64_t until)
 {
@@ -433,7 +432,7 @@ static void fanout(uint64_t until)
         for (unsigned i = at; i < l.clients - l.stalled; i += l.channels)
             wanted += l.burst;
         publish(at, l.burst);
-        hear(wanted);
+        await_deliveries(wanted);
         at = (at + 1) % l.channels;
     }
 }
@@ -445,12 +444,12 @@ static void paced(uint64_t until)
         uint64_t due = (uint64_t)((double)(now - start) * l.rate / 1e6);
         for (; sent < due; sent++)
             publish((unsigned)(sent % l.channels), l.burst);
-        turn(1);
+        poll_events(1);
     }
     uint64_t wanted = 0;
     for (unsigned i = 0; i < l.clients - l.stalled; i++)
         wanted += l.channel[i % l.channels].next;
-    hear(wanted);
+    await_deliveries(wanted);
 }
 
 static void storm(void)
@@ -462,21 +461,21 @@ static void storm(void)
     for (unsigned at = 0; at < l.channels; at++)
         publish(at, l.missed);
     l.recovers = true;
-    gather(UINT32_MAX);
-    hear((uint64_t)l.clients * l.missed);
+    connect_all(UINT32_MAX);
+    await_deliveries((uint64_t)l.clients * l.missed);
 }
 
 static void options(int argc, char **argv)
 {
-    static const char *const works[] = {"fanout", "paced", "idle", "storm"};
+    static const char *const workloads[] = {"fanout", "paced", "idle", "storm"};
     if (argc < 4)
         die("usage: see the head of realtime_load.c");
     l.port = (uint16_t)atoi(argv[1]);
-    l.own_address = INADDR_LOOPBACK + 256 * (1 + (in_addr_t)getpid() % 60000);
+    l.source_address = INADDR_LOOPBACK + 256 * (1 + (in_addr_t)getpid() % 60000);
     l.plain = strcmp(argv[2], "plain") == 0;
-    while (strcmp(argv[3], works[l.work]) != 0)
-        if (++l.work > STORM)
-            die("no such work");
+    while (strcmp(argv[3], workloads[l.workload]) != 0)
+        if (++l.workload > STORM)
+            die("the workload must be fanout, paced, idle or storm");
     l.clients = 100, l.channels = 1, l.burst = 1, l.rate = 10, l.seconds = 3, l.missed = 50;
     for (int option; (option = getopt(argc - 3, argv + 3, "c:k:b:r:s:m:x:")) != -1;) {
         double value = atof(optarg);
@@ -503,11 +502,11 @@ static void options(int argc, char **argv)
             l.stalled = (unsigned)value;
             break;
         default:
-            die("no such option");
+            die("unknown option");
         }
     }
     if (!l.channels || l.channels > CHANNELS_MAX || l.channels > l.clients || l.stalled >= l.clients)
-        die("-k and -x are at most -c");
+        die("-k must be between 1 and min(-c, 10000), and -x must be less than -c");
 }
 
 static double cpu_seconds(void)
@@ -528,33 +527,33 @@ int main(int argc, char **argv)
     l.in = malloc(IN_BYTES);
     l.latency = calloc(fc_hist_cells(LATENCY), sizeof *l.latency);
     uint64_t start = now_us();
-    gather(AT_ONCE);
+    connect_all(CONNECTING_MAX);
     double connecting = (double)(now_us() - start) / 1e6;
-    /* Whoever measures the server reads its counters now, and says so by a line. */
+    /* The parent samples the server's counters now, and then writes a line to stdin. */
     printf("{\"connect_seconds\":%.3f}\n", connecting);
     fflush(stdout);
     if (!fgets(l.in, 16, stdin))
-        die("told to go");
+        die("stdin was closed before the run started");
     double cpu = cpu_seconds();
     start = now_us();
     uint64_t until = start + (uint64_t)(l.seconds * 1e6);
-    if (l.work == FANOUT)
+    if (l.workload == FANOUT)
         fanout(until);
-    else if (l.work == PACED)
+    else if (l.workload == PACED)
         paced(until);
-    else if (l.work == STORM)
+    else if (l.workload == STORM)
         storm();
     else
         while (now_us() < until)
-            turn(100);
+            poll_events(100);
     double seconds = (double)(now_us() - start) / 1e6;
     double p50 = ms(0.5), p99 = ms(0.99), max = ms(1);
     printf("{\"seconds\":%.3f,\"published\":%" PRIu64 ",\"received\":%" PRIu64 ",\"lost\":%" PRIu64, seconds,
            l.published, l.received, l.lost);
-    printf(",\"doubled\":%" PRIu64 ",\"refused\":%" PRIu64 ",\"cut\":%" PRIu64 ",\"recovered\":%" PRIu64, l.doubled,
-           l.refused, l.cut, l.recovered);
+    printf(",\"duplicated\":%" PRIu64 ",\"refused\":%" PRIu64 ",\"disconnects\":%" PRIu64 ",\"recovered\":%" PRIu64,
+           l.duplicated, l.refused, l.disconnects, l.recovered);
     printf(",\"bytes\":%" PRIu64 ",\"generator_cpu\":%.3f,\"latency_ms\":{\"p50\":%.3f,\"p99\":%.3f,\"max\":%.3f}}\n",
            l.bytes, cpu_seconds() - cpu, p50, p99, max);
     fflush(stdout);
-    return fgets(l.in, 16, stdin) ? 0 : 1; /* the counters are read before we are gone */
+    return fgets(l.in, 16, stdin) ? 0 : 1; /* Stay connected until the parent has sampled the counters. */
 }

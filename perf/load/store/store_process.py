@@ -1,6 +1,6 @@
-"""One contender of perf.load.store.endurance in a process of its own, so that what /proc says of the process is its alone.
+"""Runs one contender of perf.load.store.endurance in its own process, so that /proc counts only its I/O.
 
-    python -m perf.load.store.store_process fill|abandon|reopen ours|plyvel|rocksdict FOLDER BYTES VALUE_BYTES
+    python -m perf.load.store.store_process fill|abandon|reopen ours|plyvel|rocksdict DIRECTORY BYTES VALUE_BYTES
 
 Prints one line of JSON. `abandon` then waits to be killed.
 """
@@ -18,51 +18,51 @@ from pathlib import Path
 from typing import Any
 
 from perf.micro.bench_lsm import Ours, Plyvel, Rocksdict
-from perf.support.call_times import Times
+from perf.support.call_times import LatencyHistogram
 
 KINDS: dict[str, Any] = {kind.name: kind for kind in (Ours, Plyvel, Rocksdict)}
 KEY_BYTES = 16
-CHUNK = 10_000  # keys made at once
-GET_EVERY = 100  # puts
-QUIET_SECONDS = 3.0  # without a byte written: the background has nothing left to do
-BESIDE_SECONDS = 3.0  # of puts before a checkpoint or backup is made beside them
-#: LevelDB's bound; all of the log then belongs to one memtable.
+CHUNK = 10_000  # Keys generated per batch.
+GET_EVERY = 100  # Puts per get.
+QUIET_SECONDS = 3.0  # Background work counts as finished after this long without writes.
+BASELINE_SECONDS = 3.0  # Duration of the puts without a checkpoint or backup.
+# LevelDB's maximum write buffer size, which lets one memtable hold the whole log.
 LARGE_BUFFER = 1 << 30
-OURS_LARGE_BUFFER = 2 << 30  # counts indexes too
+OURS_LARGE_BUFFER = 2 << 30  # fastcore's limit also covers the memtable's indexes.
 PAGE = 4096
-PEER_RECORD_BYTES = 22  # LevelDB's: 7 of the log, 12 of the batch, type and lengths
-LOG_ZEROED = 16 << 26  # 16 segments: many more than are there at once, and segments are used again
+PEER_RECORD_BYTES = 22  # LevelDB's overhead: log header (7), batch header (12), type and lengths (3).
+LOG_ZEROED = 16 << 26  # Upper bound on zero-filled log bytes: 16 segments, which are recycled.
 
 
 def written_bytes() -> int:
-    """What this process has given the kernel to be put on the disk."""
+    """Return the bytes that this process has submitted to the storage layer."""
     for line in Path("/proc/self/io").read_text().splitlines():
         if line.startswith("write_bytes:"):
             return int(line.split()[1])
     raise RuntimeError("no write_bytes in /proc/self/io")
 
 
-def folder_bytes(folder: Path) -> int:
-    return sum(name.stat().st_blocks * 512 for name in folder.rglob("*") if name.is_file())
+def disk_usage(directory: Path) -> int:
+    return sum(name.stat().st_blocks * 512 for name in directory.rglob("*") if name.is_file())
 
 
-def key_chunks(chance: random.Random) -> Iterator[list[bytes]]:
+def key_chunks(rng: random.Random) -> Iterator[list[bytes]]:
     while True:
-        block = chance.randbytes(KEY_BYTES * CHUNK)
+        block = rng.randbytes(KEY_BYTES * CHUNK)
         yield [block[i : i + KEY_BYTES] for i in range(0, len(block), KEY_BYTES)]
 
 
-def fill(kind: str, folder: Path, size: int, value_bytes: int) -> dict[str, Any]:
-    """Puts of random keys with a get among a hundred of them; then what is on the disk when the background rests."""
-    db = KINDS[kind](folder)
+def fill(kind: str, directory: Path, size: int, value_bytes: int) -> dict[str, Any]:
+    """Put random keys with one get per 100 puts, then measure disk usage once background work has finished."""
+    db = KINDS[kind](directory)
     value = b"v" * value_bytes
-    puts, gets = Times(), Times()
-    chance, pick = random.Random(1), random.Random(2)
+    puts, gets = LatencyHistogram(), LatencyHistogram()
+    rng, pick = random.Random(1), random.Random(2)
     keys_wanted = size // (KEY_BYTES + value_bytes)
-    known: list[bytes] = []  # some of the keys, for the gets
+    known: list[bytes] = []  # Sample of the written keys, for the gets.
     put, get, clock = db.put, db.get, time.perf_counter_ns
     before, begin, done = written_bytes(), time.perf_counter(), 0
-    for keys in key_chunks(chance):
+    for keys in key_chunks(rng):
         for i, key in enumerate(keys):
             at = clock()
             put(key, value)
@@ -81,30 +81,30 @@ def fill(kind: str, folder: Path, size: int, value_bytes: int) -> dict[str, Any]
     seconds = time.perf_counter() - begin
     user = done * (KEY_BYTES + value_bytes)
     during = written_bytes() - before
-    await_rest()
+    wait_until_idle()
     result: dict[str, Any] = {
-        "puts": puts.figures(),
-        "gets": gets.figures(),
+        "puts": puts.summary(),
+        "gets": gets.summary(),
         "seconds": seconds,
         "user_bytes": user,
         "written_during": during,
         "written": written_bytes() - before,
     }
     if kind == "ours":
-        result["own"] = own_figures(db.db)
-    db.settle()
-    await_rest()
-    result["settled_bytes"] = folder_bytes(folder)
-    result["beside"] = beside(kind, db, folder, value, chance)
+        result["counters"] = store_counters(db.db)
+    db.compact()
+    wait_until_idle()
+    result["settled_bytes"] = disk_usage(directory)
+    result["backups"] = measure_backups(kind, db, directory, value, rng)
     db.close()
     return result
 
 
-def own_figures(store: Any) -> dict[str, Any]:
+def store_counters(store: Any) -> dict[str, Any]:
     stats = store.stats()
     tables = stats.keyspaces["default"]
     zeros = min(stats.log.end, LOG_ZEROED)
-    log = stats.log.end + zeros + stats.log.syncs * PAGE  # the last page of a batch is written again with the next
+    log = stats.log.end + zeros + stats.log.syncs * PAGE  # Each batch rewrites the previous one's last page.
     written = tables.flushed_bytes + tables.compacted_written_bytes + log + stats.manifest_bytes
     return {
         "written": written,
@@ -117,7 +117,7 @@ def own_figures(store: Any) -> dict[str, Any]:
     }
 
 
-def await_rest() -> None:
+def wait_until_idle() -> None:
     last, since = written_bytes(), time.monotonic()
     while time.monotonic() - since < QUIET_SECONDS:
         time.sleep(0.1)
@@ -125,37 +125,37 @@ def await_rest() -> None:
             last, since = now, time.monotonic()
 
 
-# --- beside puts -----------------------------------------------------------------------------------------------------
+# --- Checkpoints and backups ---
 
 
-def beside(kind: str, db: Any, folder: Path, value: bytes, chance: random.Random) -> dict[str, Any]:
-    """Times of puts alone, while a checkpoint is made, and while a backup is."""
-    result: dict[str, Any] = {"alone": puts_while(db, value, chance, lambda: time.sleep(BESIDE_SECONDS))}
-    copy = folder.with_name(f"{folder.name} copy")
+def measure_backups(kind: str, db: Any, directory: Path, value: bytes, rng: random.Random) -> dict[str, Any]:
+    """Measure put latency with no other work, during a checkpoint, and during a backup."""
+    result: dict[str, Any] = {"baseline": puts_while(db, value, rng, lambda: time.sleep(BASELINE_SECONDS))}
+    copy = directory.with_name(f"{directory.name} copy")
     if kind == "ours":
-        result["checkpoint"] = puts_while(db, value, chance, lambda: db.db.checkpoint(copy))
+        result["checkpoint"] = puts_while(db, value, rng, lambda: db.db.checkpoint(copy))
         shutil.rmtree(copy)
-        result["backup"] = puts_while(db, value, chance, lambda: db.db.backup(copy))
+        result["backup"] = puts_while(db, value, rng, lambda: db.db.backup(copy))
     elif kind == "rocksdict":
         from rocksdict import Checkpoint
 
-        result["checkpoint"] = puts_while(db, value, chance, lambda: Checkpoint(db.db).create_checkpoint(str(copy)))
+        result["checkpoint"] = puts_while(db, value, rng, lambda: Checkpoint(db.db).create_checkpoint(str(copy)))
     shutil.rmtree(copy, ignore_errors=True)
     return result
 
 
-def puts_while(db: Any, value: bytes, chance: random.Random, work: Callable[[], object]) -> dict[str, Any]:
-    taken: list[float] = []
+def puts_while(db: Any, value: bytes, rng: random.Random, work: Callable[[], object]) -> dict[str, Any]:
+    durations: list[float] = []
 
     def timed() -> None:
         begin = time.perf_counter()
         work()
-        taken.append(time.perf_counter() - begin)
+        durations.append(time.perf_counter() - begin)
 
-    times, clock = Times(), time.perf_counter_ns
+    times, clock = LatencyHistogram(), time.perf_counter_ns
     thread = threading.Thread(target=timed)
     thread.start()
-    for keys in key_chunks(chance):
+    for keys in key_chunks(rng):
         for key in keys:
             at = clock()
             db.put(key, value)
@@ -163,21 +163,21 @@ def puts_while(db: Any, value: bytes, chance: random.Random, work: Callable[[], 
         if not thread.is_alive():
             break
     thread.join()
-    if not taken:
-        raise RuntimeError("what was to be done beside the puts has failed")
-    return {"seconds": taken[0], "puts": times.figures()}
+    if not durations:
+        raise RuntimeError("the concurrent checkpoint or backup failed")
+    return {"seconds": durations[0], "puts": times.summary()}
 
 
-# --- a large log -----------------------------------------------------------------------------------------------------
+# --- Log recovery ---
 
 
-def large(kind: str, folder: Path) -> Any:
-    return KINDS[kind](folder, OURS_LARGE_BUFFER if kind == "ours" else LARGE_BUFFER)
+def open_with_large_memtable(kind: str, directory: Path) -> Any:
+    return KINDS[kind](directory, OURS_LARGE_BUFFER if kind == "ours" else LARGE_BUFFER)
 
 
-def abandon(kind: str, folder: Path, size: int, value_bytes: int) -> dict[str, Any]:
-    """Fills until the log has so many bytes, then waits for the kill."""
-    db = large(kind, folder)
+def abandon(kind: str, directory: Path, size: int, value_bytes: int) -> dict[str, Any]:
+    """Write until the log has `size` bytes, then wait to be killed."""
+    db = open_with_large_memtable(kind, directory)
     value = b"v" * value_bytes
     count = 0
     for keys in key_chunks(random.Random(1)):
@@ -190,22 +190,22 @@ def abandon(kind: str, folder: Path, size: int, value_bytes: int) -> dict[str, A
         db.db.sync()
     print(json.dumps({"log_bytes": log_bytes(kind, db, count, value_bytes), "puts": count}), flush=True)
     sys.stdin.read()
-    raise SystemExit("not killed")
+    raise SystemExit("stdin was closed before the parent killed this process")
 
 
 def log_bytes(kind: str, db: Any, count: int, value_bytes: int) -> int:
-    """For the peers about so many; what is there when they are opened again is counted."""
+    """Return the log size. For the peers it is an estimate; `reopen` measures the actual size."""
     if kind == "ours":
         report = db.db.stats().log
         return int(report.end - report.first)
     return count * (KEY_BYTES + value_bytes + PEER_RECORD_BYTES)
 
 
-def reopen(kind: str, folder: Path, size: int, value_bytes: int) -> dict[str, Any]:
+def reopen(kind: str, directory: Path, size: int, value_bytes: int) -> dict[str, Any]:
     key = random.Random(1).randbytes(KEY_BYTES * CHUNK)[:KEY_BYTES]
-    log = sum(name.stat().st_size for name in (*folder.glob("*.log"), *folder.glob("*.wal")))
+    log = sum(name.stat().st_size for name in (*directory.glob("*.log"), *directory.glob("*.wal")))
     begin, cpu_before = time.perf_counter(), time.process_time()
-    db = large(kind, folder)
+    db = open_with_large_memtable(kind, directory)
     opened, cpu = time.perf_counter(), time.process_time() - cpu_before
     found = db.get(key)
     first = time.perf_counter()
@@ -216,11 +216,11 @@ def reopen(kind: str, folder: Path, size: int, value_bytes: int) -> dict[str, An
 
 
 def main() -> None:
-    what, kind, folder, size, value_bytes = sys.argv[1:]
-    work = {"fill": fill, "abandon": abandon, "reopen": reopen}[what]
+    action, kind, directory, size, value_bytes = sys.argv[1:]
+    work = {"fill": fill, "abandon": abandon, "reopen": reopen}[action]
     gc.disable()
-    print(json.dumps(work(kind, Path(folder), int(size), int(value_bytes))), flush=True)
-    os._exit(0)  # nothing is to be tidied up that costs time
+    print(json.dumps(work(kind, Path(directory), int(size), int(value_bytes))), flush=True)
+    os._exit(0)  # Skip the slow cleanup.
 
 
 if __name__ == "__main__":

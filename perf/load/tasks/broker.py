@@ -1,24 +1,23 @@
-"""Our task queue's broker against beanstalkd, both under the same minimal client in C: `what | ours | peer | ratio`,
-over 1: ours is better.
+"""Compare the task broker with beanstalkd, using the same C load generator. A ratio above 1 favors fastcore.
 
-usage: python -m perf.load.tasks.broker [--seconds S] [--pairs N] [--jobs N] [--only WORDS] [--folder DIR]
+usage: python -m perf.load.tasks.broker [--seconds S] [--pairs N] [--jobs N] [--only NAMES] [--directory DIR]
 
-Durability: ours answers after fdatasync, always. beanstalkd runs with `-f 0`, its fsync for each write; where a million
-jobs are put first (delayed, restart) it never syncs (`-F`): to put them would take minutes. Both write to the same
-disk, in DIR (a folder under build/; /tmp may be memory). Each has one core, the client another. Each connection has one
-request in flight.
+fastcore always replies after fdatasync. beanstalkd syncs every write (`-f 0`), except in `delayed` and `restart`
+(`-F`), where loading the jobs would take minutes. Both write to DIR, by default build/ because /tmp may be in memory.
+The broker runs on one core and the generator on another. Each connection has one request in flight.
 
-  one      one connection: jobs put, then taken and reported as done
-  many     the same with 64
-  bulk     1,000 jobs a PUSHB, then FETCHB and REPORT of 100, 8 connections; beanstalkd knows no batches: 64 connections
-  pickup   50 jobs a second for one worker that waits: from sending a job until the worker has it
-  delayed  a million jobs that are due in an hour: memory of each; then 100 jobs a second, due a second after they are
-           sent, for 8 workers that wait: how late they come (beanstalkd knows whole seconds only)
-  restart  a million jobs that are due, kill -9, start: until the first of them has been taken and reported as done
+  one      Push jobs, then fetch and acknowledge them, on one connection.
+  many     The same on 64 connections.
+  bulk     PUSHB of 1,000 jobs, then FETCHB and REPORT of 100, on 8 connections.
+           beanstalkd has no batches and uses 64 connections.
+  pickup   Latency from push to an idle worker, at 50 jobs/s.
+  delayed  Memory per job with a million jobs due in an hour. Then the lateness of 100 jobs/s with a one-second
+           delay, for 8 idle workers. beanstalkd supports only whole seconds.
+  restart  Time from a restart after SIGKILL, with a million ready jobs, to the first acknowledged job.
 
-"p99 in syncs" is that of a request over the disk's median fdatasync, measured before each run. What this does not show:
-a worker that does something (perf.load.tasks.end_to_end), networks, machines where the client is the bottleneck
-(`generator_cpu` in the raw results).
+"p99 in syncs" is the p99 latency divided by the median fdatasync time, which is measured before each run. Not covered:
+real workers (see perf.load.tasks.end_to_end), real networks, and machines where the generator is the bottleneck (see
+`generator_cpu` in the raw results).
 """
 
 import argparse
@@ -38,11 +37,11 @@ from perf.load.tasks.load_client import Client, Run
 from perf.support import loadlib
 from perf.support.loadlib import ROOT, Row, Service
 
-DIALECTS = {"fastcore": "faktory", "beanstalkd": "beanstalkd"}
-MINUTES = 300.0  # within which a million jobs are there, or gone
+PROTOCOLS = {"fastcore": "faktory", "beanstalkd": "beanstalkd"}
+BULK_TIMEOUT = 300.0  # Seconds allowed for pushing or draining a million jobs.
 HOUR_MS = 3_600_000
-OTHERS_NOTED = 0.2
-Figures = dict[str, Callable[[Run], float]]
+OTHER_CPU_WARNING = 0.2
+Metrics = dict[str, Callable[[Run], float]]
 Options = Mapping[str, float]
 
 
@@ -51,30 +50,30 @@ class Bench:
     seconds: float
     pairs: int
     jobs: int
-    folder: Path
+    directory: Path
     client: Client
     rows: list[Row] = field(default_factory=list)
     raw: dict[str, Any] = field(default_factory=dict)
 
-    def compare(self, what: str, unit: str, ours: Sequence[float], peer: Sequence[float]) -> None:
-        """Of jobs more are better, of anything else less."""
-        less = not unit.startswith("jobs")
-        self.rows.append(loadlib.row(f"{what} (peer: beanstalkd)", unit, ours, peer, less_is_better=less))
+    def compare(self, title: str, unit: str, ours: Sequence[float], peer: Sequence[float]) -> None:
+        """Add a row. Higher is better for job rates, and lower for all other units."""
+        less_is_better = not unit.startswith("jobs")
+        self.rows.append(loadlib.row(f"{title} (peer: beanstalkd)", unit, ours, peer, less_is_better=less_is_better))
         print(self.rows[-1], flush=True)
 
-    def compare_runs(self, what: str, runs: Sequence[Sequence[Run]], figures: Figures) -> None:
-        """runs: ours, and the peer's. A row for each figure, by its unit."""
-        self.raw[what] = runs
-        for unit, figure in figures.items():
-            ours, peer = ([figure(run) for run in each] for each in runs)
-            self.compare(what, unit, ours, peer)
+    def compare_runs(self, title: str, runs: Sequence[Sequence[Run]], metrics: Metrics) -> None:
+        """Add a row for each metric. `runs` holds fastcore's runs and then the peer's."""
+        self.raw[title] = runs
+        for unit, metric in metrics.items():
+            ours, peer = ([metric(run) for run in each] for each in runs)
+            self.compare(title, unit, ours, peer)
         others = statistics.median(run.others for each in runs for run in each)
-        if others > OTHERS_NOTED:
-            print(f"note: {what}: others used {others:.1f} processors meanwhile", file=sys.stderr)
+        if others > OTHER_CPU_WARNING:
+            print(f"note: {title}: other processes used {others:.1f} CPUs during the run", file=sys.stderr)
 
 
-TIMES: Figures = {"p50 in ms": lambda run: run.p50_ms, "p99 in ms": lambda run: run.p99_ms}
-THROUGHPUT: Figures = {
+TIMES: Metrics = {"p50 in ms": lambda run: run.p50_ms, "p99 in ms": lambda run: run.p99_ms}
+THROUGHPUT: Metrics = {
     "jobs/s": lambda run: run.rate,
     "jobs per CPU-second": lambda run: run.per_cpu_second,
     **TIMES,
@@ -84,31 +83,31 @@ THROUGHPUT: Figures = {
 
 @contextmanager
 def brokers(bench: Bench, *, synced: bool = True) -> Iterator[list[Service]]:
-    """Ours and the peer, running, without jobs."""
-    with tempfile.TemporaryDirectory(dir=bench.folder) as name, ExitStack() as stack:
-        made = [servers.fastcore(Path(name)), servers.beanstalkd(Path(name), synced=synced)]
-        yield [stack.enter_context(loadlib.running(service, Path(name))) for service in made]
+    """Start empty fastcore and beanstalkd brokers."""
+    with tempfile.TemporaryDirectory(dir=bench.directory) as name, ExitStack() as stack:
+        services = [servers.fastcore(Path(name)), servers.beanstalkd(Path(name), synced=synced)]
+        yield [stack.enter_context(loadlib.running(service, Path(name))) for service in services]
 
 
-# --- what is measured -----------------------------------------------------------------------------------------------
+# --- Scenarios ------------------------------------------------------------------------------------------------------
 
 
 def throughput(bench: Bench, put: list[Options], take: list[Options], label: str) -> None:
-    """put and take: the options of ours, and of the peer."""
-    options = dict(zip(DIALECTS, zip(put, take, strict=True), strict=True))
+    """Measure push and fetch rates. `put` and `take` each hold the generator options for fastcore and the peer."""
+    options = dict(zip(PROTOCOLS, zip(put, take, strict=True), strict=True))
 
-    def once(service: Service) -> tuple[Run, Run]:
+    def run_once(service: Service) -> tuple[Run, Run]:
         putting, taking = options[service.name]
         put = bench.client(service, "push", s=bench.seconds, **putting)
         took = bench.client(service, "take", s=bench.seconds, **taking)
-        bench.client.load(service, "take", s=MINUTES, **taking)  # the next run starts with an empty queue, too
+        bench.client.load(service, "take", s=BULK_TIMEOUT, **taking)  # Drain the queue for the next run.
         return put, took
 
     with brokers(bench) as services:
-        measured = loadlib.in_turns(services, bench.pairs, once)
-    for i, verb in enumerate(("put", "take and report")):
-        runs = [[run[i] for run in measured[name]] for name in DIALECTS]
-        bench.compare_runs(f"{verb}, {label}", runs, THROUGHPUT)
+        measured = loadlib.interleave(services, bench.pairs, run_once)
+    for i, operation in enumerate(("put", "fetch and acknowledge")):
+        runs = [[run[i] for run in measured[name]] for name in PROTOCOLS]
+        bench.compare_runs(f"{operation}, {label}", runs, THROUGHPUT)
 
 
 def one(bench: Bench) -> None:
@@ -124,7 +123,7 @@ def bulk(bench: Bench) -> None:
 
 
 def delivery(bench: Bench, services: list[Service], label: str, **options: float) -> None:
-    measured = loadlib.in_turns(
+    measured = loadlib.interleave(
         services, bench.pairs, lambda service: bench.client(service, "deliver", s=bench.seconds, **options)
     )
     bench.compare_runs(label, list(measured.values()), TIMES)
@@ -132,44 +131,44 @@ def delivery(bench: Bench, services: list[Service], label: str, **options: float
 
 def pickup(bench: Bench) -> None:
     with brokers(bench) as services:
-        delivery(bench, services, "idle, from sending to start", c=1, r=50)
+        delivery(bench, services, "idle worker, push to delivery", c=1, r=50)
 
 
 def fill(bench: Bench, service: Service, delay_ms: int) -> None:
     options = {"c": 8, "n": 1000} if service.name == "fastcore" else {"c": 64}
-    bench.client.load(service, "push", s=MINUTES, j=bench.jobs, d=delay_ms, **options)
+    bench.client.load(service, "push", s=BULK_TIMEOUT, j=bench.jobs, d=delay_ms, **options)
 
 
 def delayed(bench: Bench) -> None:
-    what = f"{bench.jobs} delayed jobs"
+    title = f"{bench.jobs} delayed jobs"
     with brokers(bench, synced=False) as services:
         each = []
         for service in services:
             before = loadlib.memory_bytes(service.pid)
             fill(bench, service, HOUR_MS)
             each.append((loadlib.memory_bytes(service.pid) - before) / bench.jobs)
-        bench.compare(what, "bytes of memory each", each[:1], each[1:])
-        delivery(bench, services, f"lateness beside {what}", c=8, r=100, d=1000)
+        bench.compare(title, "bytes per job", each[:1], each[1:])
+        delivery(bench, services, f"lateness with {title}", c=8, r=100, d=1000)
 
 
 def restart(bench: Bench) -> None:
-    def once(service: Service) -> float:
+    def run_once(service: Service) -> float:
         begin = time.monotonic()
-        with loadlib.running(service, bench.folder):
-            bench.client.load(service, "take", s=MINUTES, j=1)
-            taken = time.monotonic() - begin
+        with loadlib.running(service, bench.directory):
+            bench.client.load(service, "take", s=BULK_TIMEOUT, j=1)
+            elapsed = time.monotonic() - begin
             loadlib.kill(service)
-        return taken
+        return elapsed
 
     with brokers(bench, synced=False) as services:
         for service in services:
             fill(bench, service, 0)
             loadlib.kill(service)
-        seconds = loadlib.in_turns(services, bench.pairs, once)
-    what = f"{bench.jobs} jobs, from start after kill -9 to the first that is done"
-    bench.raw[what] = seconds
+        seconds = loadlib.interleave(services, bench.pairs, run_once)
+    title = f"{bench.jobs} jobs, restart after kill -9 to first acknowledged job"
+    bench.raw[title] = seconds
     ours, peer = seconds.values()
-    bench.compare(what, "s", ours, peer)
+    bench.compare(title, "s", ours, peer)
 
 
 SCENARIOS = {scenario.__name__: scenario for scenario in (one, many, bulk, pickup, delayed, restart)}
@@ -178,23 +177,27 @@ SCENARIOS = {scenario.__name__: scenario for scenario in (one, many, bulk, picku
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=4.0, help="length of a run (4)")
-    parser.add_argument("--pairs", type=int, default=5, help="runs of each, in turns (5)")
-    parser.add_argument("--jobs", type=int, default=1_000_000, help="for delayed and restart (1000000)")
-    parser.add_argument("--only", default=",".join(SCENARIOS), metavar="WORDS", help="scenarios, as in one,pickup")
-    parser.add_argument("--folder", type=Path, default=ROOT / "build", metavar="DIR", help="where the jobs are kept")
-    chosen = parser.parse_args(argv)
-    names = chosen.only.split(",")
+    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument("--jobs", type=int, default=1_000_000, help="jobs for delayed and restart (1000000)")
+    parser.add_argument(
+        "--only", default=",".join(SCENARIOS), metavar="NAMES", help="scenarios to run, such as one,pickup"
+    )
+    parser.add_argument(
+        "--directory", type=Path, default=ROOT / "build", metavar="DIR", help="parent of the data directories"
+    )
+    args = parser.parse_args(argv)
+    names = args.only.split(",")
     if unknown := set(names) - set(SCENARIOS):
-        parser.error(f"no scenario called {', '.join(sorted(unknown))}; there are {' '.join(SCENARIOS)}")
+        parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {' '.join(SCENARIOS)}")
     if not shutil.which("beanstalkd"):
         raise SystemExit("needs beanstalkd: tools/system-packages bench")
-    chosen.folder.mkdir(exist_ok=True)
+    args.directory.mkdir(exist_ok=True)
     print(loadlib.HEADER)
     with (
-        tempfile.TemporaryDirectory(dir=chosen.folder) as folder,
-        load_client.client(Path(folder), DIALECTS) as client,
+        tempfile.TemporaryDirectory(dir=args.directory) as directory,
+        load_client.client(Path(directory), PROTOCOLS) as client,
     ):
-        bench = Bench(chosen.seconds, chosen.pairs, chosen.jobs, Path(folder), client)
+        bench = Bench(args.seconds, args.pairs, args.jobs, Path(directory), client)
         for name in names:
             SCENARIOS[name](bench)
     file = loadlib.write_results(f"tasks: {','.join(names)}", bench.rows, bench.raw, servers.versions())

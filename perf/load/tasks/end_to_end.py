@@ -1,20 +1,17 @@
-"""Our task queue from Python code to Python code, against Celery and dramatiq: `what | ours | peer | ratio`, over 1:
-ours is better.
+"""Compare the task queue end to end with Celery and dramatiq. A ratio above 1 favors fastcore.
 
-usage: python -m perf.load.tasks.end_to_end [--seconds S] [--pairs N] [--only WORDS] [--synced-peers] [--folder DIR]
+usage: python -m perf.load.tasks.end_to_end [--seconds S] [--pairs N] [--only NAMES] [--synced-peers] [--directory DIR]
 
-Durability: ours answers after fdatasync, and a job is gone when its being done is on the disk. The peers' Redis keeps
-nothing, which is the fastest they can; with --synced-peers it syncs each write before its answer, as ours does. Celery
-forgets a job before it runs it (its default), dramatiq after. One worker process: Celery prefork with one child and
-prefetch 64, dramatiq with 8 threads, ours with one job at a time. Broker and Redis have one core, worker and producer
-the other.
+fastcore syncs both enqueues and acknowledgements to disk. The peers' Redis has no persistence, unless --synced-peers
+makes it sync every write. Celery acknowledges a job before running it (its default), and dramatiq afterwards. There is
+one worker process: Celery prefork with one child and prefetch 64, dramatiq with 8 threads, or fastcore with concurrency
+1. The broker runs on one core, and the worker and producer on another.
 
-  enqueue  from one process: one call after the other; 64 threads; the library's way to send many
-  done     a queue that is full: tasks started a second, and for each CPU-second of worker and broker together
-  pickup   an idle worker: from before the call that sends a task to its first line
+  enqueue  Enqueue rate of one process: sequential calls, 64 threads, and the library's bulk method.
+  done     Tasks started from a full queue, per second and per CPU-second of worker and broker.
+  pickup   Latency from the enqueue call to the task's first line, with an idle worker.
 
-Each run has a broker and a worker of its own. What this does not show: tasks that do something, results, several
-workers.
+Each run uses a new broker and worker. Not covered: tasks that do work, results, multiple workers.
 """
 
 import argparse
@@ -36,10 +33,10 @@ from perf.load.tasks import servers
 from perf.support import loadlib
 from perf.support.loadlib import LOAD_CORE, ROOT, SOURCES, Row, Service
 
-PICKUPS = 50  # a second, or fewer
-WARM = 0.5  # seconds between a worker's first task and those that are counted
-START = 60.0  # seconds a worker may take until it has started its first task
-Figures = dict[str, float]
+PICKUPS = 50  # Latency samples per second of --seconds.
+WARMUP_SECONDS = 0.5  # Warm-up after a worker's first task.
+START_TIMEOUT = 60.0  # Seconds allowed for a worker to start its first task.
+Results = dict[str, float]
 
 
 @dataclass
@@ -50,10 +47,10 @@ class Queue:
     module: str
     broker: Callable[[Path], Service]
     url: str
-    """With {port}."""
+    """Broker URL with a {port} placeholder."""
     worker: list[str]
     rate: int
-    """Tasks a second that it might do, generously: so many are sent for each second of a run."""
+    """Upper estimate of tasks per second, used to size the backlog."""
 
 
 def script(name: str) -> str:
@@ -61,10 +58,10 @@ def script(name: str) -> str:
 
 
 def queues(synced_peers: bool) -> list[Queue]:
-    """Ours first."""
+    """Return the contenders, with fastcore first."""
 
-    def redis(folder: Path) -> Service:
-        return servers.redis(folder, synced=synced_peers)
+    def redis(directory: Path) -> Service:
+        return servers.redis(directory, synced=synced_peers)
 
     celery = [
         script("celery"), "-A", "perf.load.tasks.noop.with_celery", "worker", "-P", "prefork", "-c", "1", "-l", "error",
@@ -79,28 +76,28 @@ def queues(synced_peers: bool) -> list[Queue]:
     ]
 
 
-class Place:
-    """A queue's broker with nothing in it, and the file in which its tasks count."""
+class Deployment:
+    """A newly started broker, and the file in which its tasks record their starts."""
 
-    def __init__(self, queue: Queue, folder: Path, broker: Service):
-        self.queue, self.folder, self.broker = queue, folder, broker
+    def __init__(self, queue: Queue, directory: Path, broker: Service):
+        self.queue, self.directory, self.broker = queue, directory, broker
         self.environ = {
             "PYTHONPATH": f"{ROOT}:{SOURCES['PYTHONPATH']}",
             "TASKS_URL": queue.url.format(port=broker.port),
-            "TASKS_RAN": str(folder / "ran"),
+            "TASKS_RAN": str(directory / "ran"),
         }
-        (folder / "ran").write_bytes(bytes(16))
+        (directory / "ran").write_bytes(bytes(16))
 
-    def ran(self) -> tuple[int, int]:
-        """How many tasks have started, and when the last did, in nanoseconds."""
-        words = memoryview((self.folder / "ran").read_bytes()).cast("Q")
+    def progress(self) -> tuple[int, int]:
+        """Return the number of started tasks and the last start time in nanoseconds."""
+        words = memoryview((self.directory / "ran").read_bytes()).cast("Q")
         return words[0], words[1]
 
-    def send(self, how: str, amount: float) -> Any:
-        """What perf.load.tasks.producer prints."""
+    def send(self, mode: str, amount: float) -> Any:
+        """Run perf.load.tasks.producer and return its parsed output."""
         command = ["taskset", "-c", str(LOAD_CORE), sys.executable, "-m", "perf.load.tasks.producer"]
         done = subprocess.run(
-            [*command, self.queue.module, how, str(amount)],
+            [*command, self.queue.module, mode, str(amount)],
             env={**os.environ, **self.environ},
             stdout=subprocess.PIPE,
             check=True,
@@ -109,15 +106,15 @@ class Place:
 
     @contextmanager
     def worker(self) -> Iterator[Service]:
-        """It has started its first task when the block begins."""
-        # It listens nowhere; the broker's port is there, so nobody waits for it.
+        """Start a worker and wait until it has begun its first task."""
+        # The worker has no port. Passing the broker's port makes the readiness check succeed immediately.
         service = Service("worker", self.queue.worker, self.broker.port, core=LOAD_CORE, environ=self.environ)
-        with loadlib.running(service, self.folder):
-            until = time.monotonic() + START
-            while self.ran()[0] == 0:
+        with loadlib.running(service, self.directory):
+            until = time.monotonic() + START_TIMEOUT
+            while self.progress()[0] == 0:
                 if time.monotonic() > until:
-                    log = (self.folder / "worker.log").read_text(errors="replace")
-                    raise RuntimeError(f"the worker of {self.queue.name} has started nothing:\n{log[-2000:]}")
+                    log = (self.directory / "worker.log").read_text(errors="replace")
+                    raise RuntimeError(f"the {self.queue.name} worker did not start a task:\n{log[-2000:]}")
                 time.sleep(0.05)
             yield service
 
@@ -126,76 +123,78 @@ class Place:
 class Bench:
     seconds: float
     pairs: int
-    folder: Path
+    directory: Path
     queues: list[Queue]
     rows: list[Row] = field(default_factory=list)
     raw: dict[str, Any] = field(default_factory=dict)
 
     @contextmanager
-    def place(self, queue: Queue) -> Iterator[Place]:
-        with tempfile.TemporaryDirectory(dir=self.folder) as name:
-            folder = Path(name)
-            with loadlib.running(queue.broker(folder), folder) as broker:
-                yield Place(queue, folder, broker)
+    def deployment(self, queue: Queue) -> Iterator[Deployment]:
+        with tempfile.TemporaryDirectory(dir=self.directory) as name:
+            directory = Path(name)
+            with loadlib.running(queue.broker(directory), directory) as broker:
+                yield Deployment(queue, directory, broker)
 
-    def compare(self, what: str, measure: Callable[[Place], Figures], *, less: bool = False) -> None:
-        """A row for each figure and peer."""
+    def compare(self, title: str, measure: Callable[[Deployment], Results], *, less_is_better: bool = False) -> None:
+        """Run `measure` on each queue, and add a row per metric and peer."""
 
-        def once(queue: Queue) -> Figures:
-            with self.place(queue) as place:
-                return measure(place)
+        def run_once(queue: Queue) -> Results:
+            with self.deployment(queue) as deployment:
+                return measure(deployment)
 
-        found = self.raw[what] = loadlib.in_turns(self.queues, self.pairs, once)
+        found = self.raw[title] = loadlib.interleave(self.queues, self.pairs, run_once)
         ours, *peers = found
         for unit in found[ours][0]:
             for peer in peers:
-                mine, theirs = ([run[unit] for run in found[name]] for name in (ours, peer))
-                self.rows.append(loadlib.row(f"{what} (peer: {peer})", unit, mine, theirs, less_is_better=less))
+                our_values, peer_values = ([run[unit] for run in found[name]] for name in (ours, peer))
+                self.rows.append(
+                    loadlib.row(f"{title} (peer: {peer})", unit, our_values, peer_values, less_is_better=less_is_better)
+                )
                 print(self.rows[-1], flush=True)
 
 
-# --- what is measured -----------------------------------------------------------------------------------------------
+# --- Scenarios ------------------------------------------------------------------------------------------------------
 
 
 def enqueue(bench: Bench) -> None:
-    for how, label in (("one", "one after the other"), ("threads", "by 64 threads"), ("many", "many at once")):
+    for mode, label in (("one", "sequential"), ("threads", "64 threads"), ("many", "bulk")):
 
-        def sent(place: Place, how: str = how) -> Figures:
-            before = loadlib.cpu_seconds(place.broker.pid)
-            found = place.send(how, bench.seconds)
-            cpu = loadlib.cpu_seconds(place.broker.pid) - before + found["cpu"]
+        def measure(deployment: Deployment, mode: str = mode) -> Results:
+            before = loadlib.cpu_seconds(deployment.broker.pid)
+            found = deployment.send(mode, bench.seconds)
+            cpu = loadlib.cpu_seconds(deployment.broker.pid) - before + found["cpu"]
             return {"tasks/s": found["rate"], "tasks per CPU-second": found["jobs"] / cpu}
 
-        bench.compare(f"enqueue, {label}", sent)
+        bench.compare(f"enqueue, {label}", measure)
 
 
 def done(bench: Bench) -> None:
-    def worked(place: Place) -> Figures:
-        total = int(place.queue.rate * (bench.seconds + WARM)) + 1
-        place.send("fill", total - 1)
-        with place.worker() as worker:
-            time.sleep(WARM)
-            pids = worker.pid, place.broker.pid
-            cpu, (first, begin) = sum(map(loadlib.cpu_seconds, pids)), place.ran()
+    def measure(deployment: Deployment) -> Results:
+        total = int(deployment.queue.rate * (bench.seconds + WARMUP_SECONDS)) + 1
+        deployment.send("fill", total - 1)
+        with deployment.worker() as worker:
+            time.sleep(WARMUP_SECONDS)
+            pids = worker.pid, deployment.broker.pid
+            cpu, (first, begin) = sum(map(loadlib.cpu_seconds, pids)), deployment.progress()
             until = time.monotonic() + bench.seconds
-            while time.monotonic() < until and place.ran()[0] < total:
+            while time.monotonic() < until and deployment.progress()[0] < total:
                 time.sleep(0.01)
-            (last, end), cpu = place.ran(), sum(map(loadlib.cpu_seconds, pids)) - cpu
+            (last, end), cpu = deployment.progress(), sum(map(loadlib.cpu_seconds, pids)) - cpu
         if last == first:
-            raise RuntimeError(f"{place.queue.name} was done before it was looked at: its `rate` is too low")
+            raise RuntimeError(f"{deployment.queue.name} drained its queue during the warm-up; increase its `rate`")
         return {"tasks/s": (last - first) / (end - begin) * 1e9, "tasks per CPU-second": (last - first) / cpu}
 
-    bench.compare("done", worked)
+    bench.compare("execute", measure)
 
 
 def pickup(bench: Bench) -> None:
-    def picked_up(place: Place) -> Figures:
-        place.send("fill", 1)
-        with place.worker():
-            taken = sorted(place.send("pickup", int(bench.seconds * PICKUPS)))
-        return {"p50 in ms": taken[len(taken) // 2], "p99 in ms": taken[int(len(taken) * 0.99)]}
+    def measure(deployment: Deployment) -> Results:
+        deployment.send("fill", 1)
+        with deployment.worker():
+            durations = sorted(deployment.send("pickup", int(bench.seconds * PICKUPS)))
+        return {"p50 in ms": durations[len(durations) // 2], "p99 in ms": durations[int(len(durations) * 0.99)]}
 
-    bench.compare("idle, from enqueue to start", picked_up, less=True)
+    bench.compare("idle, from enqueue to start", measure, less_is_better=True)
 
 
 SCENARIOS = {scenario.__name__: scenario for scenario in (enqueue, done, pickup)}
@@ -204,23 +203,27 @@ SCENARIOS = {scenario.__name__: scenario for scenario in (enqueue, done, pickup)
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=3.0, help="length of a run (3)")
-    parser.add_argument("--pairs", type=int, default=5, help="runs of each, in turns (5)")
-    parser.add_argument("--only", default=",".join(SCENARIOS), metavar="WORDS", help="scenarios, as in done,pickup")
-    parser.add_argument("--synced-peers", action="store_true", help="their Redis syncs each write, too")
-    parser.add_argument("--folder", type=Path, default=ROOT / "build", metavar="DIR", help="where the jobs are kept")
-    chosen = parser.parse_args(argv)
-    names = chosen.only.split(",")
+    parser.add_argument("--pairs", type=int, default=5, help="interleaved runs of each contender (5)")
+    parser.add_argument(
+        "--only", default=",".join(SCENARIOS), metavar="NAMES", help="scenarios to run, such as done,pickup"
+    )
+    parser.add_argument("--synced-peers", action="store_true", help="make the peers' Redis sync every write")
+    parser.add_argument(
+        "--directory", type=Path, default=ROOT / "build", metavar="DIR", help="parent of the data directories"
+    )
+    args = parser.parse_args(argv)
+    names = args.only.split(",")
     if unknown := set(names) - set(SCENARIOS):
-        parser.error(f"no scenario called {', '.join(sorted(unknown))}; there are {' '.join(SCENARIOS)}")
+        parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {' '.join(SCENARIOS)}")
     if not shutil.which("redis-server"):
         raise SystemExit("needs redis-server: tools/system-packages bench")
-    chosen.folder.mkdir(exist_ok=True)
+    args.directory.mkdir(exist_ok=True)
     print(loadlib.HEADER)
-    bench = Bench(chosen.seconds, chosen.pairs, chosen.folder, queues(chosen.synced_peers))
+    bench = Bench(args.seconds, args.pairs, args.directory, queues(args.synced_peers))
     for name in names:
         SCENARIOS[name](bench)
     versions = {name: version(name) for name in ("celery", "dramatiq")} | dict(servers.versions())
-    part = f"tasks end to end: {','.join(names)}{', synced peers' if chosen.synced_peers else ''}"
+    part = f"tasks end to end: {','.join(names)}{', synced peers' if args.synced_peers else ''}"
     file = loadlib.write_results(part, bench.rows, bench.raw, versions)
     print(f"raw results: {file.relative_to(ROOT)}", file=sys.stderr)
 

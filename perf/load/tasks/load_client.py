@@ -1,4 +1,4 @@
-"""A minimal client of a broker, perf/load/tasks/load_client.c, and what one run of it cost the broker and the disk."""
+"""Runs the broker load generator (load_client.c), and measures the broker's CPU use and the disk's sync time."""
 
 import json
 import statistics
@@ -14,21 +14,21 @@ from perf.micro import bench_wal
 from perf.support import cprogram, loadlib
 from perf.support.loadlib import ROOT, Load, Service
 
-SYNCS = 300  # for a median of the disk's fdatasync: 50 ms
+SYNCS = 300  # Samples for the median fdatasync time; they take about 50 ms.
 
 
 @dataclass
 class Run(Load):
-    """`requests` are jobs."""
+    """The result of one run. `requests` counts jobs."""
 
     max_ms: float = 0.0
     cpu: float = 0.0
-    """Seconds of the broker."""
+    """CPU seconds of the broker."""
     generator_cpu: float = 0.0
     others: float = 0.0
-    """Processors that neither of them used, and that were not idle."""
+    """Average number of CPUs used by unrelated processes."""
     sync_ms: float = 0.0
-    """Median fdatasync of 128 bytes in the broker's folder, right before."""
+    """Median time to sync 128 bytes on the broker's disk, measured just before the run."""
 
     @property
     def per_cpu_second(self) -> float:
@@ -42,16 +42,17 @@ class Run(Load):
 @dataclass
 class Client:
     program: Path
-    dialects: dict[str, str]
-    """By the service's name."""
-    folder: Path
-    """On the disk that the brokers use."""
+    protocols: dict[str, str]
+    """Protocol names by service name."""
+    directory: Path
+    """A directory on the brokers' disk."""
 
-    def load(self, service: Service, work: str, **options: float) -> dict[str, Any]:
-        """What tasks_load prints. work: push, take or deliver; options are its. Raises RuntimeError when a request
-        failed."""
+    def load(self, service: Service, workload: str, **options: float) -> dict[str, Any]:
+        """Run one workload (push, take or deliver) and return its JSON report. Raise RuntimeError if a request
+        fails.
+        """
         words = [word for name, value in options.items() for word in (f"-{name}", str(value))]
-        command = [str(self.program), str(service.port), self.dialects[service.name], work, *words]
+        command = [str(self.program), str(service.port), self.protocols[service.name], workload, *words]
         pinned = ["taskset", "-c", str(loadlib.LOAD_CORE), *command]
         done = subprocess.run(pinned, capture_output=True, text=True, check=False)
         if done.returncode != 0:
@@ -59,12 +60,12 @@ class Client:
         found: dict[str, Any] = json.loads(done.stdout)
         return found
 
-    def __call__(self, service: Service, work: str, **options: float) -> Run:
-        """As `load`, and what it cost."""
-        sync_ms = statistics.median(bench_wal.raw(self.folder, SYNCS)) / 1e6
+    def __call__(self, service: Service, workload: str, **options: float) -> Run:
+        """Run a workload like `load`, and also measure CPU use and sync time."""
+        sync_ms = statistics.median(bench_wal.raw(self.directory, SYNCS)) / 1e6
         busy, used = busy_seconds(), loadlib.cpu_seconds(service.pid)
         begin = time.monotonic()
-        found = self.load(service, work, **options)
+        found = self.load(service, workload, **options)
         seconds = time.monotonic() - begin
         used = loadlib.cpu_seconds(service.pid) - used
         others = max(0.0, busy_seconds() - busy - used - found["generator_cpu"]) / seconds
@@ -84,13 +85,15 @@ class Client:
 
 
 @contextmanager
-def client(folder: Path, dialects: dict[str, str]) -> Iterator[Client]:
-    with cprogram.built("load/tasks/load_client", "base/hist.c", flags=[ROOT / "perf/load/tasks/protocols.c"]) as program:
-        yield Client(program, dialects, folder)
+def client(directory: Path, protocols: dict[str, str]) -> Iterator[Client]:
+    with cprogram.built(
+        "load/tasks/load_client", "base/hist.c", flags=[ROOT / "perf/load/tasks/protocols.c"]
+    ) as program:
+        yield Client(program, protocols, directory)
 
 
 def busy_seconds() -> float:
-    """Time of all processors that was not idle, since the machine started; what the hypervisor took included."""
+    """Return the non-idle seconds of all CPUs since boot, including steal time."""
     user, nice, system, _idle, _iowait, irq, softirq, steal = map(
         int, Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]
     )

@@ -1,13 +1,13 @@
-"""The task queue's PostgreSQL store while a transaction of somebody else is held open, against itself without one:
-`what | ours | peer | ratio`. Held transactions keep the server from removing dead rows, which makes queues in databases
-slow.
+"""Measure the PostgreSQL task store with (`ours`) and without (`peer`) an unrelated long-running transaction.
 
 usage: python -m perf.load.tasks.postgres [--seconds S] [--held S] [--pairs N] [--greenlets N]
 
-64 producers and 64 workers in one process push, claim and report a job at a time; the server answers after fdatasync
-(synchronous_commit on). It is one of its own with PostgreSQL's defaults but for 256 MB of shared buffers, on a real
-disk. Each pair measures for --seconds, then begins a transaction that reads the queue and writes something, waits until
-it has been held for --held seconds, and measures again. What this does not show: several brokers, the wire.
+A long transaction keeps VACUUM from removing dead rows, which commonly slows down database queues.
+
+64 producers and 64 workers in one process each handle one job at a time. The dedicated server uses a real disk and
+default settings (including synchronous_commit), except for 256 MB of shared buffers. Each pair measures a baseline for
+--seconds. It then holds a read-write transaction open for --held seconds, and measures the end of that period. Not
+covered: multiple brokers, the wire protocol.
 """
 
 import argparse
@@ -41,7 +41,7 @@ class Load:
         return int(self.process.stdout.readline())
 
     def run(self, seconds: int) -> tuple[float, float]:
-        """Jobs a second, and the server's CPU microseconds for each."""
+        """Measure for `seconds`, and return jobs per second and server CPU microseconds per job."""
         first, cpu, started = self._done(), loadlib.cpu_seconds(self._server.process.pid), time.monotonic()
         for _ in range(seconds):
             last = self._done()
@@ -54,11 +54,11 @@ class Load:
 
 
 @contextlib.contextmanager
-def held(server: PostgresServer) -> Iterator[None]:
+def open_transaction(server: PostgresServer) -> Iterator[None]:
     with psycopg.connect(server.dsn) as connection:
         connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-        connection.execute("CREATE TABLE IF NOT EXISTS somebody (something integer)")
-        connection.execute("INSERT INTO somebody SELECT count(*) FROM fastcore.jobs")
+        connection.execute("CREATE TABLE IF NOT EXISTS unrelated (job_count integer)")
+        connection.execute("INSERT INTO unrelated SELECT count(*) FROM fastcore.jobs")
         yield
         connection.rollback()
 
@@ -72,30 +72,36 @@ def main() -> None:
     options = parser.parse_args()
     server = PostgresServer(durable=True, shared_buffers="256MB")
     load = Load(server, options.greenlets)
-    free, hindered = [], []
+    baseline, with_transaction = [], []
     try:
-        load.run(5)  # warm
+        load.run(5)  # Warm-up.
         for _ in range(options.pairs):
-            free.append(load.run(options.seconds))
-            with held(server):
+            baseline.append(load.run(options.seconds))
+            with open_transaction(server):
                 load.run(max(1, options.held - options.seconds))
-                hindered.append(load.run(options.seconds))
-            load.run(max(5, options.held // 10))  # the server cleans up
+                with_transaction.append(load.run(options.seconds))
+            load.run(max(5, options.held // 10))  # Let the server remove the dead rows.
     finally:
         load.stop()
         server.close()
     rows: list[Row] = [
-        loadlib.row(f"jobs end to end, a transaction held for {options.held} s", "jobs/s", *columns(hindered, free, 0)),
-        loadlib.row("the server's CPU for one", "us", *columns(hindered, free, 1), less_is_better=True),
+        loadlib.row(
+            f"jobs end to end, a transaction held for {options.held} s",
+            "jobs/s",
+            *columns(with_transaction, baseline, 0),
+        ),
+        loadlib.row("server CPU per job", "us", *columns(with_transaction, baseline, 1), less_is_better=True),
     ]
     print(loadlib.HEADER, *rows, sep="\n")
-    loadlib.write_results("tasks-postgres", rows, {"free": free, "held": hindered}, {"psycopg": psycopg.__version__})
+    loadlib.write_results(
+        "tasks-postgres", rows, {"baseline": baseline, "held": with_transaction}, {"psycopg": psycopg.__version__}
+    )
 
 
 def columns(
-    ours: list[tuple[float, float]], peer: list[tuple[float, float]], which: int
+    ours: list[tuple[float, float]], peer: list[tuple[float, float]], index: int
 ) -> tuple[list[float], list[float]]:
-    return [run[which] for run in ours], [run[which] for run in peer]
+    return [run[index] for run in ours], [run[index] for run in peer]
 
 
 if __name__ == "__main__":

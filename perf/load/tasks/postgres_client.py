@@ -1,6 +1,7 @@
-"""Producers and workers on a PostgreSQL store, each a greenlet that does one job at a time, until it is killed. Every
-second it prints how many jobs are done so far: `python -m gevent.monkey --module perf.load.tasks.postgres_client DSN
-GREENLETS`."""
+"""Runs producer and worker greenlets on a PostgreSQL store until killed, printing the completed total every second.
+
+usage: python -m gevent.monkey --module perf.load.tasks.postgres_client DSN GREENLETS
+"""
 
 import secrets
 import sys
@@ -15,10 +16,10 @@ from fastcore_services.tasks.core.reports import Done, Report
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.store import now_ms
 
-AHEAD = 2000  # jobs that may wait. Nobody polls: that cost a third of what was measured
+BACKLOG_MAX = 2000  # Enforced with a semaphore, because polling accounted for a third of the measured cost.
 
 
-class Given(msgspec.Struct):
+class ClaimedJob(msgspec.Struct):
     jid: str
 
 
@@ -26,9 +27,9 @@ class Client:
     def __init__(self, dsn: str):
         self.store = PostgresStore(dsn)
         self.done = 0
-        self._permits = gevent.lock.Semaphore(AHEAD)
-        self._news = gevent.event.Event()
-        self.store.on_change = self._news.set
+        self._permits = gevent.lock.Semaphore(BACKLOG_MAX)
+        self._changed = gevent.event.Event()
+        self.store.on_change = self._changed.set
 
     def produce(self) -> None:
         while True:
@@ -40,22 +41,22 @@ class Client:
     def work(self, number: int) -> None:
         worker = self.store.hello(f"w{number}", {}, now_ms())
         while True:
-            self._news.clear()
+            self._changed.clear()
             jobs = self.store.claim(worker, ["default"], 1, now_ms())
             if not jobs:
-                self._news.wait(1)
+                self._changed.wait(1)
             for job in jobs:
-                given = msgspec.json.decode(job, type=Given)
-                assert not self.store.report(worker, Report([Done(given.jid)]), now_ms())
+                claimed = msgspec.json.decode(job, type=ClaimedJob)
+                assert not self.store.report(worker, Report([Done(claimed.jid)]), now_ms())
                 self.done += 1
                 self._permits.release()
 
-    def keep_time(self) -> None:
+    def run_ticks(self) -> None:
         while True:
             self.store.tick(now_ms())
             gevent.sleep(0.02)
 
-    def say(self) -> None:
+    def print_progress(self) -> None:
         while True:
             gevent.sleep(1)
             print(self.done, flush=True)
@@ -64,9 +65,11 @@ class Client:
 def main() -> None:
     dsn, greenlets = sys.argv[1:]
     client = Client(dsn)
-    everyone = [gevent.spawn(client.produce) for _ in range(int(greenlets))]
-    everyone += [gevent.spawn(client.work, number) for number in range(int(greenlets))]
-    gevent.joinall([*everyone, gevent.spawn(client.keep_time), gevent.spawn(client.say)], count=1, raise_error=True)
+    tasks = [gevent.spawn(client.produce) for _ in range(int(greenlets))]
+    tasks += [gevent.spawn(client.work, number) for number in range(int(greenlets))]
+    gevent.joinall(
+        [*tasks, gevent.spawn(client.run_ticks), gevent.spawn(client.print_progress)], count=1, raise_error=True
+    )
 
 
 if __name__ == "__main__":

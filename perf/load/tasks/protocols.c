@@ -1,5 +1,5 @@
-/* tasks_dialects.c - Faktory's protocol with our additions (src/apps/fastcore_services/tasks/PROTOCOL.md), and
- * beanstalkd's. */
+/* The Faktory protocol with fastcore's extensions (src/apps/fastcore_services/tasks/PROTOCOL.md), and the beanstalkd
+ * protocol. */
 #include "protocols.h"
 
 #include <inttypes.h>
@@ -9,14 +9,14 @@
 #include <sys/socket.h>
 #include <time.h>
 
-#define WAIT_SECONDS "2" /* for a job, when there is none: what Faktory's FETCH waits */
+#define WAIT_SECONDS "2" /* Fetch timeout on an empty queue, the same as Faktory's FETCH. */
 #define JID "\"jid\":\""
 #define JID_BYTES 24
 #define TOKEN "\"fencing_token\":"
 #define ARGS "\"args\":["
 
-/* Behind the next `text` after `from`, or NULL. */
-static const char *behind(fc_slice in, const char *from, const char *text)
+/* Returns the position just after the next occurrence of `text` at or after `from`, or NULL. */
+static const char *find_after(fc_slice in, const char *from, const char *text)
 {
     const char *found = memmem(from, (size_t)(in.p + in.n - from), text, strlen(text));
     return found ? found + strlen(text) : NULL;
@@ -24,7 +24,7 @@ static const char *behind(fc_slice in, const char *from, const char *text)
 
 uint64_t due_of(fc_slice jobs)
 {
-    const char *args = behind(jobs, jobs.p, ARGS);
+    const char *args = find_after(jobs, jobs.p, ARGS);
     return args ? strtoull(args, NULL, 10) : 0;
 }
 
@@ -41,14 +41,14 @@ static size_t write_job(char *out, uint64_t id, uint64_t due_us, unsigned delay_
     return (size_t)n + 1;
 }
 
-/* Where the line that starts here ends, its LF included; NULL when it does not yet. */
+/* Returns the position just after the first LF, or NULL if the line is incomplete. */
 static const char *line_end(fc_slice in)
 {
     const char *lf = memchr(in.p, '\n', in.n);
     return lf ? lf + 1 : NULL;
 }
 
-/* An answer whose first line is followed by `n` bytes and CRLF. */
+/* Parses a reply whose first line is followed by `n` bytes and CRLF. */
 static reply with_body(fc_slice in, const char *body, size_t n)
 {
     size_t bytes = (size_t)(body - in.p) + n + 2;
@@ -71,12 +71,12 @@ static reply faktory_read(fc_slice in)
     if (n < 0)
         return (reply){line, REPLY_NOTHING, {0}};
     reply r = with_body(in, end, (size_t)n);
-    if (r.bytes && n == 2) /* {}: each was taken; []: no job */
+    if (r.bytes && n == 2) /* "{}" means that all jobs were accepted, and "[]" that there is no job. */
         r.kind = r.text.p[0] == '{' ? REPLY_OK : REPLY_NOTHING;
     return r;
 }
 
-static int faktory_greet(int fd, uint64_t id)
+static int faktory_handshake(int fd, uint64_t id)
 {
     char text[256];
     if (recv(fd, text, sizeof text, 0) < 3 || memcmp(text, "+HI", 3) != 0)
@@ -105,23 +105,23 @@ static size_t faktory_take(char *out, unsigned n)
                         : sprintf(out, "FETCHB {\"n\":%u,\"queues\":[\"default\"],\"wait\":" WAIT_SECONDS "}\r\n", n));
 }
 
-/* Each job has one jid and one token, in whatever order: the k-th of one belongs to the k-th of the other. */
+/* Each job has one jid and one token in either order, so the k-th jid belongs to the k-th token. */
 static size_t faktory_finish(char *out, fc_slice jobs, unsigned *n)
 {
     const char *jid = jobs.p, *token = jobs.p;
     if (*n == 1) {
-        jid = behind(jobs, jid, JID);
+        jid = find_after(jobs, jid, JID);
         return jid ? (size_t)sprintf(out, "ACK {" JID "%.*s\"}\r\n", JID_BYTES, jid) : 0;
     }
     char *p = out + sprintf(out, "REPORT {\"done\":[");
-    for (*n = 0; (jid = behind(jobs, jid, JID)) && (token = behind(jobs, token, TOKEN)); ++*n)
+    for (*n = 0; (jid = find_after(jobs, jid, JID)) && (token = find_after(jobs, token, TOKEN)); ++*n)
         p += sprintf(p, "{" JID "%.*s\",\"token\":%" PRIu64 "},", JID_BYTES, jid, (uint64_t)strtoull(token, NULL, 10));
     return *n ? (size_t)(p - 1 - out) + (size_t)sprintf(p - 1, "]}\r\n") : 0;
 }
 
-const dialect FAKTORY = {"faktory", true, faktory_greet, faktory_push, faktory_take, faktory_finish, faktory_read};
+const protocol FAKTORY = {"faktory", true, faktory_handshake, faktory_push, faktory_take, faktory_finish, faktory_read};
 
-/* --- beanstalkd: one job a command; delays are whole seconds --- */
+/* --- beanstalkd: one job per command, delays in whole seconds --- */
 
 static reply beanstalkd_read(fc_slice in)
 {
@@ -131,7 +131,7 @@ static reply beanstalkd_read(fc_slice in)
     size_t line = (size_t)(end - in.p), n;
     if (sscanf(in.p, "RESERVED %*u %zu", &n) == 1) {
         reply r = with_body(in, end, n);
-        r.text = (fc_slice){in.p, r.bytes}; /* its number is in the first line */
+        r.text = (fc_slice){in.p, r.bytes}; /* Include the first line, which has the job ID. */
         return r;
     }
     if (strncmp(in.p, "INSERTED", 8) == 0 || strncmp(in.p, "DELETED", 7) == 0)
@@ -139,7 +139,7 @@ static reply beanstalkd_read(fc_slice in)
     return (reply){line, strncmp(in.p, "TIMED_OUT", 9) == 0 ? REPLY_NOTHING : REPLY_ERROR, {in.p, line - 2}};
 }
 
-static int beanstalkd_greet(int fd, uint64_t id)
+static int beanstalkd_handshake(int fd, uint64_t id)
 {
     (void)fd, (void)id;
     return 0;
@@ -165,6 +165,6 @@ static size_t beanstalkd_finish(char *out, fc_slice jobs, unsigned *n)
     return (size_t)sprintf(out, "delete %" PRIu64 "\r\n", (uint64_t)strtoull(jobs.p + strlen("RESERVED "), NULL, 10));
 }
 
-const dialect BEANSTALKD = {
-    "beanstalkd", false, beanstalkd_greet, beanstalkd_push, beanstalkd_take, beanstalkd_finish, beanstalkd_read,
+const protocol BEANSTALKD = {
+    "beanstalkd", false, beanstalkd_handshake, beanstalkd_push, beanstalkd_take, beanstalkd_finish, beanstalkd_read,
 };

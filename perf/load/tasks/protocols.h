@@ -1,36 +1,36 @@
-/* tasks_dialects.h - requests and answers of the brokers that perf/load/tasks/load_client.c loads.
+/* Request encoders and reply parsers for the brokers that load_client.c supports.
  *
- * A job carries the moment it is due in its arguments, so that whoever gets it knows how late it is. */
+ * Each job carries its due time in its arguments, so that the receiver can compute its lateness. */
 #ifndef FC_PERF_LOAD_TASKS_PROTOCOLS_H
 #define FC_PERF_LOAD_TASKS_PROTOCOLS_H
 
 #include "fc/base/base.h"
 
-#define JOB_BYTES_MAX 256 /* as a request has it */
+#define JOB_BYTES_MAX 256 /* Maximum encoded size of a job. */
 
 enum reply_kind { REPLY_OK, REPLY_JOBS, REPLY_NOTHING, REPLY_ERROR };
 
 typedef struct reply {
-    size_t bytes; /* 0: there is more to come */
+    size_t bytes; /* Length of the reply; 0 if it is incomplete. */
     enum reply_kind kind;
-    fc_slice text; /* of jobs and errors */
+    fc_slice text; /* The jobs or the error message. */
 } reply;
 
-typedef struct dialect {
+typedef struct protocol {
     const char *name;
-    bool batches; /* many jobs a request; without, n is always 1 */
-    /* Says hello on a blocking socket; -1: it was refused. */
-    int (*greet)(int fd, uint64_t id);
-    /* These write a request and return its length. delay_ms 0: the job is due at once. */
+    bool batches; /* Supports several jobs per request. Otherwise `n` is always 1. */
+    /* Performs the handshake on a blocking socket. Returns 0, or -1 on failure. */
+    int (*handshake)(int fd, uint64_t id);
+    /* These three encode a request into `out` and return its length. With delay_ms 0, a job is due immediately. */
     size_t (*push)(char *out, uint64_t id, unsigned n, uint64_t due_us, unsigned delay_ms);
     size_t (*take)(char *out, unsigned n);
-    size_t (*finish)(char *out, fc_slice jobs, unsigned *n); /* in: as take was asked for; out: as many as there are */
-    reply (*read)(fc_slice in);                              /* behind whose last byte is a NUL */
-} dialect;
+    size_t (*finish)(char *out, fc_slice jobs, unsigned *n); /* *n: jobs requested (in), jobs received (out). */
+    reply (*read)(fc_slice in);                              /* `in` must be followed by a NUL. */
+} protocol;
 
-extern const dialect FAKTORY, BEANSTALKD;
+extern const protocol FAKTORY, BEANSTALKD;
 
-/* When the first of these jobs was due, in microseconds since 1970. */
+/* Returns the due time of the first job, in Unix microseconds. */
 uint64_t due_of(fc_slice jobs);
 
 #endif

@@ -1,13 +1,12 @@
-"""The application worker comparisons serve: Falcon's hello world."""
+"""Falcon hello world application for the WSGI server comparison."""
 
 import falcon
 
 
 class Hello:
-    """Thirteen bytes of text."""
+    """Responds with 13 bytes of text."""
 
     def on_get(self, req: falcon.Request, resp: falcon.Response) -> None:
-        """Answer."""
         resp.content_type = falcon.MEDIA_TEXT
         resp.text = "hello, world\n"
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from perf.load.gateway import proxies
 from perf.support import loadlib
-from perf.support.loadlib import SOURCES, Load, Service, cost, free_port, in_turns, row, running
+from perf.support.loadlib import SOURCES, Load, Service, cost, free_port, interleave, row, running
 
 API_KEY = "benchmark-key"
 
@@ -73,17 +73,17 @@ def compare(workload: Workload, pairs: int) -> None:
     with ExitStack() as stack:
         servers = []
         for stock in (True, False):
-            directory = stack.enter_context(loadlib.workplace())
+            directory = stack.enter_context(loadlib.temp_directory())
             servers.append(stack.enter_context(running(server(workload, directory, stock=stock), directory)))
         for each in servers:
             workload.load(each.port)  # The warm-up also waits for the worker to start.
-        runs = in_turns(servers, pairs, lambda each: cost(each, lambda: workload.load(each.port)))
+        runs = interleave(servers, pairs, lambda each: cost(each, lambda: workload.load(each.port)))
     ours, peer = runs["gunicorn"], runs["fastcore"]
     if failed := sum(run.load.failed for run in (*ours, *peer)):
         raise RuntimeError(f"{workload.service}: {failed} requests failed")
-    what = f"{workload.service}, {workload.title} (peer: the fastcore command)"
-    print(row(what, "requests/s", [run.load.rate for run in ours], [run.load.rate for run in peer]))
-    print(row(what, "requests per CPU-second", *([run.per_cpu_second for run in side] for side in (ours, peer))))
+    label = f"{workload.service}, {workload.title} (peer: the fastcore command)"
+    print(row(label, "requests/s", [run.load.rate for run in ours], [run.load.rate for run in peer]))
+    print(row(label, "requests per CPU-second", *([run.per_cpu_second for run in side] for side in (ours, peer))))
 
 
 def main() -> None:
@@ -92,7 +92,7 @@ def main() -> None:
     parser.add_argument("--pairs", type=int, default=11, help="runs of each server (11)")
     arguments = parser.parse_args()
     print(loadlib.HEADER)
-    with loadlib.workplace() as directory, running(proxies.backend(directory), directory) as upstream:
+    with loadlib.temp_directory() as directory, running(proxies.backend(directory), directory) as upstream:
         for workload in workloads(directory, upstream.port, arguments.seconds):
             compare(workload, arguments.pairs)
 

@@ -1,9 +1,9 @@
-"""FastcoreWorker against other WSGI servers on a Falcon hello world: requests per CPU-second, in turns.
+"""Compare FastcoreWorker with other WSGI servers on a Falcon hello world, in requests per CPU-second.
 
 usage: python -m perf.load.worker.wsgi [--seconds S] [--pairs N]
 
-One worker each, 64 connections, no access log. meinheld and bjoern take part when they are installed. What this does
-not show: an application that spends its time elsewhere; the server's share of such a request is small with any of them.
+Each server has one worker, 64 connections and no access log. meinheld and bjoern are included if installed. For an
+application that does real work, the choice of server matters much less.
 """
 
 import argparse
@@ -20,7 +20,7 @@ PATHS = f"{loadlib.ROOT}:{loadlib.ROOT / 'src'}"
 
 
 def gunicorn(name: str, worker_class: str) -> Service:
-    """gunicorn with one worker of this class."""
+    """Configure gunicorn with one worker of `worker_class`."""
     port = loadlib.free_port()
     command = [
         str(Path(sys.executable).parent / "gunicorn"), "-k", worker_class, "-w", "1", "-b", f"127.0.0.1:{port}",
@@ -30,14 +30,14 @@ def gunicorn(name: str, worker_class: str) -> Service:
 
 
 def bjoern() -> Service:
-    """bjoern has no command of its own."""
+    """Configure bjoern, which has no command-line interface."""
     port = loadlib.free_port()
     program = f"import bjoern; from perf.load.worker.falcon_hello import app; bjoern.run(app, '127.0.0.1', {port})"
     return Service("bjoern", [sys.executable, "-c", program], port, environ={"PYTHONPATH": PATHS})
 
 
 def servers() -> list[Service]:
-    """Ours first, then every peer that can be started here."""
+    """Return fastcore followed by every installed peer."""
     found = [gunicorn("fastcore", "fastcore.worker.FastcoreWorker"), gunicorn("gunicorn-gevent", "gevent")]
     if importlib.util.find_spec("meinheld"):
         found.append(gunicorn("meinheld", "meinheld.gmeinheld.MeinheldWorker"))
@@ -54,20 +54,20 @@ def main() -> None:
     rows: list[Row] = []
     raw: dict[str, object] = {}
     print(loadlib.HEADER)
-    with loadlib.workplace() as folder, ExitStack() as stack:
-        services = [stack.enter_context(loadlib.running(service, folder)) for service in servers()]
-        for what, keepalive in (("Falcon, keep-alive", True), ("Falcon, connection per request", False)):
+    with loadlib.temp_directory() as directory, ExitStack() as stack:
+        services = [stack.enter_context(loadlib.running(service, directory)) for service in servers()]
+        for label, keepalive in (("Falcon, keep-alive", True), ("Falcon, connection per request", False)):
 
-            def once(service: Service, keepalive: bool = keepalive) -> loadlib.Cost:
+            def run_once(service: Service, keepalive: bool = keepalive) -> loadlib.Cost:
                 return loadlib.cost(service, lambda: loadlib.wrk(service.url, 64, options.seconds, keepalive=keepalive))
 
-            loadlib.in_turns(services, 1, once)  # caches, imports, lazily made objects
-            measured = loadlib.in_turns(services, options.pairs, once)
-            raw[what] = {name: [{**vars(run.load), "cpu": run.cpu} for run in runs] for name, runs in measured.items()}
+            loadlib.interleave(services, 1, run_once)  # Warm-up.
+            measured = loadlib.interleave(services, options.pairs, run_once)
+            raw[label] = {name: [{**vars(run.load), "cpu": run.cpu} for run in runs] for name, runs in measured.items()}
             ours = [run.per_cpu_second for run in measured[services[0].name]]
             for peer in services[1:]:
                 peers = [run.per_cpu_second for run in measured[peer.name]]
-                rows.append(loadlib.row(f"{what} (peer: {peer.name})", "requests per CPU-second", ours, peers))
+                rows.append(loadlib.row(f"{label} (peer: {peer.name})", "requests per CPU-second", ours, peers))
                 print(rows[-1], flush=True)
     versions = {"gunicorn": loadlib.version("gunicorn", "--version"), "wrk": loadlib.version("wrk", "-v")}
     loadlib.write_results("worker", rows, raw, versions)

@@ -8,17 +8,17 @@ from fastcore.reactor import Reactor
 from fastcore.shm import Region
 
 __all__ = [
-    "CONCURRENT_MAX",
     "CAPACITY",
     "CAPACITY_MAX",
+    "CONCURRENT_MAX",
     "LIMITS_MAX",
     "PARTS_MAX",
     "SHARED_RATE_MAX",
     "SOURCES",
     "Limit",
     "Limits",
-    "QuotaRequest",
     "QuotaQueue",
+    "QuotaRequest",
 ]
 
 CAPACITY: int

@@ -64,7 +64,7 @@ def test_cpu_time_includes_running_and_exited_children() -> None:
 def test_interleaved_rounds_alternate_their_order() -> None:
     services = [loadlib.Service(name, [], 0) for name in "ab"]
     seen: list[str] = []
-    measured = loadlib.in_turns(services, 3, lambda service: seen.append(service.name) or len(seen))
+    measured = loadlib.interleave(services, 3, lambda service: seen.append(service.name) or len(seen))
     assert seen == ["a", "b", "b", "a", "a", "b"]
     assert measured == {"a": [1, 4, 5], "b": [2, 3, 6]}
 
@@ -163,14 +163,14 @@ def test_c_benchmark_is_compiled_and_its_output_is_split_into_words(
 
 
 def test_call_time_percentiles_are_bucketed_below_10_ms_and_exact_above() -> None:
-    times = call_times.Times()
+    times = call_times.LatencyHistogram()
     for us in range(1, 1001):
         times.add(us * 1000)
-    found = times.figures()
+    found = times.summary()
     assert (found["p50"], found["p99"], found["p99.9"]) == (0.501, 0.991, 1.0)
     assert (found["max"], found["calls"], found["slowest"]) == (1.0, 1000, [])
     times.add(30_000_123)
     times.add(20_000_000)
-    found = times.figures()
+    found = times.summary()
     assert (found["p99.9"], found["max"], found["slowest"]) == (20.0, 30.000123, [20.0, 30.000123])
-    assert call_times.Times().figures()["max"] == 0.0
+    assert call_times.LatencyHistogram().summary()["max"] == 0.0

@@ -147,7 +147,7 @@ def test_deliveries_are_timed_from_when_they_are_due(client: Client, broker: Bro
 
 def test_job_delivered_early_fails_the_run(client: Client, broker: Broker) -> None:
     broker.early = True
-    with pytest.raises(RuntimeError, match="before its time"):
+    with pytest.raises(RuntimeError, match="arrived too early"):
         client.load(at(broker), "deliver", r=100, s=0.1, d=10_000)
 
 
@@ -173,8 +173,8 @@ def test_pickup_latency_is_measured_and_a_lost_job_times_out(tmp_path: Path, mon
     monkeypatch.setenv("TASKS_RAN", str(tmp_path / "ran"))
     from perf.load.tasks import noop, producer
 
-    assert all(0 <= ms < 10_000 for ms in producer.pickups(3, noop.ran))
-    assert noop.seen()[0] == 3
+    assert all(0 <= ms < 10_000 for ms in producer.pickups(3, noop.record_start))
+    assert noop.progress()[0] == 3
     monkeypatch.setattr(producer, "LOST", 0.01)
     with pytest.raises(TimeoutError):
         producer.pickups(1, lambda: None)

@@ -1,2 +1,1 @@
-"""The shortest broadcast servers that each library's manual suggests: what somebody at /publish says goes to all at
-/."""
+"""Minimal peer servers that broadcast each message from /publish to all clients at /."""

@@ -1,4 +1,4 @@
-"""uWebSockets, steered from Python: topics, sockets and frames are its own C++."""
+"""Broadcast server on socketify. uWebSockets handles topics, sockets and frames in C++."""
 
 import sys
 from typing import Any

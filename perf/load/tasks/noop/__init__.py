@@ -1,7 +1,8 @@
-"""The same task for each queue: it does nothing but say that it ran.
+"""A no-op task for each queue library, which only records that it started.
 
-Each module has `enqueue()`, which sends one, and `enqueue_many(n)`, as the library does it best. TASKS_URL is the
-broker's address, TASKS_RAN the file in which `ran` counts."""
+Each module provides `enqueue()` and `enqueue_many(n)`, the latter using the library's fastest method. TASKS_URL is the
+broker's address, and TASKS_RAN is the path of the counter file.
+"""
 
 import itertools
 import mmap
@@ -15,13 +16,15 @@ with _RAN.open("r+b") as _file:
 _numbers = itertools.count(1)
 
 
-def ran() -> None:
-    """Says that one more has started, and when. Of one process, whose threads may race: the count can then stand one
-    too low until the next."""
+def record_start() -> None:
+    """Record a task start and its time.
+
+    Only one process may call this. If its threads race, the count can be too low until the next call.
+    """
     _words[1] = time.monotonic_ns()
     _words[0] = next(_numbers)
 
 
-def seen() -> tuple[int, int]:
-    """How many have started, and when the last did, in nanoseconds of the monotonic clock."""
+def progress() -> tuple[int, int]:
+    """Return the number of started tasks and the last start time (`time.monotonic_ns`)."""
     return _words[0], _words[1]

@@ -2,7 +2,7 @@ import os
 
 from celery import Celery
 
-from perf.load.tasks.noop import ran
+from perf.load.tasks.noop import record_start
 
 app = Celery("noop", broker=os.environ["TASKS_URL"])
 app.conf.update(task_ignore_result=True, worker_prefetch_multiplier=64, broker_connection_retry_on_startup=True)
@@ -10,7 +10,7 @@ app.conf.update(task_ignore_result=True, worker_prefetch_multiplier=64, broker_c
 
 @app.task(name="noop")  # type: ignore[untyped-decorator]
 def noop() -> None:
-    ran()
+    record_start()
 
 
 def enqueue() -> None:
@@ -18,7 +18,7 @@ def enqueue() -> None:
 
 
 def enqueue_many(n: int) -> None:
-    """There is no call for many; with one producer kept, each costs less."""
+    """Enqueue `n` tasks. Celery has no bulk call, but reusing one producer is faster."""
     with app.producer_pool.acquire(block=True) as producer:
         for _ in range(n):
             noop.apply_async(producer=producer)

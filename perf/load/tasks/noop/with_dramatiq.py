@@ -3,14 +3,14 @@ import os
 import dramatiq
 from dramatiq.brokers.redis import RedisBroker
 
-from perf.load.tasks.noop import ran
+from perf.load.tasks.noop import record_start
 
 dramatiq.set_broker(RedisBroker(url=os.environ["TASKS_URL"]))
 
 
 @dramatiq.actor
 def noop() -> None:
-    ran()
+    record_start()
 
 
 def enqueue() -> None:
@@ -18,6 +18,6 @@ def enqueue() -> None:
 
 
 def enqueue_many(n: int) -> None:
-    """There is no call for many."""
+    """Enqueue `n` tasks one by one, because dramatiq has no bulk call."""
     for _ in range(n):
         noop.send()

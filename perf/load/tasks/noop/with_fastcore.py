@@ -1,14 +1,14 @@
 import os
 
 from fastcore.tasks import App
-from perf.load.tasks.noop import ran
+from perf.load.tasks.noop import record_start
 
 app = App(os.environ["TASKS_URL"])
 
 
 @app.task()
 def noop() -> None:
-    ran()
+    record_start()
 
 
 def enqueue() -> None:

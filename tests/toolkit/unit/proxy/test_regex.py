@@ -216,5 +216,5 @@ def test_truncated_program_and_invalid_mode_are_rejected():
     for n in range(len(program)):
         with pytest.raises(ValueError, match="invalid regex program"):
             pikevm.Machine(program[:n])
-    with pytest.raises(ValueError, match="mode must be .* not 7"):
+    with pytest.raises(ValueError, match=r"mode must be .* not 7"):
         pikevm.Machine(program).run(7, b"")
