@@ -12,7 +12,10 @@ from tests.support.upstream import RawUpstream
 
 @pytest.fixture
 def start_gateway(tmp_path: Path) -> Iterator[Callable[..., Gateway]]:
-    """Starts gateways from settings; stops them after the test, where a crash or a sanitizer's report fails it."""
+    """Yield a function that starts a gateway from YAML settings.
+
+    The gateways are stopped after the test. A crash or a sanitizer report fails the test.
+    """
     started: list[Gateway] = []
 
     def start(settings: str, **options: object) -> Gateway:
@@ -25,8 +28,8 @@ def start_gateway(tmp_path: Path) -> Iterator[Callable[..., Gateway]]:
 
 
 @pytest.fixture(scope="module")
-def one_gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Gateway]]:
-    """As start_gateway, for a gateway that all tests of a file share."""
+def start_shared_gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Gateway]]:
+    """Yield a function like `start_gateway` whose gateways are shared by all tests of a module."""
     started: list[Gateway] = []
 
     def start(settings: str, **options: object) -> Gateway:
@@ -40,28 +43,29 @@ def one_gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[.
 
 @pytest.fixture
 def make_upstream() -> Iterator[Callable[..., RawUpstream]]:
-    made: list[RawUpstream] = []
+    """Yield a factory for `RawUpstream` servers, which are closed after the test."""
+    upstreams: list[RawUpstream] = []
 
     def make(*arguments: object, **options: object) -> RawUpstream:
-        made.append(RawUpstream(*arguments, **options))  # type: ignore[arg-type]
-        return made[-1]
+        upstreams.append(RawUpstream(*arguments, **options))  # type: ignore[arg-type]
+        return upstreams[-1]
 
     yield make
-    for upstream in made:
+    for upstream in upstreams:
         upstream.close()
 
 
 @pytest.fixture
 def issuer() -> Iterator[Any]:
-    """Of tokens (issuers.Issuer)."""
+    """Yield a token issuer (`tests.support.issuers.Issuer`)."""
     from tests.support.issuers import Issuer
 
-    made = Issuer()
-    yield made
-    made.close()
+    issuer = Issuer()
+    yield issuer
+    issuer.close()
 
 
 @pytest.fixture
 def upstream(make_upstream: Callable[..., RawUpstream]) -> RawUpstream:
-    """Answers every request with "ok"."""
+    """Return an upstream that responds "ok" to every request."""
     return make_upstream().serve()

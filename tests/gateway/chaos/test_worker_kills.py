@@ -1,5 +1,7 @@
-"""Mixed load while workers are killed at random: every request ends, answers are right, nothing is left over, and what the
-gateway counted is what the clients saw. FASTCORE_SOAK_SECONDS (3) says how long; the promise's own measure is 600.
+"""Kills random workers under mixed load.
+
+Every request must end, responses must be correct, no resources may leak, and the gateway's counters must match the
+clients' counts. FASTCORE_SOAK_SECONDS sets the duration (default 3; a full soak test uses 600).
 """
 
 import collections
@@ -30,7 +32,7 @@ LARGE = bytes(range(256)) * 800
 GROWTH_MAX = 16 << 20
 SETTINGS = """
 cache: {{memory: 8MB}}
-hooks: {{directory: {folder}}}
+hooks: {{directory: {directory}}}
 timeouts: {{drain: 5s}}
 upstreams: {{u: {{targets: ["{address}"], keepalive: 16}}}}
 rate_limits:
@@ -57,7 +59,7 @@ routes:
 
 
 def origin(wire: Wire) -> None:
-    """Says back what it was asked: the path, or the body."""
+    """Echo the request body, or the path if there is no body."""
     while True:
         request = wire.read_request()
         path = request.start.split()[1]
@@ -87,26 +89,26 @@ KINDS = (
 
 
 class Client(threading.Thread):
-    """One request after the other, of every kind, on a connection kept as long as it lives."""
+    """A thread that sends random kinds of requests in sequence, reusing its connection while possible."""
 
-    def __init__(self, gateway: Gateway, seed: int, over: threading.Event):
+    def __init__(self, gateway: Gateway, seed: int, stop: threading.Event):
         super().__init__(daemon=True)
-        self.gateway, self.over, self.rng = gateway, over, random.Random(seed)
+        self.gateway, self.stop, self.rng = gateway, stop, random.Random(seed)
         self.seen: collections.Counter[tuple[str, str]] = collections.Counter()
-        """Answers by route and class of status."""
+        """Number of responses by route and status class."""
         self.lost: collections.Counter[str] = collections.Counter()
-        """Requests by route whose answer never came, or not whole."""
+        """Number of requests by route whose response was missing or truncated."""
         self.error: BaseException | None = None
 
     def run(self) -> None:
         wire, kind = None, ""
         try:
-            while not self.over.is_set():
+            while not self.stop.is_set():
                 kind = self.rng.choice(KINDS)
                 try:
                     wire = wire or self.gateway.connect()
                 except ConnectionError:
-                    continue  # nobody has the request, so nobody has counted it
+                    continue  # The gateway never received the request, so it did not count it.
                 try:
                     status = getattr(self, kind)(wire)
                     self.seen[kind, f"{status // 100}xx"] += bool(status)
@@ -124,67 +126,67 @@ class Client(threading.Thread):
             if wire:
                 wire.close()
 
-    def _ask(self, wire: Wire, path: str, *fields: str, other: tuple[int, ...] = ()) -> int:
+    def _get(self, wire: Wire, path: str, *fields: str, other: tuple[int, ...] = ()) -> int:
         wire.send(get(path, *fields))
-        answer = wire.read_response()
-        assert answer.status == 200 or answer.status in other, answer.start
-        assert answer.status != 200 or answer.body == path.encode()
-        return answer.status
+        response = wire.read_response()
+        assert response.status == 200 or response.status in other, response.start
+        assert response.status != 200 or response.body == path.encode()
+        return response.status
 
     def plain(self, wire: Wire) -> int:
-        return self._ask(wire, f"/plain/{self.rng.randrange(1000)}")
+        return self._get(wire, f"/plain/{self.rng.randrange(1000)}")
 
     def cached(self, wire: Wire) -> int:
-        return self._ask(wire, f"/cached/{self.rng.randrange(20)}")
+        return self._get(wire, f"/cached/{self.rng.randrange(20)}")
 
     def limited(self, wire: Wire) -> int:
-        return self._ask(wire, "/limited", f"k: {self.rng.randrange(3)}", other=(429,))
+        return self._get(wire, "/limited", f"k: {self.rng.randrange(3)}", other=(429,))
 
     def few(self, wire: Wire) -> int:
-        return self._ask(wire, "/few", other=(429,))
+        return self._get(wire, "/few", other=(429,))
 
     def known(self, wire: Wire) -> int:
-        return self._ask(wire, "/known", f"X-API-Key: {KEY}")
+        return self._get(wire, "/known", f"X-API-Key: {KEY}")
 
     def echo(self, wire: Wire) -> int:
         body = self.rng.randbytes(self.rng.randrange(1, 20000))
         wire.send(chunked("/echo", body))
-        answer = wire.read_response()
-        assert (answer.status, answer.body) == (200, body), answer.start
-        return answer.status
+        response = wire.read_response()
+        assert (response.status, response.body) == (200, body), response.start
+        return response.status
 
     def large(self, wire: Wire) -> int:
         wire.send(get("/large"))
-        answer = wire.read_response()
-        assert (answer.status, answer.body) == (200, LARGE), answer.start
-        return answer.status
+        response = wire.read_response()
+        assert (response.status, response.body) == (200, LARGE), response.start
+        return response.status
 
     def packed(self, wire: Wire) -> int:
         wire.send(get("/packed", "Accept-Encoding: gzip"))
-        answer = wire.read_response()
-        assert (answer.status, answer["content-encoding"]) == (200, "gzip"), answer.start
-        assert gzip.decompress(answer.body) == LARGE
-        return answer.status
+        response = wire.read_response()
+        assert (response.status, response["content-encoding"]) == (200, "gzip"), response.start
+        assert gzip.decompress(response.body) == LARGE
+        return response.status
 
     def mirrored(self, wire: Wire) -> int:
-        return self._ask(wire, f"/mirrored/{self.rng.randrange(1000)}")
+        return self._get(wire, f"/mirrored/{self.rng.randrange(1000)}")
 
     def hooked(self, wire: Wire) -> int:
         body = self.rng.randbytes(self.rng.randrange(1, 20000))
         wire.send(chunked("/hooked", body))
-        answer = wire.read_response()
-        assert (answer.status, answer.body, answer["x-signed"]) == (200, body, "200 127.0.0.1"), answer.start
-        return answer.status
+        response = wire.read_response()
+        assert (response.status, response.body, response["x-signed"]) == (200, body, "200 127.0.0.1"), response.start
+        return response.status
 
     def many(self, _wire: Wire) -> int:
-        """Over HTTP/2, on a connection of its own."""
+        """Send a request over a new HTTP/2 connection."""
         with Http2Client(self.gateway.connect()) as client:
             path = f"/many/{self.rng.randrange(1000)}"
-            answer = client.get(path)
-            if answer.reset is not None:
+            response = client.get(path)
+            if response.reset is not None:
                 raise ConnectionResetError
-            assert (answer.status, answer.body) == (200, path.encode())
-            return answer.status
+            assert (response.status, response.body) == (200, path.encode())
+            return response.status
 
     def tunnel(self, wire: Wire) -> int:
         wire.send(get("/tunnel", "Connection: upgrade", "Upgrade: echo"))
@@ -194,7 +196,7 @@ class Client(threading.Thread):
         return 101
 
     def left(self, wire: Wire) -> int:
-        """Goes away in the middle of its body; nothing is answered, or nothing that is read."""
+        """Disconnect in the middle of the request body without reading a response."""
         wire.send(b"POST /left HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\nhalf")
         wire.reset()
         return 0
@@ -208,16 +210,16 @@ def segments_of(master: int) -> set[str]:
     return {entry.name for entry in Path("/dev/shm").iterdir() if f"-{master}-" in entry.name}
 
 
-def all_there(gateway: Gateway) -> bool:
+def all_workers_ready(gateway: Gateway) -> bool:
     return len(children(gateway.process.pid)) == WORKERS and gateway.get("/readyz")[0] == 200
 
 
 def kill_until(gateway: Gateway, seconds: float) -> int:
-    """One worker every half a second or so, sometimes two at once; how many."""
-    rng, kills, over = random.Random(7), 0, threading.Event()
-    timer = threading.Timer(seconds, over.set)
+    """Kill one or two workers about every half second, and return the number of kills."""
+    rng, kills, stop = random.Random(7), 0, threading.Event()
+    timer = threading.Timer(seconds, stop.set)
     timer.start()
-    while not over.wait(rng.uniform(0.2, 0.8)):
+    while not stop.wait(rng.uniform(0.2, 0.8)):
         for victim in rng.sample(
             found := sorted(children(gateway.process.pid)), min(len(found) - 1, rng.choice([1, 1, 2]))
         ):
@@ -228,24 +230,24 @@ def kill_until(gateway: Gateway, seconds: float) -> int:
     return kills
 
 
-def test_killed_workers_under_mixed_load(
+def test_worker_kills_under_mixed_load_fail_only_in_flight_requests_and_leak_nothing(
     start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]
 ) -> None:
     upstream = make_upstream().serve(origin)
     digest = hashlib.sha256(KEY.encode()).hexdigest()
-    text = SETTINGS.format(address=upstream.address, digest=digest, folder=HOOKS_DIRECTORY)
+    text = SETTINGS.format(address=upstream.address, digest=digest, directory=HOOKS_DIRECTORY)
     gateway = start_gateway(text, workers=WORKERS)
     master = gateway.process.pid
-    eventually(lambda: all_there(gateway), "all workers there")
-    over = threading.Event()
-    clients = [Client(gateway, seed, over) for seed in range(CLIENTS)]
+    eventually(lambda: all_workers_ready(gateway), "all workers are running")
+    stop = threading.Event()
+    clients = [Client(gateway, seed, stop) for seed in range(CLIENTS)]
     held = descriptors(master), gateway.resident(master)
     segments = segments_of(master)
     for client in clients:
         client.start()
     kills = kill_until(gateway, SOAK_SECONDS)
-    eventually(lambda: all_there(gateway), "all workers there again")
-    over.set()
+    eventually(lambda: all_workers_ready(gateway), "all workers have been replaced")
+    stop.set()
     for client in clients:
         client.join()
         if client.error:
@@ -253,26 +255,26 @@ def test_killed_workers_under_mixed_load(
 
     seen: collections.Counter[tuple[str, str]] = sum((client.seen for client in clients), collections.Counter())
     lost: collections.Counter[str] = sum((client.lost for client in clients), collections.Counter())
-    print(f"{kills} kills, {seen.total()} answers, {lost.total()} lost: {dict(seen)}")
-    assert lost.total() <= CLIENTS * kills, "a kill costs what was under way, and nothing else fails"
+    print(f"{kills} kills, {seen.total()} responses, {lost.total()} lost: {dict(seen)}")
+    assert lost.total() <= CLIENTS * kills, "a kill must fail only in-flight requests"
     gateway.wait_idle()
-    figures = gateway.metrics()
+    metrics = gateway.metrics()
     for (route, code), times in seen.items():
-        counted = figures[f'requests_total{{code="{code}",route="{route}"}}']
-        # A worker killed between the last byte and the count takes the count with it; an answer that was cut off by the
-        # kill, or that the client never read, may have been counted.
+        counted = metrics[f'requests_total{{code="{code}",route="{route}"}}']
+        # A worker that is killed right after sending a response has not counted it yet. Conversely, a response that was
+        # truncated by a kill, or never read by the client, may have been counted.
         assert times - CLIENTS * kills <= counted <= times + lost[route], (route, code, lost[route])
-    everything = sum(seen.values())
-    counted = sum(figures[f'requests_total{{code="{code}",route="{route}"}}'] for route, code in seen)
-    assert abs(counted - everything) <= lost.total()
+    total = sum(seen.values())
+    counted = sum(metrics[f'requests_total{{code="{code}",route="{route}"}}'] for route, code in seen)
+    assert abs(counted - total) <= lost.total()
 
-    # A worker frees them when it starts and with each round of its figures.
-    eventually(lambda: gateway.get("/limits")[1]["table"]["in_flight"] == 0, "places of the dead are freed")
-    eventually(lambda: gateway.metrics()["connections"] == 0, "no connection is left")
-    eventually(lambda: descriptors(master) <= held[0], "no descriptor is left in the master")
+    # A worker frees the permits of dead workers at startup and whenever it updates its metrics.
+    eventually(lambda: gateway.get("/limits")[1]["table"]["in_flight"] == 0, "the permits of dead workers are freed")
+    eventually(lambda: gateway.metrics()["connections"] == 0, "all connections are closed")
+    eventually(lambda: descriptors(master) <= held[0], "the master has leaked no file descriptors")
     assert gateway.resident(master) - held[1] < GROWTH_MAX
-    assert segments_of(master) == segments, "no memory of the dead"
-    final = Client(gateway, 99, over)
+    assert segments_of(master) == segments, "dead workers must not leak shared memory segments"
+    final = Client(gateway, 99, stop)
     for kind in set(KINDS) - {"left"}:
         with gateway.connect() as wire:
             assert getattr(final, kind)(wire) in (101, 200), kind

@@ -1,4 +1,4 @@
-"""Settings of authentication: every mistake with its line, and key material read once."""
+"""Validation of authentication settings, and loading of key material."""
 
 import json
 import subprocess
@@ -34,7 +34,7 @@ def jwt(more: str, **environ: str) -> list[str]:
 ENV = "keys: [{alg: HS256, env: KEY}]"
 
 
-def test_what_is_right_has_no_problems() -> None:
+def test_valid_auth_providers_are_accepted() -> None:
     assert provider(f"api_keys: {KEYS}") == []
     assert jwt(ENV, KEY=SECRET.decode()) == []
     assert jwt("jwks_url: https://issuer.example/jwks") == []
@@ -84,9 +84,9 @@ def test_what_is_right_has_no_problems() -> None:
         (f"{{api_keys: {KEYS}, headers: {{x_api-key: sub}}}}", "x_api-key carries API keys"),
     ],
 )
-def test_mistakes_in_a_provider(text: str, message: str) -> None:
-    found = provider(text)
-    assert any(message in problem for problem in found), found
+def test_invalid_auth_provider_is_rejected(text: str, message: str) -> None:
+    errors = provider(text)
+    assert any(message in problem for problem in errors), errors
 
 
 @pytest.mark.parametrize(
@@ -118,22 +118,22 @@ def test_mistakes_in_a_provider(text: str, message: str) -> None:
         ("jwks_file: /nowhere", "/nowhere: No such file"),
     ],
 )
-def test_mistakes_in_jwt(more: str, message: str) -> None:
-    found = jwt(more, KEY="not long enough, but 32 bytes  !")
-    assert any(message in problem for problem in found), found
+def test_invalid_jwt_settings_are_rejected(more: str, message: str) -> None:
+    errors = jwt(more, KEY="not long enough, but 32 bytes  !")
+    assert any(message in problem for problem in errors), errors
 
 
-def test_mistakes_in_routes() -> None:
+def test_invalid_route_auth_settings_are_rejected() -> None:
     base = f"auth: {{providers: {{p: {{api_keys: {KEYS}}}}}}}\n{ROUTES}"
-    for asked, message in (
+    for auth, message in (
         ("q", "routes[0].auth.providers: unknown auth provider 'q'"),
         ("[p, p]", "a provider is listed twice"),
         ("{providers: []}", "providers"),
         ("{required: false}", "providers"),
         ("{providers: p, scopes: ['a b']}", "invalid scope"),
     ):
-        found = problems(f"{base}- {{path: /, upstream: u, auth: {asked}}}\n")
-        assert any(message in problem for problem in found), (asked, found)
+        errors = problems(f"{base}- {{path: /, upstream: u, auth: {auth}}}\n")
+        assert any(message in problem for problem in errors), (auth, errors)
     assert (
         problems(f"{base}- {{path: /, upstream: u, auth: p}}\n- {{path: /b, upstream: u, auth: {{providers: [p]}}}}\n")
         == []
@@ -142,11 +142,11 @@ def test_mistakes_in_routes() -> None:
     assert any("at most 64" in problem for problem in problems(base + many))
 
 
-def test_a_broken_route_does_not_hide_a_broken_provider() -> None:
-    found = problems(
+def test_route_and_provider_errors_are_reported_together() -> None:
+    errors = problems(
         f"auth: {{providers: {{p: {{forward: true}}}}}}\n{ROUTES}- {{path: /, upstream: u, auth: q}}\n- {{}}\n"
     )
-    assert len(found) == 4, found
+    assert len(errors) == 4, errors
 
 
 def settings(text: str, **environ: str) -> Any:
@@ -155,32 +155,32 @@ def settings(text: str, **environ: str) -> Any:
     return loaded.settings
 
 
-def test_keys_are_read_while_loading(tmp_path: Path) -> None:
+def test_key_files_are_read_when_settings_are_loaded(tmp_path: Path) -> None:
     file, listed = tmp_path / "key.pem", tmp_path / "set.json"
     file.write_bytes(pem(private("RS256")))
     listed.write_text('{"keys": [' + str(jwk(private("ES256"), kid="e")).replace("'", '"') + "]}")
     keys = f"[{{alg: PS256, file: {file}}}, {{alg: HS256, env: S, encoding: base64url, kid: h}}]"
-    made = settings(
+    config = settings(
         f"auth: {{providers: {{p: {{jwt: {{issuer: i, audience: a, keys: {keys}, jwks_file: {listed}}}}}}}}}",
         S=b64(SECRET).decode() + "\n",
     )
     file.unlink()
     listed.unlink()
-    assert [(key.alg, key.kid) for key in static_keys(made.auth.providers["p"].jwt)] == [
+    assert [(key.alg, key.kid) for key in static_keys(config.auth.providers["p"].jwt)] == [
         ("PS256", None), ("HS256", "h"), ("ES256", "e"),
     ]  # fmt: skip
 
 
-def test_what_a_verdict_depends_on_is_in_the_fingerprint() -> None:
+def test_provider_fingerprint_changes_only_with_settings_that_affect_auth_results() -> None:
     def fingerprint(
         more: str = "", audience: str = "a", key: bytes = SECRET, scopes: str = "", name: str = "p"
     ) -> bytes:
-        made = settings(
+        config = settings(
             f"auth: {{providers: {{p: {{jwt: {{issuer: i, audience: {audience}, {ENV}}}{more}}}}}}}\n"
             f"{ROUTES}- {{path: /, upstream: u, auth: {{providers: p, scopes: [{scopes}]}}}}",
             KEY=key.decode(),
         )
-        return credential(0, name, made.auth.providers["p"], scope_bits(made)).fingerprint
+        return credential(0, name, config.auth.providers["p"], scope_bits(config)).fingerprint
 
     plain = fingerprint()
     assert plain == fingerprint() == fingerprint(", forward: true") == fingerprint(", cache_ttl: 1m")
@@ -195,7 +195,9 @@ def test_what_a_verdict_depends_on_is_in_the_fingerprint() -> None:
     assert len({plain, *others}) == 7
 
 
-def test_a_key_is_made_on_the_command_line(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_api_key_command_prints_key_and_matching_config_entry(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     import hashlib
     import io
 
@@ -210,14 +212,14 @@ def test_a_key_is_made_on_the_command_line(capsys: pytest.CaptureFixture[str], m
     assert hashlib.sha256(key.encode()).hexdigest() in capsys.readouterr().out
 
 
-def test_weak_keys_are_found() -> None:
+def test_rsa_key_shorter_than_2048_bits_is_rejected() -> None:
     assert any(
         "2048" in problem for problem in jwt("keys: [{alg: RS256, env: KEY}]", KEY=pem(rsa_key(0, 1024)).decode())
     )
 
 
-def test_loading_leaves_ssl_to_be_patched(tmp_path: Path) -> None:
-    """Settings are loaded in the master; gevent patches ssl in the worker, and must find it not imported."""
+def test_loading_settings_does_not_import_ssl(tmp_path: Path) -> None:
+    """The master loads the settings, and gevent can patch ssl in a worker only if it has not been imported yet."""
     file, listed = tmp_path / "key.pem", tmp_path / "set.json"
     file.write_bytes(pem(private("RS256")))
     listed.write_text(json.dumps({"keys": [jwk(private("ES256"))]}))

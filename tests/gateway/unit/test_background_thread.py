@@ -1,4 +1,4 @@
-"""A thread that gives way: what it does waits for nobody, and nobody waits for it."""
+"""BackgroundThread runs jobs without blocking the gevent hub."""
 
 import gevent
 import gevent.event
@@ -9,49 +9,49 @@ from fastcore_services.gateway.auth.background_thread import BackgroundThread
 SECONDS = 20
 
 
-def test_answers_come_on_the_hub_in_their_order() -> None:
-    heard: list[tuple[int, int]] = []
-    whole = gevent.event.Event()
+def test_results_are_delivered_on_the_hub_in_submission_order() -> None:
+    results: list[tuple[int, int]] = []
+    finished = gevent.event.Event()
     threads: set[int] = set()
 
-    def answer(question: int) -> int:
+    def work(job: int) -> int:
         threads.add(get_original("_thread", "get_ident")())
-        return question * question
+        return job * job
 
-    def hear(question: int, answered: int) -> None:
+    def on_result(job: int, result: int) -> None:
         threads.discard(get_original("_thread", "get_ident")())
-        heard.append((question, answered))
-        if len(heard) == 1000:
-            whole.set()
+        results.append((job, result))
+        if len(results) == 1000:
+            finished.set()
 
-    beside = BackgroundThread(answer, hear)
+    thread = BackgroundThread(work, on_result)
     for number in range(1000):
-        beside.submit(number)
-    assert whole.wait(SECONDS)
-    assert heard == [(number, number * number) for number in range(1000)]
-    assert len(threads) == 1  # and not ours
-    beside.stop()
+        thread.submit(number)
+    assert finished.wait(SECONDS)
+    assert results == [(number, number * number) for number in range(1000)]
+    assert len(threads) == 1  # The jobs ran on one thread, which is not the hub's.
+    thread.stop()
 
 
-def test_others_go_on_meanwhile_and_after_the_end_nothing_comes() -> None:
-    begun = gevent.event.Event()
-    wakes = gevent.get_hub().loop.async_()
-    wakes.start(begun.set)
-    go = get_original("threading", "Event")()
-    heard: list[str] = []
+def test_hub_runs_during_job_and_no_result_is_delivered_after_stop() -> None:
+    started = gevent.event.Event()
+    wakeup = gevent.get_hub().loop.async_()
+    wakeup.start(started.set)
+    release = get_original("threading", "Event")()
+    results: list[str] = []
 
-    def answer(question: str) -> str:
-        wakes.send()
-        assert go.wait(SECONDS)
-        return question
+    def work(job: str) -> str:
+        wakeup.send()
+        assert release.wait(SECONDS)
+        return job
 
-    beside = BackgroundThread(answer, lambda question, _: heard.append(question))
-    beside.submit("first")
-    assert begun.wait(SECONDS)  # the hub runs while the thread waits
-    beside.submit("second")
-    beside.stop()
-    begun.clear()
-    go.set()
-    assert begun.wait(SECONDS)  # of the second: the first has been answered, and the hub has looked at what rang
-    assert heard == []
-    wakes.stop()
+    thread = BackgroundThread(work, lambda job, _: results.append(job))
+    thread.submit("first")
+    assert started.wait(SECONDS)  # The hub runs while the thread is blocked.
+    thread.submit("second")
+    thread.stop()
+    started.clear()
+    release.set()
+    assert started.wait(SECONDS)  # The second job has started, so the hub has handled the first job's completion.
+    assert results == []
+    wakeup.stop()

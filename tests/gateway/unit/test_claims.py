@@ -1,4 +1,4 @@
-"""What tokens and keys say of whom, and what targets are told about it (RFC 7519; RFC 8725, 3.8 to 3.12)."""
+"""Validation of claims and API keys, and their conversion to headers (RFC 7519; RFC 8725, sections 3.8 to 3.12)."""
 
 import hashlib
 import json
@@ -18,7 +18,7 @@ HEADER = b'{"alg":"HS256"}'
 
 
 @pytest.mark.parametrize(
-    ("changes", "why"),
+    ("changes", "expected"),
     [
         ({"iss": None}, "issuer"),
         ({"iss": "https://issuer.test/"}, "issuer"),
@@ -51,12 +51,12 @@ HEADER = b'{"alg":"HS256"}'
         ({"jti": 1}, "claim"),
     ],
 )
-def test_claims_that_are_refused(changes: dict[str, Any], why: str) -> None:
-    assert reason(token(**changes)) == why
+def test_invalid_claim_is_rejected_with_reason(changes: dict[str, Any], expected: str) -> None:
+    assert reason(token(**changes)) == expected
 
 
 @pytest.mark.parametrize("value", ["1e999", "-1e999", "1" + "0" * 400, "null"])
-def test_times_that_are_no_times(value: str) -> None:
+def test_infinite_or_null_exp_is_malformed(value: str) -> None:
     payload = json.dumps(claims(exp=None)).encode()[:-1] + f',"exp":{value}}}'.encode()
     assert reason(raw(HEADER, payload)) == "malformed"
 
@@ -72,75 +72,75 @@ def test_times_that_are_no_times(value: str) -> None:
         {"sub": 42},
     ],
 )
-def test_claims_that_are_accepted(changes: dict[str, Any]) -> None:
+def test_valid_edge_case_claims_are_accepted(changes: dict[str, Any]) -> None:
     assert reason(token(**changes)) == "ok"
 
 
-def test_a_token_for_somebody_else_is_accepted_only_when_that_is_said() -> None:
+def test_audience_check_can_be_disabled_or_accept_several_values() -> None:
     assert reason(token(aud=None), jwt_verifier(audience=[])) == "ok"
     assert reason(token(aud="other"), jwt_verifier(audience=["a", "other"])) == "ok"
 
 
-def test_required_claims() -> None:
-    by = jwt_verifier(
+def test_required_claims_must_be_present_and_match() -> None:
+    verifier = jwt_verifier(
         required_claims={"tenant": "a", "level": [1, 2], "realm.roles": "admin", "email": None, "ok": True}
     )
     good = {"tenant": "a", "level": 2, "realm": {"roles": ["user", "admin"]}, "email": "a@b", "ok": True}
-    assert reason(token(**good), by) == "ok"
+    assert reason(token(**good), verifier) == "ok"
     for name, value in (("tenant", "b"), ("tenant", ["b"]), ("level", True), ("level", "1"), ("realm", {}), ("realm", 1),
                         ("email", None), ("ok", 1)):  # fmt: skip
-        assert reason(token(**{**good, name: value}), by) == "claim", (name, value)
+        assert reason(token(**{**good, name: value}), verifier) == "claim", (name, value)
 
 
-def test_a_type_that_is_asked_for() -> None:
+def test_typ_header_must_match_configured_type() -> None:
     """RFC 8725, 3.11: "Use Explicit Typing"."""
-    by = jwt_verifier(type="at+jwt")
+    verifier = jwt_verifier(type="at+jwt")
     for typ in ("at+jwt", "AT+JWT", "application/at+jwt"):
-        assert reason(token(header={"typ": typ}), by) == "ok"
+        assert reason(token(header={"typ": typ}), verifier) == "ok"
     for header in ({}, {"typ": "JWT"}, {"typ": ""}, {"typ": "at+jwt "}):
-        assert reason(token(header=header), by) == "claim"
+        assert reason(token(header=header), verifier) == "claim"
 
 
-def test_scopes_come_as_text_or_as_a_list() -> None:
+def test_scopes_are_parsed_from_string_or_list() -> None:
     assert accepted(token(scope="a  b")).scopes == {"a", "b"}
     assert accepted(token(scope=["a", "b", 1])).scopes == {"a", "b"}
     assert accepted(token(scope=7)).scopes == frozenset()
     assert accepted(token(scp=["a"], scope="b"), jwt_verifier(scopes="scp")).scopes == {"a"}
 
 
-def test_the_end_includes_the_leeway() -> None:
+def test_expiry_time_includes_leeway() -> None:
     assert accepted(token(exp=NOW + 5)).expires == NOW + 35
 
 
-# --- what targets are told --------------------------------------------------------------------------------------------
+# --- Identity headers -------------------------------------------------------------------------------------------------
 
 
-def test_claims_as_header_fields() -> None:
-    made = header_lines(
+def test_claims_are_formatted_as_headers() -> None:
+    encoded = header_lines(
         {"X-User": "sub", "X-Roles": "realm.roles", "X-No": "missing", "X-Ok": "ok", "X-N": "n", "X-O": "realm"},
         {"sub": "a", "realm": {"roles": ["x", "y,z", 1]}, "ok": True, "n": 1.5},
     )
-    assert made == b"X-User: a\r\nX-Roles: x,y%2Cz,1\r\nX-Ok: true\r\nX-N: 1.5\r\n"
+    assert encoded == b"X-User: a\r\nX-Roles: x,y%2Cz,1\r\nX-Ok: true\r\nX-N: 1.5\r\n"
 
 
 @given(st.text(max_size=300))
-def test_no_claim_breaks_out_of_its_line(text: str) -> None:
+def test_claim_value_cannot_inject_header_lines(text: str) -> None:
     try:
-        made = header_lines({"X-User": "sub"}, {"sub": text})
+        encoded = header_lines({"X-User": "sub"}, {"sub": text})
     except CredentialError:
         return
-    assert made.startswith(b"X-User: ") and made.endswith(b"\r\n")
-    assert all(0x20 <= byte < 0x7F for byte in made[:-2])
+    assert encoded.startswith(b"X-User: ") and encoded.endswith(b"\r\n")
+    assert all(0x20 <= byte < 0x7F for byte in encoded[:-2])
 
 
-def test_subjects_stay_different() -> None:
-    made = [subject_bytes(text) for text in ("a", " a", "a ", "  a", "%20a", " ", "a b")]
-    assert len(set(made)) == len(made)
-    assert made[1:3] == [b"%20a", b"a%20"] and made[6] == b"a b"
-    assert all(text == text.strip() and text for text in made)
+def test_distinct_subjects_stay_distinct_after_encoding() -> None:
+    encoded = [subject_bytes(text) for text in ("a", " a", "a ", "  a", "%20a", " ", "a b")]
+    assert len(set(encoded)) == len(encoded)
+    assert encoded[1:3] == [b"%20a", b"a%20"] and encoded[6] == b"a b"
+    assert all(text == text.strip() and text for text in encoded)
 
 
-def test_what_is_too_long_for_a_head_is_refused() -> None:
+def test_oversized_or_unencodable_claim_is_rejected() -> None:
     with pytest.raises(CredentialError):
         header_lines({"X-A": "a"}, {"a": "x" * 3000})
     with pytest.raises(CredentialError):
@@ -152,16 +152,16 @@ def test_what_is_too_long_for_a_head_is_refused() -> None:
 # --- API keys ---------------------------------------------------------------------------------------------------------
 
 
-def test_api_keys_are_known_by_their_hash() -> None:
+def test_api_key_is_looked_up_by_sha256() -> None:
     digest = hashlib.sha256(b"fc_key").hexdigest()
-    by = ApiKeyVerifier(
+    verifier = ApiKeyVerifier(
         ApiKeys(header="X-API-Key", keys=[{"sha256": digest.upper(), "subject": "bob", "scopes": "read,write"}])
     )
-    found = by.verify(b"fc_key", NOW)
-    assert (found.subject, found.scopes, dict(found.claims)) == (
+    identity = verifier.verify(b"fc_key", NOW)
+    assert (identity.subject, identity.scopes, dict(identity.claims)) == (
         "bob", {"read", "write"}, {"sub": "bob", "scope": "read write"},
     )  # fmt: skip
-    for wrong in (b"", b"fc_kez", b"FC_KEY", b"fc_key ", digest.encode(), bytes.fromhex(digest)):
+    for invalid in (b"", b"fc_kez", b"FC_KEY", b"fc_key ", digest.encode(), bytes.fromhex(digest)):
         with pytest.raises(CredentialError) as refused:
-            by.verify(wrong, NOW)
+            verifier.verify(invalid, NOW)
         assert refused.value.reason == "unknown"

@@ -1,4 +1,4 @@
-"""The gateway's settings: layers, every error at once with its line, cross-checks."""
+"""Loading of gateway settings: precedence of sources, validation, and error locations."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from fastcore_services.common.config.units import Address
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway, Route
 
-SMALLEST = """\
+MINIMAL = """\
 listen: ["127.0.0.1:8080"]
 control: "127.0.0.1:8081"
 access_log: "off"        # or a path, or "-" for standard output
@@ -30,12 +30,12 @@ def problems(text: str, environ: dict[str, str] | None = None) -> list[str]:
 
 
 def with_route(route: str) -> str:
-    """A file whose third line is the route."""
+    """Return a config file that has `route` on line 3."""
     return f"upstreams: {{hello: {{targets: [a:1]}}}}\nroutes:\n  - {route}\n"
 
 
-def test_the_smallest_file() -> None:
-    loaded = load(SMALLEST)
+def test_minimal_config_loads_with_defaults() -> None:
+    loaded = load(MINIMAL)
     assert loaded.problems == []
     settings = loaded.settings
     assert settings.listen == (Address("127.0.0.1", 8080),)
@@ -51,13 +51,13 @@ def test_empty_mapping_gives_the_defaults() -> None:
     assert load("{}").settings == Gateway()
 
 
-def test_settings_do_not_change() -> None:
+def test_settings_are_immutable() -> None:
     with pytest.raises(Exception, match="frozen"):
-        load(SMALLEST).settings.timeouts.header = 1
+        load(MINIMAL).settings.timeouts.header = 1
 
 
-def test_every_error_at_once_in_the_order_of_the_file() -> None:
-    found = problems(
+def test_all_config_errors_are_reported_in_file_order() -> None:
+    errors = problems(
         """\
 listen: ["127.0.0.1:8080", "x:99999"]
 control: "0.0.0.0:8080"
@@ -100,8 +100,8 @@ routes:
         "14:44: routes[2].metods: unknown key; did you mean methods?",
         "15:5: routes[3]: expected a mapping",
     ]
-    assert len(found) == len(expected), "\n".join(found)
-    for line, start in zip(found, expected, strict=True):
+    assert len(errors) == len(expected), "\n".join(errors)
+    for line, start in zip(errors, expected, strict=True):
         assert line.startswith(f"g.yaml:{start}")
 
 
@@ -169,10 +169,10 @@ routes:
         ),
     ],
 )
-def test_a_wrong_route(route: str, expected: str) -> None:
-    found = problems(with_route(route))
-    assert len(found) == 1, found
-    assert found[0].startswith(f"g.yaml:{expected}")
+def test_invalid_route_is_reported_with_location(route: str, expected: str) -> None:
+    errors = problems(with_route(route))
+    assert len(errors) == 1, errors
+    assert errors[0].startswith(f"g.yaml:{expected}")
 
 
 @pytest.mark.parametrize(
@@ -184,7 +184,7 @@ def test_a_wrong_route(route: str, expected: str) -> None:
         "{exact: /, hosts: [a.com, '*.b.com'], methods: [GET, PURGE], headers: {x: y}, upstream: hello}",
     ],
 )
-def test_a_right_route(route: str) -> None:
+def test_valid_route_is_accepted(route: str) -> None:
     assert problems(with_route(route)) == []
 
 
@@ -202,7 +202,7 @@ def test_a_right_route(route: str) -> None:
         ("{targets: [{adress: a:1}]}", "targets[0].adress: unknown key; did you mean address?"),
     ],
 )
-def test_a_wrong_upstream(upstream: str, expected: str) -> None:
+def test_invalid_upstream_is_rejected(upstream: str, expected: str) -> None:
     assert any(f": upstreams.u.{expected}" in line for line in problems(f"upstreams: {{u: {upstream}}}"))
 
 
@@ -224,16 +224,16 @@ def test_a_wrong_upstream(upstream: str, expected: str) -> None:
         ("listen: []", "listen: at least one address is required"),
     ],
 )
-def test_wrong_together(text: str, expected: str) -> None:
+def test_invalid_or_conflicting_top_level_settings_are_rejected(text: str, expected: str) -> None:
     assert any(expected in line for line in problems(text)), problems(text)
 
 
-def test_names_are_unique() -> None:
-    text = SMALLEST + "  - {name: a, path: /a, upstream: hello}\n  - {name: a, path: /b, upstream: hello}\n"
+def test_duplicate_route_name_is_rejected() -> None:
+    text = MINIMAL + "  - {name: a, path: /a, upstream: hello}\n  - {name: a, path: /b, upstream: hello}\n"
     assert problems(text) == ["g.yaml:9:6: routes[2].name: route name 'a' is already used by routes[1]"]
 
 
-def test_a_token_off_loopback_is_enough(tmp_path: Path) -> None:
+def test_non_loopback_admin_address_is_allowed_with_token(tmp_path: Path) -> None:
     assert problems("control: ':9000'\ncontrol_token: secret") == []
     file = tmp_path / "token"
     file.write_text("from a file\n")
@@ -241,7 +241,7 @@ def test_a_token_off_loopback_is_enough(tmp_path: Path) -> None:
     assert loaded.settings.control_token.get_secret_value() == "from a file"
 
 
-def test_flag_over_environment_over_file_over_default() -> None:
+def test_precedence_is_flag_then_environment_then_file_then_default() -> None:
     environ = {
         "FASTCORE_GATEWAY_WORKERS": "3",
         "FASTCORE_GATEWAY_TIMEOUTS_CONNECT": "1s",
@@ -250,34 +250,34 @@ def test_flag_over_environment_over_file_over_default() -> None:
         "FASTCORE_GATEWAY_UPSTREAMS": "{hello: {targets: [b:2]}}",
         "OTHER": "x",
     }
-    loaded = load(SMALLEST + "timeouts: {connect: 9s, idle: 8s}\n", environ, {("workers",): ("--workers", "5")})
+    loaded = load(MINIMAL + "timeouts: {connect: 9s, idle: 8s}\n", environ, {("workers",): ("--workers", "5")})
     settings = loaded.settings
     assert (settings.workers, settings.timeouts.connect, settings.timeouts.idle) == (5, 1000, 8000)
     assert [address.port for address in settings.listen] == [1, 2]
     assert settings.control_token.get_secret_value() == "0123"
     assert settings.upstreams["hello"].targets[0].address == Address("b", 2)
-    shown = describe_settings(loaded)
-    assert shown["workers"] == {"value": 5, "origin": "flag --workers"}
-    assert shown["timeouts.connect"] == {"value": "1s", "origin": "environment FASTCORE_GATEWAY_TIMEOUTS_CONNECT"}
-    assert shown["timeouts.idle"] == {"value": "8s", "origin": "g.yaml:8:25"}
-    assert shown["timeouts.body"] == {"value": "30s", "origin": "default"}
-    assert "0123" not in str(shown)
+    described = describe_settings(loaded)
+    assert described["workers"] == {"value": 5, "origin": "flag --workers"}
+    assert described["timeouts.connect"] == {"value": "1s", "origin": "environment FASTCORE_GATEWAY_TIMEOUTS_CONNECT"}
+    assert described["timeouts.idle"] == {"value": "8s", "origin": "g.yaml:8:25"}
+    assert described["timeouts.body"] == {"value": "30s", "origin": "default"}
+    assert "0123" not in str(described)
 
 
 def test_errors_name_the_variable_or_flag() -> None:
-    assert problems(SMALLEST, {"FASTCORE_GATEWAY_TIMEOUTS_CONNECT": "soon"})[0].startswith(
+    assert problems(MINIMAL, {"FASTCORE_GATEWAY_TIMEOUTS_CONNECT": "soon"})[0].startswith(
         "environment FASTCORE_GATEWAY_TIMEOUTS_CONNECT: timeouts.connect: 'soon' is not a valid duration"
     )
-    assert problems(SMALLEST, {"FASTCORE_GATEWAY_ROUTES": "[{"})[0].startswith(
+    assert problems(MINIMAL, {"FASTCORE_GATEWAY_ROUTES": "[{"})[0].startswith(
         "environment FASTCORE_GATEWAY_ROUTES: routes"
     )
-    loaded = load(SMALLEST, flags={("control",): ("--control", "nowhere")})
+    loaded = load(MINIMAL, flags={("control",): ("--control", "nowhere")})
     assert str(loaded.problems[0]).startswith("flag --control: control: 'nowhere' has no port")
 
 
-def test_an_unknown_variable_is_a_warning() -> None:
+def test_unknown_variable_is_a_warning() -> None:
     loaded = load(
-        SMALLEST,
+        MINIMAL,
         {
             "FASTCORE_GATEWAY_WORKRES": "1",
             "FASTCORE_GATEWAY_PORT": "tcp://10.0.0.1:80",
@@ -291,7 +291,7 @@ def test_an_unknown_variable_is_a_warning() -> None:
     ]
 
 
-def test_files_that_cannot_be_read(tmp_path: Path) -> None:
+def test_missing_or_non_utf8_config_file_raises_file_error(tmp_path: Path) -> None:
     with pytest.raises(FileError, match="No such file"):
         load_settings(str(tmp_path / "none.yaml"), environ={})
     (tmp_path / "latin.yaml").write_bytes(b"a: \xff\n")
@@ -300,7 +300,7 @@ def test_files_that_cannot_be_read(tmp_path: Path) -> None:
 
 
 def test_ten_thousand_routes_load() -> None:
-    text = SMALLEST + "".join(f"  - {{path: /p/{number}, upstream: hello}}\n" for number in range(10_000))
+    text = MINIMAL + "".join(f"  - {{path: /p/{number}, upstream: hello}}\n" for number in range(10_000))
     loaded = load(text)
     assert len(loaded.settings.routes) == 10_001
     assert isinstance(loaded.settings.routes[-1], Route)

@@ -1,4 +1,4 @@
-"""Settings of health checks, ejection, breakers and retries: bounds, cross-checks with lines, and what the engine gets."""
+"""Validation of health check, ejection, breaker and retry settings, and their conversion to engine options."""
 
 import pytest
 
@@ -27,14 +27,14 @@ def engine_route(gateway: Gateway):
     return route
 
 
-def test_nothing_is_watched_by_default() -> None:
+def test_health_tracking_is_disabled_by_default() -> None:
     gateway = settings("keepalive: 1")
     assert engine_health(gateway.upstreams["u"]) is None
     route = engine_route(gateway)
     assert (route.attempts, route.retry, route.first_byte_timeout) == (2, Retry(on=("reset",)), 60.0)
 
 
-def test_everything() -> None:
+def test_every_health_and_retry_setting_is_passed_to_engine() -> None:
     gateway = settings(
         """\
 health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 500ms, healthy: 4, unhealthy: 5}
@@ -63,19 +63,19 @@ health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 5
     assert (route.attempts, route.first_byte_timeout) == (4, 1.5)
 
 
-def test_defaults_agree_with_the_engines() -> None:
+def test_config_defaults_match_engine_defaults() -> None:
     gateway = settings("outlier: {}\n    breaker: {}\n    retries: {budget: {}}")
     assert engine_health(gateway.upstreams["u"]) == Health(
         outlier=Outlier(), breaker=Breaker(), budget=RetryBudget(), panic_percent=30
     )
 
 
-def test_a_route_may_wait_longer_than_the_rest() -> None:
+def test_route_timeout_can_exceed_global_timeout() -> None:
     route = engine_route(settings("keepalive: 1", "{path: /, upstream: u, timeouts: {first_byte: 5m}}"))
     assert route.first_byte_timeout == 300.0
 
 
-def test_numbers() -> None:
+def test_status_codes_expands_classes_and_removes_duplicates() -> None:
     assert status_codes(["503", "2xx", "503"]) == (*range(200, 300), 503)
     assert status_codes([]) == ()
 
@@ -132,6 +132,6 @@ def test_numbers() -> None:
         ("panic_percent: -1", "4:5: upstreams.u.panic_percent: "),
     ],
 )
-def test_problems_with_their_lines(upstream: str, problem: str) -> None:
+def test_invalid_health_setting_is_reported_with_location(upstream: str, problem: str) -> None:
     (found,) = map(str, load(upstream).problems)
     assert problem in found

@@ -1,5 +1,4 @@
-"""The configurations that were in force: their order, their bound, and who may look at them; and what settings are made of
-on their way to the workers."""
+"""The configuration history, and the compiled form in which workers receive a configuration."""
 
 import os
 import pickle
@@ -39,7 +38,7 @@ def settings(text: str) -> Gateway:
     return compile_text(text, "g.yaml").settings({}, no_yield)[0]
 
 
-def test_the_last_is_in_force(history: History) -> None:
+def test_history_tracks_current_version_and_drops_oldest(history: History) -> None:
     assert history.current() is None
     first = history.add(compiled(), source="start", keep=2)
     assert (first.number, first.routes, history.current()) == (1, 2, first)
@@ -53,39 +52,38 @@ def test_the_last_is_in_force(history: History) -> None:
     assert History(history.directory).entries() == [second, third]
 
 
-def test_who_runs_what(history: History) -> None:
+def test_history_tracks_config_version_of_live_workers_only(history: History) -> None:
     history.record_running(3)
     assert history.running() == {os.getpid(): 3}
     assert run_in_child(lambda: history.record_running(2)) == 0
     assert len(list(history.directory.glob("running-*"))) == 2
-    assert history.running() == {os.getpid(): 3}  # the other is dead, and swept away
+    assert history.running() == {os.getpid(): 3}  # The exited child's record is removed.
     assert len(list(history.directory.glob("running-*"))) == 1
     history.record_stopped()
     history.record_stopped()
     assert history.running() == {}
 
 
-def test_a_worker_from_before_a_crash_is_not_confused_with_a_process_that_has_its_id(history: History) -> None:
+def test_worker_from_before_a_crash_is_not_confused_with_a_process_that_has_its_id(history: History) -> None:
     history.record_running(1)
     (history.directory / f"running-{os.getpid()}").rename(history.directory / "running-1")
     history.record_running(2)
     assert history.running() == {os.getpid(): 2}
 
 
-def test_a_folder_others_can_read_is_refused(tmp_path: Path) -> None:
-    open_folder = tmp_path / "open"
-    open_folder.mkdir(mode=0o755)
+def test_world_readable_history_directory_is_rejected(tmp_path: Path) -> None:
+    directory = tmp_path / "open"
+    directory.mkdir(mode=0o755)
     with pytest.raises(PermissionError, match="have mode 0700"):
-        History(open_folder)
+        History(directory)
 
 
-def test_one_change_at_a_time(history: History) -> None:
-    """A second process waits until the first has let go."""
+def test_change_lock_blocks_second_process_until_released(history: History) -> None:
     lock = history.lock_changes()
     read, write = os.pipe()
     pid = os.fork()
     if pid == 0:
-        lock.close()  # inherited, and as good as the other
+        lock.close()  # The inherited descriptor would keep the parent's lock held.
         history.lock_changes()
         os.write(write, b"mine")
         os._exit(0)
@@ -98,8 +96,8 @@ def test_one_change_at_a_time(history: History) -> None:
     assert os.waitpid(pid, 0)[1] == 0
 
 
-def test_equal_settings_are_equal_bytes_in_every_process() -> None:
-    """Sets of strings have another order in each; what workers compare must not."""
+def test_config_digest_is_independent_of_hash_seed() -> None:
+    """The order of a set of strings differs between processes, but workers must compute the same digest."""
     code = (
         "import sys; from fastcore_services.gateway.reload.compiled import compile_text;"
         "c = compile_text(sys.stdin.read(), 'g.yaml'); print(c.digest)"
@@ -118,26 +116,26 @@ def test_equal_settings_are_equal_bytes_in_every_process() -> None:
     assert digests == {f"{compiled().digest}\n"}
 
 
-def test_a_start_without_config_file_is_described_by_a_gateway_that_has_one() -> None:
+def test_empty_config_has_same_description_with_or_without_file_name() -> None:
     described = handle_request("describe", "", "g.yaml", None)
     assert described and described == handle_request("describe", "", None, None)
 
 
-def test_the_same_in_other_words() -> None:
+def test_config_digest_ignores_comments_but_not_values() -> None:
     assert compile_text("# a comment\n" + TEXT, "g.yaml").digest == compiled().digest
     assert compile_text(TEXT.replace("secret", "other"), "g.yaml").digest != compiled().digest
 
 
 def test_routes_that_did_not_change_are_the_same_objects() -> None:
     before, known = compiled().settings({}, no_yield)
-    turns: list[int] = []
-    after, _ = compiled("  - {path: /c, upstream: u}\n").settings(known, lambda: turns.append(1))
+    yields: list[int] = []
+    after, _ = compiled("  - {path: /c, upstream: u}\n").settings(known, lambda: yields.append(1))
     assert [new is old for new, old in zip(after.routes, before.routes, strict=False)] == [True, True]
-    assert len(after.routes) == len(turns) == 3
+    assert len(after.routes) == len(yields) == 3
     assert pickle.loads(pickle.dumps(after)) == after  # noqa: S301
 
 
-def test_what_is_wrong_is_told_with_its_place() -> None:
+def test_compile_errors_have_locations_and_are_capped_at_100() -> None:
     with pytest.raises(InvalidSettingsError, match=r"g.yaml:6:16: routes\[2\].upstream: unknown upstream 'nobody'"):
         compiled("  - {path: /c, upstream: nobody}\n")
     many = "".join(f"  - {{path: /c{n}, upstream: nobody}}\n" for n in range(150))
@@ -161,11 +159,11 @@ def test_what_is_wrong_is_told_with_its_place() -> None:
         ("cache: {memory: 32MB}\n", ["cache"]),
     ],
 )
-def test_settings_that_need_new_workers(more: str, names: list[str]) -> None:
+def test_changes_that_need_new_workers_are_detected(more: str, names: list[str]) -> None:
     assert changes_needing_new_workers(settings(TEXT), settings(more + TEXT.replace("/b", "/other"))) == names
 
 
-def test_empty_index_names_itself_and_can_be_deleted(tmp_path: Path) -> None:
+def test_empty_history_index_raises_error_and_deleting_it_recovers(tmp_path: Path) -> None:
     history = History(tmp_path / "history")
     (history.directory / "index.json").touch()
     with pytest.raises(OSError, match=r"delete it .*index\.json"):

@@ -1,4 +1,4 @@
-"""What an authorization server's answer about a token means (RFC 7662)."""
+"""Interpretation of token introspection responses (RFC 7662)."""
 
 import json
 from collections.abc import Callable
@@ -15,19 +15,19 @@ from fastcore_services.gateway.config.auth import Introspection
 from tests.support.tokens import NOW
 
 
-def asked(answer: Any, **settings: Any) -> Introspector:
-    def ask(form: bytes) -> bytes:
+def make_introspector(response: Any, **settings: Any) -> Introspector:
+    def post(form: bytes) -> bytes:
         assert parse_qs(form.decode()) == {"token": ["to+k/en=="], "token_type_hint": ["access_token"]}
-        if isinstance(answer, Exception):
-            raise answer
-        return answer if isinstance(answer, bytes) else json.dumps(answer).encode()
+        if isinstance(response, Exception):
+            raise response
+        return response if isinstance(response, bytes) else json.dumps(response).encode()
 
-    return Introspector(Introspection(url="https://as.test/introspect", client_id="gw", **settings), ask)
+    return Introspector(Introspection(url="https://as.test/introspect", client_id="gw", **settings), post)
 
 
-def reason(answer: Any, **settings: Any) -> str:
+def reason(response: Any, **settings: Any) -> str:
     try:
-        asked(answer, **settings).verify(b"to+k/en==", NOW)
+        make_introspector(response, **settings).verify(b"to+k/en==", NOW)
     except CredentialError as refused:
         return refused.reason
     return "ok"
@@ -36,16 +36,21 @@ def reason(answer: Any, **settings: Any) -> str:
 GOOD = {"active": True, "sub": "alice", "scope": "read write", "jti": "1", "iat": NOW - 5}
 
 
-def test_an_active_token() -> None:
-    found = asked(GOOD).verify(b"to+k/en==", NOW)
-    assert (found.subject, found.scopes, found.jti, found.issued) == ("alice", {"read", "write"}, "1", NOW - 5)
-    assert found.expires == NOW + 60
-    assert asked({**GOOD, "exp": NOW + 5}).verify(b"to+k/en==", NOW).expires == NOW + 5
-    assert asked({**GOOD, "exp": NOW + 500}, cache_ttl="1s").verify(b"to+k/en==", NOW).expires == NOW + 1
+def test_active_token_is_valid_until_exp_or_cache_ttl() -> None:
+    identity = make_introspector(GOOD).verify(b"to+k/en==", NOW)
+    assert (identity.subject, identity.scopes, identity.jti, identity.issued) == (
+        "alice",
+        {"read", "write"},
+        "1",
+        NOW - 5,
+    )
+    assert identity.expires == NOW + 60
+    assert make_introspector({**GOOD, "exp": NOW + 5}).verify(b"to+k/en==", NOW).expires == NOW + 5
+    assert make_introspector({**GOOD, "exp": NOW + 500}, cache_ttl="1s").verify(b"to+k/en==", NOW).expires == NOW + 1
 
 
 @pytest.mark.parametrize(
-    ("answer", "why"),
+    ("response", "expected"),
     [
         ({"active": False}, "inactive"),
         ({**GOOD, "active": "true"}, "inactive"),
@@ -64,32 +69,32 @@ def test_an_active_token() -> None:
         (TimeoutError("late"), "unavailable"),
     ],
 )
-def test_what_is_refused(answer: Any, why: str) -> None:
-    assert reason(answer) == why
+def test_inactive_or_invalid_introspection_response_is_rejected(response: Any, expected: str) -> None:
+    assert reason(response) == expected
 
 
-def test_issuer_and_audience_where_they_are_asked_for() -> None:
+def test_issuer_and_audience_are_checked_when_configured() -> None:
     assert reason({**GOOD, "iss": "i", "aud": ["x", "api"]}, issuer="i", audience="api") == "ok"
     assert reason(GOOD, issuer="i") == "issuer"
     assert reason({**GOOD, "iss": ["i"]}, issuer="i") == "issuer"
     assert reason({**GOOD, "aud": "x"}, audience="api") == "audience"
 
 
-def test_questions_at_one_time_are_bounded() -> None:
-    go, under_way, most = gevent.event.Event(), 0, 0
+def test_concurrent_introspection_requests_are_limited() -> None:
+    release, in_flight, peak = gevent.event.Event(), 0, 0
 
-    def ask(form: bytes) -> bytes:
-        nonlocal under_way, most
-        under_way += 1
-        most = max(most, under_way)
-        go.wait()
-        under_way -= 1
+    def post(form: bytes) -> bytes:
+        nonlocal in_flight, peak
+        in_flight += 1
+        peak = max(peak, in_flight)
+        release.wait()
+        in_flight -= 1
         return json.dumps(GOOD).encode()
 
-    by = Introspector(Introspection(url="https://as.test/i", client_id="gw", connections=3), ask)
-    judging: Callable[[], Any] = lambda: by.verify(b"t", NOW)  # noqa: E731
-    waiting = [gevent.spawn(judging) for _ in range(10)]
+    introspector = Introspector(Introspection(url="https://as.test/i", client_id="gw", connections=3), post)
+    verify: Callable[[], Any] = lambda: introspector.verify(b"t", NOW)  # noqa: E731
+    waiting = [gevent.spawn(verify) for _ in range(10)]
     gevent.sleep(0)
-    go.set()
+    release.set()
     assert [greenlet.get(timeout=5).subject for greenlet in waiting] == ["alice"] * 10
-    assert most == 3
+    assert peak == 3

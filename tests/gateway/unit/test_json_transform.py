@@ -1,4 +1,4 @@
-"""Changes to JSON values by their places."""
+"""JSON body transforms (project, remove, rename and set), addressed by JSON Pointer."""
 
 import cProfile
 import gzip
@@ -31,7 +31,7 @@ def transformed(document: bytes, **changes: Any) -> bytes:
 
 def forwarded(document: str, **changes: Any) -> str | int:
     """Return the transformed request body, or the status that refuses it."""
-    request = packed_request(document.encode(), "identity")
+    request = encoded_request(document.encode(), "identity")
     refusal = JsonEditor(JsonTransforms.model_validate(changes)).request(request)
     return request.body.decode() if refusal is None else refusal.status
 
@@ -43,7 +43,7 @@ def user() -> Any:
     return json.loads(json.dumps(USER))
 
 
-def test_project() -> None:
+def test_project_keeps_only_listed_members() -> None:
     assert edited(user(), project=["/id", "/home/city", "/missing", "/name/deeper"]) == {
         "id": 7,
         "home": {"city": "Rome"},
@@ -56,7 +56,7 @@ def test_project() -> None:
     assert edited(user(), project=["/home/city", "/home"])["home"] == USER["home"]
 
 
-def test_remove() -> None:
+def test_remove_deletes_listed_members_and_ignores_missing_ones() -> None:
     assert edited(user(), remove=["/mail", "/home/zip", "/tags/0", "/no/where", "/tags/9", "/name/x"]) == {
         "id": 7,
         "name": "Ann",
@@ -65,28 +65,33 @@ def test_remove() -> None:
     }
 
 
-def test_rename() -> None:
-    got = edited(user(), rename={"/mail": "email", "/home/zip": "code", "/missing": "x", "/tags/0": "x"})
-    assert (got["email"], got["home"]["code"], got["tags"]) == ("a@x", "1", ["a", "b"])
-    assert "mail" not in got and "x" not in got
+def test_rename_changes_member_names_and_overwrites_existing_ones() -> None:
+    result = edited(user(), rename={"/mail": "email", "/home/zip": "code", "/missing": "x", "/tags/0": "x"})
+    assert (result["email"], result["home"]["code"], result["tags"]) == ("a@x", "1", ["a", "b"])
+    assert "mail" not in result and "x" not in result
     assert edited({"a": 1, "b": 2}, rename={"/a": "b"}) == {"b": 1}
 
 
-def test_set() -> None:
-    got = edited(user(), set={"/id": 8, "/new/deep": [1], "/tags/-": "c", "/tags/0": None, "/a~1b/~0": True})
-    assert (got["id"], got["new"], got["tags"], got["a/b"]) == (8, {"deep": [1]}, [None, "b", "c"], {"~": True})
+def test_set_creates_or_replaces_values_and_rejects_impossible_pointers() -> None:
+    result = edited(user(), set={"/id": 8, "/new/deep": [1], "/tags/-": "c", "/tags/0": None, "/a~1b/~0": True})
+    assert (result["id"], result["new"], result["tags"], result["a/b"]) == (
+        8,
+        {"deep": [1]},
+        [None, "b", "c"],
+        {"~": True},
+    )
     with pytest.raises(ValueError, match="nothing can be set there"):
         edited(user(), set={"/tags/7": 1})
     with pytest.raises(ValueError, match="cannot be made"):
         edited(user(), set={"/name/first/x": 1})
 
 
-def test_one_after_the_other() -> None:
-    got = edited(user(), project=["/id", "/mail"], remove=["/id"], rename={"/mail": "id"}, set={"/x": 1})
-    assert got == {"id": "a@x", "x": 1}
+def test_operations_apply_in_order_project_remove_rename_set() -> None:
+    result = edited(user(), project=["/id", "/mail"], remove=["/id"], rename={"/mail": "id"}, set={"/x": 1})
+    assert result == {"id": "a@x", "x": 1}
 
 
-def test_what_is_set_is_nobody_elses() -> None:
+def test_set_value_is_not_shared_between_array_elements() -> None:
     assert edited([{}, {}], set={"/list": [], "/0/list/-": 1}) == [{"list": [1]}, {"list": []}]
 
 
@@ -210,7 +215,7 @@ def test_named_member_in_another_letter_case_refuses_a_request(changes: dict[str
         ({"project": "/id", "set": {"/role": 0}}, '{"ID":1,"Role":1}', '{"role":0}'),
     ],
 )
-def test_letter_case_of_other_members_is_free(changes: dict[str, Any], document: str, result: str) -> None:
+def test_letter_case_is_not_checked_for_unaffected_members(changes: dict[str, Any], document: str, result: str) -> None:
     assert forwarded(document, **changes) == result
 
 
@@ -231,11 +236,11 @@ JSON = st.recursive(
     ),
     max_leaves=20,
 )
-PLACES = st.lists(st.sampled_from(["a", "b", "ab", "0", "1"]), min_size=1, max_size=3)
+PATHS = st.lists(st.sampled_from(["a", "b", "ab", "0", "1"]), min_size=1, max_size=3)
 
 
-def found(value: Any, parts: list[str]) -> list[Any]:
-    """What is there, or nothing."""
+def lookup(value: Any, parts: list[str]) -> list[Any]:
+    """Return a list that contains the value at the path `parts`, or an empty list if there is none."""
     for part in parts:
         if isinstance(value, dict) and part in value:
             value = value[part]
@@ -246,14 +251,14 @@ def found(value: Any, parts: list[str]) -> list[Any]:
     return [value]
 
 
-@given(JSON, PLACES)
-def test_removing_takes_away_one_thing(value: Any, parts: list[str]) -> None:
+@given(JSON, PATHS)
+def test_remove_deletes_exactly_the_addressed_value(value: Any, parts: list[str]) -> None:
     before = json.loads(json.dumps(value))
     after = edited(value, remove=["/" + "/".join(parts)])
-    if not found(before, parts):
+    if not lookup(before, parts):
         assert after == before or "[" in json.dumps(before), "only an array lets a pointer match more"
         return
-    (parent,), (shorter,) = found(before, parts[:-1]), found(after, parts[:-1])
+    (parent,), (shorter,) = lookup(before, parts[:-1]), lookup(after, parts[:-1])
     assert len(shorter) == len(parent) - 1
     if isinstance(parent, list):
         del parent[int(parts[-1])]
@@ -262,24 +267,24 @@ def test_removing_takes_away_one_thing(value: Any, parts: list[str]) -> None:
     assert after == before
 
 
-@given(JSON, PLACES)
-def test_setting_puts_it_there(value: Any, parts: list[str]) -> None:
+@given(JSON, PATHS)
+def test_set_stores_value_at_pointer(value: Any, parts: list[str]) -> None:
     try:
         after = edited(value, set={"/" + "/".join(parts): "new"})
-        assert found(after, parts) == ["new"] or (not found(value, parts) and "[" in json.dumps(value))
+        assert lookup(after, parts) == ["new"] or (not lookup(value, parts) and "[" in json.dumps(value))
     except ValueError:
-        assert not found(value, parts)
+        assert not lookup(value, parts)
 
 
-@given(JSON, PLACES)
-def test_projecting_one_place(value: Any, parts: list[str]) -> None:
-    there = found(value, parts)
-    on_the_way = [found(value, parts[:n]) for n in range(len(parts))]
-    if there and all(isinstance(step[0], dict) for step in on_the_way):
-        assert found(edited(value, project=["/" + "/".join(parts)]), parts) == there
+@given(JSON, PATHS)
+def test_project_preserves_value_at_pointer(value: Any, parts: list[str]) -> None:
+    original = lookup(value, parts)
+    ancestors = [lookup(value, parts[:n]) for n in range(len(parts))]
+    if original and all(isinstance(step[0], dict) for step in ancestors):
+        assert lookup(edited(value, project=["/" + "/".join(parts)]), parts) == original
 
 
-def packed_request(body: bytes, coding: str) -> Request:
+def encoded_request(body: bytes, coding: str) -> Request:
     return Request(
         f"POST /a HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nContent-Encoding: {coding}\r\n"
         f"Content-Length: {len(body)}\r\n\r\n".encode(),
@@ -289,17 +294,17 @@ def packed_request(body: bytes, coding: str) -> Request:
 
 @pytest.mark.parametrize("coding", ["gzip", "X-GZIP"])
 @pytest.mark.parametrize("at", [0, 4, 10])
-def test_gzip_is_unpacked(coding: str, at: int) -> None:
+def test_gzip_body_is_decompressed_before_transform(coding: str, at: int) -> None:
     editor = JsonEditor(JsonTransforms.model_validate({"remove": "/a"}))
     text = b'{"a":1,"b":2}'
-    request = packed_request(gzip.compress(text[:at]) + gzip.compress(text[at:]), coding)
+    request = encoded_request(gzip.compress(text[:at]) + gzip.compress(text[at:]), coding)
     assert editor.request(request) is None
     assert (request.body, "content-encoding" in request.headers) == (b'{"b":2}', False)
-    answer = Response(
+    response = Response(
         b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Encoding: gzip\r\n\r\n", gzip.compress(text)
     )
-    editor.response(answer)
-    assert (answer.body, "content-encoding" in answer.headers) == (b'{"b":2}', False)
+    editor.response(response)
+    assert (response.body, "content-encoding" in response.headers) == (b'{"b":2}', False)
 
 
 @pytest.mark.parametrize(
@@ -315,12 +320,12 @@ def test_gzip_is_unpacked(coding: str, at: int) -> None:
         (gzip.compress(b" " * 60 + b"{}") + gzip.compress(b" " * 60), "gzip", 413),
         (gzip.compress(b" " * 98 + b"{}"), "gzip", 0),
     ],
-    ids=["torn", "more behind it", "plain", "br", "twice", "large", "bomb", "large in two", "just fits"],
+    ids=["torn", "trailing data", "plain", "br", "twice", "large", "bomb", "large in two members", "just fits"],
 )
-def test_what_is_not_unpacked(body: bytes, coding: str, status: int) -> None:
+def test_corrupt_oversized_or_unsupported_compressed_body_is_rejected(body: bytes, coding: str, status: int) -> None:
     editor = JsonEditor(JsonTransforms.model_validate({"set": {"/b": 1}, "max_bytes": 100}))
-    said = editor.request(packed_request(body, coding))
-    assert (said.status if said else 0) == status
+    rejection = editor.request(encoded_request(body, coding))
+    assert (rejection.status if rejection else 0) == status
     head = f"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Encoding: {coding}\r\n\r\n".encode()
     if status:
         with pytest.raises(ValueError, match=r"gzip|Content-Encoding|decompressed body must not exceed"):
@@ -328,7 +333,7 @@ def test_what_is_not_unpacked(body: bytes, coding: str, status: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("route", "said"),
+    ("route", "message"),
     [
         ("request_json: {}", "must have at least one of"),
         ("request_json: {remove: a}", "must start with a slash"),
@@ -337,10 +342,10 @@ def test_what_is_not_unpacked(body: bytes, coding: str, status: int) -> None:
         ("response_json: {remove: /a}, cache: {default_ttl: 1m}", "cannot be combined with `cache`"),
     ],
 )
-def test_settings_that_are_refused(route: str, said: str) -> None:
+def test_invalid_json_transform_settings_are_rejected(route: str, message: str) -> None:
     text = (
         "cache: {memory: 16MB}\nupstreams: {u: {targets: ['127.0.0.1:1']}}\n"
         f"routes: [{{path: /, upstream: u, {route}}}]\n"
     )
     problems = [str(problem) for problem in load_settings("x.yaml", text=text, environ={}).problems]
-    assert len(problems) == 1 and said in problems[0], problems
+    assert len(problems) == 1 and message in problems[0], problems

@@ -1,4 +1,4 @@
-"""Published keys: when they are fetched, and what stays in force when that fails. The clock and the server are the test's."""
+"""JWKS fetching, refresh intervals and failure handling, with a fake clock and issuer."""
 
 import json
 from collections.abc import Callable
@@ -15,10 +15,10 @@ from tests.support.tokens import jwk, private, rsa_key
 
 
 class Issuer:
-    """What the next fetch brings, or the error it ends with; `hold` keeps it until `release`."""
+    """A fake issuer. A fetch blocks until `released` is set, then returns or raises `result`."""
 
     def __init__(self) -> None:
-        self.answer: list[dict[str, Any]] | Exception = [jwk(rsa_key(0), kid="a")]
+        self.result: list[dict[str, Any]] | Exception = [jwk(rsa_key(0), kid="a")]
         self.fetches = 0
         self.released = gevent.event.Event()
         self.released.set()
@@ -28,9 +28,9 @@ class Issuer:
     def fetch(self) -> bytes:
         self.fetches += 1
         self.released.wait()
-        if isinstance(self.answer, Exception):
-            raise self.answer
-        return json.dumps({"keys": self.answer}).encode()
+        if isinstance(self.result, Exception):
+            raise self.result
+        return json.dumps({"keys": self.result}).encode()
 
     def keys(self) -> RemoteKeys:
         return RemoteKeys(
@@ -53,14 +53,14 @@ def kids(keys: RemoteKeys) -> list[str | None]:
     return [key.kid for key in keys.current.keys] if keys.current else []
 
 
-def test_there_are_none_before_the_first_fetch(issuer: Issuer) -> None:
+def test_keys_are_unavailable_until_first_fetch(issuer: Issuer) -> None:
     keys = issuer.keys()
     assert keys.current is None and keys.would_fetch()
     assert keys.fetch()
     assert kids(keys) == ["a"] and keys.error == "" and keys.fetched == 0.0
 
 
-def test_between_two_fetches_the_interval_passes(issuer: Issuer) -> None:
+def test_fetch_is_skipped_within_minimum_interval(issuer: Issuer) -> None:
     keys = issuer.keys()
     keys.fetch()
     issuer.now = 9.9
@@ -70,13 +70,13 @@ def test_between_two_fetches_the_interval_passes(issuer: Issuer) -> None:
     assert keys.fetch() and issuer.fetches == 2
 
 
-def test_rotation_tells_what_was_withdrawn(issuer: Issuer) -> None:
+def test_rotation_reports_withdrawn_keys(issuer: Issuer) -> None:
     keys = issuer.keys()
     keys.fetch()
-    issuer.now, issuer.answer = 10.0, [jwk(rsa_key(0), kid="renamed"), jwk(rsa_key(1), kid="b")]
+    issuer.now, issuer.result = 10.0, [jwk(rsa_key(0), kid="renamed"), jwk(rsa_key(1), kid="b")]
     keys.fetch()
-    assert kids(keys) == ["renamed", "b"] and issuer.withdrawn == []  # the same key under another name is the same
-    issuer.now, issuer.answer = 20.0, [jwk(rsa_key(1), kid="b")]
+    assert kids(keys) == ["renamed", "b"] and issuer.withdrawn == []  # A new kid does not withdraw the key.
+    issuer.now, issuer.result = 20.0, [jwk(rsa_key(1), kid="b")]
     keys.fetch()
     assert [key.kid for key in issuer.withdrawn] == ["renamed"]
 
@@ -88,22 +88,22 @@ def test_old_keys_stay_while_fetching_fails(issuer: Issuer, failure: Any) -> Non
     keys = issuer.keys()
     keys.fetch()
     for number in range(1, 4):
-        issuer.now, issuer.answer = number * 10.0, failure
+        issuer.now, issuer.result = number * 10.0, failure
         assert keys.fetch()
         assert kids(keys) == ["a"] and keys.error and keys.failures == number and issuer.withdrawn == []
-    issuer.now, issuer.answer = 40.0, [jwk(private("ES256"), kid="b")]
+    issuer.now, issuer.result = 40.0, [jwk(private("ES256"), kid="b")]
     keys.fetch()
     assert kids(keys) == ["b"] and keys.error == ""
 
 
-def test_a_failed_fetch_counts_for_the_interval(issuer: Issuer) -> None:
-    issuer.answer = OSError("refused")
+def test_minimum_interval_also_applies_after_failed_fetch(issuer: Issuer) -> None:
+    issuer.result = OSError("refused")
     keys = issuer.keys()
     keys.fetch()
     assert not keys.fetch() and keys.current is None and issuer.fetches == 1
 
 
-def test_all_who_need_keys_wait_for_one_fetch(issuer: Issuer) -> None:
+def test_concurrent_callers_share_one_fetch(issuer: Issuer) -> None:
     keys = issuer.keys()
     issuer.released.clear()
     waiting = [gevent.spawn(keys.fetch) for _ in range(10)]
@@ -121,7 +121,7 @@ def test_keys_are_fetched_again_and_sooner_after_a_failure(issuer: Issuer, monke
     def sleep(seconds: float) -> None:
         pauses.append(seconds)
         issuer.now += seconds
-        issuer.answer = OSError("refused") if len(pauses) == 1 else [jwk(rsa_key(0))]
+        issuer.result = OSError("refused") if len(pauses) == 1 else [jwk(rsa_key(0))]
         if len(pauses) == 3:
             done.set()
             done.clear()
@@ -135,7 +135,7 @@ def test_keys_are_fetched_again_and_sooner_after_a_failure(issuer: Issuer, monke
     assert pauses == [600, 10, 600]
 
 
-Answer = Callable[[dict[str, Any], Callable[..., Any]], list[bytes]]
+WsgiApp = Callable[[dict[str, Any], Callable[..., Any]], list[bytes]]
 
 
 @pytest.fixture
@@ -144,7 +144,7 @@ def serve() -> Any:
 
     servers = []
 
-    def start(app: Answer) -> str:
+    def start(app: WsgiApp) -> str:
         servers.append(WSGIServer(("127.0.0.1", 0), app, log=None))
         servers[-1].start()
         return f"http://127.0.0.1:{servers[-1].server_port}/jwks"
@@ -156,7 +156,7 @@ def serve() -> Any:
 
 @pytest.fixture
 def cooperative_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As in a worker, which gunicorn patches: server and client share this thread."""
+    """Use gevent sockets as a worker does, because the server and the client share this thread."""
     import http.client
 
     import gevent.socket
@@ -165,7 +165,7 @@ def cooperative_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("cooperative_sockets")
-def test_fetching(serve: Any) -> None:
+def test_fetcher_returns_response_body(serve: Any) -> None:
     def app(environ: dict[str, Any], start_response: Any) -> list[bytes]:
         assert "json" in environ["HTTP_ACCEPT"]
         start_response("200 OK", [])
@@ -175,8 +175,8 @@ def test_fetching(serve: Any) -> None:
 
 
 @pytest.mark.usefixtures("cooperative_sockets")
-def test_what_is_not_fetched(serve: Any) -> None:
-    def drips(environ: Any, start_response: Any) -> Any:
+def test_fetcher_rejects_oversized_redirected_failed_and_slow_responses(serve: Any) -> None:
+    def slow_app(environ: Any, start_response: Any) -> Any:
         write = start_response("200 OK", [])
         while True:
             write(b" ")
@@ -184,7 +184,7 @@ def test_what_is_not_fetched(serve: Any) -> None:
 
     def app(environ: Any, start_response: Any) -> Any:
         wanted = environ["PATH_INFO"]
-        if wanted == "/jwks":  # where /moved leads
+        if wanted == "/jwks":  # The redirect target of /moved.
             start_response("200 OK", [])
             return [b"{}"]
         if wanted == "/large":
@@ -198,4 +198,4 @@ def test_what_is_not_fetched(serve: Any) -> None:
         with pytest.raises(error):
             fetcher(url + path, 5)()
     with pytest.raises(TimeoutError, match="not complete"):
-        fetcher(serve(drips), 0.2)()
+        fetcher(serve(slow_app), 0.2)()

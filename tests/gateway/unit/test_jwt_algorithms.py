@@ -1,4 +1,7 @@
-"""Algorithms and keys: each key has one algorithm, and what a token says changes nothing (RFC 8725, 2.1, 3.1, 3.2, 3.10)."""
+"""JWT algorithms and keys: a key is bound to one algorithm, which a token cannot override.
+
+Section numbers refer to RFC 8725 unless stated otherwise.
+"""
 
 import json
 from typing import Any
@@ -23,26 +26,26 @@ def test_unsigned_tokens_are_refused(alg: str, signature: bytes) -> None:
     assert reason(b64(header) + b"." + b64(PAYLOAD) + b"." + signature) == "algorithm"
 
 
-def test_a_signature_that_was_cut_off_is_refused() -> None:
+def test_token_with_stripped_signature_is_rejected() -> None:
     assert reason(GOOD.rpartition(b".")[0] + b".") == "algorithm"
 
 
 @pytest.mark.parametrize("alg", ["HS256", "HS384", "HS512"])
-def test_a_public_key_is_no_secret(alg: str) -> None:
+def test_public_key_cannot_be_used_as_hmac_secret(alg: str) -> None:
     """2.1: "an RS256 parameter value can be changed into HS256, and some libraries would try to validate the signature using
     HMAC-SHA256 and using the RSA public key as the HMAC shared secret"."""
     public = pem(private("RS256"))
-    by = jwt_verifier(keys.from_pem(public, "RS256", "a"))
+    verifier = jwt_verifier(keys.from_pem(public, "RS256", "a"))
     for secret in (public, public.strip(), b"".join(public.splitlines()[1:-1])):
-        assert reason(token(alg, secret), by) == "algorithm"
-        assert reason(token(alg, secret, {"kid": "a"}), by) == "algorithm"
+        assert reason(token(alg, secret), verifier) == "algorithm"
+        assert reason(token(alg, secret, {"kid": "a"}), verifier) == "algorithm"
     with pytest.raises(ValueError, match="requires a shared secret, not a PEM or SSH key"):
         keys.from_secret(public, alg)
 
 
 @pytest.mark.parametrize("alg", ALGORITHMS)
 @pytest.mark.parametrize("bound", ["HS256", "RS256", "PS256", "ES256", "EdDSA"])
-def test_a_key_has_one_algorithm(alg: str, bound: str) -> None:
+def test_key_accepts_only_its_configured_algorithm(alg: str, bound: str) -> None:
     """3.1: "each key MUST be used with exactly one algorithm, and this MUST be checked when the cryptographic operation is
     performed"."""
     known = keys.from_secret(SECRET, bound) if bound == "HS256" else keys.from_pem(pem(private(bound)), bound)
@@ -50,26 +53,26 @@ def test_a_key_has_one_algorithm(alg: str, bound: str) -> None:
 
 
 @pytest.mark.parametrize("alg", ["hs256", "HS256 ", "HS1", "RS1", "ES256K", "A128KW", "dir", "", "HS256\0"])
-def test_algorithms_nobody_bound_are_refused(alg: str) -> None:
+def test_unknown_algorithm_is_rejected(alg: str) -> None:
     assert reason(raw(json.dumps({"alg": alg}).encode(), PAYLOAD)) == "algorithm"
 
 
 @pytest.mark.parametrize("alg", ["ES256", "ES384", "ES512"])
-def test_signatures_of_zeros_and_of_other_forms_are_refused(alg: str) -> None:
+def test_zero_wrong_length_and_der_ecdsa_signatures_are_rejected(alg: str) -> None:
     """CVE-2022-21449: r = s = 0. RFC 7518, 3.4: the signature is R and S of fixed length, not ASN.1."""
     from cryptography.hazmat.primitives.asymmetric import ec
 
     from tests.support.tokens import HASHES
 
-    by = jwt_verifier(keys.from_pem(pem(private(alg)), alg))
+    verifier = jwt_verifier(keys.from_pem(pem(private(alg)), alg))
     signed, _, good = token(alg).rpartition(b".")
     size = len(parse(signed + b"." + good).signature)
     der = private(alg).sign(signed, ec.ECDSA(HASHES[alg[2:]]))
     for signature in (bytes(size), bytes(size - 2), b"\0" + bytes(size), der):
-        assert reason(signed + b"." + b64(signature), by) == "signature"
+        assert reason(signed + b"." + b64(signature), verifier) == "signature"
 
 
-def test_keys_a_token_brings_along_are_not_looked_at() -> None:
+def test_keys_embedded_in_token_header_are_ignored() -> None:
     """3.10: "Do Not Trust Received Claims"; jwk, jku, x5u and x5c in the header choose the key for the attacker."""
     mallory = rsa_key(1)
     header = {
@@ -79,9 +82,9 @@ def test_keys_a_token_brings_along_are_not_looked_at() -> None:
         "x5c": ["MIIB"],
         "kid": "a",
     }
-    by = jwt_verifier(keys.from_pem(pem(private("RS256")), "RS256", "a"))
-    assert reason(token("RS256", mallory, header), by) == "signature"
-    assert reason(token("RS256", None, header), by) == "ok"
+    verifier = jwt_verifier(keys.from_pem(pem(private("RS256")), "RS256", "a"))
+    assert reason(token("RS256", mallory, header), verifier) == "signature"
+    assert reason(token("RS256", None, header), verifier) == "ok"
 
 
 @pytest.mark.parametrize(
@@ -99,36 +102,36 @@ def test_keys_a_token_brings_along_are_not_looked_at() -> None:
         "http://x/",
     ],
 )
-def test_a_kid_is_a_name_and_nothing_else(kid: str) -> None:
+def test_kid_with_injection_payload_matches_no_key(kid: str) -> None:
     """3.10: "the kid header is used by the relying application to perform key lookup [...] injection"."""
-    by = jwt_verifier(keys.from_secret(SECRET, "HS256", "a"))
+    verifier = jwt_verifier(keys.from_secret(SECRET, "HS256", "a"))
     for secret in (b"", b"\0", SECRET):
-        assert reason(token("HS256", secret, {"kid": kid}), by) == "keys needed"
-    assert reason(token("HS256", SECRET, {"kid": "a"}), by) == "ok"
+        assert reason(token("HS256", secret, {"kid": kid}), verifier) == "keys needed"
+    assert reason(token("HS256", SECRET, {"kid": "a"}), verifier) == "ok"
 
 
-def test_a_kid_chooses_among_keys_with_names_and_tries_those_without() -> None:
+def test_kid_selects_matching_key_and_keys_without_kid() -> None:
     named, other, plain = (rsa_key(number) for number in (0, 1, 2))
-    by = jwt_verifier(
+    verifier = jwt_verifier(
         keys.from_pem(pem(named), "RS256", "a"),
         keys.from_pem(pem(other), "RS256", "b"),
         keys.from_pem(pem(plain), "RS256"),
     )
-    assert reason(token("RS256", other, {"kid": "a"}), by) == "signature"
-    assert reason(token("RS256", named, {"kid": "a"}), by) == "ok"
-    assert reason(token("RS256", plain, {"kid": "a"}), by) == "ok"
-    assert reason(token("RS256", plain, {"kid": "other"}), by) == "ok"
+    assert reason(token("RS256", other, {"kid": "a"}), verifier) == "signature"
+    assert reason(token("RS256", named, {"kid": "a"}), verifier) == "ok"
+    assert reason(token("RS256", plain, {"kid": "a"}), verifier) == "ok"
+    assert reason(token("RS256", plain, {"kid": "other"}), verifier) == "ok"
     for key in (named, other, plain):
-        assert reason(token("RS256", key), by) == "ok"
+        assert reason(token("RS256", key), verifier) == "ok"
 
 
-def test_a_token_without_kid_does_not_cost_a_verification_for_every_key() -> None:
+def test_token_without_kid_does_not_cost_a_verification_for_every_key() -> None:
     known = [keys.from_secret(SECRET + bytes((n,)), "HS256", str(n)) for n in range(keys.KEYS_TRIED_MAX + 1)]
     assert reason(token("HS256", SECRET + b"\0"), jwt_verifier(*known)) == "keys needed"
     assert reason(token("HS256", SECRET + b"\0", {"kid": "0"}), jwt_verifier(*known)) == "ok"
 
 
-# --- keys -------------------------------------------------------------------------------------------------------------
+# --- Keys -------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("alg", ["HS256", "HS384", "HS512"])
@@ -156,7 +159,7 @@ def parsed(*members: Any, **options: Any) -> tuple[list[keys.Key], list[str]]:
     return keys.parse_set(json.dumps({"keys": members}).encode(), **options)
 
 
-def test_a_set_gives_each_key_its_algorithm() -> None:
+def test_jwk_set_binds_each_key_to_an_algorithm() -> None:
     found, skipped = parsed(
         jwk(private("RS256"), kid="rs"),
         jwk(private("RS256"), kid="ps", alg="PS256", use="sig", key_ops=["verify"]),
@@ -166,15 +169,15 @@ def test_a_set_gives_each_key_its_algorithm() -> None:
     assert {key.kid: key.alg for key in found} == {
         "rs": "RS256", "ps": "PS256", "ES256": "ES256", "ES384": "ES384", "ES512": "ES512", "EdDSA": "EdDSA",
     }  # fmt: skip
-    by = jwt_verifier(*found)
-    assert reason(token("PS256", None, {"kid": "ps"}), by) == "ok"
-    assert reason(token("PS256", None, {"kid": "rs"}), by) == "algorithm"
+    verifier = jwt_verifier(*found)
+    assert reason(token("PS256", None, {"kid": "ps"}), verifier) == "ok"
+    assert reason(token("PS256", None, {"kid": "rs"}), verifier) == "algorithm"
     only, _ = parsed(jwk(private("RS256")), allowed=("PS384", "ES256"))
     assert [key.alg for key in only] == ["PS384"]
 
 
 @pytest.mark.parametrize(
-    ("member", "why"),
+    ("member", "expected"),
     [
         ({"kty": "oct", "k": b64(SECRET).decode(), "alg": "HS256"}, "is not accepted"),
         ({"kty": "oct", "k": b64(SECRET).decode()}, "must not contain a secret key"),
@@ -194,18 +197,18 @@ def test_a_set_gives_each_key_its_algorithm() -> None:
         ("key", "must be a JSON object"),
     ],
 )
-def test_a_key_that_cannot_be_used_does_not_spoil_the_set(member: Any, why: str) -> None:
+def test_unusable_key_in_jwk_set_is_skipped(member: Any, expected: str) -> None:
     found, skipped = parsed(member, jwk(private("ES256")))
     assert [key.alg for key in found] == ["ES256"]
-    assert len(skipped) == 1 and why in skipped[0]
+    assert len(skipped) == 1 and expected in skipped[0]
 
 
 @pytest.mark.parametrize("data", [b"", b"[]", b"{}", b'{"keys":{}}', b'{"keys":[],"keys":[]}', b"<html>", b"\xff"])
-def test_what_is_no_set(data: bytes) -> None:
+def test_malformed_jwk_set_is_rejected(data: bytes) -> None:
     with pytest.raises(ValueError, match="invalid JWK Set"):
         keys.parse_set(data)
 
 
-def test_a_set_is_bounded() -> None:
+def test_jwk_set_with_more_than_64_keys_is_rejected() -> None:
     with pytest.raises(ValueError, match="at most 64"):
         parsed(*[{}] * 65)

@@ -1,6 +1,6 @@
-"""Tokens that must be refused, each with the sentence that says so, and those that must not.
+"""JWT parsing and signature verification. Each group of invalid tokens cites the requirement that it violates.
 
-RFC 8725 is JSON Web Token Best Current Practices, RFC 7515 JSON Web Signature.
+Section numbers refer to RFC 7515 (JSON Web Signature) unless stated otherwise.
 """
 
 import json
@@ -15,20 +15,20 @@ from fastcore_services.common.jwt.jwk import ALGORITHMS
 from tests.support.gateway.verifiers import accepted, jwt_verifier, reason
 from tests.support.tokens import SECRET, b64, claims, pem, private, raw, sign, token
 
-# --- what is accepted -------------------------------------------------------------------------------------------------
+# --- Valid tokens -----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("alg", ALGORITHMS)
 def test_every_algorithm_verifies(alg: str) -> None:
     key = keys.from_secret(SECRET, alg) if alg.startswith("HS") else keys.from_pem(pem(private(alg)), alg)
-    found = accepted(token(alg, scope="read write", jti="1"), jwt_verifier(key))
-    assert (found.subject, found.scopes, found.jti) == ("alice", {"read", "write"}, "1")
+    identity = accepted(token(alg, scope="read write", jti="1"), jwt_verifier(key))
+    assert (identity.subject, identity.scopes, identity.jti) == ("alice", {"read", "write"}, "1")
     damaged = token(alg)
     damaged = damaged[:-20] + (b"A" if damaged[-20:-19] != b"A" else b"B") + damaged[-19:]
     assert reason(damaged, jwt_verifier(key)) == "signature"
 
 
-# --- RFC 7515: the form -----------------------------------------------------------------------------------------------
+# --- Malformed tokens -------------------------------------------------------------------------------------------------
 
 HEADER, PAYLOAD = b'{"alg":"HS256"}', json.dumps(claims()).encode()
 GOOD = raw(HEADER, PAYLOAD)
@@ -40,15 +40,15 @@ def resigned(header_part: bytes, payload_part: bytes) -> bytes:
 
 
 def with_trailing_bits(part: bytes) -> bytes:
-    """The same bytes when decoded carelessly: the bits behind the last byte are set."""
+    """Set an unused trailing bit of a base64url part. A lenient decoder returns the same bytes."""
     alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
-    assert len(part) % 4, "a part with bits to spare"
+    assert len(part) % 4, "the part must have unused trailing bits"
     return part[:-1] + bytes((alphabet[alphabet.index(part[-1]) | 1],))
 
 
-SPARE_HEADER = b64(b'{"alg":"HS256" }')  # 16 bytes: 4 bits to spare
+SPARE_HEADER = b64(b'{"alg":"HS256" }')  # 16 bytes, which leaves 4 unused bits.
 SPARE_PAYLOAD = b64(PAYLOAD + b" " * ((2 - len(PAYLOAD)) % 3))
-NOT_WELL_FORMED = {
+MALFORMED = {
     # 7.1: BASE64URL(header) '.' BASE64URL(payload) '.' BASE64URL(signature)
     "empty": b"",
     "one part": b"abc",
@@ -69,8 +69,8 @@ NOT_WELL_FORMED = {
     "white space": resigned(b64(HEADER), b64(PAYLOAD) + b" "),
     "other characters": resigned(b64(HEADER)[:8] + b"!" + b64(HEADER)[8:], b64(PAYLOAD)),
     "an impossible length": resigned(b64(HEADER), b64(PAYLOAD)[: (len(b64(PAYLOAD)) - 1) // 4 * 4 + 1]),
-    # RFC 4648, 3.5: "decoders MAY chose to reject an encoding if the pad bits have not been set to zero": two spellings of
-    # one token would be two to whoever revokes it
+    # RFC 4648, 3.5: "decoders MAY chose to reject an encoding if the pad bits have not been set to zero". Otherwise a
+    # second encoding of a token could evade its revocation.
     "trailing bits in the signature": GOOD[: GOOD.rindex(b".") + 1] + with_trailing_bits(GOOD.rpartition(b".")[2]),
     "trailing bits in the header": resigned(with_trailing_bits(SPARE_HEADER), b64(PAYLOAD)),
     # 4: "The Header Parameter names within the JOSE Header MUST be unique"
@@ -81,21 +81,21 @@ NOT_WELL_FORMED = {
     "duplicate claim": raw(HEADER, PAYLOAD[:-1] + b',"sub":"mallory"}'),
     "duplicate nested claim": raw(HEADER, PAYLOAD[:-1] + b',"x":[{"a":1,"a":1}]}'),
     # 5.2, 3: "Verify that the resulting octet sequence is a UTF-8-encoded representation of a completely valid JSON object"
-    "header no JSON": raw(b"alg:HS256", PAYLOAD),
-    "header cut": raw(b'{"alg":"HS256"', PAYLOAD),
+    "header not JSON": raw(b"alg:HS256", PAYLOAD),
+    "header truncated": raw(b'{"alg":"HS256"', PAYLOAD),
     "header with a tail": raw(b'{"alg":"HS256"}x', PAYLOAD),
     "header a list": raw(b'["HS256"]', PAYLOAD),
     "header a string": raw(b'"HS256"', PAYLOAD),
     "header in UTF-16": raw('{"alg":"HS256"}'.encode("utf-16"), PAYLOAD),
     "header with a byte order mark": raw(b"\xef\xbb\xbf" + HEADER, PAYLOAD),
     "header not UTF-8": raw(b'{"alg":"HS256","x":"\xff"}', PAYLOAD),
-    "payload no JSON": raw(HEADER, b"hello"),
+    "payload not JSON": raw(HEADER, b"hello"),
     "payload a list": raw(HEADER, b"[]"),
     "payload in UTF-16": raw(HEADER, PAYLOAD.decode().encode("utf-16-le")),
     "NaN": raw(HEADER, PAYLOAD[:-1] + b',"x":NaN}'),
     "Infinity": raw(HEADER, PAYLOAD[:-1] + b',"x":-Infinity}'),
-    "nested without end": raw(b'{"alg":"HS256","x":' + b"[" * 5000 + b"]" * 5000 + b"}", PAYLOAD),
-    "a number without end": raw(HEADER, PAYLOAD[:-1] + b',"x":' + b"9" * 5000 + b"}"),
+    "nested too deeply": raw(b'{"alg":"HS256","x":' + b"[" * 5000 + b"]" * 5000 + b"}", PAYLOAD),
+    "number too long": raw(HEADER, PAYLOAD[:-1] + b',"x":' + b"9" * 5000 + b"}"),
     # 4.1.1: alg "MUST be present"; its value is a string
     "no alg": raw(b"{}", PAYLOAD),
     "alg a number": raw(b'{"alg":256}', PAYLOAD),
@@ -104,20 +104,20 @@ NOT_WELL_FORMED = {
     # 4.1.4: kid "MUST be a case-sensitive string"
     "kid a number": raw(b'{"alg":"HS256","kid":1}', PAYLOAD),
     "kid an object": raw(b'{"alg":"HS256","kid":{"a":1}}', PAYLOAD),
-    "kid endless": raw(b'{"alg":"HS256","kid":"' + b"k" * 257 + b'"}', PAYLOAD),
+    "kid too long": raw(b'{"alg":"HS256","kid":"' + b"k" * 257 + b'"}', PAYLOAD),
     "typ a list": raw(b'{"alg":"HS256","typ":["JWT"]}', PAYLOAD),
-    # RFC 8725, 3.6: "Avoid Compression of Encryption Inputs"; this is none of our kinds of token
+    # Compressed (RFC 8725, section 3.6) and encrypted tokens are not supported.
     "compressed": raw(b'{"alg":"HS256","zip":"DEF"}', PAYLOAD),
     "encrypted": raw(b'{"alg":"dir","enc":"A128GCM"}', PAYLOAD),
 }
 
 
-@pytest.mark.parametrize("credential", NOT_WELL_FORMED.values(), ids=NOT_WELL_FORMED)
-def test_what_is_not_well_formed_is_refused(credential: bytes) -> None:
+@pytest.mark.parametrize("credential", MALFORMED.values(), ids=MALFORMED)
+def test_malformed_token_is_rejected(credential: bytes) -> None:
     assert reason(credential) == "malformed"
 
 
-def test_the_cases_differ_from_a_good_token_by_one_thing() -> None:
+def test_base_tokens_of_malformed_cases_are_valid() -> None:
     assert reason(GOOD) == "ok"
     assert reason(resigned(SPARE_HEADER, SPARE_PAYLOAD)) == "ok"
     assert reason(raw(HEADER, PAYLOAD[:-1] + b',"x":[{"a":1},{"a":1}]}')) == "ok"
@@ -134,7 +134,7 @@ def test_the_cases_differ_from_a_good_token_by_one_thing() -> None:
         '{"alg":"HS256","crit":[]}',
         '{"alg":"HS256","crit":"x"}',
         '{"alg":"HS256","crit":null}',
-        # RFC 7797, 6: b64 must be listed in crit; whoever ignores it verifies other bytes than were signed
+        # RFC 7797, section 6: b64 must be listed in crit. A verifier that ignores b64 checks the wrong bytes.
         '{"alg":"HS256","b64":false}',
         '{"alg":"HS256","b64":false,"crit":["b64"]}',
         '{"alg":"HS256","b64":true}',
@@ -144,11 +144,11 @@ def test_critical_extensions_are_refused(header: str) -> None:
     assert reason(raw(header.encode(), PAYLOAD)) == "critical"
 
 
-# --- anything at all --------------------------------------------------------------------------------------------------
+# --- Property tests ---------------------------------------------------------------------------------------------------
 
 
 @given(st.binary(max_size=200) | st.lists(st.binary(max_size=60).map(b64), min_size=3, max_size=3).map(b".".join))
-def test_bytes_of_strangers_are_refused_and_raise_nothing_else(data: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_without_unexpected_exception(data: bytes) -> None:
     assert reason(data) in ("malformed", "critical", "algorithm", "keys needed", "signature")
 
 
@@ -157,12 +157,12 @@ JSON = st.recursive(st.none() | st.booleans() | st.integers() | st.floats() | st
 
 
 @given(st.dictionaries(st.sampled_from(["iss", "aud", "exp", "nbf", "iat", "sub", "jti", "scope", "x"]), JSON))
-def test_signed_claims_of_any_shape_are_judged(changes: dict[str, Any]) -> None:
+def test_arbitrary_signed_claims_raise_no_unexpected_exception(changes: dict[str, Any]) -> None:
     credential = raw(HEADER, json.dumps({**claims(), **changes}).encode())
     assert reason(credential) in ("ok", "malformed", "issuer", "audience", "claim", "expired", "early")
 
 
 @given(st.integers(0, len(GOOD) - 1), st.integers(0, 255))
-def test_one_changed_byte_is_never_accepted(place: int, byte: int) -> None:
-    changed = GOOD[:place] + bytes((byte,)) + GOOD[place + 1 :]
+def test_one_changed_byte_is_never_accepted(index: int, byte: int) -> None:
+    changed = GOOD[:index] + bytes((byte,)) + GOOD[index + 1 :]
     assert changed == GOOD or reason(changed) != "ok"

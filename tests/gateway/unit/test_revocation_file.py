@@ -1,4 +1,4 @@
-"""Revocations on disk: what comes back, what is over, and what a crash leaves."""
+"""The revocation file: loading, compaction, and recovery from torn writes."""
 
 import errno
 import fcntl
@@ -22,7 +22,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "revoked"
 
 
-def test_what_is_not_over_comes_back(path: Path) -> None:
+def test_load_returns_only_unexpired_revocations(path: Path) -> None:
     file = RevocationFile(str(path))
     assert file.load(0) == []
     file.append(b"\x01", 10, 20)
@@ -31,7 +31,7 @@ def test_what_is_not_over_comes_back(path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_line_that_was_cut_spoils_no_other(path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_torn_line_is_skipped_and_other_records_load(path: Path, caplog: pytest.LogCaptureFixture) -> None:
     file = RevocationFile(str(path))
     file.append(b"\x01", 10, 20)
     with path.open("a") as stream:
@@ -45,13 +45,13 @@ def test_a_line_that_was_cut_spoils_no_other(path: Path, caplog: pytest.LogCaptu
 @pytest.mark.parametrize(
     "text", ["[]", "{}", '{"mark": "zz", "at": 1, "until": 2}', '{"mark": "01", "at": "x", "until": 2}']
 )
-def test_what_is_no_revocation(path: Path, text: str) -> None:
+def test_invalid_record_is_skipped_but_kept_in_file(path: Path, text: str) -> None:
     path.write_text(text + "\n")
     assert RevocationFile(str(path)).load(0) == []
     assert path.read_text() == text + "\n"
 
 
-def test_what_is_over_goes_once_it_is_much(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_is_compacted_when_expired_records_exceed_threshold(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(revocation_file, "EXPIRED_LINES_MAX", 10)
     file = RevocationFile(str(path))
     for number in range(12):
@@ -126,7 +126,7 @@ def test_revocations_are_loaded_when_the_lock_file_cannot_be_written(path: Path)
     assert file.load(0) == [RevocationRecord("01", 10, 20)]
 
 
-def test_a_line_that_is_not_text_spoils_no_other(path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_binary_garbage_is_skipped_and_other_records_load(path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path.write_bytes(b"\0\xff\xfe")
     file = RevocationFile(str(path))
     file.append(b"\x01", 10, 20)

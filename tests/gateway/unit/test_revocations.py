@@ -1,4 +1,4 @@
-"""What is revoked, for how long, and that nothing pushes it out."""
+"""The shared-memory revocation table: matching, expiry and behaviour when full."""
 
 import pytest
 
@@ -9,35 +9,36 @@ from tests.support.gateway.locked_table import LockedTable
 from tests.support.tokens import b64, private, token
 
 
-def made(capacity: int = 1 << 16) -> Revocations:
+def make_revocations(capacity: int = 1 << 16) -> Revocations:
     index = SharedCache(capacity=revocations.INDEX_MEMORY, shards=1, tag_slots=1)
     return Revocations(SharedCache(capacity=capacity, shards=1, tag_slots=1), index)
 
 
-def test_marks_are_of_one_kind_and_provider() -> None:
+def test_revocation_tags_differ_by_kind_provider_and_value() -> None:
     marks = {tag(kind, name, value) for kind in ("jti", "sub", "token") for name in ("a", "b") for value in ("x", "y")}
     assert len(marks) == 12
-    assert tag("jti", "a", "b\0c") == tag("jti", "a\0b", "c")  # names of providers have no NUL
+    # This collision is harmless: provider names cannot contain NUL.
+    assert tag("jti", "a", "b\0c") == tag("jti", "a\0b", "c")
 
 
-def test_a_mark_is_revoked_and_others_are_not() -> None:
-    revoked = made()
+def test_revocation_matches_only_its_own_tag() -> None:
+    revoked = make_revocations()
     revoked.add(token_tag(b"key"), 60)
     subject = tag("sub", "p", "alice")
     assert revoked.covers([token_tag(b"key")], subject, None)
     assert not revoked.covers([token_tag(b"other"), tag("jti", "p", "1")], subject, None)
 
 
-def test_a_subject_is_revoked_for_what_was_issued_before() -> None:
-    revoked, subject = made(), tag("sub", "p", "alice")
+def test_subject_revocation_does_not_cover_tokens_issued_later() -> None:
+    revoked, subject = make_revocations(), tag("sub", "p", "alice")
     revoked.add(subject, 60, now=1000.5)
     assert revoked.covers([], subject, 1000.0)
     assert revoked.covers([], subject, None)
     assert not revoked.covers([], subject, 1001.0)
 
 
-def test_another_signature_does_not_make_another_token() -> None:
-    """(r, n - s) is as valid as (r, s): the holder of a revoked token could go on with it."""
+def test_ecdsa_signature_malleability_does_not_evade_revocation() -> None:
+    """If (r, s) is a valid signature, so is (r, n - s). Both must give the same revocation tag."""
     from fastcore_services.common.jwt import jwk
     from fastcore_services.common.jwt.jws import parse
     from tests.support.gateway.verifiers import jwt_verifier, reason
@@ -47,13 +48,13 @@ def test_another_signature_does_not_make_another_token() -> None:
     order = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
     s = order - int.from_bytes(signature[32:], "big")
     second = first.rpartition(b".")[0] + b"." + b64(signature[:32] + s.to_bytes(32, "big"))
-    by = jwt_verifier(jwk.from_public(private("ES256").public_key(), "ES256"))
-    assert first != second and reason(first, by) == reason(second, by) == "ok"
+    verifier = jwt_verifier(jwk.from_public(private("ES256").public_key(), "ES256"))
+    assert first != second and reason(first, verifier) == reason(second, verifier) == "ok"
     assert token_tag(first) == token_tag(second) != token_tag(token("ES256", sub="bob"))
 
 
-def test_nothing_goes_before_its_time() -> None:
-    revoked = made(1 << 16)
+def test_full_table_raises_instead_of_evicting_revocations() -> None:
+    revoked = make_revocations(1 << 16)
     marks = [tag("jti", "p", str(number)) for number in range(1000)]
     added = []
     with pytest.raises(TableFullError):
@@ -64,15 +65,15 @@ def test_nothing_goes_before_its_time() -> None:
     assert all(revoked.covers([mark], b"", None) for mark in added)
 
 
-def test_room_of_what_has_expired_is_used_again() -> None:
-    revoked = made(1 << 16)
+def test_space_of_expired_revocations_is_reused() -> None:
+    revoked = make_revocations(1 << 16)
     for number in range(1000):
         revoked.add(tag("jti", "p", str(number)), 1e-6)
     assert len(revoked) < 256
 
 
 def test_revocation_can_be_extended_while_the_table_is_full() -> None:
-    revoked = made()
+    revoked = make_revocations()
     with pytest.raises(TableFullError):
         for number in range(1000):
             revoked.add(b"%d" % number, 60, now=1000.0)
@@ -82,7 +83,7 @@ def test_revocation_can_be_extended_while_the_table_is_full() -> None:
 
 def test_locked_table_is_an_error_and_keeps_the_earlier_revocation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(revocations, "LOCK_SECONDS", 0.0)
-    revoked = made()
+    revoked = make_revocations()
     revoked.add(b"earlier", 60)
     revoked._table = LockedTable(revoked._table)  # type: ignore[assignment]
     for mark in (b"earlier", b"new"):

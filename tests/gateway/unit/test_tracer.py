@@ -39,10 +39,10 @@ class Exporter:
 
 @pytest.fixture
 def exporter(monkeypatch: pytest.MonkeyPatch) -> Iterator[Exporter]:
-    made = Exporter()
-    monkeypatch.setattr(tracing, "HelperProcess", lambda *_, **__: made)
-    with made.stdout, made.output:
-        yield made
+    exporter = Exporter()
+    monkeypatch.setattr(tracing, "HelperProcess", lambda *_, **__: exporter)
+    with exporter.stdout, exporter.output:
+        yield exporter
 
 
 @pytest.mark.parametrize(

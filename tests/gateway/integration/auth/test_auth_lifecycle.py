@@ -1,4 +1,4 @@
-"""Requests that wait for a verdict, and the end of what is remembered."""
+"""Requests that are parked during credential verification, and expiry and revocation of cached auth results."""
 
 import contextlib
 import json
@@ -21,54 +21,54 @@ from tests.support.waiting import SECONDS, eventually
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
+def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
     """Start the shared gateway. Revocations persist, so a test must revoke only credentials that no other test uses."""
     with contextlib.closing(Issuer()) as issuer, contextlib.closing(RawUpstream().serve()) as upstream:
-        yield one_gateway(settings(issuer, upstream, log="off"), workers=2)
+        yield start_shared_gateway(settings(issuer, upstream, log="off"), workers=2)
 
 
 @pytest.fixture
-def hanging(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream) -> Gateway:
+def stalled_gateway(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream) -> Gateway:
     issuer.mode = "hang"
     return start_gateway(settings(issuer, upstream, auth="max_pending: 1", route="timeouts: {total: 10s}"))
 
 
-def parked(gateway: Gateway, times: int) -> None:
-    eventually(lambda: gateway.metrics()["auth_parked_total"] == times, f"{times} parked")
+def wait_until_parked(gateway: Gateway, times: int) -> None:
+    eventually(lambda: gateway.metrics()["auth_parked_total"] == times, f"{times} requests are parked")
 
 
-def test_equal_tokens_wait_for_one_verdict(hanging: Gateway, issuer: Issuer) -> None:
+def test_concurrent_requests_with_same_token_share_one_verification(stalled_gateway: Gateway, issuer: Issuer) -> None:
     credential = bearer(make_token())
     with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(hanging.connect()) for _ in range(20)]
+        clients = [stack.enter_context(stalled_gateway.connect()) for _ in range(20)]
         for client in clients:
-            client.send(get("/token", credential) * 2)  # pipelined: the second is known by then
-        parked(hanging, 20)
+            client.send(get("/token", credential) * 2)  # The second, pipelined request hits the auth cache.
+        wait_until_parked(stalled_gateway, 20)
         issuer.release()
         for client in clients:
             assert [client.read_response().status for _ in range(2)] == [200, 200]
-    figures = auth_metrics(hanging)
-    assert figures["auth_verified_total"] == 1 and figures["auth_cache_hits_total"] == 20
+    metrics = auth_metrics(stalled_gateway)
+    assert metrics["auth_verified_total"] == 1 and metrics["auth_cache_hits_total"] == 20
 
 
-def test_many_tokens_nobody_has_seen(gateway: Gateway) -> None:
-    """More than are judged in one turn, while other requests go on."""
+def test_many_pipelined_uncached_tokens_are_each_verified_once(gateway: Gateway) -> None:
+    """There are more tokens than one loop iteration verifies, and other requests are served meanwhile."""
     before = auth_metrics(gateway)
     credentials = [bearer(make_token(jti=f"pipelined-{number}")) for number in range(400)]
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(gateway.connect()) for _ in range(8)]
-        for place, client in enumerate(clients):
-            client.send(b"".join(get("/token", credential) for credential in credentials[place::8]))
+        for index, client in enumerate(clients):
+            client.send(b"".join(get("/token", credential) for credential in credentials[index::8]))
         for _ in range(10):
             assert send_tagged(gateway, "/open").status == 200
         for client in clients:
             assert [client.read_response().status for _ in range(50)] == [200] * 50
-    figures = auth_metrics(gateway)
-    assert figures["auth_verified_total"] - before["auth_verified_total"] == 400
-    assert figures["auth_parked_total"] - before["auth_parked_total"] == 400
+    metrics = auth_metrics(gateway)
+    assert metrics["auth_verified_total"] - before["auth_verified_total"] == 400
+    assert metrics["auth_parked_total"] - before["auth_parked_total"] == 400
 
 
-def test_many_clients_with_tokens_nobody_has_seen(gateway: Gateway) -> None:
+def test_uncached_tokens_from_many_clients_are_each_verified_once(gateway: Gateway) -> None:
     before = auth_metrics(gateway)
     credentials = [bearer(make_token(jti=f"concurrent-{number}")) for number in range(200)]
     with contextlib.ExitStack() as stack:
@@ -79,55 +79,59 @@ def test_many_clients_with_tokens_nobody_has_seen(gateway: Gateway) -> None:
     assert auth_metrics(gateway)["auth_verified_total"] - before["auth_verified_total"] == 200
 
 
-def test_when_too_many_wait_others_are_turned_away(hanging: Gateway, issuer: Issuer) -> None:
-    with hanging.connect() as client:
+def test_request_gets_503_when_pending_verification_limit_is_reached(stalled_gateway: Gateway, issuer: Issuer) -> None:
+    with stalled_gateway.connect() as client:
         client.send(get("/token", bearer(make_token())))
-        parked(hanging, 1)
-        answer = send_tagged(hanging, "/token", bearer(make_token(jti="another")))
-        assert answer.status == 503 and answer["retry-after"] == "1"
-        assert hanging.access_of("/token")["error"] == "auth_busy"
+        wait_until_parked(stalled_gateway, 1)
+        response = send_tagged(stalled_gateway, "/token", bearer(make_token(jti="another")))
+        assert response.status == 503 and response["retry-after"] == "1"
+        assert stalled_gateway.access_of("/token")["error"] == "auth_busy"
         issuer.release()
         assert client.read_response().status == 200
 
 
 @pytest.mark.parametrize("how", ["reset", "close"])
-def test_a_parked_client_goes_away(hanging: Gateway, issuer: Issuer, upstream: RawUpstream, how: str) -> None:
-    client = hanging.connect()
-    # With a body still to come, so that a mere end of its sending is an end of the request.
+def test_client_disconnect_during_verification_frees_pending_slot(
+    stalled_gateway: Gateway, issuer: Issuer, upstream: RawUpstream, how: str
+) -> None:
+    client = stalled_gateway.connect()
+    # The body is still outstanding, so a plain FIN also aborts the request.
     client.send(get("/token", bearer(make_token()), "Content-Length: 5", method="POST"))
-    parked(hanging, 1)
+    wait_until_parked(stalled_gateway, 1)
     client.reset() if how == "reset" else client.close()
     if how == "reset":
-        assert hanging.access_of("/token")["error"] == "client_closed"
-        hanging.wait_idle()
+        assert stalled_gateway.access_of("/token")["error"] == "client_closed"
+        stalled_gateway.wait_idle()
     issuer.release()
-    eventually(lambda: send_tagged(hanging, "/token", bearer(make_token(jti="next"))).status == 200)
-    hanging.wait_idle()
+    eventually(lambda: send_tagged(stalled_gateway, "/token", bearer(make_token(jti="next"))).status == 200)
+    stalled_gateway.wait_idle()
     assert b"POST" not in upstream.received or how == "close"
 
 
-def test_the_total_timeout_counts_while_parked(
+def test_total_timeout_applies_while_waiting_for_verification(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     issuer.mode = "hang"
     gateway = start_gateway(settings(issuer, upstream, route="timeouts: {total: 300ms}"))
-    answer = send_tagged(gateway, "/token", bearer(make_token()))
-    assert answer.status == 503 and "verification timed out" in answer.problem["detail"]
+    response = send_tagged(gateway, "/token", bearer(make_token()))
+    assert response.status == 503 and "verification timed out" in response.problem["detail"]
     issuer.release()
     eventually(lambda: send_tagged(gateway, "/token", bearer(make_token())).status == 200)
 
 
 @pytest.mark.parametrize("chunked", [False, True])
-def test_a_body_waits_with_its_request(hanging: Gateway, issuer: Issuer, upstream: RawUpstream, chunked: bool) -> None:
+def test_request_body_is_not_forwarded_until_token_is_verified(
+    stalled_gateway: Gateway, issuer: Issuer, upstream: RawUpstream, chunked: bool
+) -> None:
     body = bytes(range(256)) * 8192
     framing = "Transfer-Encoding: chunked" if chunked else f"Content-Length: {len(body)}"
     sent = b"%x\r\n%s\r\n0\r\n\r\n" % (len(body), body) if chunked else body
-    with hanging.connect() as client:
+    with stalled_gateway.connect() as client:
         sender = threading.Thread(
             target=client.send, args=(get("/token", bearer(make_token()), framing, method="POST") + sent,)
         )
         sender.start()
-        parked(hanging, 1)
+        wait_until_parked(stalled_gateway, 1)
         assert upstream.received == b""
         issuer.release()
         assert client.read_response().status == 200
@@ -135,44 +139,44 @@ def test_a_body_waits_with_its_request(hanging: Gateway, issuer: Issuer, upstrea
     assert len(upstream.received) > len(body)
 
 
-def test_stopping_ends_parked_requests(hanging: Gateway) -> None:
-    with hanging.connect() as client:
+def test_immediate_shutdown_closes_requests_waiting_for_verification(stalled_gateway: Gateway) -> None:
+    with stalled_gateway.connect() as client:
         client.send(get("/token", bearer(make_token())))
-        parked(hanging, 1)
-        assert hanging.stop(signal.SIGQUIT) == 0
+        wait_until_parked(stalled_gateway, 1)
+        assert stalled_gateway.stop(signal.SIGQUIT) == 0
         assert client.was_reset() or client.received == b""
 
 
-# --- the end of what is remembered ------------------------------------------------------------------------------------
+# --- Expiry and revocation --------------------------------------------------------------------------------------------
 
 
-def test_a_token_expires_while_it_is_remembered(gateway: Gateway) -> None:
+def test_cached_token_is_rejected_after_it_expires(gateway: Gateway) -> None:
     before = auth_metrics(gateway)
     expires = int(time.time() + 2.5)
     credential = bearer(make_token(exp=expires))
     seen = []
     sent = time.time()
-    while (answer := send_tagged(gateway, "/token", credential)).status == 200:
+    while (response := send_tagged(gateway, "/token", credential)).status == 200:
         seen.append(sent)
         sent = time.time()
-    assert answer.status == 401 and "expired" in answer.problem["detail"]
+    assert response.status == 401 and "expired" in response.problem["detail"]
     assert len(seen) > 2 and seen[-1] < expires + 0.1 and time.time() >= expires
     assert auth_metrics(gateway)["auth_cache_hits_total"] - before["auth_cache_hits_total"] >= len(seen) - 1
 
 
 @pytest.mark.parametrize("kind", ["token", "jti", "sub"])
-def test_a_revoked_token_is_refused_by_all_workers_at_once(gateway: Gateway, kind: str) -> None:
+def test_revoked_token_is_immediately_rejected_by_all_workers(gateway: Gateway, kind: str) -> None:
     jti, subject = f"id-{kind}", f"user-{kind}"
     credential, other = make_token(jti=jti, sub=subject, iat=time.time() - 5), make_token(jti="2", sub="bob")
     for known in (credential, other):
         assert send_tagged(gateway, "/token", bearer(known)).status == 200
-    status, answer = revoke(gateway, **{kind: {"token": credential, "jti": jti, "sub": subject}[kind]})
-    assert status == 200 and answer["revoked"] == kind
+    status, response = revoke(gateway, **{kind: {"token": credential, "jti": jti, "sub": subject}[kind]})
+    assert status == 200 and response["revoked"] == kind
     for _ in range(20):
-        answer = send_tagged(gateway, "/token", bearer(credential))
-        assert answer.status == 401 and "revoked" in answer.problem["detail"]
+        response = send_tagged(gateway, "/token", bearer(credential))
+        assert response.status == 401 and "revoked" in response.problem["detail"]
         assert send_tagged(gateway, "/token", bearer(other)).status == 200
-    if kind == "sub":  # who logs in again is welcome
+    if kind == "sub":  # A token that is issued after the revocation may be accepted.
         assert send_tagged(
             gateway, "/token", bearer(make_token(sub=subject, iat=time.time() + 1, nbf=None, jti="3"))
         ).status in (
@@ -181,14 +185,14 @@ def test_a_revoked_token_is_refused_by_all_workers_at_once(gateway: Gateway, kin
         )
 
 
-def test_an_api_key_is_revoked(gateway: Gateway) -> None:
+def test_revoked_api_key_is_rejected(gateway: Gateway) -> None:
     assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}").status == 200
     assert revoke(gateway, token=KEY)[0] == 200
     assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}").status == 401
     assert send_tagged(gateway, f"/link?key={KEY}").status == 401
 
 
-def test_what_cannot_be_revoked(gateway: Gateway) -> None:
+def test_invalid_revocation_request_gets_400(gateway: Gateway) -> None:
     assert revoke(gateway)[0] == 400
     assert revoke(gateway, jti="1", sub="2")[0] == 400
     assert revoke(gateway, jti="1", provider="nobody")[0] == 400
@@ -197,7 +201,7 @@ def test_what_cannot_be_revoked(gateway: Gateway) -> None:
     assert revoke(gateway, jti="1", provider="main", **{"for": "1h"})[0] == 200
 
 
-def test_a_reload_forgets_what_other_settings_decided(
+def test_reload_invalidates_cached_auth_results_of_changed_provider(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     text = settings(issuer, upstream)
@@ -213,27 +217,27 @@ def test_a_reload_forgets_what_other_settings_decided(
 
 
 @pytest.mark.full
-def test_revocations_outlive_the_gateway(
+def test_revocations_survive_restart(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
     text = settings(issuer, upstream, auth=f"revocations: {tmp_path / 'revoked'}")
-    gone, kept = make_token(sub="gone", iat=time.time() - 10), make_token(sub="kept", jti="7")
+    revoked, kept = make_token(sub="gone", iat=time.time() - 10), make_token(sub="kept", jti="7")
     gateway = start_gateway(text, workers=2)
-    assert {send_tagged(gateway, "/token", bearer(each)).status for each in (gone, kept)} == {200}
+    assert {send_tagged(gateway, "/token", bearer(each)).status for each in (revoked, kept)} == {200}
     assert revoke(gateway, sub="gone")[0] == 200
     assert revoke(gateway, jti="8")[0] == 200
     gateway.stop()
-    again = start_gateway(text, workers=2)
-    assert [send_tagged(again, "/token", bearer(each)).status for each in (gone, kept)] == [401, 200]
-    assert send_tagged(again, "/token", bearer(make_token(sub="other", jti="8"))).status == 401
+    restarted = start_gateway(text, workers=2)
+    assert [send_tagged(restarted, "/token", bearer(each)).status for each in (revoked, kept)] == [401, 200]
+    assert send_tagged(restarted, "/token", bearer(make_token(sub="other", jti="8"))).status == 401
     assert (
-        send_tagged(again, "/token", bearer(make_token(sub="gone", iat=time.time()))).status == 200
-    )  # logged in again
+        send_tagged(restarted, "/token", bearer(make_token(sub="gone", iat=time.time()))).status == 200
+    )  # Issued after the revocation.
     (tmp_path / "revoked").unlink()
     (tmp_path / "revoked").mkdir()
-    status, told = revoke(again, jti="7")
-    assert (status, "not saved" in told["detail"]) == (500, True)
-    assert send_tagged(again, "/token", bearer(kept)).status == 401
+    status, result = revoke(restarted, jti="7")
+    assert (status, "not saved" in result["detail"]) == (500, True)
+    assert send_tagged(restarted, "/token", bearer(kept)).status == 401
 
 
 @pytest.mark.full

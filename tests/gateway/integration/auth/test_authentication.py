@@ -1,4 +1,4 @@
-"""Who may use a route, in a real gateway with two workers: what clients, targets and the log are told."""
+"""Route authentication with two workers: client responses, headers sent upstream, and access log entries."""
 
 import json
 import time
@@ -13,10 +13,10 @@ from tests.support.upstream import RawUpstream
 
 
 @pytest.fixture(scope="module")
-def shared(one_gateway: Callable[..., Gateway]) -> Iterator[tuple[Gateway, RawUpstream]]:
-    """For tests that neither count nor change anything."""
+def shared(start_shared_gateway: Callable[..., Gateway]) -> Iterator[tuple[Gateway, RawUpstream]]:
+    """Yield a gateway and its upstream, for tests that neither check counters nor change state."""
     issuer, upstream = Issuer(), RawUpstream().serve()
-    yield one_gateway(settings(issuer, upstream), workers=2), upstream
+    yield start_shared_gateway(settings(issuer, upstream), workers=2), upstream
     issuer.close()
     upstream.close()
 
@@ -26,48 +26,52 @@ def gateway(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: Raw
     return start_gateway(settings(issuer, upstream), workers=2)
 
 
-def test_a_known_token_costs_no_cryptography_in_any_worker(gateway: Gateway) -> None:
+def test_token_is_verified_once_and_cached_for_all_workers(gateway: Gateway) -> None:
     credential = bearer(make_token())
     assert send_tagged(gateway, "/token", credential).status == 200
-    for _ in range(60):  # each on a connection of its own: both workers get some
+    for _ in range(60):  # Each request uses a new connection, so both workers receive some.
         assert send_tagged(gateway, "/token", credential).status == 200
     with gateway.connect() as client:
         for _ in range(40):
             client.send(get("/token", credential))
             assert client.read_response().status == 200
-    figures = auth_metrics(gateway)
-    assert figures["auth_verified_total"] == 1  # counted by Python, whenever it judges a token to be good
-    assert figures["auth_parked_total"] == 1
-    assert figures["auth_cache_hits_total"] == 100
-    assert figures["auth_refused_total"] == 0
+    metrics = auth_metrics(gateway)
+    assert metrics["auth_verified_total"] == 1  # Counts successful verifications in Python.
+    assert metrics["auth_parked_total"] == 1
+    assert metrics["auth_cache_hits_total"] == 100
+    assert metrics["auth_refused_total"] == 0
     assert not any("MonkeyPatchWarning" in line for line in gateway.log)
 
 
-def test_a_bad_token_is_looked_at_once(gateway: Gateway) -> None:
+def test_invalid_token_is_verified_once_and_then_rejected_from_cache(gateway: Gateway) -> None:
     damaged = make_token()[:-8] + "AAAAAAAA"
     for _ in range(20):
-        answer = send_tagged(gateway, "/token", bearer(damaged))
-        assert answer.status == 401
-        assert answer["www-authenticate"] == (
+        response = send_tagged(gateway, "/token", bearer(damaged))
+        assert response.status == 401
+        assert response["www-authenticate"] == (
             'Bearer realm="fastcore", error="invalid_token", error_description="the token\'s signature is invalid"'
         )
-    figures = auth_metrics(gateway)
-    assert figures["auth_parked_total"] == 1 and figures["auth_verified_total"] == 0
-    assert figures['auth_refused_total{reason="signature"}'] == 20
+    metrics = auth_metrics(gateway)
+    assert metrics["auth_parked_total"] == 1 and metrics["auth_verified_total"] == 0
+    assert metrics['auth_refused_total{reason="signature"}'] == 20
 
 
-def test_what_clients_are_told(shared: tuple[Gateway, RawUpstream]) -> None:
+def test_auth_failures_have_correct_status_problem_type_and_challenge(shared: tuple[Gateway, RawUpstream]) -> None:
     gateway, _ = shared
 
-    def told(path: str, *lines: str) -> tuple[int, str, str | None]:
-        answer = send_tagged(gateway, path, *lines)
-        return answer.status, answer.problem["type"].removeprefix("urn:fastcore:problem:"), answer["www-authenticate"]
+    def rejection(path: str, *lines: str) -> tuple[int, str, str | None]:
+        response = send_tagged(gateway, path, *lines)
+        return (
+            response.status,
+            response.problem["type"].removeprefix("urn:fastcore:problem:"),
+            response["www-authenticate"],
+        )
 
-    assert told("/token") == (401, "unauthenticated", 'Bearer realm="fastcore"')  # RFC 6750, 3.1: no error code
-    assert told("/token", "Authorization: Basic YTpi") == (401, "unauthenticated", 'Bearer realm="fastcore"')
-    assert told("/scoped") == (401, "unauthenticated", 'Bearer realm="fastcore", scope="read"')
-    assert told("/link") == (401, "unauthenticated", 'ApiKey realm="fastcore"')
-    status, kind, challenge = told("/two", bearer(make_token(scope="write")))
+    assert rejection("/token") == (401, "unauthenticated", 'Bearer realm="fastcore"')  # RFC 6750, 3.1: no error code
+    assert rejection("/token", "Authorization: Basic YTpi") == (401, "unauthenticated", 'Bearer realm="fastcore"')
+    assert rejection("/scoped") == (401, "unauthenticated", 'Bearer realm="fastcore", scope="read"')
+    assert rejection("/link") == (401, "unauthenticated", 'ApiKey realm="fastcore"')
+    status, kind, challenge = rejection("/two", bearer(make_token(scope="write")))
     assert (status, kind) == (403, "insufficient-scope")
     assert challenge == (
         'Bearer realm="fastcore", error="insufficient_scope", '
@@ -79,18 +83,18 @@ def test_what_clients_are_told(shared: tuple[Gateway, RawUpstream]) -> None:
         (bearer(make_token()), bearer(make_token())),
         (bearer(make_token()), "Authorization: Basic x"),
     ):
-        assert told("/token", *lines) == (400, "bad-request", 'Bearer error="invalid_request"')
-    expired = told("/token", bearer(make_token(exp=time.time() - 10)))
+        assert rejection("/token", *lines) == (400, "bad-request", 'Bearer error="invalid_request"')
+    expired = rejection("/token", bearer(make_token(exp=time.time() - 10)))
     assert (
         expired[0] == 401
         and expired[2]
         and 'error="invalid_token", error_description="the token has expired"' in expired[2]
     )
-    assert told("/token", bearer("a.b.c"))[0] == 401
+    assert rejection("/token", bearer("a.b.c"))[0] == 401
     assert gateway.access_of("/two")["error"] == "scope"
 
 
-def test_scopes_are_asked_for(shared: tuple[Gateway, RawUpstream]) -> None:
+def test_route_requires_its_configured_scopes(shared: tuple[Gateway, RawUpstream]) -> None:
     gateway, _ = shared
     assert send_tagged(gateway, "/scoped", bearer(make_token(scope="read other"))).status == 200
     assert send_tagged(gateway, "/two", bearer(make_token(scope="read write"))).status == 200
@@ -98,7 +102,7 @@ def test_scopes_are_asked_for(shared: tuple[Gateway, RawUpstream]) -> None:
     assert send_tagged(gateway, "/scoped", bearer(make_token(scope="reader")), f"X-API-Key: {KEY}").status == 200
 
 
-def test_providers_are_asked_in_order(shared: tuple[Gateway, RawUpstream]) -> None:
+def test_auth_providers_are_tried_in_order(shared: tuple[Gateway, RawUpstream]) -> None:
     gateway, upstream = shared
     assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}").status == 200
     assert send_tagged(gateway, "/either", bearer(make_token(sub="tom")), f"X-API-Key: {KEY}").status == 200
@@ -108,12 +112,14 @@ def test_providers_are_asked_in_order(shared: tuple[Gateway, RawUpstream]) -> No
     assert send_tagged(gateway, "/either", bearer("a.b.c"), "X-API-Key: wrong").status == 401
 
 
-def test_anonymous_where_it_is_allowed(gateway: Gateway, upstream: RawUpstream) -> None:
+def test_optional_auth_accepts_anonymous_request_but_rejects_invalid_token(
+    gateway: Gateway, upstream: RawUpstream
+) -> None:
     assert send_tagged(gateway, "/maybe", "X-User: root").status == 200
     assert "x-user" not in last_request(upstream).lower()
     assert send_tagged(gateway, "/maybe", bearer(make_token())).status == 200
     assert "\r\nX-User: alice\r\n" in last_request(upstream)
-    assert send_tagged(gateway, "/maybe", bearer(make_token()[:-8] + "AAAAAAAA")).status == 401  # a bad one is not none
+    assert send_tagged(gateway, "/maybe", bearer(make_token()[:-8] + "AAAAAAAA")).status == 401
     assert auth_metrics(gateway)["auth_anonymous_total"] == 1
 
 
@@ -128,7 +134,7 @@ FORGED = (
 
 
 @pytest.mark.parametrize("path", ["/token", "/maybe", "/open", "/either"])
-def test_nobody_forges_what_targets_are_told(shared: tuple[Gateway, RawUpstream], path: str) -> None:
+def test_client_cannot_forge_identity_headers(shared: tuple[Gateway, RawUpstream], path: str) -> None:
     gateway, upstream = shared
     credential = [] if path in ("/open", "/maybe") else [bearer(make_token(roles=["a", "b\r\nX-User: root"]))]
     assert send_tagged(gateway, path, *FORGED, *credential).status == 200
@@ -139,7 +145,7 @@ def test_nobody_forges_what_targets_are_told(shared: tuple[Gateway, RawUpstream]
         assert "\r\nX-Roles: a,b%0D%0AX-User: root\r\n" in head
 
 
-def test_a_trailer_does_not_forge_either(shared: tuple[Gateway, RawUpstream]) -> None:
+def test_client_cannot_forge_identity_headers_in_trailers(shared: tuple[Gateway, RawUpstream]) -> None:
     gateway, upstream = shared
     request = get("/open", "Transfer-Encoding: chunked", "Trailer: X-User", method="POST")
     assert (
@@ -149,7 +155,7 @@ def test_a_trailer_does_not_forge_either(shared: tuple[Gateway, RawUpstream]) ->
     assert b"X-Sum: 1" in upstream.received and b"mallory" not in upstream.received
 
 
-def test_credentials_stay_here_and_out_of_the_log(gateway: Gateway, upstream: RawUpstream) -> None:
+def test_credentials_are_neither_forwarded_nor_logged(gateway: Gateway, upstream: RawUpstream) -> None:
     credential = make_token()
     assert send_tagged(gateway, "/token?a=1&key=x", bearer(credential)).status == 200
     assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}", "x_api_key: other").status == 400
@@ -159,15 +165,15 @@ def test_credentials_stay_here_and_out_of_the_log(gateway: Gateway, upstream: Ra
     assert send_tagged(gateway, f"/link?key={KEY}").status == 200
     assert "GET /link HTTP" in last_request(upstream)
     assert send_tagged(gateway, f"/nowhere?key={KEY}&x").status == 404
-    lines = [gateway.next_access() for _ in range(6)]  # of two workers, in any order
+    lines = [gateway.next_access() for _ in range(6)]  # The two workers log in any order.
     assert {line["query"] for line in lines if "key" in line.get("query", "")} == {
         "a=1&key=***", "a=1&key=***&b=2", "key=***", "key=***&x",
     }  # fmt: skip
     assert {line.get("subject") for line in lines if line["status"] == 200} == {"alice"}
-    everything = json.dumps(lines) + "".join(gateway.log)
+    logged = json.dumps(lines) + "".join(gateway.log)
     for secret in (credential, KEY):
         assert secret.encode() not in upstream.received
-        assert secret not in everything
+        assert secret not in logged
 
 
 @pytest.mark.parametrize(
@@ -188,17 +194,17 @@ def test_credentials_stay_here_and_out_of_the_log(gateway: Gateway, upstream: Ra
         "?a?b",
     ],
 )
-def test_the_rest_of_a_query_goes_on_as_it_came(shared: tuple[Gateway, RawUpstream], query: str) -> None:
+def test_removing_api_key_leaves_rest_of_query_unchanged(shared: tuple[Gateway, RawUpstream], query: str) -> None:
     gateway, upstream = shared
     rest = query[1:]
-    for asked in (f"?key={KEY}&{rest}", f"?{rest}&key={KEY}"):
-        assert send_tagged(gateway, f"/link{asked}").status == 200
+    for query_with_key in (f"?key={KEY}&{rest}", f"?{rest}&key={KEY}"):
+        assert send_tagged(gateway, f"/link{query_with_key}").status == 200
         assert last_request(upstream).startswith(f"GET /link?{rest} HTTP")
     assert send_tagged(gateway, f"/either{query}", f"X-API-Key: {KEY}").status == 200
     assert last_request(upstream).startswith(f"GET /either{query} HTTP")
 
 
-def test_the_credential_goes_on_where_that_is_set(
+def test_credential_is_sent_upstream_when_forward_is_enabled(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     text = settings(issuer, upstream).replace(

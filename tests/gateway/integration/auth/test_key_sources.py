@@ -1,4 +1,4 @@
-"""Where keys come from: an issuer that rotates them, fails and hangs, and an authorization server that is asked."""
+"""JWKS fetching from an issuer that rotates keys, fails or hangs, and token introspection."""
 
 import base64
 import threading
@@ -24,7 +24,9 @@ from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
 
 
-def test_keys_rotate(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream) -> None:
+def test_jwks_rotation_accepts_new_key_and_rejects_removed_key(
+    start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
+) -> None:
     gateway = start_gateway(settings(issuer, upstream, jwt="jwks_refresh: 200ms"), workers=2)
     old, new = bearer(make_token()), bearer(make_token(1, "b"))
     assert send_tagged(gateway, "/token", old).status == 200
@@ -33,24 +35,24 @@ def test_keys_rotate(start_gateway: Callable[..., Gateway], issuer: Issuer, upst
     eventually(lambda: send_tagged(gateway, "/token", bearer(make_token(1, "b", jti=str(time.time())))).status == 200)
     assert send_tagged(gateway, "/token", old).status == 200
     issuer.keys = [jwk(rsa_key(1), kid="b")]
-    # Remembered or not: the key is withdrawn, and with it the token, once both workers have noticed.
+    # Once both workers see that the key was removed, they reject its tokens, including cached ones.
     eventually(lambda: [send_tagged(gateway, "/token", old).status for _ in range(8)] == [401] * 8)
     assert send_tagged(gateway, "/token", bearer(make_token(1, "b"))).status == 200
 
 
-def test_a_key_that_is_new_is_fetched_when_a_token_names_it(
+def test_unknown_kid_triggers_jwks_fetch(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     gateway = start_gateway(settings(issuer, upstream))
     assert send_tagged(gateway, "/token", bearer(make_token())).status == 200
     issuer.keys.append(jwk(rsa_key(1), kid="b"))
     before = issuer.fetches
-    threading.Event().wait(0.11)  # the least time between two fetches
+    threading.Event().wait(0.11)  # Wait for jwks_interval, the minimum time between fetches.
     assert send_tagged(gateway, "/token", bearer(make_token(1, "b"))).status == 200
     assert issuer.fetches == before + 1
 
 
-def test_made_up_kids_do_not_hammer_the_issuer(
+def test_jwks_fetches_for_unknown_kids_are_rate_limited(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     text = settings(issuer, upstream).replace("jwks_interval: 100ms", "jwks_interval: 1h")
@@ -62,7 +64,7 @@ def test_made_up_kids_do_not_hammer_the_issuer(
     assert auth_metrics(gateway)['auth_refused_total{reason="unknown_key"}'] == 30
 
 
-def test_old_keys_serve_while_the_issuer_fails(
+def test_previous_keys_stay_in_use_while_jwks_fetch_fails(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     gateway = start_gateway(settings(issuer, upstream, jwt="jwks_refresh: 100ms"))
@@ -70,17 +72,21 @@ def test_old_keys_serve_while_the_issuer_fails(
     issuer.mode = "fail"
     gateway.wait_log("the previous keys stay in use")
     assert send_tagged(gateway, "/token", bearer(make_token(jti="never seen"))).status == 200
-    answer = send_tagged(
+    response = send_tagged(
         gateway, "/token", bearer(make_token(1, "b"))
-    )  # may be a good key of tomorrow: nobody can tell now
-    assert answer.status == 503 and answer["retry-after"] == "1" and answer.problem["type"].endswith("auth-unavailable")
+    )  # The issuer may have added this key, so the gateway cannot call the token invalid.
+    assert (
+        response.status == 503
+        and response["retry-after"] == "1"
+        and response.problem["type"].endswith("auth-unavailable")
+    )
     provider = gateway.get("/auth")[1][0]
     assert "500" in provider["error"] and provider["keys"] == [{"kid": "a", "alg": "RS256"}]
     issuer.mode = "ok"
     gateway.wait_log("keys can be fetched again")
 
 
-def test_an_issuer_that_hangs_holds_up_nobody_else(
+def test_hanging_issuer_does_not_block_other_requests(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     issuer.mode = "hang"
@@ -96,18 +102,18 @@ def test_an_issuer_that_hangs_holds_up_nobody_else(
         assert parked.read_response().status == 200
 
 
-def test_without_keys_nothing_is_decided(
+def test_token_gets_503_until_first_jwks_fetch_succeeds(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     issuer.mode = "hang"
     gateway = start_gateway(settings(issuer, upstream, jwt="jwks_timeout: 300ms"))
-    answer = send_tagged(gateway, "/token", bearer(make_token()))
-    assert answer.status == 503 and answer["www-authenticate"] is None
+    response = send_tagged(gateway, "/token", bearer(make_token()))
+    assert response.status == 503 and response["www-authenticate"] is None
     issuer.release()
     eventually(lambda: send_tagged(gateway, "/token", bearer(make_token())).status == 200)
 
 
-def test_the_authorization_server_is_asked_once(
+def test_introspection_results_are_cached_but_server_errors_are_not(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
     (tmp_path / "secret").write_text("s:cret\n")
@@ -128,12 +134,12 @@ def test_the_authorization_server_is_asked_once(
     assert "\r\nX-User: alice\r\n" in last_request(upstream)
     issuer.introspection_response = {"active": False}
     for _ in range(5):
-        answer = send_tagged(gateway, "/opaque", bearer("other"))
-        assert answer.status == 401 and "not active" in answer.problem["detail"]
+        response = send_tagged(gateway, "/opaque", bearer("other"))
+        assert response.status == 401 and "not active" in response.problem["detail"]
     assert len(issuer.introspection_requests) == 2
     issuer.mode = "fail"
     assert send_tagged(gateway, "/opaque", bearer("third")).status == 503
     issuer.mode, issuer.introspection_response = "ok", {"active": True, "sub": "bob"}
-    assert send_tagged(gateway, "/opaque", bearer("third")).status == 403  # and is not remembered as failed
+    assert send_tagged(gateway, "/opaque", bearer("third")).status == 403  # The earlier 503 was not cached.
     assert revoke(gateway, token="opaque+token/1==")[0] == 200
     assert send_tagged(gateway, "/opaque", bearer("opaque+token/1==")).status == 401

@@ -181,7 +181,7 @@ class Model:
             names = [url, url.rpartition("/")[0] + "/", url.rpartition("/")[2], *TAGS]
             assert int(step) > max(self.purged.get(name, 0) for name in names), request
         status = response["Cache-Status"] or ""
-        self.outcomes.update(word for word in ("fwd-status=304", "stale-if-error") if word in status)
+        self.outcomes.update(text for text in ("fwd-status=304", "stale-if-error") if text in status)
         self.outcomes[request.target.split("/")[1]] += "; hit" in status
 
     def refresh(self, request: Request, others: list[Request]) -> None:

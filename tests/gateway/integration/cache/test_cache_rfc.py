@@ -1,7 +1,7 @@
-"""RFC 9111 sentence by sentence, and what it takes from RFC 9110, 5861, 9211 and 9213, through a real gateway.
+"""Cache conformance with RFC 9111 and the related parts of RFC 9110, 5861, 9211 and 9213.
 
-A case is what the origin answers, and requests in turn; `fetched` is how many of them reached it. Time passes in the
-origin's Age field: an answer that comes with `Age: 90` is 90 seconds old.
+Each case defines an origin response and a sequence of requests; `fetched` is the number that must reach the origin. The
+origin's Age header simulates the passing of time: a response with `Age: 90` is 90 seconds old.
 """
 
 import re
@@ -19,35 +19,35 @@ from tests.support.upstream import RawUpstream
 
 
 def date(seconds: int) -> str:
-    """Stands for the date that many seconds after the beginning of the case: cases are written minutes before they run."""
+    """Return a placeholder for the date `seconds` after the case starts, which can be minutes after import."""
     return f"<now{seconds:+}>"
 
 
-def dated(text: str, now: float) -> str:
+def expand_dates(text: str, now: float) -> str:
     return re.sub(r"<now([+-]\d+)>", lambda found: formatdate(now + int(found[1]), usegmt=True), text)
 
 
 @dataclass
 class Case:
     section: str
-    says: str
-    answer: list[str]
-    asks: list[dict[str, str]] = field(default_factory=lambda: [{}, {}])
+    description: str
+    response_headers: list[str]
+    requests: list[dict[str, str]] = field(default_factory=lambda: [{}, {}])
     fetched: int = 1
     status: int = 200
-    last: int | None = None
-    """Status of the last answer."""
+    last_status: int | None = None
+    """Expected status of the last response. None means 200."""
     fields: dict[str, str | None] = field(default_factory=dict)
-    """Of the last answer."""
+    """Expected headers of the last response. A trailing * matches any suffix."""
     method: str = "GET"
 
 
-def stored(section: str, says: str, *answer: str, **more: Any) -> Case:
-    return Case(section, says, list(answer), **{"fetched": 1, **more})
+def stored(section: str, description: str, *headers: str, **more: Any) -> Case:
+    return Case(section, description, list(headers), **{"fetched": 1, **more})
 
 
-def fetched_again(section: str, says: str, *answer: str, **more: Any) -> Case:
-    return Case(section, says, list(answer), **{"fetched": 2, **more})
+def fetched_again(section: str, description: str, *headers: str, **more: Any) -> Case:
+    return Case(section, description, list(headers), **{"fetched": 2, **more})
 
 
 FRESH = "Cache-Control: max-age=100"
@@ -60,32 +60,32 @@ CASES = [
     stored("3", "an s-maxage directive", "Cache-Control: s-maxage=100"),
     stored("3", "a public directive, and a heuristic", "Cache-Control: public", f"Last-Modified: {date(-86400)}"),
     stored("3", "a status that is defined as heuristically cacheable", f"Last-Modified: {date(-86400)}"),
-    fetched_again("3", "nothing that says how long", "X-Nothing: 1"),
+    fetched_again("3", "no explicit or heuristic lifetime", "X-Nothing: 1"),
     fetched_again("3", "the request method is understood: an unsafe one is never stored", FRESH, method="PUT"),
     *(
-        stored("3", f"the status {status} is final and says how long", FRESH, status=status, last=status)
+        stored("3", f"status {status} with an explicit lifetime is stored", FRESH, status=status, last_status=status)
         for status in (203, 300, 301, 302, 307, 308, 400, 403, 404, 405, 410, 414, 451, 500, 501)
     ),
     *(
-        stored("RFC 9110, 15.1", f"{status} is heuristically cacheable", f"Last-Modified: {date(-86400)}", status=status, last=status)
+        stored("RFC 9110, 15.1", f"{status} is heuristically cacheable", f"Last-Modified: {date(-86400)}", status=status, last_status=status)
         for status in (203, 300, 301, 308, 404, 405, 410, 414, 451, 501)
     ),
     *(
-        fetched_again("RFC 9110, 15.1", f"{status} is not heuristically cacheable", f"Last-Modified: {date(-86400)}", status=status, last=status)
+        fetched_again("RFC 9110, 15.1", f"{status} is not heuristically cacheable", f"Last-Modified: {date(-86400)}", status=status, last_status=status)
         for status in (302, 307, 400, 403, 500)
     ),
     *(
-        fetched_again("3", f"the status {status} is about one request", FRESH, status=status, last=status)
+        fetched_again("3", f"status {status} is request-specific and is not stored", FRESH, status=status, last_status=status)
         for status in (401, 412, 417, 421, 428, 429, 431, 511)
     ),
-    fetched_again("3.3", "206 is not stored: we do not put parts together", FRESH, "Content-Range: bytes 0-3/9", status=206, last=206),
+    fetched_again("3.3", "partial content is not stored", FRESH, "Content-Range: bytes 0-3/9", status=206, last_status=206),
     # --- 3.5: Authorization ---
-    fetched_again("3.5", "a shared cache must not use a response to a request with Authorization", FRESH, asks=[AUTH, AUTH]),
-    fetched_again("3.5", "not for others either", FRESH, asks=[AUTH, {}]),
-    stored("3.5", "unless it has public", "Cache-Control: public, max-age=100", asks=[AUTH, AUTH]),
-    stored("3.5", "or s-maxage", "Cache-Control: s-maxage=100", asks=[AUTH, AUTH]),
-    stored("3.5", "or must-revalidate", "Cache-Control: must-revalidate, max-age=100", asks=[AUTH, AUTH]),
-    stored("3.5", "one stored without can be used by a request with it", FRESH, asks=[{}, AUTH]),
+    fetched_again("3.5", "a shared cache must not use a response to a request with Authorization", FRESH, requests=[AUTH, AUTH]),
+    fetched_again("3.5", "an authorized response is not reused for anonymous requests", FRESH, requests=[AUTH, {}]),
+    stored("3.5", "public allows storing an authorized response", "Cache-Control: public, max-age=100", requests=[AUTH, AUTH]),
+    stored("3.5", "s-maxage allows storing an authorized response", "Cache-Control: s-maxage=100", requests=[AUTH, AUTH]),
+    stored("3.5", "must-revalidate allows storing an authorized response", "Cache-Control: must-revalidate, max-age=100", requests=[AUTH, AUTH]),
+    stored("3.5", "an anonymous response is reused for an authorized request", FRESH, requests=[{}, AUTH]),
     # --- 4.2.1: lifetime ---
     stored("4.2.1", "s-maxage wins over max-age", "Cache-Control: max-age=0, s-maxage=100"),
     fetched_again("4.2.1", "s-maxage wins, also when it is shorter", "Cache-Control: s-maxage=0, max-age=100", 'ETag: "x"'),
@@ -95,35 +95,35 @@ CASES = [
     fetched_again("4.2.1", "Expires in the past", f"Date: {date(0)}", f"Expires: {date(-1)}", 'ETag: "x"'),
     fetched_again("4.2.1", "Expires that equals Date", f"Date: {date(0)}", f"Expires: {date(0)}", 'ETag: "x"'),
     fetched_again("4.2.1", "a directive twice with different values: considered stale", "Cache-Control: max-age=100, max-age=200", 'ETag: "x"'),
-    stored("4.2.1", "twice with one value is no contradiction", "Cache-Control: max-age=100, max-age=100"),
-    fetched_again("4.2.1", "max-age that is no number: considered stale", "Cache-Control: max-age=abc", 'ETag: "x"'),
-    fetched_again("4.2.1", "a negative one", "Cache-Control: max-age=-100", 'ETag: "x"'),
-    fetched_again("4.2.1", "one with a decimal point", "Cache-Control: max-age=100.5", 'ETag: "x"'),
-    fetched_again("4.2.1", "one without a value", "Cache-Control: max-age", 'ETag: "x"'),
+    stored("4.2.1", "a directive repeated with the same value is valid", "Cache-Control: max-age=100, max-age=100"),
+    fetched_again("4.2.1", "non-numeric max-age is stale", "Cache-Control: max-age=abc", 'ETag: "x"'),
+    fetched_again("4.2.1", "negative max-age is stale", "Cache-Control: max-age=-100", 'ETag: "x"'),
+    fetched_again("4.2.1", "fractional max-age is stale", "Cache-Control: max-age=100.5", 'ETag: "x"'),
+    fetched_again("4.2.1", "max-age without a value is stale", "Cache-Control: max-age", 'ETag: "x"'),
     stored("1.2.2", "an overflow counts as 2^31", "Cache-Control: max-age=99999999999999999999"),
     stored("5.2", "a quoted value is accepted", 'Cache-Control: max-age="100"'),
-    stored("5.2", "names of directives have no letter case", "cache-control: MAX-AGE=100"),
+    stored("5.2", "directive names are case-insensitive", "cache-control: MAX-AGE=100"),
     stored("5.2", "several fields are one list", "Cache-Control: public", "Cache-Control: max-age=100"),
     stored("5.2", "unknown directives are ignored", 'Cache-Control: x-new="a, no-store", max-age=100'),
-    stored("5.2", "blanks around members", "Cache-Control:   public ,\tmax-age=100  "),
-    fetched_again("5.2", "a directive inside quotes is none", 'Cache-Control: x="max-age=100"'),
-    fetched_again("5.3", "an Expires that is no date is in the past", "Expires: 0", 'ETag: "x"'),
-    fetched_again("5.3", "nor are several that differ better than the first", f"Expires: {date(100)}", "Expires: -1", 'ETag: "x"'),
+    stored("5.2", "whitespace around directives is ignored", "Cache-Control:   public ,\tmax-age=100  "),
+    fetched_again("5.2", "a directive inside quotes is ignored", 'Cache-Control: x="max-age=100"'),
+    fetched_again("5.3", "an invalid Expires is in the past", "Expires: 0", 'ETag: "x"'),
+    fetched_again("5.3", "conflicting Expires headers are stale", f"Expires: {date(100)}", "Expires: -1", 'ETag: "x"'),
     # --- 4.2.2: heuristics ---
     stored("4.2.2", "a tenth of the time since Last-Modified", f"Last-Modified: {date(-1000)}", "Age: 50"),
-    fetched_again("4.2.2", "and not more", f"Last-Modified: {date(-1000)}", "Age: 150"),
+    fetched_again("4.2.2", "stale after the heuristic lifetime", f"Last-Modified: {date(-1000)}", "Age: 150"),
     fetched_again("4.2.2", "no heuristic when there is an explicit time", f"Last-Modified: {date(-100000)}", f"Expires: {date(-1)}"),
-    fetched_again("4.2.2", "Last-Modified in the future suggests nothing", f"Last-Modified: {date(1000)}"),
+    fetched_again("4.2.2", "a future Last-Modified gives no heuristic lifetime", f"Last-Modified: {date(1000)}"),
     # --- 4.2.3: age ---
     stored("4.2.3", "Age counts", FRESH, "Age: 90"),
     fetched_again("4.2.3", "Age beyond the lifetime", FRESH, "Age: 100", 'ETag: "x"'),
     fetched_again("4.2.3", "an old Date counts as age", FRESH, f"Date: {date(-101)}", 'ETag: "x"'),
-    stored("4.2.3", "a Date in the future counts as none", FRESH, f"Date: {date(50)}"),
+    stored("4.2.3", "a future Date adds no age", FRESH, f"Date: {date(50)}"),
     fetched_again("4.2.3", "the larger of Age and Date", FRESH, "Age: 5", f"Date: {date(-101)}", 'ETag: "x"'),
-    stored("5.1", "an Age that is no number is ignored", FRESH, "Age: old"),
-    # --- 5.2.2: directives of answers ---
+    stored("5.1", "a non-numeric Age is ignored", FRESH, "Age: old"),
+    # --- 5.2.2: response directives ---
     fetched_again("5.2.2.4", "no-cache: not without validation", "Cache-Control: no-cache, max-age=100", 'ETag: "x"'),
-    fetched_again("5.2.2.4", "no-cache with fields may count for all", 'Cache-Control: no-cache="x-a", max-age=100', 'ETag: "x"'),
+    fetched_again("5.2.2.4", "qualified no-cache applies to the whole response", 'Cache-Control: no-cache="x-a", max-age=100', 'ETag: "x"'),
     fetched_again("5.2.2.5", "no-store", "Cache-Control: no-store, max-age=100"),
     fetched_again("5.2.2.5", "no-store in a second field", FRESH, "Cache-Control: no-store"),
     fetched_again("5.2.2.7", "private", "Cache-Control: private, max-age=100"),
@@ -140,92 +140,92 @@ CASES = [
     stored("5.2", "separators in a quoted value", 'Cache-Control: max-age=100, x="y; z, private"'),
     fetched_again("4.1", "Vary separated by a space", FRESH, "Vary: Accept Cookie"),
     fetched_again("4.1", "Vary separated by a semicolon", FRESH, "Vary: Accept;Cookie"),
-    fetched_again("5.2.2.7", "private with fields may count for all", 'Cache-Control: private="x-a", max-age=100'),
+    fetched_again("5.2.2.7", "qualified private applies to the whole response", 'Cache-Control: private="x-a", max-age=100'),
     stored("5.2.2.3", "must-understand overrides no-store for a status that is understood", "Cache-Control: must-understand, no-store, max-age=100"),
-    fetched_again("5.2.2.3", "and forbids storing others", "Cache-Control: must-understand, max-age=100", status=299, last=299),
+    fetched_again("5.2.2.3", "must-understand forbids storing an unknown status", "Cache-Control: must-understand, max-age=100", status=299, last_status=299),
     stored("5.2.2.9", "public", "Cache-Control: public, max-age=100"),
-    stored("5.2.2.6", "no-transform forbids no storing", "Cache-Control: no-transform, max-age=100"),
-    # --- 5.2.1: directives of requests ---
-    fetched_again("5.2.1.4", "no-cache: not without validation", FRESH, asks=[{}, {"Cache-Control": "no-cache"}]),
-    fetched_again("5.2.1.5", "no-store: the answer is not stored", FRESH, asks=[{"Cache-Control": "no-store"}, {}]),
-    stored("5.2.1.5", "though one that is stored may be used", FRESH, asks=[{}, {"Cache-Control": "no-store"}]),
-    fetched_again("5.2.1.1", "max-age: not older than that", FRESH, "Age: 50", asks=[{}, {"Cache-Control": "max-age=40"}]),
-    stored("5.2.1.1", "max-age that is not passed", FRESH, "Age: 50", asks=[{}, {"Cache-Control": "max-age=90"}]),
-    fetched_again("5.2.1.1", "max-age=0", FRESH, "Age: 1", asks=[{}, {"Cache-Control": "max-age=0"}]),
-    fetched_again("5.2.1.3", "min-fresh: still fresh for so long", FRESH, "Age: 50", asks=[{}, {"Cache-Control": "min-fresh=60"}]),
-    stored("5.2.1.3", "min-fresh that is met", FRESH, "Age: 50", asks=[{}, {"Cache-Control": "min-fresh=30"}]),
-    stored("5.2.1.2", "max-stale: stale by no more than that", FRESH, "Age: 150", 'ETag: "x"', asks=[{}, {"Cache-Control": "max-stale=100"}]),
-    fetched_again("5.2.1.2", "staler than that", FRESH, "Age: 250", 'ETag: "x"', asks=[{}, {"Cache-Control": "max-stale=100"}]),
-    stored("5.2.1.2", "max-stale without a value: any", FRESH, "Age: 250", 'ETag: "x"', asks=[{}, {"Cache-Control": "max-stale"}]),
+    stored("5.2.2.6", "no-transform allows storing", "Cache-Control: no-transform, max-age=100"),
+    # --- 5.2.1: request directives ---
+    fetched_again("5.2.1.4", "no-cache: not without validation", FRESH, requests=[{}, {"Cache-Control": "no-cache"}]),
+    fetched_again("5.2.1.5", "no-store: the response is not stored", FRESH, requests=[{"Cache-Control": "no-store"}, {}]),
+    stored("5.2.1.5", "no-store: a stored response may be used", FRESH, requests=[{}, {"Cache-Control": "no-store"}]),
+    fetched_again("5.2.1.1", "the entry is older than max-age", FRESH, "Age: 50", requests=[{}, {"Cache-Control": "max-age=40"}]),
+    stored("5.2.1.1", "the entry is younger than max-age", FRESH, "Age: 50", requests=[{}, {"Cache-Control": "max-age=90"}]),
+    fetched_again("5.2.1.1", "max-age=0", FRESH, "Age: 1", requests=[{}, {"Cache-Control": "max-age=0"}]),
+    fetched_again("5.2.1.3", "min-fresh that is not met", FRESH, "Age: 50", requests=[{}, {"Cache-Control": "min-fresh=60"}]),
+    stored("5.2.1.3", "min-fresh that is met", FRESH, "Age: 50", requests=[{}, {"Cache-Control": "min-fresh=30"}]),
+    stored("5.2.1.2", "staleness within max-stale", FRESH, "Age: 150", 'ETag: "x"', requests=[{}, {"Cache-Control": "max-stale=100"}]),
+    fetched_again("5.2.1.2", "staleness beyond max-stale", FRESH, "Age: 250", 'ETag: "x"', requests=[{}, {"Cache-Control": "max-stale=100"}]),
+    stored("5.2.1.2", "max-stale without a value: any", FRESH, "Age: 250", 'ETag: "x"', requests=[{}, {"Cache-Control": "max-stale"}]),
     *(
-        fetched_again("4.2.4", f"{directive} forbids stale answers", f"Cache-Control: {directive}", "Age: 150", 'ETag: "x"', asks=[{}, {"Cache-Control": "max-stale"}])
+        fetched_again("4.2.4", f"{directive} forbids stale responses", f"Cache-Control: {directive}", "Age: 150", 'ETag: "x"', requests=[{}, {"Cache-Control": "max-stale"}])
         for directive in ("max-age=100, must-revalidate", "max-age=100, proxy-revalidate", "s-maxage=100", "max-age=100, no-cache")
     ),
-    Case("5.2.1.7", "only-if-cached: 504 when nothing is stored", [FRESH], asks=[{"Cache-Control": "only-if-cached"}], fetched=0, last=504),
-    stored("5.2.1.7", "and what is stored otherwise", FRESH, asks=[{}, {"Cache-Control": "only-if-cached"}]),
-    stored("5.2.1.7", "only-if-cached: 504 when the entry needs validation", FRESH, "Age: 150", 'ETag: "x"', asks=[{}, {"Cache-Control": "only-if-cached"}], last=504),
-    stored("5.2.1.7", "only-if-cached does not start a refresh", "Cache-Control: max-age=10, stale-while-revalidate=100", "Age: 20", asks=[{}, {"Cache-Control": "only-if-cached"}]),
-    fetched_again("5.4", "Pragma: no-cache where there is no Cache-Control", FRESH, asks=[{}, {"Pragma": "no-cache"}]),
-    stored("5.4", "and not where there is one", FRESH, asks=[{}, {"Pragma": "no-cache", "Cache-Control": "max-age=99"}]),
+    Case("5.2.1.7", "only-if-cached: 504 when nothing is stored", [FRESH], requests=[{"Cache-Control": "only-if-cached"}], fetched=0, last_status=504),
+    stored("5.2.1.7", "only-if-cached returns a fresh entry", FRESH, requests=[{}, {"Cache-Control": "only-if-cached"}]),
+    stored("5.2.1.7", "only-if-cached: 504 when the entry needs validation", FRESH, "Age: 150", 'ETag: "x"', requests=[{}, {"Cache-Control": "only-if-cached"}], last_status=504),
+    stored("5.2.1.7", "only-if-cached does not start a refresh", "Cache-Control: max-age=10, stale-while-revalidate=100", "Age: 20", requests=[{}, {"Cache-Control": "only-if-cached"}]),
+    fetched_again("5.4", "Pragma: no-cache where there is no Cache-Control", FRESH, requests=[{}, {"Pragma": "no-cache"}]),
+    stored("5.4", "Pragma is ignored if Cache-Control is present", FRESH, requests=[{}, {"Pragma": "no-cache", "Cache-Control": "max-age=99"}]),
     # --- 4.1: Vary ---
-    stored("4.1", "the fields Vary names match", FRESH, "Vary: X-A", asks=[{"X-A": "1"}, {"X-A": "1"}]),
-    fetched_again("4.1", "they do not match", FRESH, "Vary: X-A", asks=[{"X-A": "1"}, {"X-A": "2"}]),
-    fetched_again("4.1", "absent matches absent only", FRESH, "Vary: X-A", asks=[{}, {"X-A": "1"}]),
-    fetched_again("4.1", "absent is not empty", FRESH, "Vary: X-A", asks=[{}, {"X-A": ""}]),
+    stored("4.1", "the fields Vary names match", FRESH, "Vary: X-A", requests=[{"X-A": "1"}, {"X-A": "1"}]),
+    fetched_again("4.1", "a header named in Vary differs", FRESH, "Vary: X-A", requests=[{"X-A": "1"}, {"X-A": "2"}]),
+    fetched_again("4.1", "absent matches absent only", FRESH, "Vary: X-A", requests=[{}, {"X-A": "1"}]),
+    fetched_again("4.1", "absent is not empty", FRESH, "Vary: X-A", requests=[{}, {"X-A": ""}]),
     fetched_again("4.1", "Vary: * never matches", FRESH, "Vary: *"),
-    fetched_again("4.1", "also among others", FRESH, "Vary: X-A, *"),
-    stored("4.1", "names of fields have no letter case", FRESH, "vary: x-a", asks=[{"X-A": "1"}, {"x-A": "1"}]),
-    stored("4.1", "other fields do not matter", FRESH, "Vary: X-A", asks=[{"X-B": "1"}, {"X-B": "2"}]),
-    fetched_again("4.1", "every field that is named must match", FRESH, "Vary: X-A", "Vary: X-B", asks=[{"X-A": "1", "X-B": "1"}, {"X-A": "1", "X-B": "2"}]),
+    fetched_again("4.1", "* in a Vary list never matches", FRESH, "Vary: X-A, *"),
+    stored("4.1", "header names are case-insensitive", FRESH, "vary: x-a", requests=[{"X-A": "1"}, {"x-A": "1"}]),
+    stored("4.1", "other fields do not matter", FRESH, "Vary: X-A", requests=[{"X-B": "1"}, {"X-B": "2"}]),
+    fetched_again("4.1", "every field that is named must match", FRESH, "Vary: X-A", "Vary: X-B", requests=[{"X-A": "1", "X-B": "1"}, {"X-A": "1", "X-B": "2"}]),
     # --- 4.3: validation by the client ---
-    stored("4.3.2", "If-None-Match that matches", FRESH, 'ETag: "x"', asks=[{}, {"If-None-Match": '"x"'}], last=304),
-    stored("4.3.2", "a list of tags", FRESH, 'ETag: "x"', asks=[{}, {"If-None-Match": '"a", "x"'}], last=304),
-    stored("RFC 9110, 13.1.2", "the comparison is weak", FRESH, 'ETag: W/"x"', asks=[{}, {"If-None-Match": '"x"'}], last=304),
-    stored("RFC 9110, 13.1.2", "* matches whatever is there", FRESH, 'ETag: "x"', asks=[{}, {"If-None-Match": "*"}], last=304),
-    stored("4.3.2", "If-None-Match that does not", FRESH, 'ETag: "x"', asks=[{}, {"If-None-Match": '"y"'}]),
-    stored("4.3.2", "If-Modified-Since not before Last-Modified", FRESH, f"Last-Modified: {date(-100)}", asks=[{}, {"If-Modified-Since": date(-100)}], last=304),
-    stored("4.3.2", "and before it", FRESH, f"Last-Modified: {date(-100)}", asks=[{}, {"If-Modified-Since": date(-101)}]),
-    stored("RFC 9110, 13.1.3", "If-None-Match makes it ignored", FRESH, 'ETag: "x"', f"Last-Modified: {date(-100)}", asks=[{}, {"If-None-Match": '"y"', "If-Modified-Since": date(0)}]),
-    stored("RFC 9110, 13.1.3", "one that is no date is ignored", FRESH, f"Last-Modified: {date(-100)}", asks=[{}, {"If-Modified-Since": "yesterday"}]),
+    stored("4.3.2", "If-None-Match that matches", FRESH, 'ETag: "x"', requests=[{}, {"If-None-Match": '"x"'}], last_status=304),
+    stored("4.3.2", "a list of tags", FRESH, 'ETag: "x"', requests=[{}, {"If-None-Match": '"a", "x"'}], last_status=304),
+    stored("RFC 9110, 13.1.2", "the comparison is weak", FRESH, 'ETag: W/"x"', requests=[{}, {"If-None-Match": '"x"'}], last_status=304),
+    stored("RFC 9110, 13.1.2", "* matches any stored response", FRESH, 'ETag: "x"', requests=[{}, {"If-None-Match": "*"}], last_status=304),
+    stored("4.3.2", "If-None-Match that does not match", FRESH, 'ETag: "x"', requests=[{}, {"If-None-Match": '"y"'}]),
+    stored("4.3.2", "If-Modified-Since not before Last-Modified", FRESH, f"Last-Modified: {date(-100)}", requests=[{}, {"If-Modified-Since": date(-100)}], last_status=304),
+    stored("4.3.2", "If-Modified-Since before Last-Modified", FRESH, f"Last-Modified: {date(-100)}", requests=[{}, {"If-Modified-Since": date(-101)}]),
+    stored("RFC 9110, 13.1.3", "If-None-Match overrides If-Modified-Since", FRESH, 'ETag: "x"', f"Last-Modified: {date(-100)}", requests=[{}, {"If-None-Match": '"y"', "If-Modified-Since": date(0)}]),
+    stored("RFC 9110, 13.1.3", "an invalid If-Modified-Since is ignored", FRESH, f"Last-Modified: {date(-100)}", requests=[{}, {"If-Modified-Since": "yesterday"}]),
     fetched_again("5.3", "the year 70 is 1970", "Expires: Thu, 01-Jan-70 00:00:01 GMT"),
     stored("5.3", "the year 69 is 2069", "Expires: Tuesday, 01-Jan-69 00:00:01 GMT"),
-    stored("RFC 9110, 5.6.7", "dates in the form of RFC 850", FRESH, "Last-Modified: Sunday, 06-Nov-94 08:49:37 GMT", asks=[{}, {"If-Modified-Since": "Sun, 06 Nov 1994 08:49:37 GMT"}], last=304),
-    stored("RFC 9110, 5.6.7", "and of asctime", FRESH, "Last-Modified: Sun Nov  6 08:49:37 1994", asks=[{}, {"If-Modified-Since": "Sun, 06 Nov 1994 08:49:37 GMT"}], last=304),
-    stored("RFC 9110, 15.4.5", "304 has the fields a cache needs", FRESH, 'ETag: "x"', "Content-Type: text/plain", asks=[{}, {"If-None-Match": '"x"'}], last=304, fields={"ETag": '"x"', "Cache-Control": "max-age=100", "Content-Type": None}),
+    stored("RFC 9110, 5.6.7", "dates in the form of RFC 850", FRESH, "Last-Modified: Sunday, 06-Nov-94 08:49:37 GMT", requests=[{}, {"If-Modified-Since": "Sun, 06 Nov 1994 08:49:37 GMT"}], last_status=304),
+    stored("RFC 9110, 5.6.7", "dates in asctime format", FRESH, "Last-Modified: Sun Nov  6 08:49:37 1994", requests=[{}, {"If-Modified-Since": "Sun, 06 Nov 1994 08:49:37 GMT"}], last_status=304),
+    stored("RFC 9110, 15.4.5", "304 has the fields a cache needs", FRESH, 'ETag: "x"', "Content-Type: text/plain", requests=[{}, {"If-None-Match": '"x"'}], last_status=304, fields={"ETag": '"x"', "Cache-Control": "max-age=100", "Content-Type": None}),
     # --- RFC 9110, 14: ranges ---
-    stored("RFC 9110, 14.2", "a range of what is stored", FRESH, asks=[{}, {"Range": "bytes=1-2"}], last=206, fields={"Content-Range": "bytes 1-2/4", "Content-Length": "2"}),
-    stored("RFC 9110, 14.1.2", "to the end", FRESH, asks=[{}, {"Range": "bytes=2-"}], last=206, fields={"Content-Range": "bytes 2-3/4"}),
-    stored("RFC 9110, 14.1.2", "the last bytes", FRESH, asks=[{}, {"Range": "bytes=-3"}], last=206, fields={"Content-Range": "bytes 1-3/4"}),
-    stored("RFC 9110, 14.1.2", "more of the last than there are", FRESH, asks=[{}, {"Range": "bytes=-99"}], last=206, fields={"Content-Range": "bytes 0-3/4"}),
-    stored("RFC 9110, 14.1.2", "an end beyond the end", FRESH, asks=[{}, {"Range": "bytes=1-99"}], last=206, fields={"Content-Range": "bytes 1-3/4"}),
-    stored("RFC 9110, 15.5.17", "a beginning beyond the end", FRESH, asks=[{}, {"Range": "bytes=4-"}], last=416, fields={"Content-Range": "bytes */4"}),
-    stored("RFC 9110, 14.2", "several ranges may be ignored", FRESH, asks=[{}, {"Range": "bytes=0-1,2-3"}]),
-    stored("RFC 9110, 14.2", "another unit is ignored", FRESH, asks=[{}, {"Range": "lines=0-1"}]),
-    stored("RFC 9110, 14.1.1", "an end before the beginning is no range", FRESH, asks=[{}, {"Range": "bytes=3-1"}]),
-    stored("RFC 9110, 13.1.5", "If-Range that holds", FRESH, 'ETag: "x"', asks=[{}, {"Range": "bytes=0-0", "If-Range": '"x"'}], last=206),
-    stored("RFC 9110, 13.1.5", "If-Range that does not: all of it", FRESH, 'ETag: "x"', asks=[{}, {"Range": "bytes=0-0", "If-Range": '"y"'}]),
-    stored("RFC 9110, 13.1.5", "a date that starts with W is not a weak tag", FRESH, "Last-Modified: Wed, 03 Jan 2024 00:00:00 GMT", asks=[{}, {"Range": "bytes=0-0", "If-Range": "Wed, 03 Jan 2024 00:00:00 GMT"}], last=206),
-    stored("RFC 9110, 13.1.5", "a weak tag never holds", FRESH, 'ETag: W/"x"', asks=[{}, {"Range": "bytes=0-0", "If-Range": 'W/"x"'}]),
-    stored("RFC 9110, 13.2.2", "If-None-Match comes before Range", FRESH, 'ETag: "x"', asks=[{}, {"Range": "bytes=0-0", "If-None-Match": '"x"'}], last=304),
-    # --- 4, 5.1: what is answered ---
-    stored("4", "a HEAD is answered by a stored GET", FRESH, asks=[{}, {":method": "HEAD"}], fields={"Content-Length": "4"}),
-    fetched_again("4", "and stores nothing itself", FRESH, asks=[{":method": "HEAD"}, {}]),
+    stored("RFC 9110, 14.2", "a range of a stored body", FRESH, requests=[{}, {"Range": "bytes=1-2"}], last_status=206, fields={"Content-Range": "bytes 1-2/4", "Content-Length": "2"}),
+    stored("RFC 9110, 14.1.2", "an open-ended range", FRESH, requests=[{}, {"Range": "bytes=2-"}], last_status=206, fields={"Content-Range": "bytes 2-3/4"}),
+    stored("RFC 9110, 14.1.2", "a suffix range", FRESH, requests=[{}, {"Range": "bytes=-3"}], last_status=206, fields={"Content-Range": "bytes 1-3/4"}),
+    stored("RFC 9110, 14.1.2", "a suffix range longer than the body", FRESH, requests=[{}, {"Range": "bytes=-99"}], last_status=206, fields={"Content-Range": "bytes 0-3/4"}),
+    stored("RFC 9110, 14.1.2", "a range that ends after the body", FRESH, requests=[{}, {"Range": "bytes=1-99"}], last_status=206, fields={"Content-Range": "bytes 1-3/4"}),
+    stored("RFC 9110, 15.5.17", "a range that starts after the body", FRESH, requests=[{}, {"Range": "bytes=4-"}], last_status=416, fields={"Content-Range": "bytes */4"}),
+    stored("RFC 9110, 14.2", "several ranges may be ignored", FRESH, requests=[{}, {"Range": "bytes=0-1,2-3"}]),
+    stored("RFC 9110, 14.2", "another unit is ignored", FRESH, requests=[{}, {"Range": "lines=0-1"}]),
+    stored("RFC 9110, 14.1.1", "a reversed range is ignored", FRESH, requests=[{}, {"Range": "bytes=3-1"}]),
+    stored("RFC 9110, 13.1.5", "a matching If-Range returns the range", FRESH, 'ETag: "x"', requests=[{}, {"Range": "bytes=0-0", "If-Range": '"x"'}], last_status=206),
+    stored("RFC 9110, 13.1.5", "a mismatching If-Range returns the whole body", FRESH, 'ETag: "x"', requests=[{}, {"Range": "bytes=0-0", "If-Range": '"y"'}]),
+    stored("RFC 9110, 13.1.5", "a date that starts with W is not a weak tag", FRESH, "Last-Modified: Wed, 03 Jan 2024 00:00:00 GMT", requests=[{}, {"Range": "bytes=0-0", "If-Range": "Wed, 03 Jan 2024 00:00:00 GMT"}], last_status=206),
+    stored("RFC 9110, 13.1.5", "a weak tag never matches If-Range", FRESH, 'ETag: W/"x"', requests=[{}, {"Range": "bytes=0-0", "If-Range": 'W/"x"'}]),
+    stored("RFC 9110, 13.2.2", "If-None-Match comes before Range", FRESH, 'ETag: "x"', requests=[{}, {"Range": "bytes=0-0", "If-None-Match": '"x"'}], last_status=304),
+    # --- 4, 5.1: responses from the cache ---
+    stored("4", "HEAD is served from a stored GET", FRESH, requests=[{}, {":method": "HEAD"}], fields={"Content-Length": "4"}),
+    fetched_again("4", "a response to HEAD is not stored", FRESH, requests=[{":method": "HEAD"}, {}]),
     stored("4", "Age is generated", FRESH, "Age: 42", fields={"Cache-Control": "max-age=100"}),
-    fetched_again("4", "a query makes another URI", FRESH, asks=[{}, {":query": "?x=1"}]),
-    stored("7.3", "Set-Cookie is for one", FRESH, "Set-Cookie: a=b", fetched=2),
+    fetched_again("4", "a query makes another URI", FRESH, requests=[{}, {":query": "?x=1"}]),
+    stored("7.3", "a response with Set-Cookie is not shared", FRESH, "Set-Cookie: a=b", fetched=2),
     # --- RFC 9213 ---
     stored("RFC 9213, 2.2", "CDN-Cache-Control wins over Cache-Control", "Cache-Control: no-store", "CDN-Cache-Control: max-age=100"),
-    fetched_again("RFC 9213, 2.2", "also when it forbids", FRESH, "CDN-Cache-Control: no-store"),
-    stored("RFC 9213, 2.2", "and over Expires", f"Expires: {date(-5)}", "CDN-Cache-Control: max-age=100"),
-    stored("RFC 9213, 2.1", "one that cannot be read is ignored", FRESH, "CDN-Cache-Control: max-age=x"),
+    fetched_again("RFC 9213, 2.2", "CDN-Cache-Control can forbid storing", FRESH, "CDN-Cache-Control: no-store"),
+    stored("RFC 9213, 2.2", "CDN-Cache-Control wins over Expires", f"Expires: {date(-5)}", "CDN-Cache-Control: max-age=100"),
+    stored("RFC 9213, 2.1", "an invalid CDN-Cache-Control is ignored", FRESH, "CDN-Cache-Control: max-age=x"),
     # --- RFC 5861 ---
-    fetched_again("RFC 5861, 3", "the first request past its time brings a new one", "Cache-Control: max-age=10, stale-while-revalidate=100", "Age: 20"),
-    fetched_again("RFC 5861, 3", "past that as well it must be asked", "Cache-Control: max-age=10, stale-while-revalidate=10", "Age: 30", 'ETag: "x"'),
+    fetched_again("RFC 5861, 3", "the first request after expiry refreshes the entry", "Cache-Control: max-age=10, stale-while-revalidate=100", "Age: 20"),
+    fetched_again("RFC 5861, 3", "revalidated after the stale-while-revalidate window", "Cache-Control: max-age=10, stale-while-revalidate=10", "Age: 30", 'ETag: "x"'),
     # --- RFC 9211 ---
     stored("RFC 9211, 2.2", "a hit", FRESH, fields={"Cache-Status": "fastcore; hit; ttl=*"}),
-    Case("RFC 9211, 2.3", "fwd=uri-miss and stored", [FRESH], asks=[{}], fields={"Cache-Status": "fastcore; fwd=uri-miss; stored"}),
-    fetched_again("RFC 9211, 2.3", "fwd=vary-miss", FRESH, "Vary: X-A", asks=[{"X-A": "1"}, {"X-A": "2"}], fields={"Cache-Status": "fastcore; fwd=vary-miss; stored"}),
-    fetched_again("RFC 9211, 2.3", "fwd=request", FRESH, asks=[{}, {"Cache-Control": "no-cache"}], fields={"Cache-Status": "fastcore; fwd=request; *"}),
+    Case("RFC 9211, 2.3", "fwd=uri-miss and stored", [FRESH], requests=[{}], fields={"Cache-Status": "fastcore; fwd=uri-miss; stored"}),
+    fetched_again("RFC 9211, 2.3", "fwd=vary-miss", FRESH, "Vary: X-A", requests=[{"X-A": "1"}, {"X-A": "2"}], fields={"Cache-Status": "fastcore; fwd=vary-miss; stored"}),
+    fetched_again("RFC 9211, 2.3", "fwd=request", FRESH, requests=[{}, {"Cache-Control": "no-cache"}], fields={"Cache-Status": "fastcore; fwd=request; *"}),
     fetched_again("RFC 9211, 2.3", "fwd=stale, with the status", FRESH, "Age: 100", 'ETag: "x"', fields={"Cache-Status": "fastcore; fwd=stale; fwd-status=200; stored"}),
     fetched_again("RFC 9211, 2.3", "fwd=method", FRESH, method="DELETE", fields={"Cache-Status": "fastcore; fwd=method"}),
 ]  # fmt: skip
@@ -233,31 +233,31 @@ CASES = [
 
 @pytest.fixture(scope="module")
 def origin() -> Iterator[tuple[RawUpstream, dict[str, bytes], list[str]]]:
-    answers: dict[str, bytes] = {}
-    asked: list[str] = []
+    responses: dict[str, bytes] = {}
+    requested_paths: list[str] = []
 
     def serve(wire: Wire) -> None:
         while True:
             request = wire.read_request()
             path = request.target.partition("?")[0]
-            asked.append(path)
-            answer = answers[path]
-            wire.send(answer if not request.start.startswith("HEAD") else answer[: answer.index(b"\r\n\r\n") + 4])
+            requested_paths.append(path)
+            response = responses[path]
+            wire.send(response if not request.start.startswith("HEAD") else response[: response.index(b"\r\n\r\n") + 4])
 
-    made = RawUpstream().serve(serve)
-    yield made, answers, asked
-    made.close()
+    upstream = RawUpstream().serve(serve)
+    yield upstream, responses, requested_paths
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], origin: Any) -> Gateway:
-    return one_gateway(
+def gateway(start_shared_gateway: Callable[..., Gateway], origin: Any) -> Gateway:
+    return start_shared_gateway(
         f'upstreams: {{u: {{targets: ["{origin[0].address}"]}}}}\n'
         f"routes: [{{path: /, upstream: u, cache: {{heuristic_max: 1d}}}}]\n"
     )
 
 
-def ask(gateway: Gateway, path: str, method: str, fields: dict[str, str]) -> Message:
+def fetch(gateway: Gateway, path: str, method: str, fields: dict[str, str]) -> Message:
     method = fields.get(":method", method)
     lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items() if name[0] != ":")
     length = "Content-Length: 0\r\n" if method in ("PUT", "DELETE") else ""
@@ -266,25 +266,25 @@ def ask(gateway: Gateway, path: str, method: str, fields: dict[str, str]) -> Mes
         return wire.read_response(method)
 
 
-def test_there_are_as_many_as_we_say() -> None:
+def test_conformance_suite_has_at_least_150_cases() -> None:
     assert len(CASES) >= 150
 
 
-@pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.section}: {case.says}")
-def test_a_sentence(gateway: Gateway, origin: Any, case: Case) -> None:
-    _, answers, asked = origin
+@pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.section}: {case.description}")
+def test_cache_follows_rfc_requirement(gateway: Gateway, origin: Any, case: Case) -> None:
+    _, responses, requested_paths = origin
     path = f"/{CASES.index(case)}"
     now = time()
-    lines = dated("".join(f"{line}\r\n" for line in case.answer), now)
-    answers[path] = f"HTTP/1.1 {case.status} X\r\n{lines}Content-Length: 4\r\n\r\nbody".encode()
-    for fields in case.asks:
-        answer = ask(gateway, path, case.method, {name: dated(value, now) for name, value in fields.items()})
-    assert asked.count(path) == case.fetched
-    assert answer.status == (case.last or 200)
-    for name, wanted in case.fields.items():
-        got = answer[name]
-        if wanted and wanted.endswith("*"):
-            assert got is not None
-            assert got.startswith(wanted[:-1])
+    lines = expand_dates("".join(f"{line}\r\n" for line in case.response_headers), now)
+    responses[path] = f"HTTP/1.1 {case.status} X\r\n{lines}Content-Length: 4\r\n\r\nbody".encode()
+    for fields in case.requests:
+        response = fetch(gateway, path, case.method, {name: expand_dates(value, now) for name, value in fields.items()})
+    assert requested_paths.count(path) == case.fetched
+    assert response.status == (case.last_status or 200)
+    for name, expected in case.fields.items():
+        actual = response[name]
+        if expected and expected.endswith("*"):
+            assert actual is not None
+            assert actual.startswith(expected[:-1])
         else:
-            assert got == wanted
+            assert actual == expected

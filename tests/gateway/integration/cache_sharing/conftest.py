@@ -10,9 +10,9 @@ from tests.support.gateway.process import Gateway
 
 @pytest.fixture(scope="module")
 def shared_origin() -> Iterator[Origin]:
-    made = Origin()
-    yield made
-    for server in made.servers.values():
+    shared_origin = Origin()
+    yield shared_origin
+    for server in shared_origin.servers.values():
         server.close()
 
 
@@ -23,8 +23,8 @@ def origin(shared_origin: Origin) -> Origin:
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], shared_origin: Origin) -> Gateway:
-    return one_gateway(shared_origin.settings())
+def gateway(start_shared_gateway: Callable[..., Gateway], shared_origin: Origin) -> Gateway:
+    return start_shared_gateway(shared_origin.settings())
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from tests.support.http1 import Message, Wire, build_response
 from tests.support.tokens import AUDIENCE, ISSUER, SECRET, token
 from tests.support.waiting import eventually
 
-# --- variants ---------------------------------------------------------------------------------------------------------
+# --- Variants ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("control", ["s-maxage=600", "max-age=600, must-revalidate"])
@@ -142,7 +142,7 @@ def test_hit_uses_request_id_of_trusted_proxy(site: Site) -> None:
     assert (is_hit(response), response["X-Id"]) == (True, "mine")
 
 
-# --- keys -------------------------------------------------------------------------------------------------------------
+# --- Keys -------------------------------------------------------------------------------------------------------------
 
 
 def test_routes_for_one_url_do_not_share_entries(site: Site) -> None:
@@ -222,7 +222,7 @@ def test_purge_works_after_reload_makes_parameter_an_api_key(
     assert not site.hits("/x?code=1")
 
 
-# --- access checks and personal responses -----------------------------------------------------------------------------
+# --- Access checks and personal responses -----------------------------------------------------------------------------
 
 
 def test_request_hook_runs_before_lookup(site: Site, origin: Origin) -> None:
@@ -326,7 +326,7 @@ def test_valid_cdn_cache_control_overrides_cache_control(site: Site, origin: Ori
     assert site.hits("/x") == stored
 
 
-# --- purging ----------------------------------------------------------------------------------------------------------
+# --- Purging ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("number", [0, 7, 99, 199])
@@ -429,9 +429,9 @@ def test_purge_accepts_equivalent_spelling(site: Site, target: str, url: str) ->
     assert not site.hits(target)
 
 
-@pytest.mark.parametrize("what", [{"url": "http://a.test/x\n"}, {"url": "http://a.test/x "}, {"tag": "a\r\nb"}])
-def test_purge_with_stray_whitespace_is_rejected(site: Site, what: dict[str, str]) -> None:
-    assert post(site.gateway, "/cache/purge", **what)[0] == 400
+@pytest.mark.parametrize("selector", [{"url": "http://a.test/x\n"}, {"url": "http://a.test/x "}, {"tag": "a\r\nb"}])
+def test_purge_with_stray_whitespace_is_rejected(site: Site, selector: dict[str, str]) -> None:
+    assert post(site.gateway, "/cache/purge", **selector)[0] == 400
 
 
 @pytest.mark.parametrize("by", ["purge", "POST"])
@@ -478,7 +478,7 @@ def test_purged_entry_is_not_served_when_upstream_fails(site: Site, origin: Orig
     assert received[0].status == 503
 
 
-# --- slow downloads ---------------------------------------------------------------------------------------------------
+# --- Slow downloads ---------------------------------------------------------------------------------------------------
 
 #: More than the kernel's socket buffers hold.
 LARGE = 7_000_000

@@ -1,4 +1,4 @@
-"""The status page in a real browser: what it says is what the gateway says."""
+"""The gateway's status page, tested in a real browser."""
 
 import contextlib
 from collections.abc import Callable, Iterator
@@ -16,8 +16,8 @@ from tests.support.waiting import eventually
 SETTINGS = """\
 upstreams:
   good: {{targets: ["{address}"], adaptive: true}}
-  dead: {{targets: ["127.0.0.1:{none}"], breaker: {{failures: 1}}}}
-redis: {{url: "redis://127.0.0.1:{none}/0"}}
+  dead: {{targets: ["127.0.0.1:{closed_port}"], breaker: {{failures: 1}}}}
+redis: {{url: "redis://127.0.0.1:{closed_port}/0"}}
 rate_limits:
   few: {{rate: 1, period: 60s, by: [ip]}}
   far: {{rate: 5, period: 60s, shared: true}}
@@ -44,10 +44,10 @@ def rows(browser: Browser, section: str) -> list[list[str]]:
 @pytest.fixture
 def gateway(start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]) -> Gateway:
     upstream = make_upstream().serve(respond_ok_forever)
-    (none,) = free_ports(1)
-    made = start_gateway(SETTINGS.format(address=upstream.address, none=none))
-    assert [made.request(get(path)).status for path in ("/", "/", "/broken")] == [200, 429, 502]
-    return made
+    (closed_port,) = free_ports(1)
+    gateway = start_gateway(SETTINGS.format(address=upstream.address, closed_port=closed_port))
+    assert [gateway.request(get(path)).status for path in ("/", "/", "/broken")] == [200, 429, 502]
+    return gateway
 
 
 def test_overview_shows_upstreams_routes_and_limits(gateway: Gateway, browser: Browser) -> None:

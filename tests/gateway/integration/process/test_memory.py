@@ -1,7 +1,7 @@
-"""What the gateway's memory does under large bodies, many idle connections, and connections that come and go.
+"""Memory use with large bodies, many idle connections and connection churn.
 
-Figures are anonymous resident memory of the one worker, which holds everything but the shared metrics region.
-FASTCORE_TEST_TRANSFER_MB is the size of each large body (256; 1024 is the promise's own measure).
+The tests measure the single worker's anonymous resident memory, which excludes only the shared metrics region.
+FASTCORE_TEST_TRANSFER_MB sets the size of each large body (default 256; a full run uses 1024).
 """
 
 import contextlib
@@ -21,7 +21,7 @@ MB = 1 << 20
 SIZE = int(os.environ.get("FASTCORE_TEST_TRANSFER_MB", "256")) * MB
 GROWTH_MAX = 4 * MB
 PER_CONNECTION_MAX = 2048
-LEFT_OVER_MAX = 2 * MB
+LEAK_MAX = 2 * MB
 BURST = 8 * MB
 
 pytestmark = pytest.mark.skipif(ASAN, reason="the sanitizer's own memory would be measured")
@@ -29,21 +29,21 @@ pytestmark = pytest.mark.skipif(ASAN, reason="the sanitizer's own memory would b
 
 @pytest.fixture(scope="module")
 def bulk() -> Iterator[RawUpstream]:
-    made = RawUpstream()
-    yield made
-    made.close()
+    upstream = RawUpstream()
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
 def small() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(respond_ok_forever)
-    yield made
-    made.close()
+    upstream = RawUpstream().serve(respond_ok_forever)
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], bulk: RawUpstream, small: RawUpstream) -> Gateway:
-    made = one_gateway(
+def gateway(start_shared_gateway: Callable[..., Gateway], bulk: RawUpstream, small: RawUpstream) -> Gateway:
+    gateway = start_shared_gateway(
         f"""
 limits: {{body_bytes: 0, connections: 20000}}
 timeouts: {{idle: 10m, header: 10m}}
@@ -56,26 +56,26 @@ routes:
 """
     )
     for _ in range(50):
-        assert made.request(get()).body == b"ok"
-    return made
+        assert gateway.request(get()).body == b"ok"
+    return gateway
 
 
-class Discarding(Wire):
-    """Counts what comes instead of keeping it, and takes it in bursts with pauses between."""
+class BurstReader(Wire):
+    """A connection that reads in bursts with pauses and discards the data."""
 
-    def drink(self, size: int) -> None:
-        pause, scrap = threading.Event(), bytearray(MB)
+    def discard(self, size: int) -> None:
+        pause, buffer = threading.Event(), bytearray(MB)
         while size:
             burst = min(size, BURST)
             size -= burst
             while burst:
-                got = self.sock.recv_into(scrap, min(burst, len(scrap)))
-                assert got, "cut"
-                burst -= got
+                received = self.sock.recv_into(buffer, min(burst, len(buffer)))
+                assert received, "the connection closed early"
+                burst -= received
             pause.wait(0.01)
 
 
-def pour(wire: Wire, size: int) -> None:
+def send_bytes(wire: Wire, size: int) -> None:
     block = memoryview(bytes(range(256)) * 4096)
     while size:
         part = block[: min(size, len(block))]
@@ -83,16 +83,16 @@ def pour(wire: Wire, size: int) -> None:
         size -= len(part)
 
 
-class Watched:
-    """The largest figure while other clients are served as well."""
+class MemoryMonitor:
+    """Tracks the worker's peak memory while sending requests on another connection."""
 
     def __init__(self, gateway: Gateway):
         self.gateway, self.worker = gateway, gateway.worker
         self.before = self.peak = gateway.resident(self.worker)
         self.served = 0
 
-    def until(self, done: threading.Thread) -> int:
-        """How much the worker had grown at its largest."""
+    def peak_growth_until(self, done: threading.Thread) -> int:
+        """Sample until the thread `done` exits, and return the peak growth in bytes."""
         with self.gateway.connect() as other:
             while done.is_alive():
                 other.send(get())
@@ -104,7 +104,7 @@ class Watched:
 
 
 @pytest.mark.parametrize("framing", ["length", "chunked", "close"])
-def test_download_to_a_client_that_reads_in_bursts(gateway: Gateway, bulk: RawUpstream, framing: str) -> None:
+def test_memory_is_bounded_during_download_to_slow_client(gateway: Gateway, bulk: RawUpstream, framing: str) -> None:
     size = SIZE if framing == "length" else SIZE // 4
     head = f"Content-Length: {size}\r\n" if framing == "length" else ""
     chunk = b"%x\r\n" % MB + bytes(MB) + b"\r\n"
@@ -119,87 +119,87 @@ def test_download_to_a_client_that_reads_in_bursts(gateway: Gateway, bulk: RawUp
                 target.send(b"0\r\n\r\n")
             else:
                 target.send(f"HTTP/1.1 200 OK\r\n{head}\r\n".encode())
-                pour(target, size)
+                send_bytes(target, size)
 
     def consume() -> None:
         with gateway.connect() as client:
             client.send(get("/bulk", version="1.1" if framing == "length" else "1.0"))
             client.read_head()
-            reader = Discarding(client.sock)
-            reader.drink(size - (len(client.received) - client.received.index(b"\r\n\r\n") - 4))
+            reader = BurstReader(client.sock)
+            reader.discard(size - (len(client.received) - client.received.index(b"\r\n\r\n") - 4))
             finished.append(True)
 
     finished: list[bool] = []
     threads = [threading.Thread(target=target, daemon=True) for target in (produce, consume)]
-    watched = Watched(gateway)
+    monitor = MemoryMonitor(gateway)
     for thread in threads:
         thread.start()
-    growth = watched.until(threads[1])
+    growth = monitor.peak_growth_until(threads[1])
     threads[0].join(SECONDS)
     assert finished
     assert growth < GROWTH_MAX, f"{growth / MB:.1f} MB for {size / MB:.0f} MB"
-    assert watched.served, "nobody else was served meanwhile"
+    assert monitor.served, "other clients must be served during the transfer"
 
 
-def test_upload_to_a_target_that_reads_in_bursts(gateway: Gateway, bulk: RawUpstream) -> None:
-    answered: list[int] = []
+def test_memory_is_bounded_during_upload_to_slow_target(gateway: Gateway, bulk: RawUpstream) -> None:
+    statuses: list[int] = []
 
     def consume() -> None:
         with bulk.accept() as target:
             head = target.read_head()
             assert head["content-length"] == str(SIZE)
             already = len(target.received) - target.received.index(b"\r\n\r\n") - 4
-            Discarding(target.sock).drink(SIZE - already)
+            BurstReader(target.sock).discard(SIZE - already)
             target.send(b"HTTP/1.1 204 No Content\r\n\r\n")
 
     def produce() -> None:
         with gateway.connect() as client:
             client.send(f"PUT /bulk HTTP/1.1\r\nHost: a\r\nContent-Length: {SIZE}\r\n\r\n".encode())
-            pour(client, SIZE)
-            answered.append(client.read_response().status)
+            send_bytes(client, SIZE)
+            statuses.append(client.read_response().status)
 
     threads = [threading.Thread(target=target, daemon=True) for target in (consume, produce)]
-    watched = Watched(gateway)
+    monitor = MemoryMonitor(gateway)
     for thread in threads:
         thread.start()
-    growth = watched.until(threads[1])
+    growth = monitor.peak_growth_until(threads[1])
     threads[0].join(SECONDS)
-    assert answered == [204]
+    assert statuses == [204]
     assert growth < GROWTH_MAX, f"{growth / MB:.1f} MB for {SIZE / MB:.0f} MB"
-    assert watched.served, "nobody else was served meanwhile"
+    assert monitor.served, "other clients must be served during the transfer"
 
 
 @pytest.mark.full
-def test_idle_connections_are_cheap(gateway: Gateway) -> None:
-    """10,000, or what the descriptor limit allows (at least 2,000): each has had an answer and waits for more."""
+def test_idle_connection_uses_less_than_2_kib(gateway: Gateway) -> None:
+    """Uses 10,000 keep-alive connections, or as many as the descriptor limit allows (at least 2,000)."""
     limit, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = 10_000 if hard == resource.RLIM_INFINITY else min(10_000, hard * 3 // 4 - 1_000)
-    if wanted < 2_000:
+    count = 10_000 if hard == resource.RLIM_INFINITY else min(10_000, hard * 3 // 4 - 1_000)
+    if count < 2_000:
         pytest.skip(f"the descriptor limit is {hard}")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(limit, wanted + 1_000), hard))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(limit, count + 1_000), hard))
     worker = gateway.worker
     before = gateway.resident(worker)
     with contextlib.ExitStack() as held:
-        clients = [held.enter_context(gateway.connect()) for _ in range(wanted)]
+        clients = [held.enter_context(gateway.connect()) for _ in range(count)]
         for client in clients:
             client.send(get())
             assert client.read_response().body == b"ok"
-        eventually(lambda: gateway.metrics()["idle_connections"] >= wanted)
-        each = (settled(gateway, worker) - before) / wanted
+        eventually(lambda: gateway.metrics()["idle_connections"] >= count)
+        each = (settled_memory(gateway, worker) - before) / count
         assert each < PER_CONNECTION_MAX, each
         clients[-1].send(get())
         assert clients[-1].read_response().body == b"ok"
     eventually(lambda: gateway.metrics()["connections"] == 0)
 
 
-def settled(gateway: Gateway, worker: int) -> int:
-    """The smallest figure of three seconds: spare buffers go back within two of quiet."""
+def settled_memory(gateway: Gateway, worker: int) -> int:
+    """Return the minimum resident memory over three seconds. Spare buffers are freed after two idle seconds."""
     pause = threading.Event()
     return min(gateway.resident(worker) for _ in range(6) if not pause.wait(0.5))
 
 
 @pytest.mark.full
-def test_connections_that_come_and_go_leave_nothing(gateway: Gateway) -> None:
+def test_connection_churn_does_not_leak_memory(gateway: Gateway) -> None:
     worker = gateway.worker
 
     def wave() -> None:
@@ -214,10 +214,10 @@ def test_connections_that_come_and_go_leave_nothing(gateway: Gateway) -> None:
     for _ in range(4):
         wave()
     eventually(lambda: gateway.metrics()["connections"] == 0)
-    before = settled(gateway, worker)
+    before = settled_memory(gateway, worker)
     for _ in range(10):
         wave()
     eventually(lambda: gateway.metrics()["connections"] == 0)
     gateway.wait_idle()
-    after = settled(gateway, worker)
-    assert after - before < LEFT_OVER_MAX, f"{(after - before) / MB:.1f} MB"
+    after = settled_memory(gateway, worker)
+    assert after - before < LEAK_MAX, f"{(after - before) / MB:.1f} MB"

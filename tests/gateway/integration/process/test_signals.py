@@ -1,8 +1,8 @@
-"""Reloads, upgrades and killed workers under constant load: who must notice nothing, and who may.
+"""Reloads, binary upgrades and worker kills under constant load.
 
-The load is `fastcore bench`, one process over kept connections and one with a connection for each request; its accounting
-tells a connection closed between requests (not an error) from one closed under a request (an error). FASTCORE_SIGNALS=full
-runs as often as docs/benchmarks.md reports: 50 reloads, 5 upgrades, 20 kills.
+Two `fastcore bench` processes generate the load, one with keep-alive and one without. A connection that closes during a
+request is an error; one that closes between requests is not. FASTCORE_SIGNALS=full uses the counts reported in
+docs/benchmarks.md: 50 reloads, 5 upgrades and 20 kills.
 """
 
 import contextlib
@@ -30,7 +30,7 @@ SETTINGS = "upstreams: {{u: {{targets: ['{address}']}}}}\nroutes: [{{path: /, up
 
 
 class Load:
-    """Two load generators that run until they are told to stop."""
+    """Two load generators that run until they are stopped."""
 
     def __init__(self, port: int):
         url = f"http://127.0.0.1:{port}/"
@@ -54,19 +54,19 @@ class Load:
             process.communicate()
 
     def stop(self) -> list[dict[str, Any]]:
-        """The two reports."""
+        """Stop both generators and return their reports."""
         for process in self.processes:
             process.send_signal(signal.SIGINT)
         return [json.loads(process.communicate(timeout=60)[0]) for process in self.processes]
 
-    def runs(self) -> bool:
-        """Both have opened their connections, and so listen to SIGINT themselves."""
+    def is_running(self) -> bool:
+        """Return whether both generators have opened connections, which implies that they handle SIGINT."""
         return all(opened_sockets(process.pid) for process in self.processes)
 
 
 def opened_sockets(pid: int) -> bool:
     links = (str(entry.readlink()) for entry in Path(f"/proc/{pid}/fd").iterdir())
-    with contextlib.suppress(FileNotFoundError):  # a descriptor closed while we looked
+    with contextlib.suppress(FileNotFoundError):  # A descriptor was closed during the scan.
         return any(link.startswith("socket:") for link in links)
     return False
 
@@ -84,16 +84,16 @@ def start_load() -> Iterator[Callable[[int], Load]]:
         load.kill()
 
 
-def gone(pids: set[int]) -> bool:
+def have_exited(pids: set[int]) -> bool:
     return not any(Path(f"/proc/{pid}").exists() for pid in pids)
 
 
 def workers_of(gateway: Gateway, master: int) -> set[int]:
-    """The master's children once there are as many as wanted and no more."""
-    return eventually(lambda: len(found := children(master)) == gateway.workers and found, "all workers there")
+    """Wait until the master has exactly the configured number of workers, and return their PIDs."""
+    return eventually(lambda: len(found := children(master)) == gateway.workers and found, "all workers are running")
 
 
-def answered(gateway: Gateway) -> int:
+def success_count(gateway: Gateway) -> int:
     return int(gateway.metrics()['requests_total{code="2xx",route="#0"}'])
 
 
@@ -107,10 +107,10 @@ def test_reloads_fail_no_request(
     gateway = start_gateway(SETTINGS.format(address=upstream.address), workers=2)
     before = workers_of(gateway, gateway.process.pid)
     load = start_load(gateway.port)
-    eventually(lambda: load.runs() and answered(gateway) > 100, "load runs")
+    eventually(lambda: load.is_running() and success_count(gateway) > 100, "load runs")
     for _ in range(RELOADS):
         gateway.process.send_signal(signal.SIGHUP)
-        eventually(lambda: not before & children(gateway.process.pid), "old workers gone")  # noqa: B023
+        eventually(lambda: not before & children(gateway.process.pid), "the old workers have exited")  # noqa: B023
         before = workers_of(gateway, gateway.process.pid)
     for report in load.stop():
         assert report["requests"] > 0
@@ -119,17 +119,17 @@ def test_reloads_fail_no_request(
 
 
 def upgrade(gateway: Gateway, old: int, times: int) -> int:
-    """A new master beside the old one, then the old one told to go; the new one's pid. `times`: upgrades so far."""
+    """Start a new master, stop the old one, and return the new PID. `times` counts upgrades, including this one."""
     workers = workers_of(gateway, old)
     os.kill(old, signal.SIGUSR2)
     (new,) = eventually(lambda: children(old) - workers, "a new master")
     workers_of(gateway, new)
-    before = answered(gateway)
+    before = success_count(gateway)
     os.kill(old, signal.SIGTERM)
-    eventually(lambda: gone(workers), "the old workers drained")
-    # Before that gunicorn ignores another USR2.
+    eventually(lambda: have_exited(workers), "the old workers drained")
+    # Gunicorn ignores another USR2 until the new master is promoted.
     eventually(lambda: sum("Master has been promoted" in line for line in gateway.log) >= times, "promoted")
-    assert answered(gateway) >= before  # the figures went over with the region
+    assert success_count(gateway) >= before  # The new master inherited the shared metrics region.
     return int(new)
 
 
@@ -143,7 +143,7 @@ def test_upgrades_fail_no_request(
     gateway = start_gateway(SETTINGS.format(address=upstream.address), workers=2)
     master = gateway.process.pid
     load = start_load(gateway.port)
-    eventually(lambda: load.runs() and answered(gateway) > 100, "load runs")
+    eventually(lambda: load.is_running() and success_count(gateway) > 100, "load runs")
     masters = [master]
     try:
         for times in range(1, UPGRADES + 1):
@@ -155,13 +155,13 @@ def test_upgrades_fail_no_request(
             workers = children(pid)
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGTERM)
-            eventually(lambda: gone(workers), "the last workers drained")  # noqa: B023
+            eventually(lambda: have_exited(workers), "the last workers drained")  # noqa: B023
     for report in reports:
         assert report["failed"] == 0, report
         assert report["statuses"].keys() == {"200"}, report
 
 
-def test_killed_workers_fail_only_what_they_held(
+def test_worker_kill_fails_only_its_in_flight_requests(
     start_gateway: Callable[..., Gateway],
     make_upstream: Callable[..., RawUpstream],
     start_load: Callable[[int], Load],
@@ -169,20 +169,20 @@ def test_killed_workers_fail_only_what_they_held(
     upstream = make_upstream().serve()
     gateway = start_gateway(SETTINGS.format(address=upstream.address), workers=4)
     load = start_load(gateway.port)
-    eventually(lambda: load.runs() and answered(gateway) > 100, "load runs")
-    chance = random.Random(7)
-    last = answered(gateway)
+    eventually(lambda: load.is_running() and success_count(gateway) > 100, "load runs")
+    rng = random.Random(7)
+    last = success_count(gateway)
     for _ in range(KILLS):
         workers = workers_of(gateway, gateway.process.pid)
-        victim = chance.choice(sorted(workers))
+        victim = rng.choice(sorted(workers))
         os.kill(victim, signal.SIGKILL)
         eventually(lambda: victim not in children(gateway.process.pid), "the victim reaped")  # noqa: B023
         workers_of(gateway, gateway.process.pid)
-        now = answered(gateway)
-        assert now >= last  # a dead worker's counts stay
+        now = success_count(gateway)
+        assert now >= last  # The counters of a dead worker are kept.
         last = now
     kept, fresh = load.stop()
-    # 40 connections at most have a request under way at one instant: no kill can fail more, and none fails otherwise.
+    # There are 40 connections, so each kill can fail at most 40 in-flight requests.
     assert kept["failed"] + fresh["failed"] <= 40 * KILLS
     for report in (kept, fresh):
         kinds = {kind for kind, count in report["errors"].items() if count}

@@ -1,4 +1,4 @@
-"""gRPC through the gateway, by grpcio on both sides (grpc_calls.py)."""
+"""gRPC proxying, with grpcio as both client and server."""
 
 import json
 import subprocess
@@ -16,8 +16,8 @@ from tests.support.processes import ROOT
 from tests.support.upstream import RawUpstream
 
 
-class Calls:
-    """The process with the gRPC server, which also makes calls."""
+class GrpcProcess:
+    """A subprocess that runs the gRPC server and client."""
 
     def __init__(self) -> None:
         script = str(ROOT / "tests/support/gateway/grpc_calls.py")
@@ -27,8 +27,8 @@ class Calls:
         assert self.process.stdout is not None
         self.address = f"127.0.0.1:{int(self.process.stdout.readline())}"
 
-    def ask(self, port: int, *paths: str) -> Any:
-        """What came of every kind of call, or of calls to these paths."""
+    def call(self, port: int, *paths: str) -> Any:
+        """Call `paths`, or make every kind of call if none are given, and return the results."""
         assert self.process.stdin is not None and self.process.stdout is not None
         self.process.stdin.write(" ".join((f"127.0.0.1:{port}", *paths)) + "\n")
         self.process.stdin.flush()
@@ -39,10 +39,10 @@ class Calls:
 
 
 @pytest.fixture(scope="module")
-def service() -> Iterator[Calls]:
-    made = Calls()
-    yield made
-    made.close()
+def service() -> Iterator[GrpcProcess]:
+    service = GrpcProcess()
+    yield service
+    service.close()
 
 
 @pytest.fixture(scope="module")
@@ -55,10 +55,12 @@ def unused_routes() -> Iterator[dict[str, RawUpstream]]:
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], service: Calls, unused_routes: dict[str, RawUpstream]) -> Gateway:
+def gateway(
+    start_shared_gateway: Callable[..., Gateway], service: GrpcProcess, unused_routes: dict[str, RawUpstream]
+) -> Gateway:
     upstreams = ", ".join(f"{path[1:]}: {{targets: ['{raw.address}']}}" for path, raw in unused_routes.items())
     routes = ", ".join(f"{{path: {path}, upstream: {path[1:]}}}" for path in unused_routes)
-    return one_gateway(f"""\
+    return start_shared_gateway(f"""\
 access_log: '-'
 rate_limits: {{few: {{rate: 1, period: 1h, burst: 1}}}}
 auth: {{providers: {{k: {{api_keys: {{header: x-key, keys: [{{subject: a, sha256: '{"0" * 64}'}}]}}}}}}}}
@@ -85,24 +87,24 @@ def route(gateway: Gateway, unused_routes: dict[str, RawUpstream]) -> tuple[str,
     return unused_routes.popitem()
 
 
-def test_every_kind_of_call(gateway: Gateway, service: Calls) -> None:
-    got = service.ask(gateway.port)
-    assert (got["unary"], got["initial"]) == ("hello", "1")
-    assert got["trailing"]["x-trailing"] == "'2'"
-    assert got["trailing"]["x-data-bin"] == repr(b"\0\xff")
-    assert got["empty"] == ""
-    assert got["large"] is True
-    assert got["many"] == [str(number) for number in range(300)]
-    assert got["none"] == []
-    assert got["total"] == "3000"
-    assert got["twice"] == [str(number) * 2 for number in range(50)]
-    assert (got["refused"]["code"], got["refused"]["details"]) == ("FAILED_PRECONDITION", "no: ü 100%")
-    assert got["refused"]["trailing"]["x-why"] == "because"
-    assert got["deadline"]["code"] == "DEADLINE_EXCEEDED"
-    assert 0.3 <= got["deadline"]["seconds"] < 5
-    assert (got["first"], got["cancelled"]) == ("first", True)
-    assert (got["unknown"]["code"], got["unknown"]["details"]) == ("UNIMPLEMENTED", "Method not found!")
-    assert got["unrouted"]["code"] == "UNIMPLEMENTED"
+def test_unary_and_streaming_calls_pass_with_metadata_and_status(gateway: Gateway, service: GrpcProcess) -> None:
+    result = service.call(gateway.port)
+    assert (result["unary"], result["initial"]) == ("hello", "1")
+    assert result["trailing"]["x-trailing"] == "'2'"
+    assert result["trailing"]["x-data-bin"] == repr(b"\0\xff")
+    assert result["empty"] == ""
+    assert result["large"] is True
+    assert result["many"] == [str(number) for number in range(300)]
+    assert result["none"] == []
+    assert result["total"] == "3000"
+    assert result["twice"] == [str(number) * 2 for number in range(50)]
+    assert (result["refused"]["code"], result["refused"]["details"]) == ("FAILED_PRECONDITION", "no: ü 100%")
+    assert result["refused"]["trailing"]["x-why"] == "because"
+    assert result["deadline"]["code"] == "DEADLINE_EXCEEDED"
+    assert 0.3 <= result["deadline"]["seconds"] < 5
+    assert (result["first"], result["cancelled"]) == ("first", True)
+    assert (result["unknown"]["code"], result["unknown"]["details"]) == ("UNIMPLEMENTED", "Method not found!")
+    assert result["unrouted"]["code"] == "UNIMPLEMENTED"
     line = gateway.access_of("/test.Calls/Refuse")
     assert (line["status"], line["grpc_status"]) == (200, 9)
     line = gateway.access_of("/test.Other/Nothing")
@@ -118,19 +120,21 @@ def test_every_kind_of_call(gateway: Gateway, service: Calls) -> None:
         ("/test.BodyLimited/Unary", 1, "UNKNOWN"),
     ],
 )
-def test_errors_of_ours(gateway: Gateway, service: Calls, path: str, calls: int, code: str) -> None:
-    """As gRPC's clients understand them: HTTP 200, grpc-status and grpc-message in the head."""
+def test_gateway_errors_map_to_grpc_status_codes(
+    gateway: Gateway, service: GrpcProcess, path: str, calls: int, code: str
+) -> None:
+    """gRPC clients expect HTTP 200 with grpc-status and grpc-message headers."""
     before = gateway.metrics()["requests_total"]
-    got = service.ask(gateway.port, *[path] * calls)[-1]
-    assert got["code"] == code, got
-    assert got["details"]
+    result = service.call(gateway.port, *[path] * calls)[-1]
+    assert result["code"] == code, result
+    assert result["details"]
     line = [gateway.access_of(path) for _ in range(calls)][-1]
     assert line["status"] >= 400 and line["grpc_status"] > 0
     assert gateway.metrics()["requests_total"] >= before + calls
 
 
-def test_the_wire(gateway: Gateway) -> None:
-    """A refusal is one HEADERS frame that ends its stream ("Trailers-Only"); others than gRPC get problems."""
+def test_gateway_error_is_trailers_only_for_grpc_and_problem_json_otherwise(gateway: Gateway) -> None:
+    """A Trailers-Only response is a single HEADERS frame that ends the stream."""
     with Client(gateway.connect()) as client:
         for kind, is_grpc in (
             ("application/grpc", True),
@@ -139,8 +143,8 @@ def test_the_wire(gateway: Gateway) -> None:
             ("application/grpc-web", False),
             ("application/json", False),
         ):
-            more = [("te", "trailers"), ("content-type", kind)]
-            stream = client.send_request(request("/nowhere", *more, method="POST"), ends=False)
+            headers = [("te", "trailers"), ("content-type", kind)]
+            stream = client.send_request(request("/nowhere", *headers, method="POST"), ends=False)
             frame = client.until(lambda f, s=stream: f.stream == s and f.type == HEADERS)  # type: ignore[misc]
             fields = dict(frame.fields)
             if is_grpc:
@@ -154,35 +158,39 @@ def test_the_wire(gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize("timeout", ["200m", "200000u", "99999999n"])
-def test_a_deadline_is_kept(gateway: Gateway, route: tuple[str, RawUpstream], timeout: str) -> None:
-    """Also where the client forgets it: a call whose answer has begun ends with DEADLINE_EXCEEDED in its trailers."""
+def test_gateway_enforces_grpc_timeout(gateway: Gateway, route: tuple[str, RawUpstream], timeout: str) -> None:
+    """If the response has already started, DEADLINE_EXCEEDED is sent in its trailers."""
     prefix, upstream = route
     with Client(gateway.connect()) as client:
-        more = [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-timeout", timeout)]
-        begun, silent = (client.send_request(request(f"{prefix}/{name}", *more, method="POST")) for name in ("b", "s"))
+        headers = [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-timeout", timeout)]
+        started, silent = (
+            client.send_request(request(f"{prefix}/{name}", *headers, method="POST")) for name in ("b", "s")
+        )
         for _ in range(2):
             target = upstream.accept()
             if target.read_request().target.endswith("b"):
                 target.send(b"HTTP/1.1 200 OK\r\nContent-Type: application/grpc\r\nTransfer-Encoding: chunked\r\n\r\n")
                 target.send(b"5\r\nhello\r\n")
-        got = client.read_response(begun)
-        assert (got.status, got.body, got.trailers["grpc-status"]) == (200, b"hello", "4")
+        response = client.read_response(started)
+        assert (response.status, response.body, response.trailers["grpc-status"]) == (200, b"hello", "4")
         assert client.read_response(silent)["grpc-status"] == "4"
 
 
 @pytest.mark.parametrize("timeout", ["", "5", "m", "123456789S", "-1S", "1x", "1.5S"])
-def test_timeouts_that_are_none(gateway: Gateway, route: tuple[str, RawUpstream], timeout: str) -> None:
+def test_malformed_grpc_timeout_is_ignored(gateway: Gateway, route: tuple[str, RawUpstream], timeout: str) -> None:
     prefix, upstream = route
     with Client(gateway.connect()) as client:
-        more = [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-timeout", timeout)]
-        stream = client.send_request(request(f"{prefix}/x", *more, method="POST"))
+        headers = [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-timeout", timeout)]
+        stream = client.send_request(request(f"{prefix}/x", *headers, method="POST"))
         target = upstream.accept()
         target.read_request()
         target.send(build_response(b"", "Content-Type: application/grpc", "grpc-status: 0"))
         assert client.read_response(stream)["grpc-status"] == "0"
 
 
-def test_a_target_that_breaks_off(gateway: Gateway, route: tuple[str, RawUpstream]) -> None:
+def test_truncated_upstream_response_ends_with_grpc_unavailable(
+    gateway: Gateway, route: tuple[str, RawUpstream]
+) -> None:
     def serve(wire: Any) -> None:
         wire.read_request()
         wire.send(
@@ -192,9 +200,9 @@ def test_a_target_that_breaks_off(gateway: Gateway, route: tuple[str, RawUpstrea
     prefix, upstream = route
     upstream.serve(serve)
     with Client(gateway.connect()) as client:
-        more = [("te", "trailers"), ("content-type", "application/grpc")]
-        got = client.read_response(client.send_request(request(f"{prefix}/x", *more, method="POST")))
-        assert (got.body, got.trailers["grpc-status"], got.reset) == (b"hello", "14", None)
+        headers = [("te", "trailers"), ("content-type", "application/grpc")]
+        response = client.read_response(client.send_request(request(f"{prefix}/x", *headers, method="POST")))
+        assert (response.body, response.trailers["grpc-status"], response.reset) == (b"hello", "14", None)
 
 
 def test_stream_that_grpcio_resets_does_not_open_the_breaker(gateway: Gateway) -> None:

@@ -1,6 +1,6 @@
-"""What the gateway makes of well-formed messages, in both directions, seen on the wire on both sides.
+"""Forwarding of well-formed HTTP/1 messages, checked on the wire at the client and at the upstream.
 
-One gateway for all tests; its upstream's connections are taken by hand, so that a test says what comes when.
+All tests share one gateway. Each test accepts upstream connections itself, so that it controls the order of events.
 """
 
 import base64
@@ -48,29 +48,29 @@ TRUSTED = "127.0.0.2"
 
 @pytest.fixture(scope="module")
 def upstream() -> Iterator[RawUpstream]:
-    made = RawUpstream()
-    yield made
-    made.close()
+    upstream = RawUpstream()
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
 def pooled() -> Iterator[RawUpstream]:
-    made = RawUpstream()
-    yield made
-    made.close()
+    upstream = RawUpstream()
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module", params=["plain", OVER_TLS])
 def gateway(
     request: pytest.FixtureRequest,
     tmp_path_factory: pytest.TempPathFactory,
-    one_gateway: Callable[..., Gateway],
+    start_shared_gateway: Callable[..., Gateway],
     upstream: RawUpstream,
     pooled: RawUpstream,
 ) -> Iterator[Gateway]:
     settings = SETTINGS.format(address=upstream.address, pooled=pooled.address, port=upstream.port)
     pki, [port] = Pki(tmp_path_factory.mktemp("pki")) if request.param == "tls" else None, free_ports(1)
-    running = one_gateway(f"{settings}tls: {pki.block(f'listen: 127.0.0.1:{port}')}\n" if pki else settings)
+    running = start_shared_gateway(f"{settings}tls: {pki.block(f'listen: 127.0.0.1:{port}')}\n" if pki else settings)
     with fragmented(running, pki, port=port):
         yield running
 
@@ -82,7 +82,7 @@ def client(gateway: Gateway) -> Iterator[Wire]:
 
 
 @pytest.fixture(autouse=True)
-def nothing_left(gateway: Gateway, upstream: RawUpstream) -> Iterator[None]:
+def check_no_stray_requests(gateway: Gateway, upstream: RawUpstream) -> Iterator[None]:
     yield
     assert upstream.no_pending_connection()
     gateway.wait_idle()
@@ -91,86 +91,92 @@ def nothing_left(gateway: Gateway, upstream: RawUpstream) -> Iterator[None]:
 def exchange(
     client: Wire, upstream: RawUpstream, request: bytes, reply: bytes = OK_RESPONSE
 ) -> tuple[Message, Message]:
-    """The request as the upstream saw it and the answer as the client did."""
+    """Run one exchange. Return the request that the upstream received and the response that the client received."""
     client.send(request)
     with upstream.accept() as target:
-        seen = target.read_request()
+        forwarded = target.read_request()
         target.send(reply)
         method = request.split(b" ")[0].decode()
-        return seen, client.read_response(method)
+        return forwarded, client.read_response(method)
 
 
-# --- answers without a body ---
+# --- Responses without a body -----------------------------------------------------------------------------------------
 
 
-def test_head_has_the_fields_and_no_body(client: Wire, upstream: RawUpstream) -> None:
+def test_head_response_has_headers_and_no_body(client: Wire, upstream: RawUpstream) -> None:
     reply = b"HTTP/1.1 200 OK\r\nContent-Length: 5000\r\nX-A: 1\r\n\r\n"
-    seen, got = exchange(client, upstream, get("/h", method="HEAD"), reply)
-    assert seen.start == "HEAD /h HTTP/1.1"
-    assert (got.status, got["content-length"], got["x-a"]) == (200, "5000", "1")
-    _, got = exchange(client, upstream, get("/again"))
-    assert got.body == b"ok", "the connection must be in step after HEAD"
+    forwarded, response = exchange(client, upstream, get("/h", method="HEAD"), reply)
+    assert forwarded.start == "HEAD /h HTTP/1.1"
+    assert (response.status, response["content-length"], response["x-a"]) == (200, "5000", "1")
+    _, response = exchange(client, upstream, get("/again"))
+    assert response.body == b"ok", "the connection must be reusable after HEAD"
 
 
 @pytest.mark.parametrize("status", ["204 No Content", "304 Not Modified"])
-def test_no_body_status(client: Wire, upstream: RawUpstream, status: str) -> None:
+def test_204_and_304_get_no_framing_headers(client: Wire, upstream: RawUpstream, status: str) -> None:
     reply = f"HTTP/1.1 {status}\r\nETag: x\r\n\r\n".encode()
-    _, got = exchange(client, upstream, get(), reply)
-    assert got["etag"] == "x"
-    assert got["transfer-encoding"] is None
-    assert got["content-length"] is None
+    _, response = exchange(client, upstream, get(), reply)
+    assert response["etag"] == "x"
+    assert response["transfer-encoding"] is None
+    assert response["content-length"] is None
     assert exchange(client, upstream, get())[1].body == b"ok"
 
 
-def test_304_may_say_how_long_the_200_would_be(client: Wire, upstream: RawUpstream) -> None:
-    _, got = exchange(client, upstream, get(), b"HTTP/1.1 304 Not Modified\r\nContent-Length: 70\r\n\r\n")
-    assert got["content-length"] == "70"
+def test_304_keeps_its_content_length(client: Wire, upstream: RawUpstream) -> None:
+    _, response = exchange(client, upstream, get(), b"HTTP/1.1 304 Not Modified\r\nContent-Length: 70\r\n\r\n")
+    assert response["content-length"] == "70"
     assert exchange(client, upstream, get())[1].body == b"ok"
 
 
-def test_empty_body(client: Wire, upstream: RawUpstream) -> None:
-    seen, got = exchange(
+def test_zero_content_length_is_forwarded_both_ways(client: Wire, upstream: RawUpstream) -> None:
+    forwarded, response = exchange(
         client, upstream, b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n", build_response(b"")
     )
-    assert seen["content-length"] == "0"
-    assert got["content-length"] == "0"
+    assert forwarded["content-length"] == "0"
+    assert response["content-length"] == "0"
 
 
-# --- chunked ---
+# --- Chunked ----------------------------------------------------------------------------------------------------------
 
 CHUNKED = b"3;ext=1\r\nabc\r\n10\r\n0123456789abcdef\r\n0\r\nX-Sum: 7\r\nContent-Length: 9\r\nHost: evil\r\nX_Forwarded_For: 1\r\n\r\n"
 
 
-def test_chunked_request_with_trailers(client: Wire, upstream: RawUpstream) -> None:
-    seen, _ = exchange(client, upstream, b"POST /c HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: CHUNKED\r\n\r\n" + CHUNKED)
-    assert seen["transfer-encoding"] == "chunked"
-    assert seen.body == b"abc0123456789abcdef"
-    assert seen.trailers == [("X-Sum", "7")], "framing, routing and forwarding must not come in behind the body"
+def test_chunked_request_forwards_only_safe_trailers(client: Wire, upstream: RawUpstream) -> None:
+    forwarded, _ = exchange(
+        client, upstream, b"POST /c HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: CHUNKED\r\n\r\n" + CHUNKED
+    )
+    assert forwarded["transfer-encoding"] == "chunked"
+    assert forwarded.body == b"abc0123456789abcdef"
+    assert forwarded.trailers == [("X-Sum", "7")], "framing, routing and forwarding trailers must be dropped"
 
 
 @pytest.mark.parametrize("te", [True, False])
-def test_chunked_answer_with_trailers(client: Wire, upstream: RawUpstream, te: bool) -> None:
+def test_response_trailers_are_forwarded_only_if_client_sends_te_trailers(
+    client: Wire, upstream: RawUpstream, te: bool
+) -> None:
     lines = ["TE: trailers, deflate", "Connection: TE"] if te else []
     reply = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n" + CHUNKED
-    seen, got = exchange(client, upstream, get("/t", *lines), reply)
-    assert seen["te"] == ("trailers" if te else None)
-    assert seen["connection"] == ("TE" if te else None)
-    assert got.body == b"abc0123456789abcdef"
-    assert got.trailers == ([("X-Sum", "7")] if te else [])
-    assert got["trailer"] == ("X-Sum" if te else None)
+    forwarded, response = exchange(client, upstream, get("/t", *lines), reply)
+    assert forwarded["te"] == ("trailers" if te else None)
+    assert forwarded["connection"] == ("TE" if te else None)
+    assert response.body == b"abc0123456789abcdef"
+    assert response.trailers == ([("X-Sum", "7")] if te else [])
+    assert response["trailer"] == ("X-Sum" if te else None)
     assert exchange(client, upstream, get())[1].body == b"ok"
 
 
-def test_chunked_answer_to_http10_ends_by_closing(client: Wire, upstream: RawUpstream) -> None:
+def test_chunked_response_is_close_delimited_for_http10_client(client: Wire, upstream: RawUpstream) -> None:
     reply = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + CHUNKED
-    _, got = exchange(client, upstream, get("/", "Connection: keep-alive", version="1.0"), reply)
-    assert got["transfer-encoding"] is None
-    assert got["connection"] == "close"
-    assert got.body == b"abc0123456789abcdef"
+    _, response = exchange(client, upstream, get("/", "Connection: keep-alive", version="1.0"), reply)
+    assert response["transfer-encoding"] is None
+    assert response["connection"] == "close"
+    assert response.body == b"abc0123456789abcdef"
 
 
 @pytest.mark.parametrize("version", ["1.1", "1.0"])
-def test_close_delimited_answer(client: Wire, upstream: RawUpstream, version: str) -> None:
+def test_close_delimited_response_is_chunked_only_for_http11_client(
+    client: Wire, upstream: RawUpstream, version: str
+) -> None:
     client.send(get("/", version=version))
     target = upstream.accept()
     target.read_head()
@@ -184,7 +190,9 @@ def test_close_delimited_answer(client: Wire, upstream: RawUpstream, version: st
         assert exchange(client, upstream, get())[1].body == b"ok"
 
 
-def test_close_delimited_answer_that_is_reset_is_cut(client: Wire, upstream: RawUpstream, gateway: Gateway) -> None:
+def test_upstream_reset_during_close_delimited_response_resets_client(
+    client: Wire, upstream: RawUpstream, gateway: Gateway
+) -> None:
     client.send(get("/cut"))
     target = upstream.accept()
     target.read_head()
@@ -197,36 +205,36 @@ def test_close_delimited_answer_that_is_reset_is_cut(client: Wire, upstream: Raw
     assert gateway.access_of("/cut")["error"] == "response_truncated"
 
 
-# --- HTTP/1.0 ---
+# --- HTTP/1.0 ---------------------------------------------------------------------------------------------------------
 
 
-def test_http10_is_closed_unless_it_asks(client: Wire, upstream: RawUpstream) -> None:
-    _, got = exchange(client, upstream, get("/", "Connection: keep-alive", version="1.0"))
-    assert got["connection"] == "keep-alive"
-    seen, got = exchange(client, upstream, get("/", version="1.0"))
-    assert seen["via"] == "1.0 gw1"
-    assert got["connection"] == "close"
-    assert got.start.startswith("HTTP/1.1 ")
+def test_http10_connection_is_closed_without_keep_alive(client: Wire, upstream: RawUpstream) -> None:
+    _, response = exchange(client, upstream, get("/", "Connection: keep-alive", version="1.0"))
+    assert response["connection"] == "keep-alive"
+    forwarded, response = exchange(client, upstream, get("/", version="1.0"))
+    assert forwarded["via"] == "1.0 gw1"
+    assert response["connection"] == "close"
+    assert response.start.startswith("HTTP/1.1 ")
     assert client.ended()
 
 
-def test_http10_without_host(client: Wire, upstream: RawUpstream) -> None:
-    seen, _ = exchange(client, upstream, b"GET /old HTTP/1.0\r\n\r\n")
-    assert seen["host"] == ""
-    assert seen["x-forwarded-host"] is None
+def test_http10_request_without_host_is_forwarded_with_empty_host(client: Wire, upstream: RawUpstream) -> None:
+    forwarded, _ = exchange(client, upstream, b"GET /old HTTP/1.0\r\n\r\n")
+    assert forwarded["host"] == ""
+    assert forwarded["x-forwarded-host"] is None
 
 
-def test_connection_close_is_kept_as_a_promise(client: Wire, upstream: RawUpstream) -> None:
-    seen, got = exchange(client, upstream, get("/", "Connection: close"))
-    assert seen["connection"] is None, "what the client wants is no business of the target"
-    assert got["connection"] == "close"
+def test_connection_close_is_honored_but_not_forwarded(client: Wire, upstream: RawUpstream) -> None:
+    forwarded, response = exchange(client, upstream, get("/", "Connection: close"))
+    assert forwarded["connection"] is None, "the client's Connection header must not be forwarded"
+    assert response["connection"] == "close"
     assert client.ended()
 
 
-# --- many requests, pieces of requests ---
+# --- Pipelining and fragmentation -------------------------------------------------------------------------------------
 
 
-def test_pipelined_requests_are_answered_in_order(client: Wire, upstream: RawUpstream) -> None:
+def test_pipelined_requests_get_responses_in_order(client: Wire, upstream: RawUpstream) -> None:
     client.send(b"".join(get(f"/p{i}") for i in range(5)))
     for i in range(5):
         with upstream.accept() as target:
@@ -235,7 +243,7 @@ def test_pipelined_requests_are_answered_in_order(client: Wire, upstream: RawUps
     assert [client.read_response().body for _ in range(5)] == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_pipelined_behind_a_body(client: Wire, upstream: RawUpstream) -> None:
+def test_request_pipelined_after_a_body_is_forwarded(client: Wire, upstream: RawUpstream) -> None:
     client.send(b"POST /a HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody" + get("/b"))
     with upstream.accept() as target:
         assert target.read_request().body == b"body"
@@ -246,7 +254,7 @@ def test_pipelined_behind_a_body(client: Wire, upstream: RawUpstream) -> None:
     assert client.read_response().status == client.read_response().status == 200
 
 
-def test_request_split_at_every_byte(gateway: Gateway, upstream: RawUpstream) -> None:
+def test_request_split_at_any_byte_is_forwarded_intact(gateway: Gateway, upstream: RawUpstream) -> None:
     request = (
         b"POST /s?q=1 HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nX-A: b\r\n\r\n3\r\nabc\r\n0\r\nT: 1\r\n\r\n"
     )
@@ -255,8 +263,12 @@ def test_request_split_at_every_byte(gateway: Gateway, upstream: RawUpstream) ->
             client.send(request[:at])
             client.send(request[at:])
             with upstream.accept() as target:
-                seen = target.read_request()
-                assert (seen.start, seen.body, seen.trailers) == ("POST /s?q=1 HTTP/1.1", b"abc", [("T", "1")]), at
+                forwarded = target.read_request()
+                assert (forwarded.start, forwarded.body, forwarded.trailers) == (
+                    "POST /s?q=1 HTTP/1.1",
+                    b"abc",
+                    [("T", "1")],
+                ), at
                 target.send(OK_RESPONSE)
             assert client.read_response().body == b"ok", at
 
@@ -269,7 +281,7 @@ def test_request_split_at_every_byte(gateway: Gateway, upstream: RawUpstream) ->
         b"HTTP/1.1 200 Fine\r\nTransfer-Encoding: chunked\r\nX-A: b\r\n\r\n2\r\nhe\r\n3;a\r\nllo\r\n0\r\nT: 1\r\n\r\n",
     ],
 )
-def test_answer_split_at_every_byte(gateway: Gateway, pooled: RawUpstream, reply: bytes) -> None:
+def test_response_split_at_any_byte_is_forwarded_intact(gateway: Gateway, pooled: RawUpstream, reply: bytes) -> None:
     with gateway.connect() as client:
         target = None
         for at in range(1, len(reply)):
@@ -278,36 +290,36 @@ def test_answer_split_at_every_byte(gateway: Gateway, pooled: RawUpstream, reply
             target.read_request()
             target.send(reply[:at])
             target.send(reply[at:])
-            got = client.read_response()
-            assert (got.start, got["x-a"], got.body) == ("HTTP/1.1 200 Fine", "b", b"hello"), at
-            assert [found.status for found in got.interim] == ([103] if b"103" in reply else [])
-        assert pooled.no_pending_connection(), "one connection serves them all"
+            response = client.read_response()
+            assert (response.start, response["x-a"], response.body) == ("HTTP/1.1 200 Fine", "b", b"hello"), at
+            assert [found.status for found in response.interim] == ([103] if b"103" in reply else [])
+        assert pooled.no_pending_connection(), "all requests must reuse one upstream connection"
         target.close()
 
 
-def test_answer_byte_by_byte(client: Wire, upstream: RawUpstream) -> None:
+def test_response_sent_byte_by_byte_is_forwarded_intact(client: Wire, upstream: RawUpstream) -> None:
     client.send(get("/", "TE: trailers"))
     with upstream.accept() as target:
         target.read_request()
         for byte in b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\nT: 1\r\n\r\n":
             target.send(bytes([byte]))
-        got = client.read_response()
-    assert (got.body, got.trailers) == (b"hello", [("T", "1")])
+        response = client.read_response()
+    assert (response.body, response.trailers) == (b"hello", [("T", "1")])
 
 
-def test_answer_before_the_end_of_the_request(client: Wire, upstream: RawUpstream) -> None:
+def test_response_before_end_of_request_body_closes_connection(client: Wire, upstream: RawUpstream) -> None:
     client.send(b"POST /early HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\nbegin")
     with upstream.accept() as target:
         target.read_head()
         target.send(build_response(b"no", status="403 Forbidden"))
-        got = client.read_response()
-    assert (got.status, got["connection"]) == (403, "close")
+        response = client.read_response()
+    assert (response.status, response["connection"]) == (403, "close")
     client.finish()
     assert client.ended()
 
 
-def test_answer_of_a_target_that_stops_reading(gateway: Gateway, upstream: RawUpstream) -> None:
-    """It refuses a large body, closes with bytes unread, and so resets: its answer must still arrive."""
+def test_early_response_is_delivered_although_target_resets(gateway: Gateway, upstream: RawUpstream) -> None:
+    """The target rejects a large body and closes with unread data, which sends a TCP reset."""
     with gateway.connect() as client:
         client.send(b"POST /early HTTP/1.1\r\nHost: a\r\nContent-Length: 50000000\r\n\r\n")
         target = upstream.accept()
@@ -316,8 +328,8 @@ def test_answer_of_a_target_that_stops_reading(gateway: Gateway, upstream: RawUp
         sender = threading.Thread(target=_send_all, args=(client, b"x" * 50_000_000))
         sender.start()
         target.close()
-        got = client.read_response()
-        assert (got.status, got.body) == (413, b"no")
+        response = client.read_response()
+        assert (response.status, response.body) == (413, b"no")
     sender.join(SECONDS)
 
 
@@ -326,14 +338,14 @@ def _send_all(client: Wire, data: bytes) -> None:
         client.send(data)
 
 
-# --- 1xx ---
+# --- 1xx --------------------------------------------------------------------------------------------------------------
 
 
-def test_expect_100_continue_is_answered_by_the_target(client: Wire, upstream: RawUpstream) -> None:
+def test_100_continue_is_relayed_from_target(client: Wire, upstream: RawUpstream) -> None:
     client.send(b"PUT /e HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nExpect: 100-Continue\r\n\r\n")
     with upstream.accept() as target:
         assert target.read_head()["expect"] == "100-continue"
-        assert client.pending() == b"", "nobody but the target may say 100"
+        assert client.pending() == b"", "the gateway must not send 100 Continue itself"
         target.send(b"HTTP/1.1 100 Continue\r\n\r\n")
         assert client.read_head().status == 100
         client.send(b"body")
@@ -343,41 +355,41 @@ def test_expect_100_continue_is_answered_by_the_target(client: Wire, upstream: R
     assert exchange(client, upstream, get())[1].status == 200
 
 
-def test_expect_100_continue_refused_by_the_target(client: Wire, upstream: RawUpstream) -> None:
+def test_rejected_expect_100_continue_closes_connection(client: Wire, upstream: RawUpstream) -> None:
     client.send(b"PUT /e HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
     with upstream.accept() as target:
         target.read_head()
         target.send(build_response(b"", status="417 Expectation Failed"))
-        got = client.read_response()
-    assert got.status == 417
-    assert got["connection"] == "close", "the client may send the body or not: no next request can be told from it"
+        response = client.read_response()
+    assert response.status == 417
+    assert response["connection"] == "close", "a late body could be mistaken for the next request"
 
 
-def test_interim_answers_pass(client: Wire, upstream: RawUpstream) -> None:
+def test_interim_responses_are_forwarded(client: Wire, upstream: RawUpstream) -> None:
     hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\nConnection: x\r\nX: y\r\n\r\n" * 2
-    _, got = exchange(client, upstream, get("/hints"), b"HTTP/1.1 102 Processing\r\n\r\n" + hints + OK_RESPONSE)
-    assert [found.status for found in got.interim] == [102, 103, 103]
-    assert got.interim[1].fields == [("Link", "</a>")]
+    _, response = exchange(client, upstream, get("/hints"), b"HTTP/1.1 102 Processing\r\n\r\n" + hints + OK_RESPONSE)
+    assert [found.status for found in response.interim] == [102, 103, 103]
+    assert response.interim[1].fields == [("Link", "</a>")]
 
 
-def test_interim_answers_do_not_go_to_http10(client: Wire, upstream: RawUpstream) -> None:
+def test_interim_responses_are_not_sent_to_http10_client(client: Wire, upstream: RawUpstream) -> None:
     hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
     assert exchange(client, upstream, get("/hints", version="1.0"), hints + OK_RESPONSE)[1].interim == []
 
 
-def test_100_nobody_asked_for_is_dropped(client: Wire, upstream: RawUpstream) -> None:
+def test_unsolicited_100_continue_is_dropped(client: Wire, upstream: RawUpstream) -> None:
     assert exchange(client, upstream, get(), b"HTTP/1.1 100 Continue\r\n\r\n" + OK_RESPONSE)[1].interim == []
 
 
-def test_interim_answers_have_an_end(client: Wire, upstream: RawUpstream) -> None:
-    _, got = exchange(client, upstream, get(), b"HTTP/1.1 102 Processing\r\n\r\n" * 33 + OK_RESPONSE)
-    assert got.status == 502
+def test_too_many_interim_responses_give_502(client: Wire, upstream: RawUpstream) -> None:
+    _, response = exchange(client, upstream, get(), b"HTTP/1.1 102 Processing\r\n\r\n" * 33 + OK_RESPONSE)
+    assert response.status == 502
 
 
-# --- fields that end here ---
+# --- Hop-by-hop headers -----------------------------------------------------------------------------------------------
 
 
-def test_hop_by_hop_fields_end_here(client: Wire, upstream: RawUpstream) -> None:
+def test_hop_by_hop_headers_are_removed_both_ways(client: Wire, upstream: RawUpstream) -> None:
     request = get(
         "/", "Connection: X-Mine, close-it", "X-Mine: 1", "Keep-Alive: timeout=5", "Proxy-Connection: keep-alive",
         "TE: gzip", "Upgrade-Insecure-Requests: 1", "X-Other: 2",
@@ -386,14 +398,14 @@ def test_hop_by_hop_fields_end_here(client: Wire, upstream: RawUpstream) -> None
         b"ok", "Connection: X-Theirs", "X-Theirs: 1", "Keep-Alive: timeout=9", "Proxy-Connection: x", "Upgrade: h2c",
         "X-Kept: 3", "Set-Cookie: a=1", "Set-Cookie: b=2",
     )  # fmt: skip
-    seen, got = exchange(client, upstream, request, reply)
+    forwarded, response = exchange(client, upstream, request, reply)
     for name in ("connection", "x-mine", "keep-alive", "proxy-connection", "te"):
-        assert seen[name] is None, name
-    assert (seen["x-other"], seen["upgrade-insecure-requests"]) == ("2", "1")
+        assert forwarded[name] is None, name
+    assert (forwarded["x-other"], forwarded["upgrade-insecure-requests"]) == ("2", "1")
     for name in ("connection", "x-theirs", "keep-alive", "proxy-connection", "upgrade"):
-        assert got[name] is None, name
-    assert got["x-kept"] == "3"
-    assert got.fields.all("set-cookie") == ["a=1", "b=2"]
+        assert response[name] is None, name
+    assert response["x-kept"] == "3"
+    assert response.fields.all("set-cookie") == ["a=1", "b=2"]
 
 
 @pytest.mark.parametrize(
@@ -404,26 +416,26 @@ def test_hop_by_hop_fields_end_here(client: Wire, upstream: RawUpstream) -> None
         ("X-Forwarded-Port", "444"), ("X-Real-IP", "10.0.0.9"),
     ],
 )  # fmt: skip
-def test_connection_cannot_name_what_others_rely_on(
+def test_connection_header_cannot_remove_essential_headers(
     gateway: Gateway, upstream: RawUpstream, name: str, value: str
 ) -> None:
     lines = [f"Connection: {name}"] + ([f"{name}: {value}"] if name != "Host" else [])
     with gateway.connect(TRUSTED) as client:
-        seen, _ = exchange(client, upstream, get("/", *lines))
-    assert any(value in found for found in seen.fields.all(name)), seen.fields
+        forwarded, _ = exchange(client, upstream, get("/", *lines))
+    assert any(value in found for found in forwarded.fields.all(name)), forwarded.fields
 
 
 def test_via_is_added_on_both_sides(client: Wire, upstream: RawUpstream) -> None:
-    seen, got = exchange(client, upstream, get("/", "Via: 1.0 first"), build_response(b"ok", "Via: 1.1 last"))
-    assert seen.fields.all("via") == ["1.0 first", "1.1 gw1"]
-    assert got.fields.all("via") == ["1.1 last", "1.1 gw1"]
+    forwarded, response = exchange(client, upstream, get("/", "Via: 1.0 first"), build_response(b"ok", "Via: 1.1 last"))
+    assert forwarded.fields.all("via") == ["1.0 first", "1.1 gw1"]
+    assert response.fields.all("via") == ["1.1 last", "1.1 gw1"]
 
 
-def test_a_loop_is_broken(client: Wire) -> None:
+def test_forwarding_loop_gets_508(client: Wire) -> None:
     client.send(get("/", *["Via: 1.1 gw1, 1.0 other"] * 9, "Via: 1.1 gw1"))
-    got = client.read_response()
-    assert got.status == 508
-    assert got.problem["type"] == "urn:fastcore:problem:loop"
+    response = client.read_response()
+    assert response.status == 508
+    assert response.problem["type"] == "urn:fastcore:problem:loop"
 
 
 def test_date_is_added_when_missing(client: Wire, upstream: RawUpstream) -> None:
@@ -431,7 +443,7 @@ def test_date_is_added_when_missing(client: Wire, upstream: RawUpstream) -> None
     assert exchange(client, upstream, get(), build_response(b"ok", "Date: then"))[1]["date"] == "then"
 
 
-# --- who the client is ---
+# --- Forwarding headers -----------------------------------------------------------------------------------------------
 
 FORGED = (
     "X-Forwarded-For: 6.6.6.6", "X-Forwarded-Proto: https", "X-Forwarded-Host: evil", "X-Forwarded-Port: 1",
@@ -444,22 +456,24 @@ def scheme(gateway: Gateway) -> str:
     return "https" if "\ntls:" in gateway.file.read_text() else "http"
 
 
-def test_untrusted_forwarding_fields_are_replaced(client: Wire, upstream: RawUpstream, gateway: Gateway) -> None:
+def test_forwarding_headers_from_untrusted_client_are_replaced(
+    client: Wire, upstream: RawUpstream, gateway: Gateway
+) -> None:
     shadows = ("X_Forwarded_For: 6.6.6.6", "X-Forwarded_For: 6.6.6.6", "x_real_ip: 6.6.6.6", "X_Forwarded_Proto: https")
-    seen, _ = exchange(client, upstream, get("/untrusted", *FORGED, *shadows))
-    assert seen["x-forwarded-for"] == "127.0.0.1"
-    assert seen["x-forwarded-proto"] == scheme(gateway)
-    assert seen["x-forwarded-host"] == "a.test"
-    assert seen["forwarded"] == f'for=127.0.0.1;proto={scheme(gateway)};host="a.test"'
-    assert "6.6.6.6" not in str(seen.fields)
-    assert "_" not in "".join(name for name, _ in seen.fields)
-    assert seen["x-forwarded-port"] is None
+    forwarded, _ = exchange(client, upstream, get("/untrusted", *FORGED, *shadows))
+    assert forwarded["x-forwarded-for"] == "127.0.0.1"
+    assert forwarded["x-forwarded-proto"] == scheme(gateway)
+    assert forwarded["x-forwarded-host"] == "a.test"
+    assert forwarded["forwarded"] == f'for=127.0.0.1;proto={scheme(gateway)};host="a.test"'
+    assert "6.6.6.6" not in str(forwarded.fields)
+    assert "_" not in "".join(name for name, _ in forwarded.fields)
+    assert forwarded["x-forwarded-port"] is None
     line = gateway.access_of("/untrusted")
     assert line["client"] == "127.0.0.1"
-    assert line["request_id"] == seen["x-request-id"] != "forged"
+    assert line["request_id"] == forwarded["x-request-id"] != "forged"
 
 
-def test_trusted_forwarding_fields_are_extended(gateway: Gateway, upstream: RawUpstream) -> None:
+def test_forwarding_headers_from_trusted_proxy_are_extended(gateway: Gateway, upstream: RawUpstream) -> None:
     lines = [
         "X-Forwarded-For: 6.6.6.6, 192.0.2.1",
         "X-Forwarded-For: 127.0.0.2",
@@ -467,26 +481,26 @@ def test_trusted_forwarding_fields_are_extended(gateway: Gateway, upstream: RawU
         "X-Request-Id: theirs-1",
     ]
     with gateway.connect(TRUSTED) as client:
-        seen, _ = exchange(client, upstream, get("/trusted", *lines))
-    assert seen["x-forwarded-for"] == "6.6.6.6, 192.0.2.1, 127.0.0.2, 127.0.0.2"
-    assert seen["x-forwarded-proto"] == "https"
-    assert seen["x-forwarded-host"] == "evil"
-    assert seen.fields.all("forwarded") == ["for=6.6.6.6", f'for=127.0.0.2;proto={scheme(gateway)};host="a.test"']
-    assert seen["x-request-id"] == "theirs-1"
+        forwarded, _ = exchange(client, upstream, get("/trusted", *lines))
+    assert forwarded["x-forwarded-for"] == "6.6.6.6, 192.0.2.1, 127.0.0.2, 127.0.0.2"
+    assert forwarded["x-forwarded-proto"] == "https"
+    assert forwarded["x-forwarded-host"] == "evil"
+    assert forwarded.fields.all("forwarded") == ["for=6.6.6.6", f'for=127.0.0.2;proto={scheme(gateway)};host="a.test"']
+    assert forwarded["x-request-id"] == "theirs-1"
     line = gateway.access_of("/trusted")
-    assert line["client"] == "192.0.2.1", "the rightmost address that is no proxy of ours"
+    assert line["client"] == "192.0.2.1", "the client must be the rightmost untrusted address"
     assert line["request_id"] == "theirs-1"
 
 
 @pytest.mark.parametrize("bad", ['a"b', "a\\b", "x" * 65, "", "sp ace"])
-def test_a_request_id_that_cannot_be_shown_is_replaced(gateway: Gateway, upstream: RawUpstream, bad: str) -> None:
+def test_invalid_request_id_is_replaced(gateway: Gateway, upstream: RawUpstream, bad: str) -> None:
     with gateway.connect(TRUSTED) as client:
-        seen, _ = exchange(client, upstream, get("/", f"X-Request-Id: {bad}"))
-    assert seen["x-request-id"] != bad
-    assert len(seen["x-request-id"]) == 16
+        forwarded, _ = exchange(client, upstream, get("/", f"X-Request-Id: {bad}"))
+    assert forwarded["x-request-id"] != bad
+    assert len(forwarded["x-request-id"]) == 16
 
 
-# --- targets ---
+# --- Request targets and routing --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -508,81 +522,81 @@ def test_a_request_id_that_cannot_be_shown_is_replaced(gateway: Gateway, upstrea
         ("http://other.test", "/"),
     ],
 )
-def test_path_sent_on(client: Wire, upstream: RawUpstream, sent: str, seen: str) -> None:
+def test_forwarded_path_is_normalized_and_rewritten(client: Wire, upstream: RawUpstream, sent: str, seen: str) -> None:
     assert exchange(client, upstream, get(sent))[0].target == seen
 
 
 @pytest.mark.parametrize("sent", ["/a%00b", "/%", "/%zz"])
-def test_paths_that_are_refused(client: Wire, sent: str) -> None:
+def test_path_with_nul_or_invalid_escape_gets_400(client: Wire, sent: str) -> None:
     client.send(get(sent))
     assert client.read_response().status == 400
 
 
 def test_absolute_form_overrides_host(client: Wire, upstream: RawUpstream) -> None:
-    seen, _ = exchange(client, upstream, get("http://Other.test:8080/x", "Host: a.test"))
-    assert seen["host"].lower() == "other.test:8080"
+    forwarded, _ = exchange(client, upstream, get("http://Other.test:8080/x", "Host: a.test"))
+    assert forwarded["host"].lower() == "other.test:8080"
 
 
-def test_host_as_settings_say(client: Wire, upstream: RawUpstream) -> None:
+def test_host_header_follows_rewrite_setting(client: Wire, upstream: RawUpstream) -> None:
     assert exchange(client, upstream, get("/x", "Host: A.test:81"))[0]["host"] == "A.test:81"
     assert exchange(client, upstream, get("/fixed"))[0]["host"] == "fixed.test:81"
-    seen, _ = exchange(client, upstream, get("/target"))
-    assert seen["host"] == f"localhost:{upstream.port}", "the name in the settings, not the address it stands for"
-    assert seen["x-forwarded-host"] == "a.test"
+    forwarded, _ = exchange(client, upstream, get("/target"))
+    assert forwarded["host"] == f"localhost:{upstream.port}", "Host must be the configured name, not its address"
+    assert forwarded["x-forwarded-host"] == "a.test"
 
 
-def test_conditions(client: Wire, upstream: RawUpstream) -> None:
+def test_header_and_query_conditions_select_route(client: Wire, upstream: RawUpstream) -> None:
     assert exchange(client, upstream, get("/env?v=12", "X-Env: preprod"))[0].target == "/matched?v=12"
     assert exchange(client, upstream, get("/env?v=12"))[0].target == "/without?v=12"
     assert exchange(client, upstream, get("/env?v=x", "X-Env: preprod"))[0].target == "/env?v=x"
 
 
-def test_405_names_the_methods(client: Wire) -> None:
+def test_405_lists_allowed_methods(client: Wire) -> None:
     client.send(get("/only-post", "X-Nothing-Else: 1", method="DELETE"))
-    got = client.read_response()
-    assert (got.status, got["allow"]) == (405, "POST, PUT")
-    assert got.problem["status"] == 405
+    response = client.read_response()
+    assert (response.status, response["allow"]) == (405, "POST, PUT")
+    assert response.problem["status"] == 405
 
 
-def test_404(client: Wire, gateway: Gateway) -> None:
+def test_unmatched_request_gets_404_problem_and_is_logged(client: Wire, gateway: Gateway) -> None:
     client.send(get("/nowhere", "X-Nothing-Else: 1") * 2)
     for _ in range(2):
-        got = client.read_response()
-        assert got.problem == {
+        response = client.read_response()
+        assert response.problem == {
             "type": "urn:fastcore:problem:no-route",
             "title": "Not Found",
             "status": 404,
             "detail": "no route matches this host and path",
-            "request_id": got.problem["request_id"],
+            "request_id": response.problem["request_id"],
         }
         line = gateway.access_of("/nowhere")
-        assert (line["status"], line["error"], line["request_id"]) == (404, "no_route", got.problem["request_id"])
+        assert (line["status"], line["error"], line["request_id"]) == (404, "no_route", response.problem["request_id"])
 
 
-def test_options_asterisk_and_max_forwards(client: Wire, upstream: RawUpstream) -> None:
+def test_gateway_handles_options_asterisk_and_decrements_max_forwards(client: Wire, upstream: RawUpstream) -> None:
     client.send(get("*", method="OPTIONS") + get("/x", "Max-Forwards: 0", method="OPTIONS"))
     for _ in range(2):
-        got = client.read_response()
-        assert (got.status, got["allow"] is not None) == (204, True)
-    seen, _ = exchange(client, upstream, get("/x", "Max-Forwards: 5", method="OPTIONS"))
-    assert seen["max-forwards"] == "4"
-    seen, _ = exchange(client, upstream, get("/x", "Max-Forwards: many", method="OPTIONS"))
-    assert seen["max-forwards"] is None
+        response = client.read_response()
+        assert (response.status, response["allow"] is not None) == (204, True)
+    forwarded, _ = exchange(client, upstream, get("/x", "Max-Forwards: 5", method="OPTIONS"))
+    assert forwarded["max-forwards"] == "4"
+    forwarded, _ = exchange(client, upstream, get("/x", "Max-Forwards: many", method="OPTIONS"))
+    assert forwarded["max-forwards"] is None
 
 
 @pytest.mark.parametrize("method", ["TRACE", "CONNECT"])
-def test_methods_that_are_not_taken(client: Wire, method: str) -> None:
+def test_trace_and_connect_get_405(client: Wire, method: str) -> None:
     client.send(get("a.test:443" if method == "CONNECT" else "/", method=method))
-    got = client.read_response()
-    assert got.status == 405
-    assert got["allow"]
+    response = client.read_response()
+    assert response.status == 405
+    assert response["allow"]
 
 
-def test_unknown_methods_pass(client: Wire, upstream: RawUpstream) -> None:
+def test_unknown_method_is_forwarded(client: Wire, upstream: RawUpstream) -> None:
     assert exchange(client, upstream, get("/", method="PROPFIND"))[0].start == "PROPFIND / HTTP/1.1"
 
 
-def test_body_limit_of_a_route(gateway: Gateway, upstream: RawUpstream) -> None:
+def test_body_above_route_limit_gets_413(gateway: Gateway, upstream: RawUpstream) -> None:
     assert gateway.request(b"POST /small HTTP/1.1\r\nHost: a\r\nContent-Length: 11\r\n\r\n").status == 413
     with gateway.connect() as client:
         client.send(
@@ -593,16 +607,16 @@ def test_body_limit_of_a_route(gateway: Gateway, upstream: RawUpstream) -> None:
             target.read_request()
 
 
-# --- sizes ---
+# --- Sizes ------------------------------------------------------------------------------------------------------------
 
 
 def test_large_headers_pass(client: Wire, upstream: RawUpstream) -> None:
     big = "v" * 20_000
-    seen, got = exchange(client, upstream, get("/", f"X-Big: {big}"), build_response(b"ok", f"X-Big: {big}"))
-    assert seen["x-big"] == got["x-big"] == big
+    forwarded, response = exchange(client, upstream, get("/", f"X-Big: {big}"), build_response(b"ok", f"X-Big: {big}"))
+    assert forwarded["x-big"] == response["x-big"] == big
 
 
-def test_too_large_a_header_in_an_answer(client: Wire, upstream: RawUpstream) -> None:
+def test_oversized_response_headers_give_502(client: Wire, upstream: RawUpstream) -> None:
     assert exchange(client, upstream, get(), build_response(b"ok", f"X-Big: {'v' * 40_000}"))[1].status == 502
     assert exchange(client, upstream, get(), build_response(b"ok", *["X: y"] * 300))[1].status == 502
 
@@ -631,7 +645,7 @@ def test_large_bodies_pass_both_ways(gateway: Gateway, upstream: RawUpstream, ve
         target.close()
 
 
-# --- tunnels ---
+# --- Tunnels ----------------------------------------------------------------------------------------------------------
 
 KEY = "dGhlIHNhbXBsZSBub25jZQ=="
 UPGRADE = get(
@@ -645,14 +659,14 @@ def _frame(payload: bytes, mask: bytes = b"") -> bytes:
 
 
 def _accept_websocket(target: Wire) -> Message:
-    seen = target.read_head()
-    keyed = seen["sec-websocket-key"].encode() + b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
-    made = base64.b64encode(hashlib.sha1(keyed).digest())  # noqa: S324 (RFC 6455)
+    forwarded = target.read_head()
+    keyed = forwarded["sec-websocket-key"].encode() + b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+    accept_key = base64.b64encode(hashlib.sha1(keyed).digest())  # noqa: S324 (RFC 6455)
     target.send(
         b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
-        b"Sec-WebSocket-Accept: " + made + b"\r\n\r\n"
+        b"Sec-WebSocket-Accept: " + accept_key + b"\r\n\r\n"
     )
-    return seen
+    return forwarded
 
 
 def _echo_one(target: Wire) -> None:
@@ -662,14 +676,14 @@ def _echo_one(target: Wire) -> None:
     target.send(_frame(bytes(byte ^ mask[i % 4] for i, byte in enumerate(payload))))
 
 
-def test_websocket(client: Wire, upstream: RawUpstream, gateway: Gateway) -> None:
+def test_websocket_handshake_and_frames_are_relayed(client: Wire, upstream: RawUpstream, gateway: Gateway) -> None:
     client.send(UPGRADE)
     target = upstream.accept()
-    seen = _accept_websocket(target)
-    assert (seen["connection"].lower(), seen["upgrade"]) == ("upgrade", "websocket")
-    got = client.read_response()
-    assert (got.status, got["upgrade"]) == (101, "websocket")
-    assert got["sec-websocket-accept"] == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
+    forwarded = _accept_websocket(target)
+    assert (forwarded["connection"].lower(), forwarded["upgrade"]) == ("upgrade", "websocket")
+    response = client.read_response()
+    assert (response.status, response["upgrade"]) == (101, "websocket")
+    assert response["sec-websocket-accept"] == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
     for payload in (b"hello", b"", b"x" * 125):
         client.send(_frame(payload, b"mask"))
         _echo_one(target)
@@ -682,7 +696,7 @@ def test_websocket(client: Wire, upstream: RawUpstream, gateway: Gateway) -> Non
     assert "error" not in line
 
 
-def test_bytes_before_101_wait_for_it(client: Wire, upstream: RawUpstream) -> None:
+def test_early_tunnel_data_is_held_until_101(client: Wire, upstream: RawUpstream) -> None:
     client.send(UPGRADE + b"early")
     with upstream.accept() as target:
         target.read_head()
@@ -692,8 +706,8 @@ def test_bytes_before_101_wait_for_it(client: Wire, upstream: RawUpstream) -> No
         assert target.read(5) == b"early"
 
 
-def test_bytes_before_a_refusal_are_a_request(client: Wire, upstream: RawUpstream) -> None:
-    """The upgrade smuggle: what follows is HTTP as long as nobody said 101."""
+def test_data_after_rejected_upgrade_is_parsed_as_next_request(client: Wire, upstream: RawUpstream) -> None:
+    """This prevents upgrade smuggling: the connection stays HTTP until the target sends 101."""
     client.send(UPGRADE + get("/innocent"))
     with upstream.accept() as target:
         target.read_head()
@@ -706,13 +720,13 @@ def test_bytes_before_a_refusal_are_a_request(client: Wire, upstream: RawUpstrea
     assert client.read_response().status == 200
 
 
-def test_426_offers_its_upgrade(client: Wire, upstream: RawUpstream) -> None:
+def test_426_keeps_its_upgrade_header(client: Wire, upstream: RawUpstream) -> None:
     reply = build_response(b"", "Upgrade: websocket", "Connection: upgrade", status="426 Upgrade Required")
-    got = exchange(client, upstream, get(), reply)[1]
-    assert (got["upgrade"], got["connection"]) == ("websocket", "upgrade")
+    response = exchange(client, upstream, get(), reply)[1]
+    assert (response["upgrade"], response["connection"]) == ("websocket", "upgrade")
 
 
-def test_101_nobody_asked_for(client: Wire, upstream: RawUpstream) -> None:
+def test_unsolicited_101_gives_502(client: Wire, upstream: RawUpstream) -> None:
     reply = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
     assert exchange(client, upstream, get(), reply)[1].status == 502
 
@@ -728,13 +742,13 @@ def test_101_nobody_asked_for(client: Wire, upstream: RawUpstream) -> None:
     ],
     ids=["h2c", "list with h2c", "HTTP/1.0", "not in Connection", "with a body"],
 )
-def test_upgrades_that_are_not_passed_on(client: Wire, upstream: RawUpstream, request_bytes: bytes) -> None:
-    seen, _ = exchange(client, upstream, request_bytes)
-    assert (seen["upgrade"], seen["connection"], seen["http2-settings"]) == (None, None, None)
+def test_h2c_and_invalid_upgrades_are_not_forwarded(client: Wire, upstream: RawUpstream, request_bytes: bytes) -> None:
+    forwarded, _ = exchange(client, upstream, request_bytes)
+    assert (forwarded["upgrade"], forwarded["connection"], forwarded["http2-settings"]) == (None, None, None)
 
 
-def test_tunnel_passes_the_clients_end_behind_its_bytes(client: Wire, upstream: RawUpstream) -> None:
-    """More than the queues hold, then FIN: all of it arrives before the end does, and the target may still answer."""
+def test_tunnel_forwards_half_close_after_all_buffered_data(client: Wire, upstream: RawUpstream) -> None:
+    """The client sends more than the buffers hold, then FIN. The target must still be able to reply."""
     client.send(UPGRADE)
     target = upstream.accept()
     _accept_websocket(target)
@@ -754,7 +768,7 @@ def test_tunnel_passes_the_clients_end_behind_its_bytes(client: Wire, upstream: 
     assert client.read_rest() == b"bye"
 
 
-def test_tunnel_is_over_when_the_client_is_gone(client: Wire, upstream: RawUpstream) -> None:
+def test_client_reset_closes_tunnel(client: Wire, upstream: RawUpstream) -> None:
     client.send(UPGRADE)
     with upstream.accept() as target:
         _accept_websocket(target)

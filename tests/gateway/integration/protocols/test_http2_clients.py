@@ -1,4 +1,4 @@
-"""HTTP/2 from clients: what they ask for and get, through a gateway with one worker and targets that speak HTTP/1.1."""
+"""HTTP/2 clients, served by a gateway with one worker and HTTP/1.1 targets."""
 
 import contextlib
 import hashlib
@@ -38,26 +38,26 @@ LENGTHS = [0, 1, 100, 4095, 16_384, 65_536, 1_000_000]
 
 
 def echo(wire: Wire) -> None:
-    """The request's body, framed as it was framed, with its trailers; "x-head" says what the head was."""
+    """Echo the request body with the same framing and trailers. X-Head carries the request head in hex."""
     while True:
-        asked = wire.read_request()
-        lines = [f"{name}: {value}" for name, value in asked.fields]
-        said = "\n".join([asked.start, *lines]).encode().hex()
-        if asked["transfer-encoding"]:
-            wire.send(f"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nX-Head: {said}\r\n\r\n".encode())
-            for at in range(0, len(asked.body), 10_000):
-                piece = asked.body[at : at + 10_000]
+        request = wire.read_request()
+        lines = [f"{name}: {value}" for name, value in request.fields]
+        head_hex = "\n".join([request.start, *lines]).encode().hex()
+        if request["transfer-encoding"]:
+            wire.send(f"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nX-Head: {head_hex}\r\n\r\n".encode())
+            for at in range(0, len(request.body), 10_000):
+                piece = request.body[at : at + 10_000]
                 wire.send(b"%x\r\n%s\r\n" % (len(piece), piece))
-            trailers = "".join(f"{name}: {value}\r\n" for name, value in asked.trailers)
+            trailers = "".join(f"{name}: {value}\r\n" for name, value in request.trailers)
             wire.send(f"0\r\n{trailers}\r\n".encode())
         else:
-            wire.send(build_response(asked.body, f"X-Head: {said}"))
+            wire.send(build_response(request.body, f"X-Head: {head_hex}"))
         wire.discard_read()
 
 
-def head_of(got: Any) -> list[str]:
-    """The lines of the head its target saw."""
-    return bytes.fromhex(got["x-head"]).decode().split("\n")
+def head_of(response: Any) -> list[str]:
+    """Return the lines of the request head that the target received."""
+    return bytes.fromhex(response["x-head"]).decode().split("\n")
 
 
 ROUTES = "upstreams: {u: {targets: ['%s']}}\nroutes: [{path: /, upstream: u}]\n"
@@ -74,38 +74,38 @@ def upstreams() -> Iterator[dict[str, RawUpstream]]:
 
 
 @pytest.fixture(scope="module")
-def shared(one_gateway: Callable[..., Gateway], upstreams: dict[str, RawUpstream]) -> Gateway:
+def shared(start_shared_gateway: Callable[..., Gateway], upstreams: dict[str, RawUpstream]) -> Gateway:
     targets = ", ".join(f"u{raw.port}: {{targets: ['{raw.address}']}}" for raw in upstreams.values())
     routes = ", ".join(f"{{path: {path}, upstream: u{raw.port}}}" for path, raw in reversed(upstreams.items()))
-    return one_gateway(f'access_log: "-"\nupstreams: {{{targets}}}\nroutes: [{routes}]\n')
+    return start_shared_gateway(f'access_log: "-"\nupstreams: {{{targets}}}\nroutes: [{routes}]\n')
 
 
 @pytest.fixture
 def client(shared: Gateway) -> Iterator[Client]:
-    with Client(shared.connect()) as made:
-        yield made
+    with Client(shared.connect()) as client:
+        yield client
 
 
-# --- requests and answers ---------------------------------------------------------------------------------------------
+# --- Requests and responses -------------------------------------------------------------------------------------------
 
 
-def test_a_request(shared: Gateway, client: Client) -> None:
-    got = client.get("/a?b=c", ("x-one", "1"), ("cookie", "a=b"), ("x-two", "2"), ("cookie", "c=d"))
-    assert got.status == 200
-    start, *lines = head_of(got)
+def test_http2_request_is_translated_to_http11(shared: Gateway, client: Client) -> None:
+    response = client.get("/a?b=c", ("x-one", "1"), ("cookie", "a=b"), ("x-two", "2"), ("cookie", "c=d"))
+    assert response.status == 200
+    start, *lines = head_of(response)
     assert start == "GET /a?b=c HTTP/1.1"
     assert "Host: a.test" in lines
-    assert "Cookie: a=b; c=d" in lines  # RFC 9113 8.2.3: crumbs are one field for HTTP/1.1
+    assert "Cookie: a=b; c=d" in lines  # Cookie headers are joined for HTTP/1.1 (RFC 9113, section 8.2.3).
     assert "x-one: 1" in lines and "x-two: 2" in lines
     assert "Via: 2.0 fastcore" in lines
     assert "X-Forwarded-Proto: http" in lines and "X-Forwarded-Host: a.test" in lines
-    assert got["via"] == "1.1 fastcore"
-    assert not {"connection", "transfer-encoding", "keep-alive"} & got.heads[0].keys()
+    assert response["via"] == "1.1 fastcore"
+    assert not {"connection", "transfer-encoding", "keep-alive"} & response.heads[0].keys()
     line = shared.access_of("/a")
     assert (line["protocol"], line["status"]) == ("HTTP/2.0", 200)
 
 
-def test_many_at_once_end_in_any_order(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
+def test_concurrent_streams_can_finish_in_any_order(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
     upstream = upstreams["/concurrent"]
     with Client(shared.connect()) as client:
         streams = [client.send_request(request(f"/concurrent/{number}")) for number in range(5)]
@@ -120,31 +120,34 @@ def test_many_at_once_end_in_any_order(shared: Gateway, upstreams: dict[str, Raw
 
 @pytest.mark.parametrize("length", LENGTHS)
 @pytest.mark.parametrize("declared", [True, False])
-def test_bodies(client: Client, length: int, declared: bool) -> None:
-    """As long as it likes, with its length or without, in windows that open as the target takes it."""
+def test_body_of_any_size_round_trips_with_or_without_content_length(
+    client: Client, length: int, declared: bool
+) -> None:
     body = os.urandom(length)
-    more = [("content-length", str(length))] if declared else []
-    stream = client.send_request(request("/", *more, method="POST"), ends=False)
+    headers = [("content-length", str(length))] if declared else []
+    stream = client.send_request(request("/", *headers, method="POST"), ends=False)
     client.body(stream, body)
-    got = client.read_response(stream)
-    assert got.status == 200
-    assert hashlib.sha256(got.body).digest() == hashlib.sha256(body).digest()
-    lines = head_of(got)
+    response = client.read_response(stream)
+    assert response.status == 200
+    assert hashlib.sha256(response.body).digest() == hashlib.sha256(body).digest()
+    lines = head_of(response)
     assert (f"Content-Length: {length}" in lines) == declared
     assert ("Transfer-Encoding: chunked" in lines) != declared
 
 
-def test_trailers_both_ways(client: Client) -> None:
+def test_trailers_are_forwarded_both_ways(client: Client) -> None:
     stream = client.send_request(request("/", ("te", "trailers"), method="POST"), ends=False)
     client.data(stream, b"abc")
     client.wire.send(client.head(stream, [("x-sum", "6"), ("authorization", "x")]))
-    got = client.read_response(stream)
-    assert got.body == b"abc"
-    assert got.trailers == {"x-sum": "6"}  # what authenticates is none (RFC 9110 6.5.1)
+    response = client.read_response(stream)
+    assert response.body == b"abc"
+    assert response.trailers == {"x-sum": "6"}  # Authorization is not allowed in trailers (RFC 9110, section 6.5.1).
 
 
-def test_head_and_statuses_without_a_body(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
-    answers = iter(
+def test_bodiless_interim_and_close_delimited_responses_are_translated(
+    shared: Gateway, upstreams: dict[str, RawUpstream]
+) -> None:
+    responses = iter(
         [
             b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n",
             b"HTTP/1.1 204 No Content\r\n\r\n",
@@ -156,25 +159,25 @@ def test_head_and_statuses_without_a_body(shared: Gateway, upstreams: dict[str, 
 
     def serve(wire: Wire) -> None:
         while wire.read_request():
-            said = next(answers)
-            wire.send(said)
-            if said.endswith(b"end"):
+            reply = next(responses)
+            wire.send(reply)
+            if reply.endswith(b"end"):
                 return
 
     upstreams["/bodiless"].serve(serve)
     with Client(shared.connect()) as client:
-        got = client.read_response(client.send_request(request("/bodiless", method="HEAD")))
-        assert (got.status, got["content-length"], got.body) == (200, "5", b"")
+        response = client.read_response(client.send_request(request("/bodiless", method="HEAD")))
+        assert (response.status, response["content-length"], response.body) == (200, "5", b"")
         assert client.get("/bodiless").status == 204
-        got = client.get("/bodiless")
-        assert (got.status, got["etag"], got.body) == (304, '"x"', b"")
-        got = client.get("/bodiless")
-        assert [head[":status"] for head in got.heads] == ["103", "200"]
-        assert got.heads[0]["link"] == "</a>"
+        response = client.get("/bodiless")
+        assert (response.status, response["etag"], response.body) == (304, '"x"', b"")
+        response = client.get("/bodiless")
+        assert [head[":status"] for head in response.heads] == ["103", "200"]
+        assert response.heads[0]["link"] == "</a>"
         assert client.get("/bodiless").body == b"to the end"
 
 
-def test_100_continue(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
+def test_100_continue_is_relayed_to_http2_client(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
     upstream = upstreams["/continue"]
     with Client(shared.connect()) as client:
         stream = client.send_request(request("/continue", ("expect", "100-continue"), method="POST"), ends=False)
@@ -188,14 +191,16 @@ def test_100_continue(shared: Gateway, upstreams: dict[str, RawUpstream]) -> Non
         assert client.read_response(stream).body == b"ok"
 
 
-def test_an_answer_before_the_body_is_whole(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    """RFC 9113 8.1: the answer in full, then RST_STREAM with NO_ERROR; other streams go on."""
+def test_early_response_is_followed_by_rst_stream_no_error(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
+    """See RFC 9113, section 8.1. Other streams must be unaffected."""
     upstream = make_upstream()
     gateway = start_gateway(f"limits: {{body_bytes: 1KB}}\n{ROUTES % upstream.address}")
     with Client(gateway.connect()) as client:
         stream = client.send_request(request("/", ("content-length", "9999"), method="POST"), ends=False)
-        got = client.read_response(stream)
-        assert got.status == 413
+        response = client.read_response(stream)
+        assert response.status == 413
         assert client.until(lambda f: f.type == RST_STREAM and f.stream == stream).code == NO_ERROR
         other = client.send_request(request("/other"))
         target = upstream.accept()
@@ -204,7 +209,9 @@ def test_an_answer_before_the_body_is_whole(start_gateway: Callable[..., Gateway
         assert client.read_response(other).body == b"ok"
 
 
-def test_the_client_cancels(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
+def test_cancelled_stream_closes_upstream_connection_and_logs_499(
+    shared: Gateway, upstreams: dict[str, RawUpstream]
+) -> None:
     upstream = upstreams["/slow"]
     with Client(shared.connect()) as client:
         stream = client.send_request(request("/slow"))
@@ -215,19 +222,19 @@ def test_the_client_cancels(shared: Gateway, upstreams: dict[str, RawUpstream]) 
         assert shared.access_of("/slow")["status"] == 499
 
 
-def test_the_target_breaks_off(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
+def test_truncated_upstream_response_resets_stream(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
     def serve(wire: Wire) -> None:
         wire.read_request()
         wire.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf")
 
     upstreams["/truncated"].serve(serve)
     with Client(shared.connect()) as client:
-        got = client.get("/truncated")
-        assert (got.status, got.body) == (200, b"half")
-        assert got.reset is not None  # not an end: the answer is not whole
+        response = client.get("/truncated")
+        assert (response.status, response.body) == (200, b"half")
+        assert response.reset is not None  # END_STREAM would make the response look complete.
 
 
-# --- who asks wrongly -------------------------------------------------------------------------------------------------
+# --- Malformed requests -----------------------------------------------------------------------------------------------
 
 GOOD = list(request())
 MALFORMED = {
@@ -244,7 +251,7 @@ MALFORMED = {
     "two methods": [GOOD[0], *GOOD],
     "a pseudo field after others": [*GOOD[:3], ("a", "b"), GOOD[3]],
     "an unknown pseudo field": [(":unknown", "1"), *GOOD],
-    "a pseudo field of answers": [(":status", "200"), *GOOD],
+    "a response pseudo field": [(":status", "200"), *GOOD],
     "an empty path": [*GOOD[:3], (":path", "")],
     "a path without a slash": [*GOOD[:3], (":path", "a")],
     "CR in a value": [*GOOD, ("a", "b\rc")],
@@ -262,7 +269,7 @@ MALFORMED = {
     "another Host": [*GOOD, ("host", "b.test")],
     "no host at all": [*GOOD[:2], GOOD[3]],
     "user information in the authority": [*GOOD[:2], (":authority", "u@a.test"), GOOD[3]],
-    "a length that is no number": [*GOOD, ("content-length", "+5")],
+    "a non-numeric length": [*GOOD, ("content-length", "+5")],
     "two lengths": [*GOOD, ("content-length", "0"), ("content-length", "0")],
     "a length without a body": [*GOOD, ("content-length", "5")],
     "a fragment": [*GOOD[:3], (":path", "/a#b")],
@@ -270,23 +277,22 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("case", MALFORMED)
-def test_malformed_requests(shared: Gateway, client: Client, case: str) -> None:
-    """RFC 9113 8.1.1: reset, or answered 400; in no case something a target sees. Other streams go on."""
-    got = client.read_response(client.send_request(MALFORMED[case]))
-    assert got.reset == PROTOCOL_ERROR or got.status == 400, got
+def test_malformed_request_is_rejected_without_closing_connection(shared: Gateway, client: Client, case: str) -> None:
+    """RFC 9113, section 8.1.1 allows a stream reset or a 400 response."""
+    response = client.read_response(client.send_request(MALFORMED[case]))
+    assert response.reset == PROTOCOL_ERROR or response.status == 400, response
     assert client.get("/after").status == 200
 
 
 @pytest.mark.parametrize("sent", [3, 7])
-def test_more_or_less_than_the_length_says(client: Client, sent: int) -> None:
+def test_content_length_mismatch_resets_stream(client: Client, sent: int) -> None:
     stream = client.send_request(request("/", ("content-length", "5"), method="POST"), ends=False)
     client.data(stream, b"x" * sent, ends=True)
     assert client.read_response(stream).reset == PROTOCOL_ERROR
     assert client.get("/after").status == 200
 
 
-def test_a_head_that_is_too_large(client: Client) -> None:
-    """Answered 431, whether one field is too large or all of them together are; the connection goes on."""
+def test_oversized_headers_or_path_are_rejected_without_closing_connection(client: Client) -> None:
     for fields in ([("a", "x" * 40_000)], [(f"a{n}", "x" * 1000) for n in range(60)], [("cookie", "x" * 1000)] * 50):
         block = client.block([*request(), *fields])
         stream = client.new_stream()
@@ -300,15 +306,15 @@ def test_a_head_that_is_too_large(client: Client) -> None:
     assert client.get("/after").status == 200
 
 
-def test_connect_and_trace(client: Client) -> None:
+def test_connect_and_trace_get_405(client: Client) -> None:
     assert (
         client.read_response(client.send_request([(":method", "CONNECT"), (":authority", "a.test:443")])).status == 405
     )
     assert client.read_response(client.send_request(request(method="TRACE"))).status == 405
 
 
-def test_http1_on_the_same_port(shared: Gateway) -> None:
-    """Also byte by byte, also what only begins as the preface does; and nobody upgrades (RFC 9113 3.1)."""
+def test_http1_is_served_on_same_port_as_http2(shared: Gateway) -> None:
+    """Includes requests that start like the HTTP/2 preface. `Upgrade: h2c` is ignored (RFC 9113, section 3.1)."""
     with shared.connect() as wire:
         for byte in get("/one"):
             wire.send(bytes((byte,)))
@@ -321,7 +327,7 @@ def test_http1_on_the_same_port(shared: Gateway) -> None:
     assert shared.request(upgrade).status == 200
 
 
-def test_the_preface_byte_by_byte(shared: Gateway) -> None:
+def test_preface_sent_byte_by_byte_is_recognized(shared: Gateway) -> None:
     with shared.connect() as wire:
         for byte in PREFACE[:-1]:
             wire.send(bytes((byte,)))
@@ -329,54 +335,57 @@ def test_the_preface_byte_by_byte(shared: Gateway) -> None:
         assert wire.read(9)[3] == 0x4  # SETTINGS
 
 
-def test_switched_off(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_preface_gets_505_when_http2_is_disabled(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
     gateway = start_gateway(f"http2: false\n{ROUTES % make_upstream().address}")
     with gateway.connect() as wire:
         wire.send(PREFACE)
         assert wire.read_response().status == 505
 
 
-# --- flow control -----------------------------------------------------------------------------------------------------
+# --- Flow control -----------------------------------------------------------------------------------------------------
 
 
-def test_one_stream_stands_still(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    """A client that opens no window for one answer gets others; of the first no more is taken from its target than the
-    window and our buffers hold."""
-    taken = []
+def test_stream_with_closed_window_does_not_block_other_streams(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
+    """The gateway must read no more of the stalled response than the window and its buffers hold."""
+    sent_sizes = []
 
     def serve(wire: Wire) -> None:
-        asked = wire.read_request()
-        if asked.target != "/large":
+        forwarded = wire.read_request()
+        if forwarded.target != "/large":
             wire.send(build_response(b"x" * 30_000))
             return
         wire.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n")
         while True:
             wire.send(bytes(100_000))
-            taken.append(100_000)
+            sent_sizes.append(100_000)
 
     upstream = make_upstream().serve(serve)
     gateway = start_gateway(ROUTES % upstream.address)
     before = gateway.resident(gateway.worker)
     with Client(gateway.connect(), auto_window=False, settings={INITIAL_WINDOW_SIZE: 20_000}) as client:
         large = client.send_request(request("/large"))
-        got = 0
-        while got < 20_000:
-            got += len(client.until(lambda f: f.type == DATA and f.stream == large).payload)
-        assert got == 20_000
-        for number in range(20):  # of the connection's window only
+        received = 0
+        while received < 20_000:
+            received += len(client.until(lambda f: f.type == DATA and f.stream == large).payload)
+        assert received == 20_000
+        for number in range(20):  # The stalled stream's own window stays closed.
             client.auto_window = True
             other = client.send_request(request(f"/{number}"))
             assert client.read_response(other).body == b"x" * 30_000
         assert ASAN or gateway.resident(gateway.worker) - before < 8 << 20
-        stuck = sum(taken)
+        stuck = sum(sent_sizes)
         client.send(WINDOW_UPDATE, 0, large, struct.pack(">L", 10_000_000))
-        got = 0
-        while got < stuck + 1_000_000:
-            got += len(client.until(lambda f: f.type == DATA and f.stream == large).payload)
+        received = 0
+        while received < stuck + 1_000_000:
+            received += len(client.until(lambda f: f.type == DATA and f.stream == large).payload)
 
 
-def test_a_target_that_does_not_read(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    """Its client's stream window closes, and opens again when it reads; meanwhile others are served."""
+def test_target_that_stops_reading_closes_only_its_stream_window(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
+    """The window must reopen when the target reads again."""
     upstream = make_upstream()
     settings = "http2: {stream_window: 100KB, connection_window: 1MB}\n" + ROUTES % upstream.address
     gateway = start_gateway(settings)
@@ -384,14 +393,14 @@ def test_a_target_that_does_not_read(start_gateway: Callable[..., Gateway], make
         stream = client.send_request(request("/upload", ("content-length", "100000000"), method="POST"), ends=False)
         target = upstream.accept()
         target.read_head()
-        client.until(lambda f: f.type == WINDOW_UPDATE)  # the connection's, beyond 65,535
+        client.until(lambda f: f.type == WINDOW_UPDATE)  # The gateway enlarges the connection window beyond 65,535.
         sent = 0
         client.wire.sock.settimeout(0.5)
         try:
-            while True:  # until the target's and our buffers are full: no window comes any more
-                while room := min(client.send_window(stream), 16_384):
-                    client.data(stream, bytes(room))
-                    sent += room
+            while True:  # Send until all buffers are full and window updates stop.
+                while window := min(client.send_window(stream), 16_384):
+                    client.data(stream, bytes(window))
+                    sent += window
                 client.until(lambda f: f.type == WINDOW_UPDATE and f.stream == stream)
         except TimeoutError:
             client.wire.sock.settimeout(SECONDS)
@@ -405,15 +414,15 @@ def test_a_target_that_does_not_read(start_gateway: Callable[..., Gateway], make
         client.until(lambda f: f.type == WINDOW_UPDATE and f.stream == stream)
 
 
-# --- limits and deadlines ---------------------------------------------------------------------------------------------
+# --- Limits and deadlines ---------------------------------------------------------------------------------------------
 
 
-def test_more_streams_than_allowed(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_stream_above_concurrency_limit_is_refused(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
     upstream = make_upstream()
     gateway = start_gateway(f"http2: {{streams: 3}}\n{ROUTES % upstream.address}")
     with Client(gateway.connect()) as client:
         streams = [client.send_request(request(f"/{number}")) for number in range(4)]
-        assert client.read_response(streams[3]).reset == REFUSED_STREAM  # may be sent again (8.7)
+        assert client.read_response(streams[3]).reset == REFUSED_STREAM  # The client may retry (RFC 9113, section 8.7).
         assert client.settings[MAX_CONCURRENT_STREAMS] == 3
         for _ in range(3):
             target = upstream.accept()
@@ -422,23 +431,25 @@ def test_more_streams_than_allowed(start_gateway: Callable[..., Gateway], make_u
         assert [client.read_response(stream).status for stream in streams[:3]] == [200] * 3
 
 
-def test_deadlines(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_header_idle_body_and_write_timeouts_apply_to_http2(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
     upstream = make_upstream()
     timeouts = "timeouts: {header: 200ms, idle: 300ms, body: 200ms, write: 300ms}\n"
     gateway = start_gateway(f'access_log: "-"\n{timeouts}{ROUTES % upstream.address}')
 
     # The worker is stopped while each client connects and sends, so that no other deadline can expire in between.
-    with stopped_children(gateway.process.pid):  # a head that never ends
+    with stopped_children(gateway.process.pid):  # Incomplete header block.
         client = Client(gateway.connect())
         client.send_request(request(method="TRACE"))
         client.send(HEADERS, 0x1, client.new_stream(), client.block(request()))
     with client:  # Read raw bytes, because a SETTINGS acknowledgement inside the head would be a protocol error.
         received = client.wire.read_rest()
         assert re.search(rb"\x07\0{5}\0{3}[\x01\x03]\0{3}\x0b", received), "GOAWAY with ENHANCE_YOUR_CALM"
-    with gateway.connect() as wire:  # a preface that never ends
+    with gateway.connect() as wire:  # Incomplete preface.
         wire.send(PREFACE[:10])
         assert wire.ended()
-    with stopped_children(gateway.process.pid):  # nothing to do; pings do not count
+    with stopped_children(gateway.process.pid):  # Idle connection. PING does not count as activity.
         client = Client(gateway.connect())
         stream = client.send_request(request(method="TRACE"))
     with client:
@@ -447,13 +458,13 @@ def test_deadlines(start_gateway: Callable[..., Gateway], make_upstream: Any) ->
             client.send(0x6, 0, 0, bytes(8))
         assert client.read_goaway().code == NO_ERROR
         assert client.ended()
-    with stopped_children(gateway.process.pid):  # a body that does not come
+    with stopped_children(gateway.process.pid):  # Missing request body.
         client = Client(gateway.connect())
         stream = client.send_request(request("/body", method="POST"), ends=False)
     with client:
         assert client.read_response(stream).status == 408
         upstream.accept().read_head()
-    with stopped_children(gateway.process.pid):  # an answer nobody takes
+    with stopped_children(gateway.process.pid):  # Response blocked by flow control.
         client = Client(gateway.connect(), auto_window=False, settings={INITIAL_WINDOW_SIZE: 10})
         stream = client.send_request(request("/stuck"))
     with client:
@@ -463,8 +474,10 @@ def test_deadlines(start_gateway: Callable[..., Gateway], make_upstream: Any) ->
         assert client.read_response(stream).reset == CANCEL
 
 
-def test_draining(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    """RFC 9113 6.8: first a notice, then the last stream; what was asked is answered."""
+def test_graceful_shutdown_sends_two_goaways_and_finishes_open_streams(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
+    """The first GOAWAY is a notice, and the second names the last stream (RFC 9113, section 6.8)."""
     upstream = make_upstream()
     gateway = start_gateway(ROUTES % upstream.address)
     with Client(gateway.connect()) as client:
@@ -481,22 +494,22 @@ def test_draining(start_gateway: Callable[..., Gateway], make_upstream: Any) -> 
     assert gateway.process.wait(SECONDS) == 0
 
 
-def test_figures(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_metrics_count_http2_sessions_and_failures(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
     upstream = make_upstream().serve(echo)
     gateway = start_gateway(ROUTES % upstream.address)
     with Client(gateway.connect()) as client:
         assert client.get().status == 200
-        figures = eventually(lambda: found if (found := gateway.metrics())["http2_sessions_total"] else None)
-        assert figures["http2_sessions_total"] == 1
-        assert figures["connections"] == 1
-        assert figures["http2_streams"] == 0
+        metrics = eventually(lambda: found if (found := gateway.metrics())["http2_sessions_total"] else None)
+        assert metrics["http2_sessions_total"] == 1
+        assert metrics["connections"] == 1
+        assert metrics["http2_streams"] == 0
         client.send(0x0, 0, 0, b"")  # DATA on stream 0
         assert client.read_goaway().code == PROTOCOL_ERROR
         assert client.ended()
     eventually(lambda: gateway.metrics()["http2_failures_total"] == 1)
 
 
-# --- clients people use -----------------------------------------------------------------------------------------------
+# --- Third-party clients ----------------------------------------------------------------------------------------------
 
 
 def run(*command: str) -> str:
@@ -506,11 +519,11 @@ def run(*command: str) -> str:
     return done.stdout
 
 
-def test_curl(shared: Gateway, tmp_path: Path) -> None:
+def test_curl_round_trips_large_body(shared: Gateway, tmp_path: Path) -> None:
     sent, back = tmp_path / "sent", tmp_path / "back"
     sent.write_bytes(os.urandom(3_000_000))
     url = f"http://127.0.0.1:{shared.port}/"
-    said = run(
+    output = run(
         "curl",
         "-sS",
         "--http2-prior-knowledge",
@@ -522,17 +535,17 @@ def test_curl(shared: Gateway, tmp_path: Path) -> None:
         "%{http_version} %{http_code}",
         url,
     )
-    assert said == "2 200"
+    assert output == "2 200"
     assert back.read_bytes() == sent.read_bytes()
 
 
-def test_nghttp(shared: Gateway) -> None:
+def test_nghttp_concurrent_requests_succeed(shared: Gateway) -> None:
     url = f"http://127.0.0.1:{shared.port}"
-    said = run("nghttp", "-nvs", "--no-dep", *[f"{url}/{number}" for number in range(20)])
-    assert len(re.findall(r"recv .*:status: 200", said)) == 20
-    assert "error_code=PROTOCOL_ERROR" not in said
+    output = run("nghttp", "-nvs", "--no-dep", *[f"{url}/{number}" for number in range(20)])
+    assert len(re.findall(r"recv .*:status: 200", output)) == 20
+    assert "error_code=PROTOCOL_ERROR" not in output
 
 
-def test_h2load(shared: Gateway) -> None:
-    said = run("h2load", "-n", "2000", "-c", "4", "-m", "25", f"http://127.0.0.1:{shared.port}/")
-    assert "2000 done, 2000 succeeded, 0 failed, 0 errored, 0 timeout" in said
+def test_h2load_requests_all_succeed(shared: Gateway) -> None:
+    output = run("h2load", "-n", "2000", "-c", "4", "-m", "25", f"http://127.0.0.1:{shared.port}/")
+    assert "2000 done, 2000 succeeded, 0 failed, 0 errored, 0 timeout" in output

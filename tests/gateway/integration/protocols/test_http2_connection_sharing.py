@@ -1,4 +1,4 @@
-"""One client cannot disturb the others through a shared HTTP/2 upstream connection, nor can the upstream's retiring it."""
+"""Requests on a shared HTTP/2 upstream connection are unaffected by other clients and by the upstream's GOAWAY."""
 
 import contextlib
 import os
@@ -77,14 +77,14 @@ class Script:
 
 @pytest.fixture(scope="module")
 def script() -> Iterator[Script]:
-    made = Script()
-    yield made
-    made.target.close()
+    script = Script()
+    yield script
+    script.target.close()
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], nginx: int, script: Script) -> Gateway:
-    return one_gateway(
+def gateway(start_shared_gateway: Callable[..., Gateway], nginx: int, script: Script) -> Gateway:
+    return start_shared_gateway(
         f"upstreams:\n  nginx: {{targets: ['127.0.0.1:{nginx}'], http2: true}}\n"
         f"  script: {{targets: ['{script.target.address}'], http2: true}}\n"
         "routes: [{path: /script, upstream: script}, {path: /, upstream: nginx}]\naccess_log: 'off'\n"
@@ -193,7 +193,7 @@ def test_clients_that_stop_reading_do_not_block_others(gateway: Gateway) -> None
             assert len(reader.read_response().body) == 20_000_000
 
 
-def test_a_ping_after_each_response_is_not_a_flood(start_gateway: Callable[..., Gateway], nginx: int) -> None:
+def test_ping_after_each_response_is_not_a_flood(start_gateway: Callable[..., Gateway], nginx: int) -> None:
     """grpc-go sends these to estimate the bandwidth-delay product."""
     gateway = start_gateway(
         "http2: {control_burst: 10, control_rate: 1}\n"

@@ -1,7 +1,8 @@
-"""Peers that make work and bring nothing: each is cut off at a cost that is bounded, and others are served meanwhile.
+"""HTTP/2 denial-of-service attacks: the attacker is disconnected at bounded cost while other clients are served.
 
-RFC 9113, section 10.5; CVE-2019-9511 to 9518, CVE-2023-44487 (rapid reset), CVE-2024-27316 (CONTINUATION), CVE-2025-8671
-(resets a peer makes us send)."""
+See RFC 9113, section 10.5; CVE-2019-9511 to 9518; CVE-2023-44487 (rapid reset); CVE-2024-27316 (CONTINUATION flood);
+and CVE-2025-8671 (provoked resets).
+"""
 
 import contextlib
 import itertools
@@ -39,21 +40,21 @@ FRAMES = 50_000
 
 @pytest.fixture(scope="module")
 def upstream() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(respond_ok_forever)
-    yield made
-    made.close()
+    upstream = RawUpstream().serve(respond_ok_forever)
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], upstream: RawUpstream) -> Gateway:
-    return one_gateway(
+def gateway(start_shared_gateway: Callable[..., Gateway], upstream: RawUpstream) -> Gateway:
+    return start_shared_gateway(
         f"http2: {{control_burst: {BURST}, control_rate: 10}}\n"
         f"upstreams: {{u: {{targets: ['{upstream.address}']}}}}\nroutes: [{{path: /, upstream: u}}]\n"
     )
 
 
 def frames(client: Client, kind: str) -> Iterator[bytes]:
-    """Of one kind of flood, one after the other."""
+    """Yield the frames of the given kind of flood indefinitely."""
     make = client.bytes_of
     cancelled = struct.pack(">L", CANCEL)
     for number in itertools.count():
@@ -61,7 +62,7 @@ def frames(client: Client, kind: str) -> Iterator[bytes]:
         match kind:
             case "rapid reset":
                 yield client.head(stream, request("/reset")) + make(RST_STREAM, 0, stream, cancelled)
-            case "resets we are made to send":  # a window of nothing is an error of the stream (6.9)
+            case "provoked resets":  # A zero window increment is a stream error (RFC 9113, section 6.9).
                 yield client.head(stream, request("/made"), ends=False) + make(WINDOW_UPDATE, 0, stream, bytes(4))
             case "malformed requests":
                 yield client.head(stream, [*request("/bad"), ("connection", "close")])
@@ -88,7 +89,7 @@ def frames(client: Client, kind: str) -> Iterator[bytes]:
 
 KINDS = (
     "rapid reset",
-    "resets we are made to send",
+    "provoked resets",
     "malformed requests",
     "PING",
     "SETTINGS",
@@ -106,10 +107,10 @@ def cpu_seconds(pid: int) -> float:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_floods_are_cut(gateway: Gateway, upstream: RawUpstream, kind: str) -> None:
+def test_flooding_client_is_disconnected_at_bounded_cost(gateway: Gateway, upstream: RawUpstream, kind: str) -> None:
     failed = gateway.metrics()["http2_failures_total"]
-    asked = gateway.metrics()["requests_total"]
-    used = cpu_seconds(gateway.worker)
+    requests_before = gateway.metrics()["requests_total"]
+    cpu_before = cpu_seconds(gateway.worker)
     sent = 0
     with Client(gateway.connect()) as client, Client(gateway.connect()) as innocent:
         try:
@@ -119,24 +120,24 @@ def test_floods_are_cut(gateway: Gateway, upstream: RawUpstream, kind: str) -> N
         except (BrokenPipeError, ConnectionResetError):
             pass
         else:
-            raise AssertionError("the flood went on to its end")
+            raise AssertionError("the gateway did not disconnect the flooding client")
         assert innocent.get("/innocent").status == 200
     eventually(lambda: gateway.metrics()["http2_failures_total"] == failed + 1, "the connection counted as failed")
     gateway.wait_idle()
-    assert gateway.metrics()["requests_total"] - asked <= BURST + 200  # of those that were in a block already read
-    assert cpu_seconds(gateway.worker) - used < 5
+    # The margin covers requests that were already in the read buffer.
+    assert gateway.metrics()["requests_total"] - requests_before <= BURST + 200
+    assert cpu_seconds(gateway.worker) - cpu_before < 5
 
 
-def test_the_peer_is_told(gateway: Gateway) -> None:
-    """As long as it listens: GOAWAY with ENHANCE_YOUR_CALM, and which streams were looked at."""
+def test_flooding_client_gets_goaway_enhance_your_calm(gateway: Gateway) -> None:
     with Client(gateway.connect()) as client:
         client.wire.send(b"".join(itertools.islice(frames(client, "PING"), BURST + 10)))
         assert client.until(lambda f: f.type == GOAWAY).code == ENHANCE_YOUR_CALM
         assert client.ended()
 
 
-def test_the_budget_fills_again(gateway: Gateway) -> None:
-    """Resets now and then are how browsers go to the next page."""
+def test_occasional_stream_resets_are_tolerated(gateway: Gateway) -> None:
+    """Browsers reset streams when they navigate to another page."""
     with Client(gateway.connect()) as client:
         for _ in range(BURST // 2):
             stream = client.send_request(request("/page"))
@@ -144,8 +145,7 @@ def test_the_budget_fills_again(gateway: Gateway) -> None:
         assert client.get("/next").status == 200
 
 
-def test_a_client_that_does_not_read_what_it_asks_for(gateway: Gateway) -> None:
-    """PINGs are answered; who does not take the answers is not read from any more, and pays with its budget."""
+def test_memory_is_bounded_when_client_does_not_read_settings_acks(gateway: Gateway) -> None:
     before = gateway.resident(gateway.worker)
     with Client(gateway.connect(receive_buffer=4096)) as client:
         client.wire.sock.settimeout(1)
@@ -157,22 +157,22 @@ def test_a_client_that_does_not_read_what_it_asks_for(gateway: Gateway) -> None:
         assert gateway.resident(gateway.worker) - before < 8 << 20
 
 
-def test_hpack_that_grows(gateway: Gateway) -> None:
-    """A small block that stands for a large head ("HPACK bomb"): 431, and never more than a head's memory."""
+def test_hpack_bomb_gets_431_with_bounded_memory(gateway: Gateway) -> None:
+    """An HPACK bomb is a small header block that decodes to very large headers."""
     before = gateway.resident(gateway.worker)
     with Client(gateway.connect()) as client:
         plain = client.block(request())
         insert = b"\x40\x01a\x7f\xa1\x1e" + b"x" * 4000  # literal with indexing, 4,000 bytes
         for _ in range(20):
             stream = client.new_stream()
-            block = plain + (insert if stream == 1 else b"") + b"\xbe" * 5000  # the entry, 5,000 times: 20 MB
+            block = plain + (insert if stream == 1 else b"") + b"\xbe" * 5000  # 5,000 references to the entry: 20 MB.
             client.send(HEADERS, 0x5, stream, block)
             assert client.read_response(stream).status == 431
         assert client.get("/after").status == 200
     assert gateway.resident(gateway.worker) - before < 4 << 20
 
 
-def test_nothing_but_noise(gateway: Gateway) -> None:
+def test_gateway_survives_garbage_after_preface(gateway: Gateway) -> None:
     for seed in range(50):
         with gateway.connect() as wire:
             wire.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((seed * 7 + i * i) % 256 for i in range(500)))
@@ -182,4 +182,4 @@ def test_nothing_but_noise(gateway: Gateway) -> None:
     with Client(gateway.connect()) as client:
         assert client.get().status == 200
         client.send(GOAWAY, 0, 0, struct.pack(">LL", 0, NO_ERROR))
-        assert client.ended()  # with nothing under way
+        assert client.ended()  # No streams are open, so GOAWAY closes the connection.

@@ -1,4 +1,4 @@
-"""HTTP/2 to targets, which speak it by another implementation (http2_target.py)."""
+"""HTTP/2 to upstream targets, which use an independent implementation (the h2 package)."""
 
 import contextlib
 import json
@@ -30,14 +30,14 @@ from tests.support.waiting import SECONDS, eventually
 
 @pytest.fixture
 def make_target() -> Iterator[Callable[..., Http2Target]]:
-    made: list[Http2Target] = []
+    targets: list[Http2Target] = []
 
     def make(*arguments: Any, **options: Any) -> Http2Target:
-        made.append(Http2Target(*arguments, **options))
-        return made[-1]
+        targets.append(Http2Target(*arguments, **options))
+        return targets[-1]
 
     yield make
-    for target in made:
+    for target in targets:
         target.close()
 
 
@@ -73,10 +73,10 @@ def unused_routes() -> Iterator[list[Route]]:
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], unused_routes: list[Route]) -> Gateway:
+def gateway(start_shared_gateway: Callable[..., Gateway], unused_routes: list[Route]) -> Gateway:
     upstreams = ", ".join(f"{r.host}: {{targets: ['{r.target.address}'], http2: true}}" for r in unused_routes)
     routes = ", ".join(f"{{host: {r.host}, path: /, upstream: {r.host}}}" for r in unused_routes)
-    return one_gateway(f"access_log: '-'\nupstreams: {{{upstreams}}}\nroutes: [{routes}]\n")
+    return start_shared_gateway(f"access_log: '-'\nupstreams: {{{upstreams}}}\nroutes: [{routes}]\n")
 
 
 @pytest.fixture
@@ -87,26 +87,26 @@ def route(gateway: Gateway, unused_routes: list[Route]) -> Iterator[Route]:
     route.target.close()
 
 
-def echo(asked: ReceivedRequest) -> None:
-    asked.head(("x-head", json.dumps(asked.fields).encode().hex()))
-    asked.data(asked.body, ends=not asked.trailers)
-    if asked.trailers:
-        asked.session.h2.send_headers(asked.stream, asked.trailers, end_stream=True)
-        asked.session.flush()
+def echo(request: ReceivedRequest) -> None:
+    request.head(("x-head", json.dumps(request.fields).encode().hex()))
+    request.data(request.body, ends=not request.trailers)
+    if request.trailers:
+        request.session.h2.send_headers(request.stream, request.trailers, end_stream=True)
+        request.session.flush()
 
 
-def seen(text: str | None) -> list[tuple[str, str]]:
+def decode_headers(text: str | None) -> list[tuple[str, str]]:
     assert text is not None
     return [(name, value) for name, value in json.loads(bytes.fromhex(text))]
 
 
-def test_a_request_over_http1(gateway: Gateway, route: Route) -> None:
+def test_http1_request_is_translated_to_http2(gateway: Gateway, route: Route) -> None:
     route.handler = echo
     with gateway.connect() as wire:
         wire.send(route.build_request("/a?b=c", "Cookie: a=b", "X-One: 1", "Connection: X-Two", "X-Two: 2"))
-        got = wire.read_response()
-        assert (got.status, got["via"], got["transfer-encoding"]) == (200, "2.0 fastcore", "chunked")
-        fields = seen(got["x-head"])
+        response = wire.read_response()
+        assert (response.status, response["via"], response["transfer-encoding"]) == (200, "2.0 fastcore", "chunked")
+        fields = decode_headers(response["x-head"])
         names = [name for name, _ in fields]
         assert fields[:4] == [(":method", "GET"), (":scheme", "http"), (":authority", route.host), (":path", "/a?b=c")]
         assert ("cookie", "a=b") in fields and ("x-one", "1") in fields and ("via", "1.1 fastcore") in fields
@@ -120,7 +120,7 @@ def test_a_request_over_http1(gateway: Gateway, route: Route) -> None:
             sender.join(SECONDS)
 
 
-def test_from_http2_to_http2(gateway: Gateway, route: Route) -> None:
+def test_bodies_and_trailers_round_trip_from_http2_client_to_http2_target(gateway: Gateway, route: Route) -> None:
     route.handler = echo
     with Client(gateway.connect()) as client:
         for size in (0, 1, 70_000, 2_000_000):
@@ -131,20 +131,21 @@ def test_from_http2_to_http2(gateway: Gateway, route: Route) -> None:
         stream = client.send_request(request("/", ("te", "trailers"), method="POST", authority=route.host), ends=False)
         client.data(stream, b"abc")
         client.wire.send(client.head(stream, [("x-sum", "6")]))
-        got = client.read_response(stream)
-        assert (got.body, got.trailers) == (b"abc", {"x-sum": "6"})
-        assert ("te", "trailers") in seen(got["x-head"])
-        assert len(route.target.sessions) == 1  # all of them on one connection
+        response = client.read_response(stream)
+        assert (response.body, response.trailers) == (b"abc", {"x-sum": "6"})
+        assert ("te", "trailers") in decode_headers(response["x-head"])
+        assert len(route.target.sessions) == 1  # All requests used one connection.
 
 
-def test_requests_share_a_connection(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
-    """Until it is full: the target allows three at once."""
+def test_requests_share_connection_up_to_max_concurrent_streams(
+    start_gateway: Callable[..., Gateway], make_target: Any
+) -> None:
     held: list[ReceivedRequest] = []
     target = make_target(held.append, settings={MAX_CONCURRENT_STREAMS: 3})
     gateway = start_gateway(settings(target.address))
     with Client(gateway.connect()) as client:
         client.send_request(request("/first"))
-        eventually(lambda: len(held) == 1)  # its SETTINGS have come by then
+        eventually(lambda: len(held) == 1)  # The gateway has received the target's SETTINGS by now.
         for number in range(5):
             client.send_request(request(f"/{number}"))
         eventually(lambda: len(held) == 6)
@@ -152,59 +153,58 @@ def test_requests_share_a_connection(start_gateway: Callable[..., Gateway], make
         eventually(lambda: gateway.metrics()["endpoint_connects_total"] == 2)
 
 
-def test_answers_that_are_only_a_head(gateway: Gateway, route: Route) -> None:
-    def serve(asked: ReceivedRequest) -> None:
-        status = int(str(asked[":path"]).strip("/"))
-        asked.head(("x-a", "b"), status=status, ends=True)
+def test_headers_only_responses_are_forwarded(gateway: Gateway, route: Route) -> None:
+    def serve(request: ReceivedRequest) -> None:
+        status = int(str(request[":path"]).strip("/"))
+        request.head(("x-a", "b"), status=status, ends=True)
 
     route.handler = serve
     with gateway.connect() as wire:
         for status in (200, 204, 302, 304, 404):
             wire.send(route.build_request(f"/{status}"))
-            got = wire.read_response()
-            assert (got.status, got.body, got["x-a"]) == (status, b"", "b")
+            response = wire.read_response()
+            assert (response.status, response.body, response["x-a"]) == (status, b"", "b")
         wire.send(route.build_request("/200", method="HEAD"))
         assert wire.read_response("HEAD").status == 200
 
 
-def test_interim_answers(gateway: Gateway, route: Route) -> None:
-    def serve(asked: ReceivedRequest) -> None:
-        asked.session.h2.send_headers(asked.stream, [(":status", "103"), ("link", "</a>")])
-        asked.respond(b"done")
+def test_interim_response_from_http2_target_is_forwarded(gateway: Gateway, route: Route) -> None:
+    def serve(request: ReceivedRequest) -> None:
+        request.session.h2.send_headers(request.stream, [(":status", "103"), ("link", "</a>")])
+        request.respond(b"done")
 
     route.handler = serve
-    got = gateway.request(route.build_request())
-    assert [message.status for message in got.interim] == [103]
-    assert got.interim[0]["link"] == "</a>"
-    assert got.body == b"done"
+    response = gateway.request(route.build_request())
+    assert [message.status for message in response.interim] == [103]
+    assert response.interim[0]["link"] == "</a>"
+    assert response.body == b"done"
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
-def test_a_refused_stream_is_sent_again(gateway: Gateway, route: Route, method: str) -> None:
-    """RFC 9113 8.7: it was not looked at, so it may be, whatever its method."""
+def test_refused_stream_is_retried_for_any_method(gateway: Gateway, route: Route, method: str) -> None:
+    """REFUSED_STREAM guarantees that the request was not processed (RFC 9113, section 8.7)."""
     tries = iter(range(100))
 
-    def serve(asked: ReceivedRequest) -> None:
+    def serve(request: ReceivedRequest) -> None:
         if next(tries) == 0:
-            asked.reset(REFUSED_STREAM)
+            request.reset(REFUSED_STREAM)
         else:
-            asked.respond()
+            request.respond()
 
     route.handler = serve
     assert gateway.request(route.build_request(method=method)).body == b"ok"
 
 
-def test_a_target_that_leaves(gateway: Gateway, route: Route) -> None:
-    """GOAWAY: what it has seen is answered there, what comes later goes over a new connection."""
+def test_request_after_goaway_uses_new_connection(gateway: Gateway, route: Route) -> None:
     waiting = threading.Event()
 
-    def serve(asked: ReceivedRequest) -> None:
-        if asked[":path"] == "/first":
-            asked.session.h2.close_connection(NO_ERROR, last_stream_id=asked.stream)
-            asked.session.wire.send(asked.session.h2.data_to_send())
+    def serve(request: ReceivedRequest) -> None:
+        if request[":path"] == "/first":
+            request.session.h2.close_connection(NO_ERROR, last_stream_id=request.stream)
+            request.session.wire.send(request.session.h2.data_to_send())
             waiting.wait(SECONDS)
             return
-        asked.respond(b"second")
+        request.respond(b"second")
 
     route.handler = serve
     with gateway.connect() as wire:
@@ -215,12 +215,12 @@ def test_a_target_that_leaves(gateway: Gateway, route: Route) -> None:
         waiting.set()
 
 
-def test_resets(gateway: Gateway, route: Route) -> None:
-    def serve(asked: ReceivedRequest) -> None:
-        if asked[":path"] == "/half":
-            asked.head(("content-length", "100"))
-            asked.data(b"half")
-        asked.reset(INTERNAL_ERROR)
+def test_upstream_stream_reset_gives_502_or_aborts_started_response(gateway: Gateway, route: Route) -> None:
+    def serve(request: ReceivedRequest) -> None:
+        if request[":path"] == "/half":
+            request.head(("content-length", "100"))
+            request.data(b"half")
+        request.reset(INTERNAL_ERROR)
 
     route.handler = serve
     assert gateway.request(route.build_request("/", method="POST")).status == 502
@@ -231,9 +231,8 @@ def test_resets(gateway: Gateway, route: Route) -> None:
         assert wire.was_reset()
 
 
-def test_the_client_goes(gateway: Gateway, route: Route) -> None:
-    """Its stream is cancelled; the connection is not."""
-    route.handler = lambda asked: asked.respond() if asked[":path"] != "/slow" else None
+def test_client_disconnect_cancels_stream_but_keeps_upstream_connection(gateway: Gateway, route: Route) -> None:
+    route.handler = lambda request: request.respond() if request[":path"] != "/slow" else None
     with gateway.connect() as wire:
         wire.send(route.build_request("/slow"))
         eventually(lambda: len(route.target.seen) == 1)
@@ -243,31 +242,33 @@ def test_the_client_goes(gateway: Gateway, route: Route) -> None:
     assert len(route.target.sessions) == 1
 
 
-def test_a_slow_client_holds_up_its_own_stream_only(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
+def test_slow_client_applies_backpressure_to_its_upstream_stream(
+    start_gateway: Callable[..., Gateway], make_target: Any
+) -> None:
     size = 20_000_000
-    begun = threading.Event()
+    started = threading.Event()
 
-    def serve(asked: ReceivedRequest) -> None:
-        if asked[":path"] == "/large":
-            session = asked.session
-            asked.head(("content-length", str(size)))
-            begun.set()
+    def serve(request: ReceivedRequest) -> None:
+        if request[":path"] == "/large":
+            session = request.session
+            request.head(("content-length", str(size)))
+            started.set()
 
             def rest() -> None:
-                asked.data(bytes(size), ends=True)
+                request.data(bytes(size), ends=True)
 
             session.large = rest  # type: ignore[attr-defined]
             rest()
         else:
-            asked.respond()
+            request.respond()
 
-    # Two targets' worth of sessions would hide it: the other request goes to the same connection.
+    # There is only one target, so that both requests use the same connection.
     target = make_target(serve)
     gateway = start_gateway(settings(target.address))
     before = gateway.resident(gateway.worker)
     with gateway.connect(receive_buffer=4096) as slow:
         slow.send(get("/large"))
-        assert begun.wait(SECONDS)
+        assert started.wait(SECONDS)
         assert slow.read_head().status == 200
         assert gateway.resident(gateway.worker) - before < 8 << 20
         left = size
@@ -277,108 +278,111 @@ def test_a_slow_client_holds_up_its_own_stream_only(start_gateway: Callable[...,
     assert gateway.request(get("/other")).body == b"ok"
 
 
-def test_a_target_without_http2(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_target_without_http2_support_gives_502(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
     gateway = start_gateway(settings(make_upstream().serve(respond_ok_forever).address))
     for _ in range(2):
         assert gateway.request(get()).status == 502
 
 
-# --- health checks ------------------------------------------------------------------------------------------------------
+# --- Health checks ----------------------------------------------------------------------------------------------------
 
-QUICK = "interval: 100ms, timeout: 100ms, unhealthy: 1, healthy: 1"
+FAST_CHECKS = "interval: 100ms, timeout: 100ms, unhealthy: 1, healthy: 1"
 
 
 def healthy(gateway: Gateway) -> int:
-    """Targets that are up."""
+    """Return the number of targets that are up."""
     return sum(target["health"] == "up" for target in gateway.get("/upstreams")[1][0]["targets"])
 
 
-def test_checks_speak_http2(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
+def test_health_checks_use_http2(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
     status = [200]
-    asked_for: list[ReceivedRequest] = []
+    probes: list[ReceivedRequest] = []
 
-    def serve(asked: ReceivedRequest) -> None:
-        if asked[":path"] == "/well":
-            asked_for.append(asked)
-            asked.respond(status=status[0])
+    def serve(request: ReceivedRequest) -> None:
+        if request[":path"] == "/well":
+            probes.append(request)
+            request.respond(status=status[0])
         else:
-            asked.respond()
+            request.respond()
 
     target = make_target(serve)
-    gateway = start_gateway(settings(target.address, upstream=f", health_check: {{path: /well, {QUICK}}}"))
+    gateway = start_gateway(settings(target.address, upstream=f", health_check: {{path: /well, {FAST_CHECKS}}}"))
     eventually(lambda: healthy(gateway) == 1)
     status[0] = 500
     eventually(lambda: healthy(gateway) == 0)
     status[0] = 204
     eventually(lambda: healthy(gateway) == 1)
-    assert (asked_for[0]["user-agent"], asked_for[0][":authority"]) == ("fastcore-health-check", target.address)
+    assert (probes[0]["user-agent"], probes[0][":authority"]) == ("fastcore-health-check", target.address)
 
 
-def test_checks_by_grpc(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
-    said = [b"\x08\x01", "0"]
-    asked_for: list[ReceivedRequest] = []
+def test_grpc_health_check_follows_serving_status(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
+    reply = [b"\x08\x01", "0"]
+    probes: list[ReceivedRequest] = []
 
-    def serve(asked: ReceivedRequest) -> None:
-        asked_for.append(asked)
-        asked.head(("content-type", "application/grpc"))
-        asked.data(b"\0\0\0\0" + bytes((len(said[0]),)) + said[0])  # type: ignore[operator, arg-type]
-        asked.session.h2.send_headers(asked.stream, [("grpc-status", str(said[1]))], end_stream=True)
-        asked.session.flush()
+    def serve(request: ReceivedRequest) -> None:
+        probes.append(request)
+        request.head(("content-type", "application/grpc"))
+        request.data(b"\0\0\0\0" + bytes((len(reply[0]),)) + reply[0])  # type: ignore[operator, arg-type]
+        request.session.h2.send_headers(request.stream, [("grpc-status", str(reply[1]))], end_stream=True)
+        request.session.flush()
 
-    check = f", health_check: {{type: grpc, service: shop.Cart, {QUICK}}}"
+    check = f", health_check: {{type: grpc, service: shop.Cart, {FAST_CHECKS}}}"
     gateway = start_gateway(settings(make_target(serve).address, upstream=check))
     eventually(lambda: healthy(gateway) == 1)
-    assert asked_for[0][":path"] == "/grpc.health.v1.Health/Check"
-    assert asked_for[0].body == b"\0\0\0\0\x0b\x0a\x09shop.Cart"
-    said[0] = b"\x08\x02"  # NOT_SERVING
+    assert probes[0][":path"] == "/grpc.health.v1.Health/Check"
+    assert probes[0].body == b"\0\0\0\0\x0b\x0a\x09shop.Cart"
+    reply[0] = b"\x08\x02"  # NOT_SERVING
     eventually(lambda: healthy(gateway) == 0)
-    said[0] = b"\x08\x01"
+    reply[0] = b"\x08\x01"
     eventually(lambda: healthy(gateway) == 1)
-    said[1] = "12"
+    reply[1] = "12"
     eventually(lambda: healthy(gateway) == 0)
 
 
-# --- over TLS ---------------------------------------------------------------------------------------------------------
+# --- Over TLS ---------------------------------------------------------------------------------------------------------
 
 
-def context(folder: Path, *protocols: str) -> tuple[ssl.SSLContext, str]:
-    """A target's context, and the upstream's settings that trust it."""
+def make_tls_context(directory: Path, *protocols: str) -> tuple[ssl.SSLContext, str]:
+    """Return a TLS context for a target, and upstream settings that trust its certificate."""
     authority = trustme.CA()
-    authority.cert_pem.write_to_path(folder / "authority.pem")
-    made = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    authority.issue_cert("127.0.0.1").configure_cert(made)
+    authority.cert_pem.write_to_path(directory / "authority.pem")
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
     if protocols:
-        made.set_alpn_protocols(list(protocols))
-    return made, f", tls: {{ca_file: {folder / 'authority.pem'}}}"
+        context.set_alpn_protocols(list(protocols))
+    return context, f", tls: {{ca_file: {directory / 'authority.pem'}}}"
 
 
-def test_over_tls(start_gateway: Callable[..., Gateway], make_target: Any, tmp_path: Path) -> None:
-    tls, trust = context(tmp_path, "h2")
+def test_http2_over_tls_uses_https_scheme_and_one_connection(
+    start_gateway: Callable[..., Gateway], make_target: Any, tmp_path: Path
+) -> None:
+    tls, trust = make_tls_context(tmp_path, "h2")
     target = make_target(echo, tls=tls)
     gateway = start_gateway(settings(target.address, upstream=trust))
     for _ in range(3):
-        got = gateway.request(get())
-        assert (":scheme", "https") in seen(got["x-head"])
+        response = gateway.request(get())
+        assert (":scheme", "https") in decode_headers(response["x-head"])
     assert len(target.sessions) == 1
 
 
 @pytest.mark.parametrize("protocols", [(), ("http/1.1",)])
-def test_a_target_that_does_not_agree(
+def test_tls_target_that_does_not_negotiate_h2_gives_502(
     start_gateway: Callable[..., Gateway], make_upstream: Any, tmp_path: Path, protocols: tuple[str, ...]
 ) -> None:
-    tls, trust = context(tmp_path, *protocols)
+    tls, trust = make_tls_context(tmp_path, *protocols)
     with contextlib.closing(make_upstream(tls=tls).serve(respond_ok_forever)) as upstream:
         gateway = start_gateway(settings(upstream.address, upstream=trust))
-        got = gateway.request(get())
-        assert got.status == 502
-        assert "TLS failed" in got.problem["detail"]
+        response = gateway.request(get())
+        assert response.status == 502
+        assert "TLS failed" in response.problem["detail"]
 
 
-def test_nobody_listens(start_gateway: Callable[..., Gateway], make_target: Any, make_upstream: Any) -> None:
-    """The other target takes over; with both gone it is said."""
+def test_connect_failure_fails_over_or_gives_502_if_no_target_is_left(
+    start_gateway: Callable[..., Gateway], make_target: Any, make_upstream: Any
+) -> None:
     down = make_upstream()
     down.close()
-    target = make_target(lambda asked: asked.respond())
+    target = make_target(lambda request: request.respond())
     gateway = start_gateway(settings(down.address, target.address))
     for _ in range(4):
         assert gateway.request(get()).body == b"ok"
@@ -386,11 +390,11 @@ def test_nobody_listens(start_gateway: Callable[..., Gateway], make_target: Any,
     assert other.request(get()).status == 502
 
 
-def test_a_session_ends_when_it_is_idle(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
-    target = make_target(lambda asked: asked.respond())
+def test_idle_upstream_connection_is_closed(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
+    target = make_target(lambda request: request.respond())
     gateway = start_gateway(settings(target.address, more="timeouts: {upstream_idle: 200ms}\n"))
     assert gateway.request(get()).body == b"ok"
     session = target.sessions[0]
-    eventually(lambda: session.wire.sock.fileno() < 0, "the session's end")
+    eventually(lambda: session.wire.sock.fileno() < 0, "the upstream connection is closed")
     assert gateway.request(get()).body == b"ok"
     assert len(target.sessions) == 2

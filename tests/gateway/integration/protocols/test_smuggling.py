@@ -1,7 +1,6 @@
-"""Messages that two readers could read differently never pass: not a byte of such a request reaches the target, and no
-byte of such an answer is mistaken for another one.
+"""Request and response smuggling: ambiguous messages are rejected and cannot desynchronize a connection.
 
-The corpus is the parser's own (tests/support/http_cases.py), here over real sockets and through the whole gateway.
+The tests send the HTTP parser's corpus (tests/support/http_cases.py) through a real gateway.
 """
 
 import contextlib
@@ -16,31 +15,31 @@ from tests.support.upstream import OK_RESPONSE, RawUpstream, respond_ok_forever
 
 INNOCENT = get("/innocent")
 
-# What an extension means is not read, only where its line ends: the chunk is whole, and what follows is refused instead.
+# The parser only finds the end of a chunk extension's line. It accepts this chunk and rejects the bytes after it.
 READ_AS_TWO = "CRLF in quoted extension"
-# The bound on the fields of an answer is 256, whatever `limits.headers` says about requests.
-FEWER_THAN_OURS = "more fields than the limit"
+# Responses may have 256 headers regardless of `limits.headers`, so the gateway accepts this case.
+WITHIN_RESPONSE_HEADER_LIMIT = "more fields than the limit"
 
 
 @pytest.fixture(scope="module")
 def echo() -> Iterator[RawUpstream]:
-    """Answers everything it is sent and remembers it: for requests that must not come."""
-    made = RawUpstream().serve(respond_ok_forever)
-    yield made
-    made.close()
+    """Yield an upstream that records and responds to every request, to detect smuggled ones."""
+    upstream = RawUpstream().serve(respond_ok_forever)
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
 def scripted() -> Iterator[RawUpstream]:
-    """Says what a test wants: for answers."""
-    made = RawUpstream()
-    yield made
-    made.close()
+    """Yield an upstream whose responses each test writes itself."""
+    upstream = RawUpstream()
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], echo: RawUpstream, scripted: RawUpstream) -> Gateway:
-    return one_gateway(
+def gateway(start_shared_gateway: Callable[..., Gateway], echo: RawUpstream, scripted: RawUpstream) -> Gateway:
+    return start_shared_gateway(
         f"""
 access_log: "-"
 timeouts: {{header: 2s, body: 2s, first_byte: 2s, between_bytes: 2s}}
@@ -60,8 +59,8 @@ def read_all(client: Wire) -> bytes:
     return bytes(client.received)
 
 
-def answers_in(received: bytes) -> list[Message]:
-    """What a client makes of the bytes it got until the connection ended."""
+def parse_responses(received: bytes) -> list[Message]:
+    """Parse all responses in the bytes that a client received."""
 
     class Replay(Wire):
         def __init__(self) -> None:
@@ -78,53 +77,53 @@ def answers_in(received: bytes) -> list[Message]:
     return found
 
 
-#: To which a session answers, not a refusal: test_http2.py.
-ANOTHER_PROTOCOL = "HTTP/2 preface"
+# This case starts an HTTP/2 session and is not rejected. See test_http2_clients.py.
+HTTP2_PREFACE = "HTTP/2 preface"
 
 
-@pytest.mark.parametrize(
-    "case", [case for case in REQUESTS if case.name != ANOTHER_PROTOCOL], ids=lambda case: case.name
-)
-def test_request_is_refused(gateway: Gateway, echo: RawUpstream, case: Case) -> None:
+@pytest.mark.parametrize("case", [case for case in REQUESTS if case.name != HTTP2_PREFACE], ids=lambda case: case.name)
+def test_ambiguous_request_is_rejected_and_smuggles_nothing(gateway: Gateway, echo: RawUpstream, case: Case) -> None:
     before = len(echo.received)
     with gateway.connect() as client:
         client.send(case.data + INNOCENT)
-        with contextlib.suppress(OSError):  # it may have been closed on us already
+        with contextlib.suppress(OSError):  # The gateway may already have closed the connection.
             client.finish()
-        got = answers_in(read_all(client))
+        responses = parse_responses(read_all(client))
     seen = echo.received[before:]
     assert b"/innocent" not in seen
     assert b"/smuggled" not in seen
-    assert len(got) <= (2 if case.name == READ_AS_TWO else 1), got
+    assert len(responses) <= (2 if case.name == READ_AS_TWO else 1), responses
     if case.where == "head":
-        assert seen == b"", "a head with any doubt in it stays here"
-        assert got[0].status == case.status
+        assert seen == b"", "an ambiguous request head must not be forwarded"
+        assert responses[0].status == case.status
     else:
-        assert not got or got[-1].status == 400, "a body that breaks is never answered as if it were whole"
-    assert not got or got[-1]["connection"] == "close"
+        assert not responses or responses[-1].status == 400, "a malformed body must not get a successful response"
+    assert not responses or responses[-1]["connection"] == "close"
 
 
-def test_refusals_are_problems(gateway: Gateway) -> None:
-    got = gateway.request(b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n")
-    assert got.problem["type"] == "urn:fastcore:problem:bad-request"
-    assert got.problem["detail"]
+def test_rejected_request_gets_problem_document(gateway: Gateway) -> None:
+    response = gateway.request(b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n")
+    assert response.problem["type"] == "urn:fastcore:problem:bad-request"
+    assert response.problem["detail"]
 
 
-def test_refusal_is_logged(gateway: Gateway) -> None:
+def test_rejected_request_is_logged(gateway: Gateway) -> None:
     gateway.access.clear()
     gateway.request(b"GET /logged HTTP/1.1\r\nHost: a\r\nContent-Length: x\r\n\r\n")
     line = gateway.access_of("/logged")
     assert (line["status"], line["error"], line["method"]) == (400, "bad_request", "GET")
 
 
-# --- answers ---
+# --- Responses --------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    "case", [case for case in RESPONSES if case.name != FEWER_THAN_OURS], ids=lambda case: case.name
+    "case", [case for case in RESPONSES if case.name != WITHIN_RESPONSE_HEADER_LIMIT], ids=lambda case: case.name
 )
-def test_answer_is_refused(gateway: Gateway, scripted: RawUpstream, case: Case) -> None:
-    """502, or a cut where the head had passed; and this connection serves nobody else."""
+def test_malformed_response_is_rejected_and_closes_upstream_connection(
+    gateway: Gateway, scripted: RawUpstream, case: Case
+) -> None:
+    """The client gets 502, or a truncated response if the head was already forwarded."""
     with gateway.connect() as client:
         client.send(get("/scripted"))
         with scripted.accept() as target:
@@ -133,14 +132,14 @@ def test_answer_is_refused(gateway: Gateway, scripted: RawUpstream, case: Case) 
                 target.send(case.data)
                 target.finish()
             try:
-                got = client.read_response()
+                response = client.read_response()
             except (EndOfStreamError, ConnectionResetError, AssertionError):
                 assert case.where == "body", bytes(client.received)
                 assert not client.received.endswith(b"0\r\n\r\n")
             else:
-                assert got.status == 502, got
-                assert got.problem["type"] == "urn:fastcore:problem:bad-response"
-            assert target.ended(), "the connection must be given up"
+                assert response.status == 502, response
+                assert response.problem["type"] == "urn:fastcore:problem:bad-response"
+            assert target.ended(), "the upstream connection must be closed"
 
 
 SECOND = build_response(b"poison")
@@ -159,17 +158,19 @@ SECOND = build_response(b"poison")
         b"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok",
     ],
     ids=[
-        "whole answer",
-        "line end",
-        "behind 204",
+        "extra response",
+        "extra CRLF",
+        "data after 204",
         "body of 304",
-        "behind chunks",
-        "behind nothing",
-        "said close",
+        "data after last chunk",
+        "data after empty body",
+        "connection close",
         "1.0",
     ],
 )
-def test_connection_is_not_used_again(gateway: Gateway, scripted: RawUpstream, reply: bytes) -> None:
+def test_upstream_connection_is_not_reused_after_extra_bytes_or_close(
+    gateway: Gateway, scripted: RawUpstream, reply: bytes
+) -> None:
     with gateway.connect() as client:
         client.send(get("/scripted"))
         with scripted.accept() as target:
@@ -181,12 +182,12 @@ def test_connection_is_not_used_again(gateway: Gateway, scripted: RawUpstream, r
                 other.read_request()
                 other.send(OK_RESPONSE)
                 assert client.read_response().body == b"ok"
-                other.send(b"x")  # makes the gateway drop it, so that the next test begins with an empty pool
+                other.send(b"x")  # The gateway drops the connection, so the next test starts with an empty pool.
                 assert other.ended()
             assert target.ended()
 
 
-def test_body_behind_the_answer_to_head(gateway: Gateway, scripted: RawUpstream) -> None:
+def test_body_after_head_response_closes_upstream_connection(gateway: Gateway, scripted: RawUpstream) -> None:
     with gateway.connect() as client:
         client.send(get("/scripted", method="HEAD"))
         with scripted.accept() as target:
@@ -201,7 +202,7 @@ def test_body_behind_the_answer_to_head(gateway: Gateway, scripted: RawUpstream)
             assert client.read_response().body == b"fresh"
 
 
-def test_bytes_on_an_idle_connection_drop_it(gateway: Gateway, scripted: RawUpstream) -> None:
+def test_unsolicited_bytes_close_idle_upstream_connection(gateway: Gateway, scripted: RawUpstream) -> None:
     with gateway.connect() as client:
         client.send(get("/scripted"))
         target = scripted.accept()
@@ -209,7 +210,7 @@ def test_bytes_on_an_idle_connection_drop_it(gateway: Gateway, scripted: RawUpst
         target.send(OK_RESPONSE)
         assert client.read_response().body == b"ok"
         target.send(SECOND)
-        assert target.ended(), "nobody asked for this"
+        assert target.ended(), "an unsolicited response must close the connection"
         client.send(get("/scripted"))
         with scripted.accept() as other:
             other.read_request()
@@ -217,8 +218,8 @@ def test_bytes_on_an_idle_connection_drop_it(gateway: Gateway, scripted: RawUpst
             assert client.read_response().body == b"fresh"
 
 
-def test_answer_before_the_request_is_not_the_answer(gateway: Gateway, scripted: RawUpstream) -> None:
-    """A target that speaks first on a pooled connection must not have it taken for the next client's answer."""
+def test_upstream_connection_is_not_reused_after_early_response(gateway: Gateway, scripted: RawUpstream) -> None:
+    """The target would read the next request as the rest of the unfinished body."""
     with gateway.connect() as client:
         client.send(get("/scripted"))
         target = scripted.accept()
@@ -228,6 +229,6 @@ def test_answer_before_the_request_is_not_the_answer(gateway: Gateway, scripted:
         client.send(b"POST /scripted HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbo")
         target.read_head()
         target.send(build_response(b"early"))
-        got = client.read_response()
-        assert (got.body, got["connection"]) == (b"early", "close")
-        assert target.read_rest() == b"bo", "its request was never complete, so nothing may follow on it"
+        response = client.read_response()
+        assert (response.body, response["connection"]) == (b"early", "close")
+        assert target.read_rest() == b"bo", "nothing may follow an incomplete request"

@@ -1,4 +1,4 @@
-"""TLS through real gateways, as clients we did not write see it: Python's ssl, curl, and targets behind TLS."""
+"""TLS termination, tested with Python's ssl module and curl, and TLS to upstream targets."""
 
 import contextlib
 import datetime
@@ -26,21 +26,21 @@ from tests.support.waiting import SECONDS, eventually
 REQUEST = b"GET / HTTP/1.1\r\nHost: api.test\r\n\r\n"
 
 
-class Place:
-    """An authority, certificates it signed as files, and a port for TLS."""
+class Pki:
+    """A test CA, the certificate files that it has issued, and a port for the TLS listener."""
 
-    def __init__(self, folder: Path):
-        self.folder = folder
+    def __init__(self, directory: Path):
+        self.directory = directory
         self.ca = trustme.CA()
         self.other_ca = trustme.CA()
         (self.port,) = free_ports(1)
-        self.authorities = str(folder / "authorities.pem")
-        self.ca.cert_pem.write_to_path(self.authorities)
+        self.ca_file = str(directory / "authorities.pem")
+        self.ca.cert_pem.write_to_path(self.ca_file)
 
     def issue(self, stem: str, *names: str, ca: trustme.CA | None = None, **options: Any) -> str:
-        """{file, key} of a new certificate, as YAML; files with the same stem are written over."""
+        """Issue a certificate and return its `{file, key}` setting as YAML. Files with the same stem are replaced."""
         cert = (ca or self.ca).issue_cert(*names, **options)
-        chain, key = self.folder / f"{stem}.pem", self.folder / f"{stem}.key"
+        chain, key = self.directory / f"{stem}.pem", self.directory / f"{stem}.key"
         for path, blobs in ((chain, cert.cert_chain_pems), (key, [cert.private_key_pem])):
             fresh = path.with_suffix(".new")
             fresh.write_bytes(b"".join(blob.bytes() for blob in blobs))
@@ -48,10 +48,10 @@ class Place:
         return f"{{file: {chain}, key: {key}}}"
 
     def pair(self, stem: str) -> tuple[str, str]:
-        return str(self.folder / f"{stem}.pem"), str(self.folder / f"{stem}.key")
+        return str(self.directory / f"{stem}.pem"), str(self.directory / f"{stem}.key")
 
     def client(self, stem: str | None = None) -> ssl.SSLContext:
-        context = ssl.create_default_context(cafile=self.authorities)
+        context = ssl.create_default_context(cafile=self.ca_file)
         if stem:
             context.load_cert_chain(*self.pair(stem))
         return context
@@ -72,22 +72,22 @@ class Place:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return Place(tmp_path)
+def pki(tmp_path: Path) -> Pki:
+    return Pki(tmp_path)
 
 
 @pytest.fixture
 def serving() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(respond_ok_forever)
-    yield made
-    made.close()
+    upstream = RawUpstream().serve(respond_ok_forever)
+    yield upstream
+    upstream.close()
 
 
-def settings(place: Place, upstream: RawUpstream, *certificates: str, tls: str = "", more: str = "") -> str:
-    shown = ", ".join(certificates or (place.issue("server", "api.test", "127.0.0.1"),))
+def settings(pki: Pki, upstream: RawUpstream, *certificates: str, tls: str = "", more: str = "") -> str:
+    presented = ", ".join(certificates or (pki.issue("server", "api.test", "127.0.0.1"),))
     return (
         f'access_log: "-"\nupstreams: {{u: {{targets: ["{upstream.address}"]}}}}\nroutes: [{{path: /, upstream: u}}]\n'
-        f"tls: {{listen: ['127.0.0.1:{place.port}'], certificates: [{shown}], reload_interval: 50ms{tls}}}\n{more}"
+        f"tls: {{listen: ['127.0.0.1:{pki.port}'], certificates: [{presented}], reload_interval: 50ms{tls}}}\n{more}"
     )
 
 
@@ -99,15 +99,15 @@ class SharedGateway:
     /NAME/unverified.
     """
 
-    def __init__(self, start: Callable[..., Gateway], pki: Place):
+    def __init__(self, start: Callable[..., Gateway], pki: Pki):
         self.pki = pki
         names = ("valid", "wrong-host", "untrusted", "outdated", "mtls", "truncated")
         self.contexts = {name: ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER) for name in names}
         self.upstreams = {name: RawUpstream(tls=self.contexts.get(name)) for name in ("ws", "close", *names)}
         variants = {
-            "verified": f"ca_file: {pki.authorities}",
-            "named": f"ca_file: {pki.authorities}, server_name: inside.test",
-            "mutual": f"ca_file: {pki.authorities}, certificate: {pki.issue('gateway', 'gateway.test')}",
+            "verified": f"ca_file: {pki.ca_file}",
+            "named": f"ca_file: {pki.ca_file}, server_name: inside.test",
+            "mutual": f"ca_file: {pki.ca_file}, certificate: {pki.issue('gateway', 'gateway.test')}",
             "unverified": "verify: false",
         }
         by_path = {name: f"targets: ['{self.upstreams[name].address}']" for name in ("ws", "close")} | {
@@ -129,162 +129,173 @@ class SharedGateway:
 
 
 @pytest.fixture(scope="module")
-def shared(one_gateway: Callable[..., Gateway], tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedGateway]:
-    shared = SharedGateway(one_gateway, Place(tmp_path_factory.mktemp("pki")))
+def shared(
+    start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[SharedGateway]:
+    shared = SharedGateway(start_shared_gateway, Pki(tmp_path_factory.mktemp("pki")))
     yield shared
     for upstream in shared.upstreams.values():
         upstream.close()
 
 
-def ask(wire: Wire) -> int:
+def request_status(wire: Wire) -> int:
     wire.send(REQUEST)
     return wire.read_response().status
 
 
-def test_requests_over_tls(start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream) -> None:
-    gateway = start_gateway(settings(place, serving))
-    with place.connect() as wire:
-        assert wire.sock.selected_alpn_protocol() is None  # not asked for
+def test_tls_and_plaintext_listeners_set_x_forwarded_proto(
+    start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream
+) -> None:
+    gateway = start_gateway(settings(pki, serving))
+    with pki.connect() as wire:
+        assert wire.sock.selected_alpn_protocol() is None  # The client offered no ALPN protocols.
         for _ in range(3):
-            assert ask(wire) == 200
+            assert request_status(wire) == 200
     assert b"X-Forwarded-Proto: https\r\n" in serving.received
     with gateway.connect() as plain:
         plain.send(b"GET /plain HTTP/1.1\r\nHost: a\r\n\r\n")
         assert plain.read_response().status == 200
     assert b"X-Forwarded-Proto: http\r\n" in serving.received
-    figures = eventually(lambda: gateway.metrics() if gateway.metrics()["tls_handshakes_total"] else None)
-    assert figures["tls_failures_total"] == 0
+    metrics = eventually(lambda: gateway.metrics() if gateway.metrics()["tls_handshakes_total"] else None)
+    assert metrics["tls_failures_total"] == 0
 
 
-def test_the_end_of_a_certificate_is_told_once(
-    start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream
+def test_certificate_expiry_metric_is_not_multiplied_by_worker_count(
+    start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream
 ) -> None:
     """Gauges are summed over workers."""
     end = datetime.datetime(2035, 1, 1, tzinfo=datetime.UTC)
-    shown = place.issue("ends", "api.test", not_after=end.replace(tzinfo=None))
-    gateway = start_gateway(settings(place, serving, shown), workers=3)
-    name = f'tls_certificate_not_after_seconds{{file="{place.folder}/ends.pem"}}'
-    eventually(lambda: len(gateway.get("/status")[1]["workers"]) and gateway.metrics().get(name), "told")
+    presented = pki.issue("ends", "api.test", not_after=end.replace(tzinfo=None))
+    gateway = start_gateway(settings(pki, serving, presented), workers=3)
+    name = f'tls_certificate_not_after_seconds{{file="{pki.directory}/ends.pem"}}'
+    eventually(
+        lambda: len(gateway.get("/status")[1]["workers"]) and gateway.metrics().get(name), "the metric is exported"
+    )
     assert eventually(lambda: gateway.metrics()[name] == end.timestamp())
 
 
-def test_curl_and_versions(start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream) -> None:
-    start_gateway(settings(place, serving, tls=", minimum_version: '1.3'"))
-    command = ["curl", "-sS", "--cacert", place.authorities, "--resolve", f"api.test:{place.port}:127.0.0.1"]
-    url = f"https://api.test:{place.port}/"
+def test_minimum_tls_version_is_enforced_and_alpn_is_negotiated(
+    start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream
+) -> None:
+    start_gateway(settings(pki, serving, tls=", minimum_version: '1.3'"))
+    command = ["curl", "-sS", "--cacert", pki.ca_file, "--resolve", f"api.test:{pki.port}:127.0.0.1"]
+    url = f"https://api.test:{pki.port}/"
     done = subprocess.run([*command, "-w", "%{http_code}", url], capture_output=True, text=True, timeout=SECONDS)
     assert done.stdout == "ok200", done
     done = subprocess.run([*command, "--tls-max", "1.2", url], capture_output=True, text=True, timeout=SECONDS)
-    assert done.returncode == 35, done  # the handshake
-    context = place.client()
+    assert done.returncode == 35, done  # curl's exit code for a failed handshake.
+    context = pki.client()
     context.set_alpn_protocols(["h2", "http/1.1"])
-    with place.connect(context=context) as wire:
+    with pki.connect(context=context) as wire:
         assert wire.sock.selected_alpn_protocol() == "h2"
     context.set_alpn_protocols(["http/1.1"])
-    with place.connect(context=context) as wire:
+    with pki.connect(context=context) as wire:
         assert wire.sock.selected_alpn_protocol() == "http/1.1"
         assert wire.sock.version() == "TLSv1.3"
-        assert ask(wire) == 200
+        assert request_status(wire) == 200
 
 
-def test_http2_over_tls(start_gateway: Callable[..., Gateway], place: Place) -> None:
-    """Agreed on by ALPN: whoever agreed speaks it, and whoever did not may not (RFC 9113 3.2, 3.3)."""
+def test_http2_over_tls_is_used_exactly_when_alpn_selects_it(start_gateway: Callable[..., Gateway], pki: Pki) -> None:
+    """See RFC 9113, sections 3.2 and 3.3."""
     upstream = RawUpstream().serve(respond_ok_forever)
     with contextlib.closing(upstream):
-        gateway = start_gateway(settings(place, upstream))
-        command = ["curl", "-sS", "--cacert", place.authorities, "--resolve", f"api.test:{place.port}:127.0.0.1"]
-        url = f"https://api.test:{place.port}/"
+        gateway = start_gateway(settings(pki, upstream))
+        command = ["curl", "-sS", "--cacert", pki.ca_file, "--resolve", f"api.test:{pki.port}:127.0.0.1"]
+        url = f"https://api.test:{pki.port}/"
         command += ["-w", " %{http_version} %{http_code}", "--http2", url, url]
         done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS)
         assert done.stdout == "ok 2 200" * 2, done
         assert b"X-Forwarded-Proto: https\r\n" in upstream.received and b"Via: 2.0 fastcore\r\n" in upstream.received
         assert gateway.next_access()["protocol"] == "HTTP/2.0"
-        context = place.client()
+        context = pki.client()
         context.set_alpn_protocols(["h2"])
-        with Client(place.connect(context=context)) as client:
+        with Client(pki.connect(context=context)) as client:
             assert client.get().body == b"ok"
-        with place.connect(context=context) as wire:
+        with pki.connect(context=context) as wire:
             wire.send(REQUEST)
-            assert wire.read(9)[3] == 4  # SETTINGS, then the end: this is no preface
+            assert wire.read(9)[3] == 4  # The gateway sends SETTINGS, then closes because the preface is invalid.
             with contextlib.suppress(EndOfStreamError, ssl.SSLError, ConnectionResetError):
                 wire.read_rest()
         context.set_alpn_protocols(["http/1.1"])
-        with place.connect(context=context) as wire:
+        with pki.connect(context=context) as wire:
             wire.send(PREFACE)
             assert wire.read_response().status == 505
 
 
-def test_who_asks_over_http2(start_gateway: Callable[..., Gateway], place: Place) -> None:
-    """The certificate of the connection is that of every request on it."""
-    place.issue("alice", "alice.test", common_name="alice")
+def test_client_certificate_authenticates_every_http2_stream(start_gateway: Callable[..., Gateway], pki: Pki) -> None:
+    pki.issue("alice", "alice.test", common_name="alice")
     upstream = RawUpstream().serve(respond_ok_forever)
     more = "auth: {providers: {mutual: {certificates: {}, headers: {X-User: sub}}}}\n"
     with contextlib.closing(upstream):
         text = settings(
-            place,
+            pki,
             upstream,
-            tls=f", client_certificates: {{ca_file: {place.authorities}, required: false}}",
+            tls=f", client_certificates: {{ca_file: {pki.ca_file}, required: false}}",
             more=more,
         ).replace("{path: /, upstream: u}", "{path: /, upstream: u, auth: mutual}")
         start_gateway(text)
         for stem, status in (("alice", 200), (None, 401)):
-            context = place.client(stem)
+            context = pki.client(stem)
             context.set_alpn_protocols(["h2"])
-            with Client(place.connect(context=context)) as client:
+            with Client(pki.connect(context=context)) as client:
                 streams = [client.send_request(request(f"/{number}")) for number in range(5)]
                 assert [client.read_response(stream).status for stream in streams] == [status] * 5
         assert upstream.received.count(b"X-User: alice\r\n") == 5
 
 
-def test_certificates_by_name(start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream) -> None:
-    first, second = place.issue("first", "api.test"), place.issue("second", "shop.test", "*.shop.test")
-    start_gateway(settings(place, serving, first, second))
+def test_sni_selects_certificate(start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream) -> None:
+    first, second = pki.issue("first", "api.test"), pki.issue("second", "shop.test", "*.shop.test")
+    start_gateway(settings(pki, serving, first, second))
 
-    def shown(name: str) -> set[str]:
-        context = place.client()
+    def presented(name: str) -> set[str]:
+        context = pki.client()
         context.check_hostname = False
-        with place.connect(name, context) as wire:
+        with pki.connect(name, context) as wire:
             return {value for kind, value in wire.sock.getpeercert()["subjectAltName"] if kind == "DNS"}
 
-    assert shown("api.test") == {"api.test"}
-    assert shown("shop.test") == shown("a.shop.test") == shown("A.SHOP.test") == {"shop.test", "*.shop.test"}
-    assert shown("a.b.shop.test") == shown("elsewhere.test") == {"api.test"}  # the first stands for all others
+    assert presented("api.test") == {"api.test"}
+    assert (
+        presented("shop.test") == presented("a.shop.test") == presented("A.SHOP.test") == {"shop.test", "*.shop.test"}
+    )
+    assert (
+        presented("a.b.shop.test") == presented("elsewhere.test") == {"api.test"}
+    )  # The first certificate is the default.
 
 
 def test_sessions_are_resumed_in_any_worker(
-    start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream
+    start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream
 ) -> None:
-    start_gateway(settings(place, serving), workers=3)
-    context, reused = place.client(), 0
-    context.maximum_version = ssl.TLSVersion.TLSv1_2  # where the module has one session object for many uses
-    with place.connect(context=context) as wire:
-        assert ask(wire) == 200
+    start_gateway(settings(pki, serving), workers=3)
+    context, reused = pki.client(), 0
+    # With TLS 1.2, the ssl module can reuse one session object many times.
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    with pki.connect(context=context) as wire:
+        assert request_status(wire) == 200
         session = wire.sock.session
     for _ in range(12):
-        with place.connect(context=context, session=session) as wire:
-            assert ask(wire) == 200
+        with pki.connect(context=context, session=session) as wire:
+            assert request_status(wire) == 200
             reused += wire.sock.session_reused
     assert reused == 12
 
 
-def test_plain_http_to_the_tls_port(shared: SharedGateway) -> None:
+def test_plain_http_on_tls_port_gets_400(shared: SharedGateway) -> None:
     with Wire(socket.create_connection(("127.0.0.1", shared.pki.port), timeout=SECONDS)) as wire:
         wire.send(REQUEST)
-        answer = wire.read_response()
-        assert answer.status == 400
-        assert b"HTTPS" in answer.body
+        response = wire.read_response()
+        assert response.status == 400
+        assert b"HTTPS" in response.body
 
 
-def test_a_silent_handshake_is_cut(start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream) -> None:
-    gateway = start_gateway(settings(place, serving, more="timeouts: {header: 300ms}\n"))
-    with Wire(socket.create_connection(("127.0.0.1", place.port), timeout=SECONDS)) as wire:
-        wire.send(b"\x16\x03\x01\x02\x00\x01")  # a ClientHello that never comes
+def test_stalled_tls_handshake_times_out(start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream) -> None:
+    gateway = start_gateway(settings(pki, serving, more="timeouts: {header: 300ms}\n"))
+    with Wire(socket.create_connection(("127.0.0.1", pki.port), timeout=SECONDS)) as wire:
+        wire.send(b"\x16\x03\x01\x02\x00\x01")  # An incomplete ClientHello.
         assert wire.ended()
     assert gateway.process.poll() is None
 
 
-def test_large_bodies_both_ways(start_gateway: Callable[..., Gateway], place: Place) -> None:
-    """A client that reads late, and an answer of many windows: everything arrives, and nothing piles up."""
+def test_large_body_round_trips_over_tls_with_bounded_memory(start_gateway: Callable[..., Gateway], pki: Pki) -> None:
     body = os.urandom(1 << 20) * 48
 
     def echo(wire: Wire) -> None:
@@ -294,17 +305,18 @@ def test_large_bodies_both_ways(start_gateway: Callable[..., Gateway], place: Pl
         wire.received.clear()
 
     with contextlib.closing(RawUpstream().serve(echo)) as upstream:
-        gateway = start_gateway(settings(place, upstream))
+        gateway = start_gateway(settings(pki, upstream))
         before = gateway.resident(gateway.worker)
-        with place.connect() as wire:
+        with pki.connect() as wire:
             head = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % len(body)
-            wire.send(head + body)  # and only then reads: before 3.13 an SSL object is not for two threads
-            answer = wire.read_response()
-            assert hashlib.sha256(answer.body).digest() == hashlib.sha256(body).digest()
+            # Read only after sending, because SSL objects are not thread-safe before Python 3.13.
+            wire.send(head + body)
+            response = wire.read_response()
+            assert hashlib.sha256(response.body).digest() == hashlib.sha256(body).digest()
         assert ASAN or gateway.resident(gateway.worker) - before < 16 << 20
 
 
-def test_a_websocket_tunnel(shared: SharedGateway) -> None:
+def test_websocket_tunnel_works_over_tls(shared: SharedGateway) -> None:
     upstream = shared.upstreams["ws"]
     with shared.pki.connect() as wire:
         wire.send(b"GET /ws HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
@@ -317,11 +329,11 @@ def test_a_websocket_tunnel(shared: SharedGateway) -> None:
         assert target.read(100_000) == b"x" * 100_000
         target.send(b"bye")
         target.close()
-        assert wire.read_rest() == b"bye"  # with close_notify, or the module would raise
+        assert wire.read_rest() == b"bye"  # The ssl module would raise if close_notify were missing.
 
 
-def test_an_answer_that_ends_with_its_connection(shared: SharedGateway) -> None:
-    """HTTP/1.0: the end is vouched for by close_notify when the answer is whole, and only then (RFC 9112, 9.8)."""
+def test_close_notify_is_sent_only_after_complete_response(shared: SharedGateway) -> None:
+    """An HTTP/1.0 client relies on close_notify to detect truncation (RFC 9112, section 9.8)."""
     upstream = shared.upstreams["close"]
 
     def begin() -> tuple[Wire, Wire]:
@@ -345,107 +357,107 @@ def test_an_answer_that_ends_with_its_connection(shared: SharedGateway) -> None:
             wire.read_rest()
 
 
-# --- certificates that change -----------------------------------------------------------------------------------------
+# --- Certificate reloading --------------------------------------------------------------------------------------------
 
 
-def serial(place: Place) -> str:
-    with place.connect() as wire:
+def serial(pki: Pki) -> str:
+    with pki.connect() as wire:
         return str(wire.sock.getpeercert()["serialNumber"])
 
 
-def test_renewed_certificates_are_used_at_once(
-    start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream
+def test_renewed_certificate_is_reloaded_and_invalid_key_is_ignored(
+    start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream
 ) -> None:
-    gateway = start_gateway(settings(place, serving))
-    first = serial(place)
-    with place.connect() as kept:
-        assert ask(kept) == 200
-        place.issue("server", "api.test")
+    gateway = start_gateway(settings(pki, serving))
+    first = serial(pki)
+    with pki.connect() as kept:
+        assert request_status(kept) == 200
+        pki.issue("server", "api.test")
         gateway.wait_log("certificates loaded again")
-        assert serial(place) != first
-        assert ask(kept) == 200  # who was there stays
-    second = serial(place)
-    (place.folder / "server.key").write_text("this is no key")
+        assert serial(pki) != first
+        assert request_status(kept) == 200  # Existing connections stay open.
+    second = serial(pki)
+    (pki.directory / "server.key").write_text("this is no key")
     gateway.wait_log("the certificates that were loaded stay in use")
-    assert serial(place) == second
+    assert serial(pki) == second
     assert eventually(lambda: gateway.metrics()["tls_reload_failing"] == 1)
-    place.issue("server", "api.test")
+    pki.issue("server", "api.test")
     gateway.wait_log("certificates loaded again", times=2)
-    assert serial(place) != second
-    gateway.process.send_signal(signal.SIGHUP)  # and a reload keeps the tickets' secret
-    assert eventually(lambda: serial(place))
+    assert serial(pki) != second
+    gateway.process.send_signal(signal.SIGHUP)  # TLS must also work after a full reload.
+    assert eventually(lambda: serial(pki))
 
 
-# --- clients with certificates ----------------------------------------------------------------------------------------
+# --- Clients with certificates ----------------------------------------------------------------------------------------
 
 
-def test_client_certificates(start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream) -> None:
+def test_missing_untrusted_or_expired_client_certificate_is_rejected(
+    start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream
+) -> None:
     for stem, options in {
         "alice": {"common_name": "alice"},
-        "stranger": {"common_name": "alice", "ca": place.other_ca},
+        "stranger": {"common_name": "alice", "ca": pki.other_ca},
         "late": {"common_name": "alice", "not_after": datetime.datetime(2021, 1, 1), "not_before": None},
     }.items():
         options = {key: value for key, value in options.items() if value is not None}
         if stem == "late":
             options["not_before"] = datetime.datetime(2020, 1, 1)
-        place.issue(stem, f"{stem}.client.test", **options)
-    gateway = start_gateway(
-        settings(place, serving, tls=f", client_certificates: {{ca_file: {place.authorities}}}"), workers=2
-    )
-    with place.connect(context=place.client("alice")) as wire:
-        assert ask(wire) == 200
+        pki.issue(stem, f"{stem}.client.test", **options)
+    gateway = start_gateway(settings(pki, serving, tls=f", client_certificates: {{ca_file: {pki.ca_file}}}"), workers=2)
+    with pki.connect(context=pki.client("alice")) as wire:
+        assert request_status(wire) == 200
     for stem in (None, "stranger", "late"):
         with (
             pytest.raises((ssl.SSLError, ConnectionResetError, AssertionError)),
-            place.connect(context=place.client(stem)) as wire,
-        ):  # TLS 1.3 tells only when we read
-            ask(wire)
+            pki.connect(context=pki.client(stem)) as wire,
+        ):  # With TLS 1.3, the client sees the rejection only when it reads.
+            request_status(wire)
     assert eventually(lambda: gateway.metrics()["tls_failures_total"] >= 3)
 
 
-def test_who_a_certificate_says_it_is(
-    start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream
+def test_certificate_provider_checks_allowlist_and_sets_identity_headers(
+    start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream
 ) -> None:
-    place.issue("alice", "alice.client.test", common_name="alice")
-    place.issue("bob", "bob.client.test", common_name="bob")
+    pki.issue("alice", "alice.client.test", common_name="alice")
+    pki.issue("bob", "bob.client.test", common_name="bob")
     more = """\
 auth:
   providers:
     mutual: {certificates: {allowed: [alice, carol]}, headers: {X-User: sub, X-Dns: dns, X-Print: fingerprint}}
 """
     text = settings(
-        place,
+        pki,
         serving,
-        tls=f", client_certificates: {{ca_file: {place.authorities}, required: false}}",
+        tls=f", client_certificates: {{ca_file: {pki.ca_file}, required: false}}",
         more=more,
     ).replace("routes: [{path: /, upstream: u}]", "routes: [{path: /, upstream: u, auth: mutual}]")
     gateway = start_gateway(text)
-    with place.connect(context=place.client("alice")) as wire:
-        assert ask(wire) == 200
-        assert ask(wire) == 200
+    with pki.connect(context=pki.client("alice")) as wire:
+        assert request_status(wire) == 200
+        assert request_status(wire) == 200
     assert serving.received.count(b"X-User: alice\r\n") == 2
     assert serving.received.count(b"X-Dns: alice.client.test\r\n") == 2
-    with place.connect(context=place.client("bob")) as wire:
+    with pki.connect(context=pki.client("bob")) as wire:
         wire.send(REQUEST)
         assert wire.read_response().status == 401
-    with place.connect() as wire:
+    with pki.connect() as wire:
         wire.send(REQUEST)
-        answer = wire.read_response()
-        assert answer.status == 401
-        assert answer["WWW-Authenticate"] == 'Certificate realm="fastcore"'
-    with gateway.connect() as wire:  # in the clear there is no certificate, whatever a field says
+        response = wire.read_response()
+        assert response.status == 401
+        assert response["WWW-Authenticate"] == 'Certificate realm="fastcore"'
+    with gateway.connect() as wire:  # A plaintext client has no certificate, and a header cannot replace it.
         wire.send(REQUEST.replace(b"\r\n\r\n", b"\r\nX-User: alice\r\n\r\n"))
         assert wire.read_response().status == 401
     assert serving.received.count(b"X-User") == 2
 
 
-# --- targets behind TLS -----------------------------------------------------------------------------------------------
+# --- TLS to targets ---------------------------------------------------------------------------------------------------
 
 
-def target_context(place: Place, stem: str, **options: Any) -> ssl.SSLContext:
-    place.issue(stem, **options) if options else None
+def target_context(pki: Pki, stem: str, **options: Any) -> ssl.SSLContext:
+    pki.issue(stem, **options) if options else None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(*place.pair(stem))
+    context.load_cert_chain(*pki.pair(stem))
     return context
 
 
@@ -456,88 +468,89 @@ def upstream_settings(upstream: RawUpstream, tls: str) -> str:
     )
 
 
-def through(gateway: Gateway) -> Any:
+def send_request(gateway: Gateway) -> Any:
     with gateway.connect() as wire:
         wire.send(REQUEST)
         return wire.read_response()
 
 
-def test_targets_behind_tls(shared: SharedGateway) -> None:
+def test_tls_connection_to_target_is_verified_and_reused(shared: SharedGateway) -> None:
     shared.pki.issue("valid", "127.0.0.1", "inside.test")
     upstream = shared.serve_tls("valid")
     with shared.gateway.connect() as wire:
         for _ in range(5):
             wire.send(get("/valid/verified"))
             assert wire.read_response().status == 200
-    assert len(upstream.wires) == 1  # one connection, kept: tickets do not make it look used up
+    # Session tickets must not be mistaken for unsolicited data on the pooled connection.
+    assert len(upstream.wires) == 1
     assert shared.gateway.request(get("/valid/named")).status == 200
 
 
 @pytest.mark.parametrize(
-    ("name", "names", "signed_by_us", "said"),
+    ("name", "names", "trusted", "message"),
     [
         ("wrong-host", ("elsewhere.test",), True, "mismatch"),
         ("untrusted", ("127.0.0.1",), False, "certificate"),
         ("outdated", (), True, "expired"),
     ],
 )
-def test_targets_that_cannot_prove_who_they_are(
-    shared: SharedGateway, name: str, names: tuple[str, ...], signed_by_us: bool, said: str
+def test_target_with_invalid_certificate_gives_502_unless_verification_is_off(
+    shared: SharedGateway, name: str, names: tuple[str, ...], trusted: bool, message: str
 ) -> None:
     old = {"not_before": datetime.datetime(2020, 1, 1), "not_after": datetime.datetime(2021, 1, 1)}
-    ca = shared.pki.ca if signed_by_us else shared.pki.other_ca
+    ca = shared.pki.ca if trusted else shared.pki.other_ca
     shared.pki.issue(name, *(names or ("127.0.0.1",)), ca=ca, **({} if names else old))
     upstream = shared.serve_tls(name)
-    answer = shared.gateway.request(get(f"/{name}/verified"))
-    assert answer.status == 502
-    assert "TLS failed" in answer.problem["detail"]
-    assert said in answer.problem["detail"]
-    assert not upstream.received  # no byte of the request
+    response = shared.gateway.request(get(f"/{name}/verified"))
+    assert response.status == 502
+    assert "TLS failed" in response.problem["detail"]
+    assert message in response.problem["detail"]
+    assert not upstream.received
     assert shared.gateway.request(get(f"/{name}/unverified")).status == 200
 
 
-def test_a_target_that_speaks_no_tls(start_gateway: Callable[..., Gateway]) -> None:
-    def talk(wire: Wire) -> None:
+def test_tls_to_plaintext_target_gives_502(start_gateway: Callable[..., Gateway]) -> None:
+    def reply_in_plaintext(wire: Wire) -> None:
         wire.send(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
         wire.ended()
 
-    with contextlib.closing(RawUpstream().serve(talk)) as upstream:
+    with contextlib.closing(RawUpstream().serve(reply_in_plaintext)) as upstream:
         gateway = start_gateway(upstream_settings(upstream, "true"))
-        answer = through(gateway)
-        assert answer.status == 502
-        assert "TLS failed" in answer.problem["detail"]
+        response = send_request(gateway)
+        assert response.status == 502
+        assert "TLS failed" in response.problem["detail"]
 
 
-def test_what_we_show_to_targets(shared: SharedGateway) -> None:
+def test_gateway_presents_client_certificate_to_target(shared: SharedGateway) -> None:
     shared.pki.issue("mtls", "127.0.0.1")
     context = shared.contexts["mtls"]
     context.verify_mode = ssl.CERT_REQUIRED
-    context.load_verify_locations(shared.pki.authorities)
+    context.load_verify_locations(shared.pki.ca_file)
     shared.serve_tls("mtls")
     assert shared.gateway.request(get("/mtls/mutual")).status == 200
     assert shared.gateway.request(get("/mtls/verified")).status == 502
 
 
-def test_checks_over_tls(start_gateway: Callable[..., Gateway], place: Place) -> None:
-    place.issue("target", "127.0.0.1")
-    with contextlib.closing(RawUpstream(tls=target_context(place, "target")).serve(respond_ok_forever)) as upstream:
-        text = upstream_settings(upstream, f"{{ca_file: {place.authorities}}}, health_check: {{path: /well}}")
+def test_health_checks_use_tls(start_gateway: Callable[..., Gateway], pki: Pki) -> None:
+    pki.issue("target", "127.0.0.1")
+    with contextlib.closing(RawUpstream(tls=target_context(pki, "target")).serve(respond_ok_forever)) as upstream:
+        text = upstream_settings(upstream, f"{{ca_file: {pki.ca_file}}}, health_check: {{path: /well}}")
         start_gateway(text)
         assert b"GET /well " in upstream.received
 
 
-def test_an_answer_cut_by_its_target(shared: SharedGateway) -> None:
-    """Without close_notify an end is no end: somebody on the way may have made it."""
+def test_close_delimited_response_without_close_notify_is_treated_as_truncated(shared: SharedGateway) -> None:
+    """An on-path attacker could have forged the TCP FIN."""
     shared.pki.issue("truncated", "127.0.0.1")
 
-    def cut(wire: Wire) -> None:
+    def truncate(wire: Wire) -> None:
         wire.read_head()
         wire.send(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nhalf of it")
         raw = socket.socket(fileno=os.dup(wire.sock.fileno()))
         raw.shutdown(socket.SHUT_WR)
         raw.close()
 
-    shared.serve_tls("truncated", cut)
+    shared.serve_tls("truncated", truncate)
     with shared.gateway.connect() as wire:
         wire.send(get("/truncated/verified"))
         assert wire.read_head().status == 200
@@ -547,16 +560,16 @@ def test_an_answer_cut_by_its_target(shared: SharedGateway) -> None:
     assert shared.gateway.access_of("/truncated/verified")["error"] == "response_truncated"
 
 
-# --- settings ---------------------------------------------------------------------------------------------------------
+# --- Settings ---------------------------------------------------------------------------------------------------------
 
 
-def test_settings_that_cannot_be_used(place: Place) -> None:
-    place.issue("one", "a.test")
-    place.issue("two", "b.test")
-    swapped = f"{{file: {place.folder}/one.pem, key: {place.folder}/two.key}}"
-    listen = f"listen: ['127.0.0.1:{place.port}']"
-    good = f"{{file: {place.folder}/one.pem, key: {place.folder}/one.key}}"
-    for tls, said in (
+def test_invalid_tls_settings_are_rejected(pki: Pki) -> None:
+    pki.issue("one", "a.test")
+    pki.issue("two", "b.test")
+    swapped = f"{{file: {pki.directory}/one.pem, key: {pki.directory}/two.key}}"
+    listen = f"listen: ['127.0.0.1:{pki.port}']"
+    good = f"{{file: {pki.directory}/one.pem, key: {pki.directory}/one.key}}"
+    for tls, message in (
         (f"{{{listen}}}", "required key certificate"),
         (f"{{certificates: [{good}]}}", "tls.listen must have an address"),
         (f"{{{listen}, certificates: [{swapped}]}}", "the private key does not match the certificate"),
@@ -566,9 +579,9 @@ def test_settings_that_cannot_be_used(place: Place) -> None:
     ):
         problems = load_settings(text=f"tls: {tls}\n").problems
         assert len(problems) == 1, (tls, problems)
-        assert said in str(problems[0])
-        assert str(problems[0]).startswith("<text>:1:"), "with its place"
-    taken = load_settings(text=f"listen: ['127.0.0.1:{place.port}']\ntls: {{{listen}, certificates: [{good}]}}\n")
+        assert message in str(problems[0])
+        assert str(problems[0]).startswith("<text>:1:"), "the error must include its location"
+    taken = load_settings(text=f"listen: ['127.0.0.1:{pki.port}']\ntls: {{{listen}, certificates: [{good}]}}\n")
     assert ["collides" in str(problem) for problem in taken.problems] == [True]
     assert load_settings(text="listen: []\n").problems
     unused = "upstreams: {u: {targets: ['a:1'], tls: {verify: false, server_name: b.test}}}\n"

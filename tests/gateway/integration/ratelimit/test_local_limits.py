@@ -1,4 +1,4 @@
-"""Limits on requests through real gateways: what is admitted, what is answered, what survives."""
+"""Node-local rate and concurrency limits: admission, response headers, keys, and state across reloads."""
 
 import collections
 import contextlib
@@ -25,9 +25,9 @@ QUOTA_EXCEEDED = "https://iana.org/assignments/http-problem-types#quota-exceeded
 
 @pytest.fixture(scope="module")
 def serving() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(respond_ok_forever)
-    yield made
-    made.close()
+    upstream = RawUpstream().serve(respond_ok_forever)
+    yield upstream
+    upstream.close()
 
 
 def settings(serving: RawUpstream, limits: str, routes: str, more: str = "") -> str:
@@ -38,13 +38,13 @@ def settings(serving: RawUpstream, limits: str, routes: str, more: str = "") -> 
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], serving: RawUpstream) -> Gateway:
-    """One route for each test, and so keys of its own."""
-    return one_gateway(
+def gateway(start_shared_gateway: Callable[..., Gateway], serving: RawUpstream) -> Gateway:
+    """Start the shared gateway. Each test has its own route, and therefore its own rate limit keys."""
+    return start_shared_gateway(
         settings(
             serving,
             """
-  told: {rate: 3, period: 60s, by: [ip, route], send_headers: always}
+  basic: {rate: 3, period: 60s, by: [ip, route], send_headers: always}
   burst: {rate: 60, period: 60s, burst: 2, by: [ip, route], send_headers: always}
   wide: {rate: 5, period: 60s, by: [ip, route], send_headers: always}
   narrow: {rate: 1, period: 60s, by: [ip, route]}
@@ -59,7 +59,7 @@ def gateway(one_gateway: Callable[..., Gateway], serving: RawUpstream) -> Gatewa
   everybody: {rate: 1, period: 60s}
 """,
             """
-  - {name: told, path: /told, upstream: u, rate_limits: told}
+  - {name: basic, path: /basic, upstream: u, rate_limits: basic}
   - {name: two, path: /two, upstream: u, rate_limits: [burst, wide]}
   - {name: none, path: /one-of-two, upstream: u, rate_limits: [wide, narrow]}
   - {name: user, path: /user, upstream: u, rate_limits: [by_user, wide]}
@@ -79,51 +79,53 @@ def gateway(one_gateway: Callable[..., Gateway], serving: RawUpstream) -> Gatewa
     )
 
 
-# --- answers ----------------------------------------------------------------------------------------------------------
+# --- Responses --------------------------------------------------------------------------------------------------------
 
 
-def test_fields_of_admitted_and_refused(gateway: Gateway) -> None:
+def test_admitted_and_rejected_responses_have_ratelimit_headers(gateway: Gateway) -> None:
     with gateway.connect() as client:
-        for left in (2, 1, 0):
-            client.send(get("/told"))
+        for remaining in (2, 1, 0):
+            client.send(get("/basic"))
             admitted = client.read_response()
             assert admitted.status == 200
-            assert parsed(admitted, "RateLimit-Policy") == {"told": {"q": 3, "w": 60}}
-            state = parsed(admitted, "RateLimit")["told"]
-            assert state["r"] == left
-            assert 20 * (3 - left) - 2 <= state["t"] <= 20 * (3 - left), "when nothing is used any more"
+            assert parsed(admitted, "RateLimit-Policy") == {"basic": {"q": 3, "w": 60}}
+            state = parsed(admitted, "RateLimit")["basic"]
+            assert state["r"] == remaining
+            assert 20 * (3 - remaining) - 2 <= state["t"] <= 20 * (3 - remaining), (
+                "t must be the time until the quota is full"
+            )
             assert admitted["Retry-After"] is None
-        client.send(get("/told"))
+        client.send(get("/basic"))
         refused = client.read_response()
     assert refused.start == "HTTP/1.1 429 Too Many Requests"
-    assert parsed(refused, "RateLimit-Policy") == {"told": {"q": 3, "w": 60}}
-    state = parsed(refused, "RateLimit")["told"]
+    assert parsed(refused, "RateLimit-Policy") == {"basic": {"q": 3, "w": 60}}
+    state = parsed(refused, "RateLimit")["basic"]
     assert state["r"] == 0
     assert 17 <= state["t"] <= 20
     assert refused["Retry-After"] == str(state["t"])
     assert refused["Cache-Control"] == "no-store"
     problem = refused.problem
     assert problem["type"] == QUOTA_EXCEEDED
-    assert (problem["status"], problem["violated-policies"]) == (429, ["told"])
-    while (line := gateway.access_of("/told"))["status"] == 200:
+    assert (problem["status"], problem["violated-policies"]) == (429, ["basic"])
+    while (line := gateway.access_of("/basic"))["status"] == 200:
         assert "limit" not in line
-    assert (line["status"], line["limit"], line["error"]) == (429, "told", "rate_limit")
+    assert (line["status"], line["limit"], line["error"]) == (429, "basic", "rate_limit")
 
 
-def test_several_limits_are_told_together(gateway: Gateway) -> None:
+def test_ratelimit_headers_list_every_limit_of_route(gateway: Gateway) -> None:
     with gateway.connect() as client:
         client.send(get("/two"))
-        policies = parsed(answered := client.read_response(), "RateLimit-Policy")
+        policies = parsed(response := client.read_response(), "RateLimit-Policy")
         assert policies == {"burst": {"q": 60, "w": 60, "fastcore-burst": 2}, "wide": {"q": 5, "w": 60}}
-        assert {name: state["r"] for name, state in parsed(answered, "RateLimit").items()} == {"burst": 1, "wide": 4}
+        assert {name: state["r"] for name, state in parsed(response, "RateLimit").items()} == {"burst": 1, "wide": 4}
 
 
-def test_who_is_refused_by_one_is_charged_by_none(gateway: Gateway) -> None:
+def test_request_rejected_by_one_limit_is_not_charged_to_others(gateway: Gateway) -> None:
     before = count(gateway, "wide", "admitted")
     with gateway.connect() as client:
         client.send(get("/one-of-two"))
         first = client.read_response()
-        assert set(parsed(first, "RateLimit")) == {"wide"}, "narrow tells refused ones only"
+        assert set(parsed(first, "RateLimit")) == {"wide"}, "narrow must send headers only on rejection"
         for _ in range(10):
             client.send(get("/one-of-two"))
             refused = client.read_response()
@@ -135,7 +137,7 @@ def test_who_is_refused_by_one_is_charged_by_none(gateway: Gateway) -> None:
     assert count(gateway, "narrow", "refused") >= 10
 
 
-def test_a_limit_by_user_is_asked_last_and_takes_back_what_the_others_charged(gateway: Gateway) -> None:
+def test_rejection_by_per_user_limit_refunds_earlier_limits(gateway: Gateway) -> None:
     with gateway.connect() as client:
         client.send(get("/user"))
         assert parsed(client.read_response(), "RateLimit")["wide"]["r"] == 4
@@ -146,21 +148,21 @@ def test_a_limit_by_user_is_asked_last_and_takes_back_what_the_others_charged(ga
             assert parsed(refused, "RateLimit")["wide"]["r"] == 4
 
 
-def test_cost(gateway: Gateway) -> None:
+def test_each_request_consumes_configured_cost(gateway: Gateway) -> None:
     with gateway.connect() as client:
-        for status, left in ((200, 6), (200, 2), (429, 2)):
+        for status, remaining in ((200, 6), (200, 2), (429, 2)):
             client.send(get("/costly"))
-            answered = client.read_response()
-            assert (answered.status, parsed(answered, "RateLimit")["costly"]["r"]) == (status, left)
+            response = client.read_response()
+            assert (response.status, parsed(response, "RateLimit")["costly"]["r"]) == (status, remaining)
 
 
-def test_a_default_and_none(gateway: Gateway) -> None:
+def test_default_limit_applies_unless_route_opts_out(gateway: Gateway) -> None:
     assert statuses(gateway, *[get("/x")] * 3) == [200, 429, 429]
-    assert statuses(gateway, get("/other"), source="127.0.0.9") == [429], "one for all"
+    assert statuses(gateway, get("/other"), source="127.0.0.9") == [429], "all clients must share one quota"
     assert statuses(gateway, *[get("/free")] * 5) == [200] * 5
 
 
-def test_a_body_that_was_refused_is_not_read_as_a_request(gateway: Gateway) -> None:
+def test_body_of_rejected_request_is_not_parsed_as_a_request(gateway: Gateway) -> None:
     statuses(gateway, get("/x"))
     smuggled = get("/free")
     with gateway.connect() as client:
@@ -170,32 +172,36 @@ def test_a_body_that_was_refused_is_not_read_as_a_request(gateway: Gateway) -> N
         assert client.ended()
 
 
-# --- keys -------------------------------------------------------------------------------------------------------------
+# --- Keys -------------------------------------------------------------------------------------------------------------
 
 
-def test_by_prefix_of_what_a_trusted_proxy_said(gateway: Gateway) -> None:
-    def said(*addresses: str, source: str = TRUSTED) -> list[int]:
+def test_ip_key_uses_network_prefix_of_address_from_trusted_proxy(gateway: Gateway) -> None:
+    def forwarded_for(*addresses: str, source: str = TRUSTED) -> list[int]:
         return statuses(gateway, *[get("/network", f"X-Forwarded-For: {a}") for a in addresses], source=source)
 
-    assert said("2001:db8::1", "2001:db8::2", "2001:db8:0:ff::1") == [200, 429, 429]
-    assert said("2001:db8:0:100::1", "2001:db8:0:1ff::1", "2001:db8:0:200::1") == [200, 429, 200]
-    assert said("192.0.2.7", "192.0.2.200", "192.0.3.1") == [200, 429, 200]
-    assert said("198.51.100.1, 2001:db8::9") == [429], "the rightmost that is no proxy of ours"
-    assert said("192.0.9.1", "192.0.10.1", source="127.0.5.1") == [200, 429], "nobody else is believed"
+    assert forwarded_for("2001:db8::1", "2001:db8::2", "2001:db8:0:ff::1") == [200, 429, 429]
+    assert forwarded_for("2001:db8:0:100::1", "2001:db8:0:1ff::1", "2001:db8:0:200::1") == [200, 429, 200]
+    assert forwarded_for("192.0.2.7", "192.0.2.200", "192.0.3.1") == [200, 429, 200]
+    assert forwarded_for("198.51.100.1, 2001:db8::9") == [429], "the rightmost untrusted address must be used"
+    assert forwarded_for("192.0.9.1", "192.0.10.1", source="127.0.5.1") == [200, 429], (
+        "an untrusted X-Forwarded-For must be ignored"
+    )
 
 
-def test_by_header(gateway: Gateway) -> None:
+def test_each_header_value_has_its_own_quota(gateway: Gateway) -> None:
     def key(*values: str) -> bytes:
         return get("/header", *[f"x-API-key: {value}" for value in values])
 
     assert statuses(gateway, key("a"), key("a"), key("b"), key("A")) == [200, 429, 200, 200]
     assert statuses(gateway, key(), key()) == [200, 429]
-    assert statuses(gateway, key("junk1", "c"), key("junk2", "c")) == [429, 429], "several count as none"
+    assert statuses(gateway, key("junk1", "c"), key("junk2", "c")) == [429, 429], (
+        "a repeated header must count as missing"
+    )
     long = "x" * 6000
     assert statuses(gateway, key(long + "1"), key(long + "2"), key(long + "1")) == [200, 200, 429]
 
 
-def test_by_query_and_cookie(gateway: Gateway) -> None:
+def test_each_query_or_cookie_value_has_its_own_quota(gateway: Gateway) -> None:
     def query(text: str) -> bytes:
         return get(f"/query?{text}")
 
@@ -209,38 +215,38 @@ def test_by_query_and_cookie(gateway: Gateway) -> None:
     assert statuses(gateway, cookie(), cookie("sid=1; sid=2"), cookie("sid=3", "sid=4")) == [200, 429, 429]
 
 
-def test_by_host(gateway: Gateway) -> None:
-    asked = [get("/host", f"Host: {host}") for host in ("a.test", "A.TEST:8080", "b.test")]
-    assert statuses(gateway, *asked) == [200, 429, 200]
+def test_host_key_ignores_case_and_port(gateway: Gateway) -> None:
+    requests = [get("/host", f"Host: {host}") for host in ("a.test", "A.TEST:8080", "b.test")]
+    assert statuses(gateway, *requests) == [200, 429, 200]
 
 
-# --- dry run, figures, the control plane ------------------------------------------------------------------------------
+# --- Dry run, metrics and admin API -----------------------------------------------------------------------------------
 
 
-def test_a_dry_run_refuses_nobody(gateway: Gateway) -> None:
+def test_dry_run_logs_excess_requests_without_rejecting_them(gateway: Gateway) -> None:
     with gateway.connect() as client:
         for _ in range(3):
             client.send(get("/dry"))
             admitted = client.read_response()
             assert admitted.status == 200
-            assert set(parsed(admitted, "RateLimit")) == {"wide"}, "a client is not told of it"
+            assert set(parsed(admitted, "RateLimit")) == {"wide"}, "a dry-run limit must not appear in headers"
     lines = [gateway.access_of("/dry") for _ in range(3)]
     assert ["limit_dry_run" in line for line in lines] == [False, True, True]
     assert lines[1]["limit_dry_run"] == "dry"
     assert not any("limit" in line or "error" in line for line in lines)
     assert (count(gateway, "dry", "admitted"), count(gateway, "dry", "dry_run")) == (1, 2)
     statuses(gateway, *[get("/dry")] * 3)
-    assert count(gateway, "dry", "dry_run") == 4, "who is refused by another limit is not tried against it"
+    assert count(gateway, "dry", "dry_run") == 4, "a request rejected by another limit must not be counted"
 
 
-def test_look_and_reset(gateway: Gateway) -> None:
+def test_admin_api_lists_limits_and_resets_a_key(gateway: Gateway) -> None:
     request = get("/reset", "X-Api-Key: k")
     assert statuses(gateway, request, request) == [200, 429]
     assert post_control(gateway, "/limits/reset", {"name": "narrow", "key": {"ip": "127.0.0.1", "route": "reset"}}) == (
         200,
         {"name": "narrow", "key": {"ip": "127.0.0.1", "route": "reset"}, "had_usage": True},
     )
-    assert statuses(gateway, request) == [429], "the other one still holds"
+    assert statuses(gateway, request) == [429], "the other limit must still apply"
     key = {"header:X-Api-Key": "k", "route": "reset"}
     assert post_control(gateway, "/limits/reset", {"name": "header", "key": key})[1]["had_usage"] is True
     assert post_control(gateway, "/limits/reset", {"name": "header", "key": key})[1]["had_usage"] is False
@@ -255,24 +261,28 @@ def test_look_and_reset(gateway: Gateway) -> None:
     assert view["table"]["live"] >= 3
 
 
-def test_a_reset_that_cannot_be(gateway: Gateway) -> None:
+def test_invalid_limit_reset_request_is_rejected(gateway: Gateway) -> None:
     assert post_control(gateway, "/limits/reset", {"name": "nobody"})[0] == 404
     assert post_control(gateway, "/limits/reset", {"name": "narrow", "key": {"ip": "x"}})[0] == 400
     assert post_control(gateway, "/limits/reset", {"name": "narrow", "key": {"user": "x"}})[0] == 400
     assert post_control(gateway, "/limits/reset", {"key": {}})[0] == 400
     assert post_control(gateway, "/limits/reset", ["narrow"])[0] == 400
-    assert post_control(gateway, "/limits/reset", {"name": "everybody"}, "text/plain")[0] == 415, "what a form can send"
+    assert post_control(gateway, "/limits/reset", {"name": "everybody"}, "text/plain")[0] == 415, (
+        "a content type that HTML forms can send must be rejected"
+    )
     assert gateway.get("/limits/reset")[0] == 405
 
 
-# --- in flight --------------------------------------------------------------------------------------------------------
+# --- In flight --------------------------------------------------------------------------------------------------------
 
 
 def in_flight(gateway: Gateway) -> int:
     return int(gateway.get("/limits")[1]["table"]["in_flight"])
 
 
-def test_requests_in_flight(start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]) -> None:
+def test_concurrency_limit_rejects_excess_and_releases_permits(
+    start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]
+) -> None:
     target = make_upstream()
     gateway = start_gateway(
         settings(
@@ -299,15 +309,17 @@ def test_requests_in_flight(start_gateway: Callable[..., Gateway], make_upstream
         target.accept().read_request()
         assert in_flight(gateway) == 3
         wires[0].send(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
-        assert parsed(clients[0].read_response(), "RateLimit") == {"two": {"r": 1}}, "as it was when it was admitted"
+        assert parsed(clients[0].read_response(), "RateLimit") == {"two": {"r": 1}}, (
+            "the header must show the state at admission"
+        )
         eventually(lambda: in_flight(gateway) == 2)
         clients[0].send(get("/again"))
         eventually(lambda: in_flight(gateway) == 3)
         clients[0].reset()
-        eventually(lambda: in_flight(gateway) == 2, "a client that went away holds no place")
+        eventually(lambda: in_flight(gateway) == 2, "the disconnected client's permit is released")
 
 
-def test_places_of_a_killed_worker_come_back(
+def test_concurrency_permits_of_killed_worker_are_released(
     start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]
 ) -> None:
     target = make_upstream()
@@ -322,16 +334,18 @@ def test_places_of_a_killed_worker_come_back(
         assert client.read_rest() == b""
     gateway.wait_log("Booting worker", 2)
     target.serve(respond_ok_forever)
-    eventually(lambda: gateway.request(get("/")).status == 200, "the dead worker's place is free")
+    eventually(lambda: gateway.request(get("/")).status == 200, "the dead worker's permit is released")
 
 
-# --- what survives ----------------------------------------------------------------------------------------------------
+# --- Reloads and upgrades ---------------------------------------------------------------------------------------------
 
 KEPT = "  kept: {rate: 2, period: 60s}\n  changed: {rate: %d, period: 60s}"
 KEPT_ROUTES = "  - {path: /kept, upstream: u, rate_limits: kept}\n  - {path: /, upstream: u, rate_limits: changed}"
 
 
-def test_a_reload_keeps_what_did_not_change(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
+def test_reload_keeps_usage_of_unchanged_limits_only(
+    start_gateway: Callable[..., Gateway], serving: RawUpstream
+) -> None:
     gateway = start_gateway(settings(serving, KEPT % 1, KEPT_ROUTES), workers=2)
     assert [gateway.request(get("/kept")).status for _ in range(3)] == [200, 200, 429]
     assert [gateway.request(get("/")).status for _ in range(2)] == [200, 429]
@@ -339,13 +353,13 @@ def test_a_reload_keeps_what_did_not_change(start_gateway: Callable[..., Gateway
     gateway.write(settings(serving, KEPT % 3, KEPT_ROUTES))
     gateway.process.send_signal(signal.SIGHUP)
     eventually(lambda: gateway.worker not in old and len(gateway.get("/limits")[1]["limits"]) == 2, "new workers")
-    eventually(lambda: sum("Worker exiting" in line for line in gateway.log) >= 2, "the old ones left")
+    eventually(lambda: sum("Worker exiting" in line for line in gateway.log) >= 2, "the old workers have exited")
     assert gateway.request(get("/kept")).status == 429
     assert [gateway.request(get("/")).status for _ in range(4)] == [200, 200, 200, 429]
 
 
 @pytest.mark.full
-def test_an_upgrade_keeps_them_too(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
+def test_binary_upgrade_keeps_rate_limit_usage(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
     gateway = start_gateway(settings(serving, KEPT % 1, KEPT_ROUTES))
     assert [gateway.request(get("/kept")).status for _ in range(3)] == [200, 200, 429]
     old = gateway.worker
@@ -356,11 +370,13 @@ def test_an_upgrade_keeps_them_too(start_gateway: Callable[..., Gateway], servin
     assert {gateway.request(get("/kept")).status for _ in range(5)} == {429}
 
 
-# --- a full table -----------------------------------------------------------------------------------------------------
+# --- A full table -----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("policy", ["admit", "refuse"])
-def test_a_full_table(start_gateway: Callable[..., Gateway], serving: RawUpstream, policy: str) -> None:
+def test_full_key_table_applies_on_table_full_policy(
+    start_gateway: Callable[..., Gateway], serving: RawUpstream, policy: str
+) -> None:
     limit = f"  keyed: {{rate: 2, period: 1h, by: 'header:k', on_table_full: {policy}}}"
     routes = "  - {path: /, upstream: u, rate_limits: keyed}"
     gateway = start_gateway(settings(serving, limit, routes, "rate_limit_keys: 1024"))
@@ -371,20 +387,22 @@ def test_a_full_table(start_gateway: Callable[..., Gateway], serving: RawUpstrea
             found[client.read_response().status] += 1
         gateway.get("/metrics")
         full = gateway.metrics()["limit_table_full_total"]
-        assert full > 1000, "half of the entries at most are meant to be used, and all of them are 2048"
+        assert full > 1000, "4000 keys must overflow a table of 2048 slots"
         assert found == ({200: 4000} if policy == "admit" else {200: 4000 - full, 429: full})
         client.send(get("/", "k: 0"))
         client.read_response()
         client.send(get("/", "k: 0"))
-        assert client.read_response().status == 429, "who is in the table is limited as ever"
+        assert client.read_response().status == 429, "a key that is already in the table must still be limited"
     assert gateway.get("/limits")[1]["table"]["live"] == 4000 - full
 
 
-# --- exact over all workers -------------------------------------------------------------------------------------------
+# --- Accuracy across workers ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.full
-def test_never_above_the_bound_over_four_workers(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
+def test_four_workers_together_never_exceed_rate_limit(
+    start_gateway: Callable[..., Gateway], serving: RawUpstream
+) -> None:
     rate, burst, keys = 50, 20, 3  # The clients must exceed this rate even on a busy machine.
     gateway = start_gateway(
         f'upstreams: {{u: {{targets: ["{serving.address}"]}}}}\n'
@@ -399,20 +417,20 @@ def test_never_above_the_bound_over_four_workers(start_gateway: Callable[..., Ga
     def hammer(seed: int) -> None:
         rng = random.Random(seed)
         while time.monotonic() < until:
-            with gateway.connect() as client:  # many connections, so that every worker takes part
+            with gateway.connect() as client:  # Reconnect often to reach every worker.
                 for _ in range(rng.randrange(1, 40)):
                     key = rng.randrange(keys)
                     sent = time.monotonic_ns()
                     client.send(get("/", f"k: {key}"))
-                    answered = client.read_response()
-                    came = time.monotonic_ns()
-                    state = parsed(answered, "RateLimit")["k"]
-                    if answered.status == 200:
-                        admitted[key].append((sent, came))
+                    response = client.read_response()
+                    received_at = time.monotonic_ns()
+                    state = parsed(response, "RateLimit")["k"]
+                    if response.status == 200:
+                        admitted[key].append((sent, received_at))
                         assert 0 <= state["r"] < burst
                     else:
-                        assert (answered.status, state["r"]) == (429, 0)
-                        assert answered["Retry-After"] == "1"
+                        assert (response.status, state["r"]) == (429, 0)
+                        assert response["Retry-After"] == "1"
                         refused[key] += 1
 
     threads = [threading.Thread(target=hammer, args=(seed,)) for seed in range(8)]
@@ -421,7 +439,7 @@ def test_never_above_the_bound_over_four_workers(start_gateway: Callable[..., Ga
     for thread in threads:
         thread.join()
     for key in range(keys):
-        assert refused[key] > 0, "the load was too low to mean anything"
+        assert refused[key] > 0, "the load must exceed the limit"
         check_bound(admitted[key], rate, burst)
     total = sum(map(len, admitted))
     least = keys * rate * (SOAK_SECONDS - 0.5)
@@ -431,7 +449,7 @@ def test_never_above_the_bound_over_four_workers(start_gateway: Callable[..., Ga
     assert count(gateway, "k", "refused") == sum(refused)
 
 
-def test_the_bound_is_a_test() -> None:
+def test_check_bound_helper_detects_exceeded_limit() -> None:
     with pytest.raises(AssertionError, match="the bound is"):
         check_bound([(i * 1000, i * 1000 + 1) for i in range(30)], 200, 20)
 
@@ -439,4 +457,4 @@ def test_the_bound_is_a_test() -> None:
 def test_metrics_have_bounded_labels(gateway: Gateway) -> None:
     text = gateway.get("/metrics")[1]
     samples = set(re.findall(r"^fastcore_gateway_limit_requests_total(\{.*\}) ", text, re.MULTILINE))
-    assert len(samples) == 13 * 3, "limits times outcomes"
+    assert len(samples) == 13 * 3, "there must be one series per limit and outcome"

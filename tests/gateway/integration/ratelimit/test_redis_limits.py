@@ -1,4 +1,4 @@
-"""Limits that gateways share through a real Redis: counted together, bounded by leases, and what holds while it is gone."""
+"""Rate limits shared through Redis: combined counting, leases, and behaviour during Redis outages."""
 
 import contextlib
 import hashlib
@@ -23,9 +23,9 @@ SOAK_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "4"))
 
 @pytest.fixture(scope="module")
 def serving() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(respond_ok_forever)
-    yield made
-    made.close()
+    upstream = RawUpstream().serve(respond_ok_forever)
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def redis_server(tmp_path: Path) -> Iterator[RedisServer]:
 def gateways(
     tmp_path_factory: pytest.TempPathFactory, redis_server: RedisServer, serving: RawUpstream
 ) -> Iterator[Callable[..., Gateway]]:
-    """Starts gateways that share the Redis."""
+    """Yield a function that starts gateways connected to the same Redis server."""
     started: list[Gateway] = []
 
     def start(
@@ -58,19 +58,19 @@ def gateways(
         gateway.stop()
 
 
-def gone(gateway: Gateway) -> bool:
+def redis_unreachable(gateway: Gateway) -> bool:
     return bool(gateway.get("/limits")[1]["redis"]["unreachable"])
 
 
-def test_gateways_count_together(gateways: Callable[..., Gateway]) -> None:
+def test_two_gateways_share_one_quota(gateways: Callable[..., Gateway]) -> None:
     limits = "k: {rate: 5, period: 1h, by: 'header:k', send_headers: always, shared: true}"
     one, other = gateways(limits), gateways(limits)
-    left = []
+    remaining = []
     for gateway in (one, other, one, other, one):
-        answered = gateway.request(get("/", "k: a"))
-        assert answered.status == 200
-        left.append(parsed(answered, "RateLimit")["k"]["r"])
-    assert left == [4, 3, 2, 1, 0]
+        response = gateway.request(get("/", "k: a"))
+        assert response.status == 200
+        remaining.append(parsed(response, "RateLimit")["k"]["r"])
+    assert remaining == [4, 3, 2, 1, 0]
     for gateway in (one, other):
         refused = gateway.request(get("/", "k: a"))
         assert refused.status == 429
@@ -78,27 +78,27 @@ def test_gateways_count_together(gateways: Callable[..., Gateway]) -> None:
         assert state["r"] == 0
         assert 600 < state["t"] <= 720
         assert refused["Retry-After"] == str(state["t"])
-        assert gateway.request(get("/", "k: b")).status == 200, "another key"
+        assert gateway.request(get("/", "k: b")).status == 200, "another key must have its own quota"
 
 
-def test_who_is_refused_asks_redis_once_a_second_at_most(gateways: Callable[..., Gateway]) -> None:
+def test_rejections_are_cached_instead_of_querying_redis(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 1, period: 1h, shared: true}")
     assert statuses(gateway, *[get("/")] * 200) == [200] + [429] * 199
     assert gateway.metrics()["limit_redis_requests_total"] < 20
 
 
-def test_a_busy_key_asks_once_a_lease(gateways: Callable[..., Gateway]) -> None:
+def test_lease_admits_many_requests_per_redis_query(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 100000, shared: true, lease: 1s}")
     assert set(statuses(gateway, *[get("/")] * 1000)) == {200}
     assert gateway.metrics()["limit_redis_requests_total"] < 100
 
 
-def test_a_burst_is_less_by_what_comes_in_within_the_lease(gateways: Callable[..., Gateway]) -> None:
+def test_advertised_burst_is_reduced_by_lease_size(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 100, period: 100s, burst: 10, send_headers: always, shared: true, lease: 3500ms}")
     assert parsed(gateway.request(get("/")), "RateLimit-Policy")["k"]["fastcore-burst"] == 7
 
 
-def test_refused_by_one_charged_by_none(gateways: Callable[..., Gateway]) -> None:
+def test_request_rejected_by_one_shared_limit_is_not_charged_to_others(gateways: Callable[..., Gateway]) -> None:
     limits = (
         "wide: {rate: 100, period: 1h, send_headers: always, shared: true}, narrow: {rate: 1, period: 1h, shared: true}, "
         "here: {rate: 1, period: 1h, by: 'header:h'}"
@@ -106,12 +106,12 @@ def test_refused_by_one_charged_by_none(gateways: Callable[..., Gateway]) -> Non
     gateway = gateways(limits, "wide, narrow, here")
     assert gateway.request(get("/", "h: 1")).status == 200
     refused = [gateway.request(get("/", f"h: {i}")) for i in range(2, 8)]
-    assert [answer.status for answer in refused] == [429] * 6
-    assert parsed(refused[-1], "RateLimit")["wide"]["r"] >= 98, "one may be on loan, no more"
+    assert [response.status for response in refused] == [429] * 6
+    assert parsed(refused[-1], "RateLimit")["wide"]["r"] >= 98, "at most one token may be leased"
     assert gateway.request(get("/", "h: 1")).problem["violated-policies"] == ["narrow", "here"]
 
 
-def test_a_limit_by_user_and_a_body_that_waits(gateways: Callable[..., Gateway]) -> None:
+def test_shared_per_user_limit_applies_to_requests_with_bodies(gateways: Callable[..., Gateway]) -> None:
     digest = hashlib.sha256(b"key").hexdigest()
     auth = f"auth: {{providers: {{keys: {{api_keys: {{header: X-Key, keys: [{{sha256: {digest}, subject: ann}}]}}}}}}}}"
     gateway = gateways(
@@ -127,7 +127,7 @@ def test_a_limit_by_user_and_a_body_that_waits(gateways: Callable[..., Gateway])
             assert client.read_response().status == status
 
 
-def test_a_dry_run_refuses_nobody(gateways: Callable[..., Gateway]) -> None:
+def test_shared_limit_in_dry_run_rejects_nothing(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 2, period: 1h, dry_run: true, shared: true}")
     assert statuses(gateway, *[get("/")] * 5) == [200] * 5
     gateway.wait_idle()
@@ -135,7 +135,7 @@ def test_a_dry_run_refuses_nobody(gateways: Callable[..., Gateway]) -> None:
 
 
 @pytest.mark.full
-def test_reset_everywhere(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
+def test_limit_reset_reaches_all_gateways(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
     limits = "k: {rate: 2, period: 1h, by: ['header:k', ip], shared: true}"
     one, other = gateways(limits), gateways(limits)
     secret = get("/", "k: secret")
@@ -144,47 +144,49 @@ def test_reset_everywhere(gateways: Callable[..., Gateway], redis_server: RedisS
     key = {"header:k": "secret", "ip": "127.0.0.1"}
     assert post_control(one, "/limits/reset", {"name": "k", "key": key})[1]["had_usage"] is True
     assert one.request(secret).status == 200
-    eventually(lambda: other.request(secret).status == 200, "the other machine hears of it within a second")
+    eventually(lambda: other.request(secret).status == 200, "the other gateway sees the reset")
     assert statuses(one, secret) == [429]
     keys = redis_server.client().keys("*")
     assert keys and not any(b"secret" in found or b"127" in found for found in keys)
     redis_server.stop()
-    status, answer = post_control(one, "/limits/reset", {"name": "k", "key": key})
-    assert (status, "this machine only" in answer["detail"]) == (503, True)
+    status, response = post_control(one, "/limits/reset", {"name": "k", "key": key})
+    assert (status, "this machine only" in response["detail"]) == (503, True)
 
 
-@pytest.mark.parametrize(("policy", "while_gone"), [("local", [200, 429]), ("admit", [200] * 9), ("refuse", [429])])
-def test_without_redis(
-    gateways: Callable[..., Gateway], redis_server: RedisServer, policy: str, while_gone: list[int]
+@pytest.mark.parametrize(("policy", "during_outage"), [("local", [200, 429]), ("admit", [200] * 9), ("refuse", [429])])
+def test_redis_outage_applies_on_redis_error_policy(
+    gateways: Callable[..., Gateway], redis_server: RedisServer, policy: str, during_outage: list[int]
 ) -> None:
     gateway = gateways(f"k: {{rate: 3, period: 1h, by: 'header:k', shared: true, on_redis_error: {policy}}}", workers=1)
     key = get("/", "k: a")
     assert statuses(gateway, key, key) == [200, 200]
     redis_server.stop()
-    found = statuses(gateway, *[key] * len(while_gone))
-    assert found == while_gone, "what was known of the key still holds"
-    assert gone(gateway)
+    found = statuses(gateway, *[key] * len(during_outage))
+    assert found == during_outage, "usage from before the outage must still count"
+    assert redis_unreachable(gateway)
     assert gateway.metrics()["limit_redis_unreachable"] == 1
     redis_server.start()
-    eventually(lambda: not gone(gateway), "it has found Redis again")
+    eventually(lambda: not redis_unreachable(gateway), "the gateway has reconnected to Redis")
     assert statuses(gateway, key, key) == [200 if policy != "local" else 429, 429], (
-        "an empty Redis is told what was used"
+        "local usage must be restored to an empty Redis"
     )
     assert statuses(gateway, *[get("/", "k: new")] * 4) == [200, 200, 200, 429]
 
 
 @pytest.mark.full
-def test_a_redis_that_hangs(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
+def test_hanging_redis_falls_back_to_local_limit(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
     gateway = gateways("k: {rate: 3, period: 1h, shared: true, on_redis_error: local}", timeout="200ms", workers=1)
     redis_server.freeze()
     assert statuses(gateway, *[get("/")] * 4) == [200, 200, 200, 429]
-    assert gone(gateway)
+    assert redis_unreachable(gateway)
     redis_server.thaw()
-    eventually(lambda: not gone(gateway), "it has found Redis again")
+    eventually(lambda: not redis_unreachable(gateway), "the gateway has reconnected to Redis")
 
 
 @pytest.mark.full
-def test_who_comes_while_redis_is_found_to_be_gone(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
+def test_requests_waiting_when_redis_times_out_follow_error_policy(
+    gateways: Callable[..., Gateway], redis_server: RedisServer
+) -> None:
     gateway = gateways("k: {rate: 1, period: 1h, shared: true, on_redis_error: admit}", timeout="200ms", workers=1)
     redis_server.freeze()
     with contextlib.ExitStack() as stack:
@@ -192,12 +194,13 @@ def test_who_comes_while_redis_is_found_to_be_gone(gateways: Callable[..., Gatew
         for waiting, client in enumerate(clients, 1):
             client.send(get("/"))
             eventually(
-                lambda n=waiting: gone(gateway) or gateway.get("/limits")[1]["redis"]["waiting"] == n, "it is in line"
+                lambda n=waiting: redis_unreachable(gateway) or gateway.get("/limits")[1]["redis"]["waiting"] == n,
+                "the request is queued",
             )
         assert [client.read_response().status for client in clients] == [200] * 5
 
 
-def test_a_route_gives_its_requests_less_time_than_redis(
+def test_route_timeout_while_waiting_for_redis_gives_504(
     gateways: Callable[..., Gateway], redis_server: RedisServer
 ) -> None:
     gateway = gateways("k: {rate: 1, period: 1h, shared: true}", route=", timeouts: {total: 50ms}", workers=1)
@@ -205,24 +208,26 @@ def test_a_route_gives_its_requests_less_time_than_redis(
     assert gateway.request(get("/")).status == 504
 
 
-def test_a_client_that_goes_while_it_waits(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
+def test_client_disconnect_while_waiting_for_redis_leaves_no_pending_request(
+    gateways: Callable[..., Gateway], redis_server: RedisServer
+) -> None:
     gateway = gateways("k: {rate: 3, period: 1h, shared: true}", workers=1)
     assert statuses(gateway, get("/")) == [200]
     redis_server.freeze()
     with gateway.connect() as client:
         client.send(get("/"))
-        eventually(lambda: gateway.get("/limits")[1]["redis"]["waiting"] == 1, "it waits")
+        eventually(lambda: gateway.get("/limits")[1]["redis"]["waiting"] == 1, "the request is queued")
         client.reset()
         gateway.wait_idle()
     redis_server.thaw()
-    eventually(lambda: gateway.get("/limits")[1]["redis"]["waiting"] == 0, "nobody waits")
+    eventually(lambda: gateway.get("/limits")[1]["redis"]["waiting"] == 0, "the queue is empty")
     assert statuses(gateway, get("/")) == [200]
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("policy", ["local", "admit", "refuse"])
 @pytest.mark.timeout(SOAK_SECONDS * 2 + 120)
-def test_never_above_the_bound_while_redis_comes_and_goes(
+def test_shared_limit_is_not_exceeded_across_redis_restarts(
     gateways: Callable[..., Gateway], redis_server: RedisServer, policy: str
 ) -> None:
     rate, burst, keys = 60, 20, 3  # The clients must exceed this rate even on a busy machine.
@@ -234,29 +239,29 @@ def test_never_above_the_bound_while_redis_comes_and_goes(
     )
     admitted: list[list[tuple[int, int]]] = [[] for _ in range(keys)]
     refused = [0] * keys
-    over = threading.Event()
+    stop = threading.Event()
     errors: list[BaseException] = []
 
     def hammer(seed: int) -> None:
         rng = random.Random(seed)
         try:
-            while not over.is_set():
+            while not stop.is_set():
                 with gateway.connect() as client:
                     for _ in range(rng.randrange(1, 40)):
                         key = rng.randrange(keys)
                         sent = time.monotonic_ns()
                         client.send(get("/", f"k: {key}"))
-                        answered = client.read_response()
-                        came = time.monotonic_ns()
-                        state = parsed(answered, "RateLimit")["k"]
-                        if answered.status == 200:
-                            admitted[key].append((sent, came))
+                        response = client.read_response()
+                        received_at = time.monotonic_ns()
+                        state = parsed(response, "RateLimit")["k"]
+                        if response.status == 200:
+                            admitted[key].append((sent, received_at))
                             assert 0 <= state["r"] <= burst
                         else:
-                            assert answered.status == 429, answered.start
-                            assert answered.problem["violated-policies"] == ["k"]
+                            assert response.status == 429, response.start
+                            assert response.problem["violated-policies"] == ["k"]
                             assert state["t"] >= 1
-                            assert answered["Retry-After"] is not None
+                            assert response["Retry-After"] is not None
                             refused[key] += 1
         except BaseException as error:
             errors.append(error)
@@ -266,23 +271,23 @@ def test_never_above_the_bound_while_redis_comes_and_goes(
         thread.start()
     rng, restarts = random.Random(1), 0
     until = time.monotonic() + SOAK_SECONDS
-    away: list[tuple[int, int]] = []
+    outages: list[tuple[int, int]] = []
     while time.monotonic() < until:
-        over.wait(rng.uniform(0.3, 0.9))
-        begun = time.monotonic_ns()
+        stop.wait(rng.uniform(0.3, 0.9))
+        started = time.monotonic_ns()
         redis_server.stop()
-        over.wait(rng.uniform(0.1, 0.5))
+        stop.wait(rng.uniform(0.1, 0.5))
         redis_server.start()
-        eventually(lambda: not gone(gateway), "Redis is back for the worker that is asked")
-        away.append((begun, time.monotonic_ns()))
+        eventually(lambda: not redis_unreachable(gateway), "a worker has reconnected to Redis")
+        outages.append((started, time.monotonic_ns()))
         restarts += 1
-    over.set()
+    stop.set()
     for thread in threads:
         thread.join()
     assert not errors, errors[0]
     for key in range(keys):
         print(f"{policy}: key {key}: {len(admitted[key])} admitted, {refused[key]} refused, {restarts} restarts")
-        assert refused[key] > 0, "the load was too low to mean anything"
+        assert refused[key] > 0, "the load must exceed the limit"
         if policy != "admit":
             check_bound(admitted[key], rate, burst)
     gateway.wait_idle()

@@ -161,7 +161,7 @@ def serve(*arguments: str) -> Iterator[str]:
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
+def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
     with (
         serve("gunicorn", "--bind=fd://{fd}", "--log-level=critical", f"{APPLICATIONS}:wsgi()") as wsgi,
         serve("uvicorn", "--fd={fd}", "--log-level=critical", "--factory", f"{APPLICATIONS}:asgi") as asgi,
@@ -177,7 +177,7 @@ def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
             lines += [
                 f"  - {{{route}, headers: {{X-Framework: {framework}}}, upstream: {upstream}}}" for route in ROUTES
             ]
-        yield one_gateway("\n".join(lines))
+        yield start_shared_gateway("\n".join(lines))
 
 
 def send(gateway: Gateway, framework: str, request: Request, form: str = "origin") -> tuple[int, str | None]:
@@ -188,8 +188,8 @@ def send(gateway: Gateway, framework: str, request: Request, form: str = "origin
         lower = [(name.lower(), value) for name, value in headers]
         with http2_frames.Client(gateway.connect()) as client:
             fields = http2_frames.request(target, *lower, method=request.method, authority=request.host)
-            answer = client.read_response(client.send_request(fields))
-        return (answer.status, answer["x-handler"]) if answer.heads else (400, None)
+            reply = client.read_response(client.send_request(fields))
+        return (reply.status, reply["x-handler"]) if reply.heads else (400, None)
     host = request.host
     if form == "absolute":
         target, host = f"http://{host}{target}", "public.test"

@@ -78,17 +78,17 @@ class Proxy:
 
 
 @pytest.fixture(scope="module")
-def proxy(one_gateway: Callable[..., Gateway]) -> Iterator[Proxy]:
-    made = Proxy(one_gateway, underscores=False)
-    yield made
-    made.upstream.close()
+def proxy(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Proxy]:
+    proxy = Proxy(start_shared_gateway, underscores=False)
+    yield proxy
+    proxy.upstream.close()
 
 
 @pytest.fixture(scope="module")
-def lenient_proxy(one_gateway: Callable[..., Gateway]) -> Iterator[Proxy]:
-    made = Proxy(one_gateway, underscores=True)
-    yield made
-    made.upstream.close()
+def lenient_proxy(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Proxy]:
+    lenient_proxy = Proxy(start_shared_gateway, underscores=True)
+    yield lenient_proxy
+    lenient_proxy.upstream.close()
 
 
 def forged(request: Message) -> list[str]:

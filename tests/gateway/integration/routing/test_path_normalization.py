@@ -70,17 +70,19 @@ def echo_target(wire: Wire) -> None:
 
 @pytest.fixture(scope="module")
 def mirror() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve()
-    yield made
-    made.close()
+    upstream = RawUpstream().serve()
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], mirror: RawUpstream) -> Iterator[Gateway]:
+def gateway(start_shared_gateway: Callable[..., Gateway], mirror: RawUpstream) -> Iterator[Gateway]:
     upstream = RawUpstream().serve(echo_target)
-    h2 = Http2Target(lambda asked: asked.respond(b"", ("x-target", str(asked[":path"]))))
+    h2 = Http2Target(lambda request: request.respond(b"", ("x-target", str(request[":path"]))))
     addresses = {"address": upstream.address, "mirror": mirror.address, "h2": h2.address}
-    yield one_gateway(SETTINGS.format(hooks=HOOKS_DIRECTORY, digest=hashlib.sha256(b"secret").hexdigest(), **addresses))
+    yield start_shared_gateway(
+        SETTINGS.format(hooks=HOOKS_DIRECTORY, digest=hashlib.sha256(b"secret").hexdigest(), **addresses)
+    )
     upstream.close()
     h2.close()
 

@@ -1,4 +1,4 @@
-"""A route's traffic in shares: how large they are, who stays where, and what a share keeps of its upstream."""
+"""Traffic splitting between upstreams: weights, sticky keys, and interaction with other route settings."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -35,7 +35,7 @@ routes:
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
+def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
     def named(name: bytes) -> Callable[[Wire], None]:
         def serve(wire: Wire) -> None:
             while True:
@@ -46,7 +46,7 @@ def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
 
     issuer = Issuer()
     old, new = RawUpstream().serve(named(b"old")), RawUpstream().serve(named(b"new"))
-    yield one_gateway(
+    yield start_shared_gateway(
         SETTINGS.format(issuer=ISSUER, url=issuer.url, old=old.address, new=new.address, dead=free_ports(1)[0])
     )
     issuer.close()
@@ -54,28 +54,28 @@ def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
         upstream.close()
 
 
-def asked(gateway: Gateway, times: int, path: str, *lines: str, source: str = "") -> Counter[bytes]:
-    found: Counter[bytes] = Counter()
+def count_by_upstream(gateway: Gateway, times: int, path: str, *lines: str, source: str = "") -> Counter[bytes]:
+    counts: Counter[bytes] = Counter()
     with gateway.connect(source) as wire:
         for _ in range(times):
             wire.send(get(path, *lines))
-            found[wire.read_response().body] += 1
-    return found
+            counts[wire.read_response().body] += 1
+    return counts
 
 
 @pytest.mark.full
-def test_shares_are_as_large_as_they_say(gateway: Gateway) -> None:
-    """Within five standard deviations: of 3,000 requests a third has 1,000 give or take 26."""
-    found = asked(gateway, 3000, "/third")
-    assert found.total() == 3000
-    assert abs(found[b"new"] - 1000) < 130
+def test_traffic_is_split_in_proportion_to_weights(gateway: Gateway) -> None:
+    """A third of 3,000 requests is 1,000 with a standard deviation of 26. The test allows five deviations."""
+    counts = count_by_upstream(gateway, 3000, "/third")
+    assert counts.total() == 3000
+    assert abs(counts[b"new"] - 1000) < 130
     line = gateway.access_of("/third")
     assert line["route"] == "third"
     assert line["upstream"].partition("/")[0] in ("old", "new")
 
 
-def test_a_weight_of_nothing_gets_nothing(gateway: Gateway) -> None:
-    assert asked(gateway, 200, "/none") == {b"old": 200}
+def test_upstream_with_zero_weight_gets_no_traffic(gateway: Gateway) -> None:
+    assert count_by_upstream(gateway, 200, "/none") == {b"old": 200}
 
 
 @pytest.mark.parametrize(
@@ -87,39 +87,40 @@ def test_a_weight_of_nothing_gets_nothing(gateway: Gateway) -> None:
         ("/user", lambda value: ("/user", [bearer(make_token(sub=value))])),
     ],
 )
-def test_who_has_a_value_stays(gateway: Gateway, path: str, with_value: Callable[[str], tuple[str, list[str]]]) -> None:
-    places = Counter[bytes]()
+def test_same_sticky_key_always_selects_same_upstream(
+    gateway: Gateway, path: str, with_value: Callable[[str], tuple[str, list[str]]]
+) -> None:
+    assignments = Counter[bytes]()
     for number in range(40):
         target, lines = with_value(f"someone-{number}")
-        found = asked(gateway, 4, target, *lines)
-        assert len(found) == 1, found
-        places.update(found.keys())
-    assert min(places[b"old"], places[b"new"]) > 5
+        counts = count_by_upstream(gateway, 4, target, *lines)
+        assert len(counts) == 1, counts
+        assignments.update(counts.keys())
+    assert min(assignments[b"old"], assignments[b"new"]) > 5
 
 
-def test_who_has_none_goes_by_chance(gateway: Gateway) -> None:
+def test_split_is_random_without_sticky_key(gateway: Gateway) -> None:
     for path in ("/header", "/cookie", "/query"):
-        assert len(asked(gateway, 60, path)) == 2
+        assert len(count_by_upstream(gateway, 60, path)) == 2
 
 
-def test_addresses_stay(gateway: Gateway) -> None:
-    places = [asked(gateway, 4, "/ip", source=f"127.0.7.{number}") for number in range(1, 31)]
-    assert all(len(found) == 1 for found in places)
-    assert {name for found in places for name in found} == {b"old", b"new"}
+def test_split_by_client_ip_is_sticky(gateway: Gateway) -> None:
+    assignments = [count_by_upstream(gateway, 4, "/ip", source=f"127.0.7.{number}") for number in range(1, 31)]
+    assert all(len(counts) == 1 for counts in assignments)
+    assert {name for counts in assignments for name in counts} == {b"old", b"new"}
 
 
-def test_a_share_keeps_what_its_upstream_is_and_what_its_route_does(gateway: Gateway) -> None:
-    got = gateway.request(get("/dead"))
-    assert (got.status, got["x-route"]) == (502, "dead")
+def test_split_route_applies_header_transforms_to_upstream_error(gateway: Gateway) -> None:
+    response = gateway.request(get("/dead"))
+    assert (response.status, response["x-route"]) == (502, "dead")
     assert gateway.access_of("/dead")["error"] == "connect"
 
 
 def test_cached_responses_follow_the_split(gateway: Gateway) -> None:
-    assert set(asked(gateway, 50, "/cached")) == {b"old", b"new"}
+    assert set(count_by_upstream(gateway, 50, "/cached")) == {b"old", b"new"}
 
 
-def test_weights_change_under_traffic(start_gateway: Callable[..., Gateway]) -> None:
-    """A roll-out: none, a part, all; and nobody who has arrived at the new one goes back."""
+def test_raising_weight_never_moves_clients_back_to_old_upstream(start_gateway: Callable[..., Gateway]) -> None:
     old, new = RawUpstream(), RawUpstream()
     for upstream, name in ((old, b"old"), (new, b"new")):
 
@@ -138,14 +139,14 @@ def test_weights_change_under_traffic(start_gateway: Callable[..., Gateway]) -> 
         )
 
     gateway = start_gateway(text(0))
-    there: set[int] = set()
+    migrated: set[int] = set()
     for weight in (0, 10, 50, 100):
         assert put(gateway, text(weight))[0] == 200
-        now = {number for number in range(100) if asked(gateway, 1, f"/?id={number}")[b"new"]}
-        assert there <= now
-        there = now
+        now = {number for number in range(100) if count_by_upstream(gateway, 1, f"/?id={number}")[b"new"]}
+        assert migrated <= now
+        migrated = now
         assert abs(len(now) - weight) < 25
-    assert len(there) == 100
+    assert len(migrated) == 100
     old.close()
     new.close()
 
@@ -162,7 +163,7 @@ def test_weights_change_under_traffic(start_gateway: Callable[..., Gateway]) -> 
         ("{path: /, split: {by: 'header', shares: [a]}}", "must include the header name"),
     ],
 )
-def test_settings(route: str, problem: str) -> None:
+def test_invalid_split_settings_are_rejected(route: str, problem: str) -> None:
     text = f"upstreams: {{a: {{targets: ['127.0.0.1:1']}}}}\nroutes: [{route}]\n"
-    problems = [str(found) for found in load_settings("g.yaml", text=text).problems]
-    assert any(problem in found for found in problems), problems
+    problems = [str(message) for message in load_settings("g.yaml", text=text).problems]
+    assert any(problem in message for message in problems), problems

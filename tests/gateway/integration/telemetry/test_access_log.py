@@ -1,4 +1,4 @@
-"""The access log against its schema in PROTOCOL.md."""
+"""Checks the access log against its schema in PROTOCOL.md."""
 
 import hashlib
 import itertools
@@ -20,7 +20,7 @@ from tests.support.waiting import eventually
 
 PROTOCOL = (ROOT / "src/apps/fastcore_services/gateway/PROTOCOL.md").read_text()
 SCHEMA = re.findall(r"^\| `(\w+)` \| (string|number)(, optional)? \|", PROTOCOL, re.MULTILINE)
-WORDS = set(
+ERROR_CODES = set(
     re.findall(r"`(\w+)`", " ".join(re.findall(r"^\|(?: \d{3}| none) \|.*\|([^|]*)\|$", PROTOCOL, re.MULTILINE)))
 )
 TRUSTED = "127.0.0.2"
@@ -28,21 +28,21 @@ TRUSTED = "127.0.0.2"
 
 @pytest.fixture(scope="module")
 def target() -> Iterator[RawUpstream]:
-    made = RawUpstream()
-    yield made
-    made.close()
+    upstream = RawUpstream()
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
 def serving() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(respond_ok_forever)
-    yield made
-    made.close()
+    upstream = RawUpstream().serve(respond_ok_forever)
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], target: RawUpstream, serving: RawUpstream) -> Gateway:
-    return one_gateway(
+def gateway(start_shared_gateway: Callable[..., Gateway], target: RawUpstream, serving: RawUpstream) -> Gateway:
+    return start_shared_gateway(
         f"""
 access_log: {{path: "-", subject: true}}
 trusted_proxies: [{TRUSTED}]
@@ -62,8 +62,8 @@ routes:
     )
 
 
-def test_the_schema_was_found() -> None:
-    assert len(SCHEMA) == 24
+def test_log_schema_is_parsed_from_protocol_document() -> None:
+    assert len(SCHEMA) == 25
     assert {
         "bad_request",
         "no_route",
@@ -72,17 +72,17 @@ def test_the_schema_was_found() -> None:
         "connect_timeout",
         "overload",
         "loop",
-    } <= WORDS
+    } <= ERROR_CODES
 
 
-def test_a_line_with_every_key(gateway: Gateway, target: RawUpstream) -> None:
+def test_log_line_with_optional_fields_matches_schema(gateway: Gateway, target: RawUpstream) -> None:
     trace = "4bf92f3577b34da6a3ce929d0e0e4736"
     request = get(
         "/pair/x?full=1", "Host: API.Test:8080", "X-Forwarded-For: 192.0.2.7", "X-Request-Id: id-7",
         f"traceparent: 00-{trace}-00f067aa0ba902b7-01", "User-Agent: test/1", "Referer: https://a.test/b?secret=1",
         "X-API-Key: key",
     )  # fmt: skip
-    for _ in range(2):  # the dead target is the first choice of one of two
+    for _ in range(2):  # Round robin sends one of the two requests to the dead target first.
         with gateway.connect(TRUSTED) as client:
             client.send(request)
             with target.accept() as wire:
@@ -93,8 +93,8 @@ def test_a_line_with_every_key(gateway: Gateway, target: RawUpstream) -> None:
             line = gateway.access_of("/pair/x")
             if "tries" in line:
                 break
-    # Limits are test_gateway_limits' affair: a request they refused has no upstream. gRPC is test_gateway_grpc's.
-    schema = [(name, kind) for name, kind, _ in SCHEMA if not name.startswith(("limit", "grpc"))]
+    # The limit and gRPC fields are covered by test_local_limits.py and test_grpc.py.
+    schema = [(name, kind) for name, kind, _ in SCHEMA if not name.startswith(("limit", "grpc", "cache"))]
     assert list(line) == [name for name, _ in schema]
     for name, kind in schema:
         assert type(line[name]) is (str if kind == "string" else int), name
@@ -119,10 +119,10 @@ def test_a_line_with_every_key(gateway: Gateway, target: RawUpstream) -> None:
         "referer": "https://a.test/b",
         "error": "response_truncated",
     }
-    assert line["error"] in WORDS
+    assert line["error"] in ERROR_CODES
 
 
-def test_a_line_with_what_must_be_there(gateway: Gateway) -> None:
+def test_minimal_request_logs_required_fields(gateway: Gateway) -> None:
     with gateway.connect() as client:
         client.send(b"GET /min HTTP/1.0\r\n\r\n")
         client.read_response()
@@ -134,7 +134,7 @@ def test_a_line_with_what_must_be_there(gateway: Gateway) -> None:
     assert not {"query", "tries", "subject", "trace", "user_agent", "referer", "error"} & set(line)
 
 
-def test_bytes_and_times(gateway: Gateway, target: RawUpstream) -> None:
+def test_log_line_reports_byte_counts_and_durations(gateway: Gateway, target: RawUpstream) -> None:
     head = b"POST /plain HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\n"
     with gateway.connect() as client:
         client.send(head + b"x" * 1000)
@@ -149,19 +149,19 @@ def test_bytes_and_times(gateway: Gateway, target: RawUpstream) -> None:
     assert line["duration_us"] >= line["upstream_us"] >= 50_000
 
 
-def test_nasty_bytes(gateway: Gateway) -> None:
+def test_quotes_and_invalid_utf8_are_escaped_in_log(gateway: Gateway) -> None:
     agent = b'\xff\x80 "quoted" back\\slash \xc3\xa9 \xed\xa0\x80 \xf4\x90\x80\x80 \xc0\xaf tab\there'
     with gateway.connect() as client:
         client.send(b"GET /nasty?a=%22%0a HTTP/1.1\r\nHost: a\r\nUser-Agent: " + agent + b"\r\nReferer: \xfe\r\n\r\n")
         client.read_response()
     line = gateway.access_of("/nasty")
-    wrong = agent.replace(b"\xc3\xa9", b"@").decode("latin-1").replace("@", "é")
-    assert line["user_agent"] == wrong, "UTF-8 stays, every other byte stands for itself"
+    expected = agent.replace(b"\xc3\xa9", b"@").decode("latin-1").replace("@", "é")
+    assert line["user_agent"] == expected, "valid UTF-8 must be kept and other bytes read as Latin-1"
     assert line["referer"] == "\xfe"
     assert line["query"] == "a=%22%0a"
 
 
-def test_long_and_repeated_values(gateway: Gateway) -> None:
+def test_log_truncates_long_values_and_uses_first_of_repeated_headers(gateway: Gateway) -> None:
     agents = [f"User-Agent: {letter * 400}" for letter in "abcdefghijklmnop"]
     referers = ["Referer: \xff" + "r" * 400] * 16
     path = "/" + "p" * 3000
@@ -174,7 +174,7 @@ def test_long_and_repeated_values(gateway: Gateway) -> None:
     line = gateway.access_of(path[:1024])
     assert (line["user_agent"], line["query"], line["method"]) == ("a" * 256, "q" * 1024, "M" * 64)
     assert line["referer"] == "\xff" + "r" * 255
-    assert "trace" not in line, "two traceparents are none"
+    assert "trace" not in line, "a repeated traceparent must be ignored"
 
 
 @pytest.mark.parametrize(
@@ -185,14 +185,14 @@ def test_long_and_repeated_values(gateway: Gateway) -> None:
         "00-" + "1" * 32 + "-" + "2" * 16 + "-01-x", "00-" + "1" * 31, "",
     ],
 )  # fmt: skip
-def test_invalid_trace_parents(gateway: Gateway, bad: str) -> None:
+def test_invalid_traceparent_is_not_logged(gateway: Gateway, bad: str) -> None:
     gateway.request(get("/trace", f"traceparent: {bad}"))
     assert "trace" not in gateway.access_of("/trace")
     gateway.request(get("/trace", "traceparent: cc-" + "1" * 32 + "-" + "2" * 16 + "-01-future"))
     assert gateway.access_of("/trace")["trace"] == "1" * 32
 
 
-def test_a_route_may_be_left_out(gateway: Gateway) -> None:
+def test_route_can_disable_access_log(gateway: Gateway) -> None:
     gateway.access.clear()
     gateway.request(get("/quiet"))
     gateway.request(get("/after"))
@@ -222,21 +222,23 @@ routes: [{{path: /dead, upstream: dead}}, {{path: /, upstream: u}}]
     assert {b - a for a, b in itertools.pairwise(sampled)} == {4}
 
 
-def test_rotation_loses_nothing(start_gateway: Callable[..., Gateway], serving: RawUpstream, tmp_path: Path) -> None:
+def test_log_rotation_loses_no_lines(
+    start_gateway: Callable[..., Gateway], serving: RawUpstream, tmp_path: Path
+) -> None:
     log = tmp_path / "access.log"
     gateway = start_gateway(
         f"access_log: {log}\nupstreams: {{u: {{targets: ['{serving.address}']}}}}\nroutes: [{{path: /, upstream: u}}]\n"
     )
     total = 0
     with gateway.connect() as client:
-        for turn in range(3):
+        for rotation in range(3):
             for _ in range(20):
                 client.send(get(f"/{total}"))
                 client.read_response()
                 total += 1
-            if turn < 2:
+            if rotation < 2:
                 eventually(lambda: log.stat().st_size)
-                log.rename(tmp_path / f"access.log.{turn}")
+                log.rename(tmp_path / f"access.log.{rotation}")
                 gateway.process.send_signal(signal.SIGUSR1)
                 eventually(log.exists, "the new file")
     gateway.stop()
@@ -244,4 +246,4 @@ def test_rotation_loses_nothing(start_gateway: Callable[..., Gateway], serving: 
     assert all(file.stat().st_size for file in files)
     lines = [json.loads(line) for file in files for line in file.read_text().splitlines()]
     assert [line["path"] for line in lines] == [f"/{number}" for number in range(total)]
-    assert log.stat().st_mode & 0o007 == 0, "not for everybody: it names clients"
+    assert log.stat().st_mode & 0o007 == 0, "the log contains client addresses and must not be world-readable"

@@ -1,4 +1,4 @@
-"""Alert rules and dashboard of the gateway, and what its figures say."""
+"""The gateway's metrics, alert rules, dashboard and StatsD export."""
 
 import re
 import socket
@@ -20,11 +20,11 @@ from tests.support.waiting import SECONDS
 SETTINGS = """\
 access_log: {log}
 cache: {{memory: 16MB}}
-hooks: {{directory: '{folder}'}}
+hooks: {{directory: '{directory}'}}
 tls: {{listen: ['127.0.0.1:{tls}'], certificates: [{{file: {pem}, key: {key}}}]}}
-tracing: {{export: 'http://127.0.0.1:{none}/v1/traces', sample: 1}}
+tracing: {{export: 'http://127.0.0.1:{closed_port}/v1/traces', sample: 1}}
 auth: {{providers: {{main: {{jwt: {{issuer: '{issuer}', audience: api, jwks_url: '{url}'}}}}}}}}
-redis: {{url: 'redis://127.0.0.1:{none}/0'}}
+redis: {{url: 'redis://127.0.0.1:{closed_port}/0'}}
 rate_limits: {{few: {{rate: 1000, by: ip}}, everywhere: {{rate: 1000, shared: true}}}}
 default_rate_limits: [few]
 upstreams:
@@ -36,8 +36,8 @@ upstreams:
     target_breaker: {{failures: 5}}
     retries: {{budget: {{percent: 20}}}}
 routes:
-  - {{name: kept, path: /kept, upstream: u, cache: true}}
-  - {{name: asked, path: /asked, upstream: u, auth: main}}
+  - {{name: cached, path: /cached, upstream: u, cache: true}}
+  - {{name: protected, path: /protected, upstream: u, auth: main}}
   - {{name: hooked, path: /hooked, upstream: u, hooks: {{on_request: 'hook_functions:noop'}}}}
   - {{name: all, path: /, upstream: u}}
 """
@@ -45,25 +45,25 @@ routes:
 
 @pytest.fixture
 def exposition(start_gateway: Callable[..., Gateway], issuer: Issuer, tmp_path: Path) -> Iterator[str]:
-    """What a gateway with everything says, once it had something to count."""
+    """Yield the /metrics output of a gateway that has every feature enabled and has served some requests."""
     target = RawUpstream().serve(respond_ok_forever)
     certificate = trustme.CA().issue_cert("a.test")
     certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "a.pem")
-    tls, none = free_ports(2)
+    tls, closed_port = free_ports(2)
     gateway = start_gateway(
         SETTINGS.format(
             log=tmp_path / "log",
             tls=tls,
-            none=none,
+            closed_port=closed_port,
             pem=tmp_path / "a.pem",
             key=tmp_path / "a.pem",
             issuer=ISSUER,
             url=issuer.url,
             address=target.address,
-            folder=HOOKS_DIRECTORY,
+            directory=HOOKS_DIRECTORY,
         )
     )
-    for path in ("/", "/kept", "/asked"):
+    for path in ("/", "/cached", "/protected"):
         gateway.request(get(path))
     yield gateway.get("/metrics")[1]
     target.close()
@@ -73,8 +73,7 @@ class TestMonitoring(MonitoringContract):
     service = "gateway"
 
 
-def test_statsd_gets_the_figures(start_gateway: Callable[..., Gateway]) -> None:
-    """Of both workers together, from one of them."""
+def test_statsd_receives_counters_summed_over_workers(start_gateway: Callable[..., Gateway]) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as statsd:
         statsd.bind(("127.0.0.1", 0))
         statsd.settimeout(SECONDS)
@@ -84,13 +83,13 @@ def test_statsd_gets_the_figures(start_gateway: Callable[..., Gateway]) -> None:
             "routes: [{name: here, path: /, respond: here}]\n",
             workers=2,
         )
-        statsd.recv(65536)  # what was counted before the first look is not sent
+        statsd.recv(65536)  # Wait for the first push, because counts from before it are not sent.
         for _ in range(20):
             assert gateway.request(get("/")).status == 200
         counted = 0
         until = time.monotonic() + SECONDS
         while counted < 20:
-            assert time.monotonic() < until, f"{counted} came"
+            assert time.monotonic() < until, f"StatsD received only {counted} of 20 requests"
             for line in statsd.recv(65536).decode().splitlines():
                 name, _, value = line.partition(":")
                 if name == "edge.fastcore_gateway_requests.2xx.here":
@@ -100,6 +99,6 @@ def test_statsd_gets_the_figures(start_gateway: Callable[..., Gateway]) -> None:
 
 @pytest.mark.full
 def test_histograms_are_by_route_and_by_upstream(exposition: str) -> None:
-    for route in ("all", "kept", "asked"):
+    for route in ("all", "cached", "protected"):
         assert f'fastcore_gateway_request_duration_seconds_count{{route="{route}"}} 1\n' in exposition
     assert re.search(r'fastcore_gateway_upstream_duration_seconds_count\{upstream="u"\} 2\n', exposition)

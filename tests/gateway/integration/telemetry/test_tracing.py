@@ -1,5 +1,4 @@
-"""Requests in their traces: the context that is passed on, the spans a real OTLP receiver gets, and what happens when it
-is away."""
+"""Distributed tracing: context propagation, OTLP span export, and exporter and collector failures."""
 
 import os
 import re
@@ -27,12 +26,12 @@ from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
 TRACE, PARENT = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
-CAME = f"traceparent: 00-{TRACE}-{PARENT}-01"
-FORM = re.compile(r"00-([0-9a-f]{32})-([0-9a-f]{16})-0([01])")
+TRACEPARENT = f"traceparent: 00-{TRACE}-{PARENT}-01"
+TRACEPARENT_PATTERN = re.compile(r"00-([0-9a-f]{32})-([0-9a-f]{16})-0([01])")
 
 
 class Collector:
-    """Takes OTLP over HTTP as a collector does; `spans` are those that came, by name of the attribute or field."""
+    """An OTLP/HTTP collector. `spans` holds a (span, attributes, resource attributes) tuple per received span."""
 
     def __init__(self, port: int = 0) -> None:
         collector = self
@@ -45,9 +44,9 @@ class Collector:
                 message.ParseFromString(self.rfile.read(int(self.headers["Content-Length"])))
                 collector.fields.append({name.lower(): value for name, value in self.headers.items()})
                 for group in message.resource_spans:
-                    resource = plain(group.resource.attributes)
+                    resource = to_dict(group.resource.attributes)
                     for scope in group.scope_spans:
-                        collector.spans += [(span, plain(span.attributes), resource) for span in scope.spans]
+                        collector.spans += [(span, to_dict(span.attributes), resource) for span in scope.spans]
                 self.send_response(200)
                 self.send_header("Content-Length", "0")
                 self.end_headers()
@@ -61,14 +60,14 @@ class Collector:
         self.thread = threading.Thread(target=self.server.serve_forever, args=(0.01,), daemon=True)
         self.thread.start()
 
-    def of(self, path: str) -> list[Span]:
-        """Server and client span of the exchange with this path, as far as they have come."""
+    def spans_for(self, path: str) -> list[Span]:
+        """Return the server and client spans received so far for `path`."""
         servers = [span for span, attributes, _ in self.spans if attributes.get("url.path") == path]
         return [*servers, *(s for s, _, _ in self.spans if any(s.parent_span_id == one.span_id for one in servers))]
 
-    def pair(self, path: str) -> tuple[Span, Span]:
-        eventually(lambda: len(self.of(path)) == 2, path)
-        first, second = self.of(path)
+    def wait_for_spans(self, path: str) -> tuple[Span, Span]:
+        eventually(lambda: len(self.spans_for(path)) == 2, path)
+        first, second = self.spans_for(path)
         return first, second
 
     def close(self) -> None:
@@ -77,22 +76,22 @@ class Collector:
         self.thread.join(SECONDS)
 
 
-def plain(attributes: Any) -> dict[str, Any]:
+def to_dict(attributes: Any) -> dict[str, Any]:
     return {each.key: getattr(each.value, each.value.WhichOneof("value")) for each in attributes}
 
 
 @pytest.fixture(scope="module")
 def collector() -> Iterator[Collector]:
-    made = Collector()
-    yield made
-    made.close()
+    collector = Collector()
+    yield collector
+    collector.close()
 
 
 @pytest.fixture(scope="module")
 def target() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(respond_ok_forever)
-    yield made
-    made.close()
+    upstream = RawUpstream().serve(respond_ok_forever)
+    yield upstream
+    upstream.close()
 
 
 SETTINGS = """\
@@ -108,12 +107,12 @@ routes:
 """
 
 
-def text(target: RawUpstream, tracing: str) -> str:
+def make_settings(target: RawUpstream, tracing: str) -> str:
     return SETTINGS.format(tracing=tracing, address=target.address, dead=free_ports(1)[0])
 
 
-def asked(target: RawUpstream, path: str) -> dict[str, list[str]]:
-    """Fields the target got with the request for this path."""
+def received_headers(target: RawUpstream, path: str) -> dict[str, list[str]]:
+    """Return the headers that the target received with the request for `path`."""
     heads = [head for wire in target.wires for head in bytes(wire.received).decode("latin-1").split("\r\n\r\n")]
     head = next(head for head in heads if f"GET {path} HTTP/1.1\r\n" in f"{head}\r\n")
     found: dict[str, list[str]] = {}
@@ -124,88 +123,96 @@ def asked(target: RawUpstream, path: str) -> dict[str, list[str]]:
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector) -> Gateway:
+def gateway(start_shared_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector) -> Gateway:
     tracing = f"export: '{collector.url}', export_interval: 20ms, sample: 1, export_headers: {{X-Key: secret}}"
-    return one_gateway(text(target, tracing))
+    return start_shared_gateway(make_settings(target, tracing))
 
 
-# --- the context ------------------------------------------------------------------------------------------------------
+# --- The context ------------------------------------------------------------------------------------------------------
 
 
-def test_a_context_goes_on_with_us_in_between(gateway: Gateway, target: RawUpstream) -> None:
-    assert gateway.request(get("/on", CAME, "tracestate: a=1", "Tracestate: b=2")).status == 200
-    fields = asked(target, "/on")
+def test_trace_context_is_propagated_with_new_parent_id(gateway: Gateway, target: RawUpstream) -> None:
+    assert gateway.request(get("/on", TRACEPARENT, "tracestate: a=1", "Tracestate: b=2")).status == 200
+    fields = received_headers(target, "/on")
     (value,) = fields["traceparent"]
-    trace, parent, sampled = FORM.fullmatch(value).groups()  # type: ignore[union-attr]
+    trace, parent, sampled = TRACEPARENT_PATTERN.fullmatch(value).groups()  # type: ignore[union-attr]
     assert (trace, sampled) == (TRACE, "1")
     assert parent != PARENT
     assert fields["tracestate"] == ["a=1", "b=2"]
     assert gateway.access_of("/on")["trace"] == TRACE
 
 
-def test_what_is_not_sampled_stays_so(gateway: Gateway, target: RawUpstream, collector: Collector) -> None:
-    gateway.request(get("/unsampled", CAME[:-1] + "0"))
-    assert asked(target, "/unsampled")["traceparent"][0].endswith("-00")
-    gateway.request(get("/after-unsampled", CAME))
-    collector.pair("/after-unsampled")
-    assert collector.of("/unsampled") == []
+def test_unsampled_trace_stays_unsampled_and_is_not_exported(
+    gateway: Gateway, target: RawUpstream, collector: Collector
+) -> None:
+    gateway.request(get("/unsampled", TRACEPARENT[:-1] + "0"))
+    assert received_headers(target, "/unsampled")["traceparent"][0].endswith("-00")
+    gateway.request(get("/after-unsampled", TRACEPARENT))
+    collector.wait_for_spans("/after-unsampled")
+    assert collector.spans_for("/unsampled") == []
 
 
 @pytest.mark.parametrize(
     ("name", "lines"),
     [
         ("none", []),
-        ("bad", [CAME.replace("b7ad", "B7AD"), "tracestate: a=1"]),
+        ("bad", [TRACEPARENT.replace("b7ad", "B7AD"), "tracestate: a=1"]),
         ("zeros", [f"traceparent: 00-{'0' * 32}-{PARENT}-01", "tracestate: a=1"]),
-        ("two", [CAME, CAME, "tracestate: a=1"]),
+        ("two", [TRACEPARENT, TRACEPARENT, "tracestate: a=1"]),
     ],
 )
-def test_where_there_is_none_a_trace_begins(gateway: Gateway, target: RawUpstream, name: str, lines: list[str]) -> None:
+def test_missing_or_invalid_traceparent_starts_new_trace(
+    gateway: Gateway, target: RawUpstream, name: str, lines: list[str]
+) -> None:
     path = f"/begins/{name}"
     gateway.request(get(path, *lines))
-    fields = asked(target, path)
+    fields = received_headers(target, path)
     (value,) = fields["traceparent"]
-    trace, _, sampled = FORM.fullmatch(value).groups()  # type: ignore[union-attr]
+    trace, _, sampled = TRACEPARENT_PATTERN.fullmatch(value).groups()  # type: ignore[union-attr]
     assert trace not in (TRACE, "0" * 32)
     assert sampled == "1"
     assert "tracestate" not in fields
     assert gateway.access_of(path)["trace"] == trace
 
 
-def test_strangers_are_not_followed(start_gateway: Callable[..., Gateway], target: RawUpstream) -> None:
-    settings = text(target, "trust: false, sample: 0") + "trusted_proxies: [127.0.0.7]\n"
+def test_trace_context_from_untrusted_client_is_ignored(
+    start_gateway: Callable[..., Gateway], target: RawUpstream
+) -> None:
+    settings = make_settings(target, "trust: false, sample: 0") + "trusted_proxies: [127.0.0.7]\n"
     gateway = start_gateway(settings)
     for source, path in (("127.0.0.8", "/stranger"), ("127.0.0.7", "/known")):
         with gateway.connect(source) as wire:
-            wire.send(get(path, CAME))
+            wire.send(get(path, TRACEPARENT))
             assert wire.read_response().status == 200
-    trace, _, sampled = FORM.fullmatch(asked(target, "/stranger")["traceparent"][0]).groups()  # type: ignore[union-attr]
+    trace, _, sampled = TRACEPARENT_PATTERN.fullmatch(received_headers(target, "/stranger")["traceparent"][0]).groups()  # type: ignore[union-attr]
     assert (trace != TRACE, sampled) == (True, "0")
-    assert asked(target, "/known")["traceparent"][0].startswith(f"00-{TRACE}-")
+    assert received_headers(target, "/known")["traceparent"][0].startswith(f"00-{TRACE}-")
 
 
-def test_without_tracing_nothing_is_touched(start_gateway: Callable[..., Gateway], target: RawUpstream) -> None:
-    settings = text(target, "").replace("tracing: {}\n", "")
+def test_trace_headers_pass_unchanged_when_tracing_is_disabled(
+    start_gateway: Callable[..., Gateway], target: RawUpstream
+) -> None:
+    settings = make_settings(target, "").replace("tracing: {}\n", "")
     gateway = start_gateway(settings)
-    gateway.request(get("/off", CAME, "tracestate: a=1"))
-    fields = asked(target, "/off")
-    assert (fields["traceparent"], fields["tracestate"]) == ([CAME.partition(": ")[2]], ["a=1"])
+    gateway.request(get("/off", TRACEPARENT, "tracestate: a=1"))
+    fields = received_headers(target, "/off")
+    assert (fields["traceparent"], fields["tracestate"]) == ([TRACEPARENT.partition(": ")[2]], ["a=1"])
     assert gateway.access_of("/off")["trace"] == TRACE
 
 
-# --- spans ------------------------------------------------------------------------------------------------------------
+# --- Spans ------------------------------------------------------------------------------------------------------------
 
 
 def test_spans_have_the_right_parents(gateway: Gateway, target: RawUpstream, collector: Collector) -> None:
-    gateway.request(get("/span?secret=1", CAME, "Host: shop.test:81"))
-    server, client = collector.pair("/span")
+    gateway.request(get("/span?secret=1", TRACEPARENT, "Host: shop.test:81"))
+    server, client = collector.wait_for_spans("/span")
     assert {server.trace_id.hex(), client.trace_id.hex()} == {TRACE}
     assert server.parent_span_id.hex() == PARENT
     assert client.parent_span_id == server.span_id
-    assert asked(target, "/span?secret=1")["traceparent"] == [f"00-{TRACE}-{client.span_id.hex()}-01"]
+    assert received_headers(target, "/span?secret=1")["traceparent"] == [f"00-{TRACE}-{client.span_id.hex()}-01"]
     assert (server.kind, client.kind) == (Span.SPAN_KIND_SERVER, Span.SPAN_KIND_CLIENT)
     assert (server.name, client.name) == ("GET all", "GET")
-    assert plain(server.attributes) | {"http.response.size": 0} == {
+    assert to_dict(server.attributes) | {"http.response.size": 0} == {
         "http.request.method": "GET",
         "url.scheme": "http",
         "url.path": "/span",
@@ -217,7 +224,7 @@ def test_spans_have_the_right_parents(gateway: Gateway, target: RawUpstream, col
         "fastcore.route": "all",
     }
     host, _, port = target.address.rpartition(":")
-    assert plain(client.attributes) == {
+    assert to_dict(client.attributes) == {
         "http.request.method": "GET",
         "server.address": host,
         "server.port": int(port),
@@ -233,24 +240,24 @@ def test_spans_have_the_right_parents(gateway: Gateway, target: RawUpstream, col
     assert collector.fields[-1]["x-key"] == "secret"
 
 
-def test_what_failed_and_what_asked_nobody(gateway: Gateway, collector: Collector) -> None:
+def test_failed_static_and_cached_responses_have_only_a_server_span(gateway: Gateway, collector: Collector) -> None:
     for path in ("/dead", "/fixed", "/kept/a", "/kept/a?again"):
-        gateway.request(get(path, CAME))
-    gateway.request(get("/kept/a", CAME))
-    (dead,) = eventually(lambda: collector.of("/dead"))
-    attributes = plain(dead.attributes)
+        gateway.request(get(path, TRACEPARENT))
+    gateway.request(get("/kept/a", TRACEPARENT))
+    (dead,) = eventually(lambda: collector.spans_for("/dead"))
+    attributes = to_dict(dead.attributes)
     assert (attributes["http.response.status_code"], attributes["error.type"]) == (502, "connect")
     assert dead.status.code == Status.STATUS_CODE_ERROR
-    (fixed,) = eventually(lambda: collector.of("/fixed"))
+    (fixed,) = eventually(lambda: collector.spans_for("/fixed"))
     assert fixed.name == "GET fixed"
-    eventually(lambda: len(collector.of("/kept/a")) == 5)
-    kept = collector.of("/kept/a")
-    assert [plain(span.attributes).get("fastcore.cached", False) for span in kept[:3]] == [False, False, True]
+    eventually(lambda: len(collector.spans_for("/kept/a")) == 5)
+    kept = collector.spans_for("/kept/a")
+    assert [to_dict(span.attributes).get("fastcore.cached", False) for span in kept[:3]] == [False, False, True]
 
 
-def test_long_texts_are_cut(gateway: Gateway, collector: Collector) -> None:
+def test_long_span_attributes_are_truncated(gateway: Gateway, collector: Collector) -> None:
     path = "/" + "%C3%A9" * 100
-    assert gateway.request(get(path, f"Host: {'h' * 200}.test", CAME)).status == 200
+    assert gateway.request(get(path, f"Host: {'h' * 200}.test", TRACEPARENT)).status == 200
     found = eventually(lambda: [(s, a) for s, a, _ in collector.spans if a.get("server.address", "").startswith("hhh")])
     assert found[0][1]["url.path"] == path[:129]
     assert found[0][1]["server.address"] == "h" * 63
@@ -258,29 +265,31 @@ def test_long_texts_are_cut(gateway: Gateway, collector: Collector) -> None:
 
 def test_every_sampled_request_is_counted(gateway: Gateway, collector: Collector) -> None:
     eventually(lambda: (f := gateway.metrics())["spans_total"] == f["spans_sent_total"] > 0)
-    figures = gateway.metrics()
+    metrics = gateway.metrics()
     servers = [span for span, _, _ in collector.spans if span.kind == Span.SPAN_KIND_SERVER]
-    assert len(servers) == figures["spans_total"]
+    assert len(servers) == metrics["spans_total"]
     assert len({span.span_id for span in servers}) == len(servers)
-    assert figures["spans_dropped_total"] == figures["spans_lost_total"] == 0
+    assert metrics["spans_dropped_total"] == metrics["spans_lost_total"] == 0
 
 
-# --- faults -----------------------------------------------------------------------------------------------------------
+# --- Faults -----------------------------------------------------------------------------------------------------------
 
 
-def test_what_is_left_is_sent_at_the_end(
+def test_buffered_spans_are_exported_at_shutdown(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:
-    gateway = start_gateway(text(target, f"export: '{collector.url}', export_interval: 1h, sample: 1"), workers=2)
+    gateway = start_gateway(
+        make_settings(target, f"export: '{collector.url}', export_interval: 1h, sample: 1"), workers=2
+    )
     for number in range(20):
         gateway.request(get(f"/last/{number}"))
     gateway.stop()
     for number in range(20):
-        collector.pair(f"/last/{number}")
+        collector.wait_for_spans(f"/last/{number}")
 
 
-def test_an_exporter_without_settings_ends() -> None:
-    """Its worker was stopped or killed between starting it and telling it: it must not look for a line for ever."""
+def test_exporter_exits_if_stdin_closes_before_settings_arrive() -> None:
+    """This happens if the worker dies between starting the exporter and sending it the settings."""
     program = [sys.executable, "-m", "fastcore_services.gateway.telemetry.span_exporter"]
     assert subprocess.run(program, input=b'{"region":', timeout=SECONDS).returncode == 0
 
@@ -292,7 +301,7 @@ def test_exporter_that_outlives_its_worker_exits_without_traceback(
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(SECONDS)
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/v1/traces"
-        gateway = start_gateway(text(target, f"export: '{url}', export_interval: 20ms, sample: 1"))
+        gateway = start_gateway(make_settings(target, f"export: '{url}', export_interval: 20ms, sample: 1"))
         gateway.request(get("/orphan"))
         with listener.accept()[0] as connection:
             (exporter,) = children(worker := gateway.worker)
@@ -308,7 +317,7 @@ def test_worker_that_loses_leadership_stops_its_exporter(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:
     """The worker in the lowest slot is the leader, and a new worker takes the lowest free slot."""
-    gateway = start_gateway(text(target, f"export: '{collector.url}', export_interval: 20ms, sample: 1"))
+    gateway = start_gateway(make_settings(target, f"export: '{collector.url}', export_interval: 20ms, sample: 1"))
     master, first = gateway.process.pid, gateway.worker
     os.kill(master, signal.SIGTTIN)
     eventually(lambda: len(gateway.get("/config")[1]["workers"]) == 2, "the second worker has started")
@@ -318,17 +327,19 @@ def test_worker_that_loses_leadership_stops_its_exporter(
     os.kill(master, signal.SIGTTIN)
     eventually(lambda: len(workers := exporting_workers(master)) == 1 and workers != [second])
     gateway.request(get("/handed-over"))
-    collector.pair("/handed-over")
+    collector.wait_for_spans("/handed-over")
 
 
 @pytest.mark.full
 def test_spans_are_exported_after_workers_are_killed(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:
-    gateway = start_gateway(text(target, f"export: '{collector.url}', export_interval: 20ms, sample: 1"), workers=2)
+    gateway = start_gateway(
+        make_settings(target, f"export: '{collector.url}', export_interval: 20ms, sample: 1"), workers=2
+    )
     for round in range(3):
         gateway.request(get(f"/lead/{round}"))
-        collector.pair(f"/lead/{round}")
+        collector.wait_for_spans(f"/lead/{round}")
         eventually(lambda: len(exporting_workers(gateway.process.pid)) == 1)
         workers = [pid for pid in children(gateway.process.pid) if "span_exporter" not in command(pid)]
         os.kill(min(workers), signal.SIGKILL)
@@ -336,17 +347,18 @@ def test_spans_are_exported_after_workers_are_killed(
         eventually(lambda: gateway.get("/readyz")[0] == 200)
 
 
-def test_a_collector_that_is_away(start_gateway: Callable[..., Gateway], target: RawUpstream) -> None:
-    """Spans are lost, and counted; requests notice nothing."""
+def test_unreachable_collector_loses_spans_without_affecting_requests(
+    start_gateway: Callable[..., Gateway], target: RawUpstream
+) -> None:
     port = free_ports(1)[0]
     tracing = f"export: 'http://127.0.0.1:{port}/v1/traces', export_interval: 20ms, export_timeout: 200ms, sample: 1"
-    gateway = start_gateway(text(target, tracing))
+    gateway = start_gateway(make_settings(target, tracing))
     assert gateway.request(get("/away")).status == 200
     eventually(lambda: gateway.metrics()["spans_lost_total"] == 1)
-    back = Collector(port)
+    restarted = Collector(port)
     gateway.request(get("/back"))
-    back.pair("/back")
-    back.close()
+    restarted.wait_for_spans("/back")
+    restarted.close()
 
 
 def exporting_workers(master: int) -> list[int]:
@@ -356,7 +368,7 @@ def exporting_workers(master: int) -> list[int]:
 
 def children(pid: int) -> list[int]:
     try:
-        return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+        return [int(text) for text in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
     except OSError:
         return []
 
@@ -368,7 +380,7 @@ def command(pid: int) -> str:
         return ""
 
 
-def test_settings() -> None:
+def test_invalid_tracing_settings_are_rejected() -> None:
     for tracing, problem in (
         ("export: 'http://a'", "must be an OTLP/HTTP URL"),
         ("sample: 2", "must be at most 1.0, not 2"),

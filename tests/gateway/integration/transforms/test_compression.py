@@ -1,4 +1,4 @@
-"""Answers compressed on their way: which ones, for whom, and that what comes out is what went in."""
+"""Response compression: eligibility, content negotiation, streaming and limits."""
 
 import gzip
 import os
@@ -18,7 +18,7 @@ from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
 TEXT = (b"All work and no play makes Jack a dull boy. " * 400)[:16_000]
-PAGE = ["Content-Type: text/html; charset=utf-8"]
+HTML_HEADERS = ["Content-Type: text/html; charset=utf-8"]
 
 SETTINGS = """\
 compress: true
@@ -35,52 +35,52 @@ routes:
 
 
 class Origin:
-    """Answers with `said`; counts."""
+    """An upstream that sends `response` to every request and counts the requests."""
 
     def __init__(self) -> None:
-        self.said = build_response(TEXT, *PAGE)
-        self.asked = 0
+        self.response = build_response(TEXT, *HTML_HEADERS)
+        self.request_count = 0
         self.raw = RawUpstream().serve(self._serve)
 
     def _serve(self, wire: Wire) -> None:
         while True:
-            got = wire.read_request()
-            self.asked += 1
-            head = self.said.partition(b"\r\n\r\n")[0] + b"\r\n\r\n"
-            wire.send(head if got.start.startswith("HEAD") else self.said)
+            forwarded = wire.read_request()
+            self.request_count += 1
+            head = self.response.partition(b"\r\n\r\n")[0] + b"\r\n\r\n"
+            wire.send(head if forwarded.start.startswith("HEAD") else self.response)
             if b"Connection: close" in head:
                 return
 
 
 @pytest.fixture(scope="module")
 def origin() -> Iterator[Origin]:
-    made = Origin()
-    yield made
-    made.raw.close()
+    origin = Origin()
+    yield origin
+    origin.raw.close()
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
-    return one_gateway(SETTINGS.format(address=origin.raw.address))
+def gateway(start_shared_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
+    return start_shared_gateway(SETTINGS.format(address=origin.raw.address))
 
 
 @pytest.fixture(autouse=True)
-def page(origin: Origin) -> None:
-    origin.said = build_response(TEXT, *PAGE)
+def reset_origin(origin: Origin) -> None:
+    origin.response = build_response(TEXT, *HTML_HEADERS)
 
 
-def decoded(got: Message) -> bytes:
-    match got["content-encoding"]:
+def decoded(response: Message) -> bytes:
+    match response["content-encoding"]:
         case None:
-            return got.body
+            return response.body
         case "gzip":
-            return gzip.decompress(got.body)
+            return gzip.decompress(response.body)
         case "br":
-            return bytes(brotli.decompress(got.body))
-    raise AssertionError(got["content-encoding"])
+            return bytes(brotli.decompress(response.body))
+    raise AssertionError(response["content-encoding"])
 
 
-def ask(
+def fetch(
     gateway: Gateway, accept: str = "gzip, deflate, br", path: str = "/", *lines: str, method: str = "GET"
 ) -> Message:
     accepts = [f"Accept-Encoding: {accept}"] if accept else []
@@ -100,43 +100,45 @@ def ask(
         ("zstd, deflate", None),
     ],
 )
-def test_what_the_client_takes(gateway: Gateway, accept: str, coding: str | None) -> None:
-    got = ask(gateway, accept)
-    assert got["content-encoding"] == coding
-    assert decoded(got) == TEXT
-    assert got["vary"] == "Accept-Encoding"
+def test_accept_encoding_selects_content_coding(gateway: Gateway, accept: str, coding: str | None) -> None:
+    response = fetch(gateway, accept)
+    assert response["content-encoding"] == coding
+    assert decoded(response) == TEXT
+    assert response["vary"] == "Accept-Encoding"
     if coding:
-        assert len(got.body) < len(TEXT) // 20
-        assert (got["transfer-encoding"], got["content-length"]) == ("chunked", None)
+        assert len(response.body) < len(TEXT) // 20
+        assert (response["transfer-encoding"], response["content-length"]) == ("chunked", None)
     else:
-        assert got["content-length"] == str(len(TEXT))
+        assert response["content-length"] == str(len(TEXT))
 
 
 @pytest.mark.parametrize("size", [1024, 16_383, 65_536, 3_000_000])
 @pytest.mark.parametrize("framing", ["length", "chunked", "close"])
 @pytest.mark.parametrize("coding", ["gzip", "br"])
-def test_whatever_its_framing(gateway: Gateway, origin: Origin, size: int, framing: str, coding: str) -> None:
+def test_response_is_compressed_with_any_size_and_framing(
+    gateway: Gateway, origin: Origin, size: int, framing: str, coding: str
+) -> None:
     body = (os.urandom(1000).hex().encode() * (size // 2000 + 1))[:size]
     if framing == "length":
-        origin.said = build_response(body, *PAGE)
+        origin.response = build_response(body, *HTML_HEADERS)
     elif framing == "chunked":
         pieces = b"".join(b"%x\r\n%s\r\n" % (len(piece), piece) for piece in (body[:700], body[700:]))
         head = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n"
-        origin.said = head + pieces + b"0\r\nX-Sum: 1\r\n\r\n"
+        origin.response = head + pieces + b"0\r\nX-Sum: 1\r\n\r\n"
     else:
-        origin.said = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n" + body
-    got = ask(gateway, coding, "/", "TE: trailers", "Connection: TE")
-    assert got["content-encoding"] == coding
-    assert decoded(got) == body
+        origin.response = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n" + body
+    response = fetch(gateway, coding, "/", "TE: trailers", "Connection: TE")
+    assert response["content-encoding"] == coding
+    assert decoded(response) == body
     if framing == "chunked":
-        assert got.trailers.get("x-sum") == "1"
+        assert response.trailers.get("x-sum") == "1"
 
 
-def test_over_http2_and_on_one_connection(gateway: Gateway) -> None:
+def test_compression_is_negotiated_per_request_on_http1_and_http2(gateway: Gateway) -> None:
     with Client(gateway.connect()) as client:
-        got = client.get("/", ("accept-encoding", "gzip"))
-        assert got["content-encoding"] == "gzip" and "content-length" not in got.heads[0]
-        assert gzip.decompress(got.body) == TEXT
+        response = client.get("/", ("accept-encoding", "gzip"))
+        assert response["content-encoding"] == "gzip" and "content-length" not in response.heads[0]
+        assert gzip.decompress(response.body) == TEXT
         assert client.read_response(client.send_request(request("/"))).body == TEXT
     with gateway.connect() as wire:
         for number in range(4):
@@ -146,87 +148,91 @@ def test_over_http2_and_on_one_connection(gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "reply",
     [
         build_response(TEXT, "Content-Type: image/png"),
         build_response(TEXT),
-        build_response(TEXT[:1023], *PAGE),
-        build_response(TEXT, *PAGE, "Content-Encoding: zstd"),
-        build_response(TEXT, *PAGE, "Cache-Control: public, no-transform"),
-        build_response(TEXT, *PAGE, "Content-Range: bytes 0-15999/20000", status="206 Partial Content"),
+        build_response(TEXT[:1023], *HTML_HEADERS),
+        build_response(TEXT, *HTML_HEADERS, "Content-Encoding: zstd"),
+        build_response(TEXT, *HTML_HEADERS, "Cache-Control: public, no-transform"),
+        build_response(TEXT, *HTML_HEADERS, "Content-Range: bytes 0-15999/20000", status="206 Partial Content"),
         b"HTTP/1.1 204 No Content\r\nContent-Type: text/html\r\n\r\n",
         b"HTTP/1.1 304 Not Modified\r\nContent-Type: text/html\r\n\r\n",
     ],
 )
-def test_what_is_left_alone(gateway: Gateway, origin: Origin, said: bytes) -> None:
-    origin.said = said
-    got = ask(gateway)
-    assert got["content-encoding"] in (None, "zstd")
-    assert got["vary"] is None
-    assert got.body == said.partition(b"\r\n\r\n")[2]
+def test_ineligible_response_is_not_compressed(gateway: Gateway, origin: Origin, reply: bytes) -> None:
+    origin.response = reply
+    response = fetch(gateway)
+    assert response["content-encoding"] in (None, "zstd")
+    assert response["vary"] is None
+    assert response.body == reply.partition(b"\r\n\r\n")[2]
 
 
-def test_what_does_not_hold_for_other_bytes(gateway: Gateway, origin: Origin) -> None:
-    """RFC 9110 8.8.3.3: a validator of what is not sent is weak, and there are no ranges of it."""
+def test_compression_weakens_etag_and_removes_range_and_digest_headers(gateway: Gateway, origin: Origin) -> None:
+    """These headers describe the uncompressed bytes (RFC 9110, section 8.8.3.3)."""
     fields = ['ETag: "v1"', "Accept-Ranges: bytes", "Content-MD5: x", "Content-Digest: sha-256=:x:", "Vary: Accept"]
-    origin.said = build_response(TEXT, *PAGE, *fields)
-    got = ask(gateway)
-    assert got["etag"] == 'W/"v1"'
-    assert got["accept-ranges"] is got["content-md5"] is got["content-digest"] is None
-    assert got.fields.all("vary") == ["Accept", "Accept-Encoding"]
-    got = ask(gateway, "")
-    assert (got["etag"], got["accept-ranges"]) == ('"v1"', "bytes")
-    assert ask(gateway, path="/bare")["etag"] is None  # what the route says of it holds all the same
-    origin.said = build_response(TEXT, *PAGE, 'ETag: W/"v1"')
-    assert ask(gateway)["etag"] == 'W/"v1"'
+    origin.response = build_response(TEXT, *HTML_HEADERS, *fields)
+    response = fetch(gateway)
+    assert response["etag"] == 'W/"v1"'
+    assert response["accept-ranges"] is response["content-md5"] is response["content-digest"] is None
+    assert response.fields.all("vary") == ["Accept", "Accept-Encoding"]
+    response = fetch(gateway, "")
+    assert (response["etag"], response["accept-ranges"]) == ('"v1"', "bytes")
+    assert fetch(gateway, path="/bare")["etag"] is None  # The route's header transform still applies.
+    origin.response = build_response(TEXT, *HTML_HEADERS, 'ETag: W/"v1"')
+    assert fetch(gateway)["etag"] == 'W/"v1"'
 
 
-def test_errors_and_heads(gateway: Gateway, origin: Origin) -> None:
-    origin.said = build_response(TEXT, *PAGE, status="404 Not Found")
-    assert ask(gateway)["content-encoding"] == "br"
-    origin.said = build_response(TEXT, *PAGE)
-    got = ask(gateway, method="HEAD")
-    assert (got["content-encoding"], got["content-length"], got["vary"]) == (None, str(len(TEXT)), "Accept-Encoding")
-    with gateway.connect() as wire:  # nobody can send HTTP/1.0 an answer whose length is not known
+def test_errors_are_compressed_but_head_and_http10_responses_are_not(gateway: Gateway, origin: Origin) -> None:
+    origin.response = build_response(TEXT, *HTML_HEADERS, status="404 Not Found")
+    assert fetch(gateway)["content-encoding"] == "br"
+    origin.response = build_response(TEXT, *HTML_HEADERS)
+    response = fetch(gateway, method="HEAD")
+    assert (response["content-encoding"], response["content-length"], response["vary"]) == (
+        None,
+        str(len(TEXT)),
+        "Accept-Encoding",
+    )
+    with gateway.connect() as wire:  # HTTP/1.0 has no chunked encoding for a body of unknown length.
         wire.send(get("/", "Accept-Encoding: gzip", version="1.0"))
-        got = wire.read_response()
-        assert (got["content-encoding"], got.body) == (None, TEXT)
+        response = wire.read_response()
+        assert (response["content-encoding"], response.body) == (None, TEXT)
 
 
-def test_routes_have_their_own(gateway: Gateway, origin: Origin) -> None:
-    assert ask(gateway, path="/off")["content-encoding"] is None
-    assert ask(gateway, path="/off")["vary"] is None
-    assert ask(gateway, path="/gzip")["content-encoding"] == "gzip"
-    assert ask(gateway, path="/json")["content-encoding"] is None
-    origin.said = build_response(b'{"a": "aaaaaaaaaaaaaaaaa"}', "Content-Type: application/json;charset=utf-8")
-    assert ask(gateway, path="/json")["content-encoding"] == "br"
+def test_route_overrides_global_compression_settings(gateway: Gateway, origin: Origin) -> None:
+    assert fetch(gateway, path="/off")["content-encoding"] is None
+    assert fetch(gateway, path="/off")["vary"] is None
+    assert fetch(gateway, path="/gzip")["content-encoding"] == "gzip"
+    assert fetch(gateway, path="/json")["content-encoding"] is None
+    origin.response = build_response(b'{"a": "aaaaaaaaaaaaaaaaa"}', "Content-Type: application/json;charset=utf-8")
+    assert fetch(gateway, path="/json")["content-encoding"] == "br"
 
 
-def test_out_of_the_cache(gateway: Gateway, origin: Origin) -> None:
-    """Stored once as the target sent it, and encoded for each client as it likes."""
-    origin.said = build_response(TEXT, *PAGE, 'ETag: "c"', "Cache-Control: max-age=60")
-    before = origin.asked
+def test_cached_response_is_stored_once_and_compressed_per_client(gateway: Gateway, origin: Origin) -> None:
+    origin.response = build_response(TEXT, *HTML_HEADERS, 'ETag: "c"', "Cache-Control: max-age=60")
+    before = origin.request_count
     for number, (accept, coding) in enumerate([("gzip", "gzip"), ("br", "br"), ("", None), ("gzip", "gzip")]):
-        got = ask(gateway, accept, "/cached/a")
-        assert got["content-encoding"] == coding
-        assert decoded(got) == TEXT
-        assert got["etag"] == ('W/"c"' if coding else '"c"')
-        assert ("hit" in (got["cache-status"] or "")) == (number > 0)
-    assert ask(gateway, "br", "/cached/a", 'If-None-Match: W/"c"').status == 304
-    part = ask(gateway, "br", "/cached/a", "Range: bytes=0-9")
+        response = fetch(gateway, accept, "/cached/a")
+        assert response["content-encoding"] == coding
+        assert decoded(response) == TEXT
+        assert response["etag"] == ('W/"c"' if coding else '"c"')
+        assert ("hit" in (response["cache-status"] or "")) == (number > 0)
+    assert fetch(gateway, "br", "/cached/a", 'If-None-Match: W/"c"').status == 304
+    part = fetch(gateway, "br", "/cached/a", "Range: bytes=0-9")
     assert (part.status, part.body, part["content-encoding"]) == (206, TEXT[:10], None)
-    assert origin.asked == before + 1
+    assert origin.request_count == before + 1
 
 
-def test_large_out_of_the_cache(gateway: Gateway, origin: Origin) -> None:
+def test_large_cached_response_is_compressed_intact(gateway: Gateway, origin: Origin) -> None:
     body = os.urandom(300).hex().encode() * 1500  # 900 KB
-    origin.said = build_response(body, *PAGE, "Cache-Control: max-age=60")
+    origin.response = build_response(body, *HTML_HEADERS, "Cache-Control: max-age=60")
     for _ in range(2):
-        assert decoded(ask(gateway, "gzip", "/cached/large")) == body
+        assert decoded(fetch(gateway, "gzip", "/cached/large")) == body
 
 
-def test_what_is_here_goes_out(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    """Of an answer that pauses: an event stream is read as it comes."""
+def test_compressed_event_stream_is_flushed_after_each_event(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
         f"compress: true\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\nroutes: [{{path: /, upstream: u}}]\n"
@@ -241,10 +247,10 @@ def test_what_is_here_goes_out(start_gateway: Callable[..., Gateway], make_upstr
         for number in range(5):
             event = b"data: %d\n\n" % number
             target.send(b"%x\r\n%s\r\n" % (len(event), event))
-            got = b""
-            while got != event:
+            received = b""
+            while received != event:
                 size = int(wire.read_until(b"\r\n"), 16)
-                got += inflater.decompress(wire.read(size))
+                received += inflater.decompress(wire.read(size))
                 assert wire.read(2) == b"\r\n"
         target.send(b"0\r\n\r\n")
         rest = b""
@@ -254,15 +260,16 @@ def test_what_is_here_goes_out(start_gateway: Callable[..., Gateway], make_upstr
         assert rest == b"" and inflater.eof
 
 
-def test_a_slow_client(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    """Encoding waits with everything else for a client that does not read."""
+def test_slow_client_applies_backpressure_to_compression(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
     size = 60_000_000
     sent = []
 
     def serve(wire: Wire) -> None:
         wire.read_request()
         wire.send(f"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {size}\r\n\r\n".encode())
-        block = os.urandom(1_000_000)  # what does not shrink
+        block = os.urandom(1_000_000)  # Incompressible data.
         for _ in range(size // len(block)):
             wire.send(block)
             sent.append(len(block))
@@ -275,19 +282,21 @@ def test_a_slow_client(start_gateway: Callable[..., Gateway], make_upstream: Any
     with gateway.connect(receive_buffer=4096) as wire:
         wire.send(get("/", "Accept-Encoding: gzip"))
         assert wire.read_head().status == 200
-        threading.Event().wait(0.5)  # long enough to read all of it, if anybody did
+        threading.Event().wait(0.5)  # Without backpressure, the gateway would read the whole body in this time.
         assert sum(sent) < size
         assert gateway.resident(gateway.worker) - before < 16 << 20
-        inflater, got = zlib.decompressobj(31), 0
+        inflater, received = zlib.decompressobj(31), 0
         wire.sock.settimeout(SECONDS)
         while piece := int(wire.read_until(b"\r\n"), 16):
-            got += len(inflater.decompress(wire.read(piece)))
+            received += len(inflater.decompress(wire.read(piece)))
             wire.read(2)
             wire.discard_read()
-        assert got == size and inflater.eof
+        assert received == size and inflater.eof
 
 
-def test_no_more_at_once_than_allowed(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_response_is_sent_uncompressed_at_compression_concurrency_limit(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
         f"compress: true\nlimits: {{compressions: 1}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
@@ -304,16 +313,16 @@ def test_no_more_at_once_than_allowed(start_gateway: Callable[..., Gateway], mak
         second.reset()
     gateway.wait_idle()
     eventually(lambda: gateway.metrics()["compressed_responses_total"] == 1)
-    with gateway.connect() as third:  # the place is free again
+    with gateway.connect() as third:  # The compression slot is free again.
         third.send(get("/", "Accept-Encoding: gzip"))
         target = upstream.accept()
         target.read_request()
-        target.send(build_response(TEXT, *PAGE))
+        target.send(build_response(TEXT, *HTML_HEADERS))
         assert decoded(third.read_response()) == TEXT
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("compress: {gzip: 0, br: -1, decompress_responses: false}", "gzip, br and decompression are all disabled"),
         ("compress: {gzip: 10}", "compress.gzip"),
@@ -321,6 +330,6 @@ def test_no_more_at_once_than_allowed(start_gateway: Callable[..., Gateway], mak
         ("compress: {types: ['text/html; charset=utf-8']}", "invalid media type"),
     ],
 )
-def test_settings_that_are_refused(text: str, said: str) -> None:
+def test_invalid_compression_settings_are_rejected(text: str, message: str) -> None:
     problems = [str(problem) for problem in load_settings("x.yaml", text=f"{text}\n", environ={}).problems]
-    assert len(problems) == 1 and said in problems[0], problems
+    assert len(problems) == 1 and message in problems[0], problems

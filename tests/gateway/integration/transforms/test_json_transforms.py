@@ -1,4 +1,4 @@
-"""A JSON transform changes only what it names, and no header or document shape gets a member past it."""
+"""JSON transforms change only the configured members, and cannot be bypassed with unusual headers or documents."""
 
 import gzip
 from collections.abc import Callable, Iterator
@@ -62,8 +62,8 @@ def origin() -> Iterator[Origin]:
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
-    return one_gateway(SETTINGS % (HOOKS_DIRECTORY, origin.server.address))
+def gateway(start_shared_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
+    return start_shared_gateway(SETTINGS % (HOOKS_DIRECTORY, origin.server.address))
 
 
 def forwarded(gateway: Gateway, origin: Origin, body: bytes, *headers: str, path: str = "/request") -> bytes | int:
@@ -76,9 +76,9 @@ def forwarded(gateway: Gateway, origin: Origin, body: bytes, *headers: str, path
 def returned(gateway: Gateway, origin: Origin, response: bytes, path: str = "/response") -> bytes | int:
     """Return the body that the client received, or 500 if the gateway refused the response."""
     origin.response = response
-    got = gateway.request(get(path))
-    assert b"hunter2" not in got.body
-    return 500 if got["content-type"] == "application/problem+json" else got.body
+    reply = gateway.request(get(path))
+    assert b"hunter2" not in reply.body
+    return 500 if reply["content-type"] == "application/problem+json" else reply.body
 
 
 @pytest.mark.parametrize(
@@ -152,9 +152,14 @@ def test_removed_member_in_another_data_format_is_refused(
 
 def test_range_is_not_forwarded_and_partial_content_is_refused(gateway: Gateway, origin: Origin) -> None:
     origin.response = build_response(DOCUMENT, JSON, "Accept-Ranges: bytes", "Content-Digest: sha-256=:AA==:")
-    got = gateway.request(get("/response", "Range: bytes=0-0,1-", 'If-Range: "v1"'))
+    response = gateway.request(get("/response", "Range: bytes=0-0,1-", 'If-Range: "v1"'))
     assert origin.request is not None and (origin.request["range"], origin.request["if-range"]) == (None, None)
-    assert (got.status, got.body, got["accept-ranges"], got["content-digest"]) == (200, TRANSFORMED, None, None)
+    assert (response.status, response.body, response["accept-ranges"], response["content-digest"]) == (
+        200,
+        TRANSFORMED,
+        None,
+        None,
+    )
     assert returned(gateway, origin, build_response(b'"hunter2"', JSON, status="206 Partial Content")) == 500
 
 

@@ -1,4 +1,4 @@
-"""Bodies of requests that come compressed, for targets that take them plain."""
+"""Decompression of request bodies before they are forwarded."""
 
 import gzip
 import os
@@ -29,31 +29,31 @@ routes:
 
 
 class Target:
-    """Keeps what it was asked."""
+    """An upstream that records its requests."""
 
     def __init__(self) -> None:
-        self.got: list[Message] = []
+        self.requests: list[Message] = []
         self.raw = RawUpstream().serve(self._serve)
 
     def _serve(self, wire: Wire) -> None:
         while True:
-            self.got.append(wire.read_request())
+            self.requests.append(wire.read_request())
             wire.send(build_response())
 
 
 @pytest.fixture(scope="module")
 def target() -> Iterator[Target]:
-    made = Target()
-    yield made
-    made.raw.close()
+    target = Target()
+    yield target
+    target.raw.close()
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], target: Target) -> Gateway:
-    return one_gateway(SETTINGS.format(address=target.raw.address))
+def gateway(start_shared_gateway: Callable[..., Gateway], target: Target) -> Gateway:
+    return start_shared_gateway(SETTINGS.format(address=target.raw.address))
 
 
-def pack(coding: str, data: bytes) -> bytes:
+def compress(coding: str, data: bytes) -> bytes:
     return gzip.compress(data) if coding == "gzip" else bytes(brotli.compress(data))
 
 
@@ -69,26 +69,32 @@ def post(path: str, body: bytes, *lines: str, chunked: bool = False, version: st
 @pytest.mark.parametrize("size", [1, 1024, 16_383, 3_000_000])
 @pytest.mark.parametrize("chunked", [False, True])
 @pytest.mark.parametrize("coding", ["gzip", "br"])
-def test_targets_get_it_plain(gateway: Gateway, target: Target, size: int, chunked: bool, coding: str) -> None:
+def test_target_receives_decompressed_body(
+    gateway: Gateway, target: Target, size: int, chunked: bool, coding: str
+) -> None:
     text = (os.urandom(1000).hex().encode() * (size // 2000 + 1))[:size]
     with gateway.connect() as wire:
         for _ in range(2):
             lines = [f"Content-Encoding: {coding}", "Content-Digest: sha-256=:x:", "X-Kept: 1"]
-            wire.send(post("/", pack(coding, text), *lines, chunked=chunked))
+            wire.send(post("/", compress(coding, text), *lines, chunked=chunked))
             assert wire.read_response().status == 200
-            got = target.got.pop()
-            assert got.body == text
-            assert (got["transfer-encoding"], got["content-length"], got["x-kept"]) == ("chunked", None, "1")
-            assert got["content-encoding"] is got["content-digest"] is None
+            forwarded = target.requests.pop()
+            assert forwarded.body == text
+            assert (forwarded["transfer-encoding"], forwarded["content-length"], forwarded["x-kept"]) == (
+                "chunked",
+                None,
+                "1",
+            )
+            assert forwarded["content-encoding"] is forwarded["content-digest"] is None
 
 
-def test_old_clients_and_curl(gateway: Gateway, target: Target) -> None:
+def test_request_is_decompressed_for_http10_http11_and_http2_clients(gateway: Gateway, target: Target) -> None:
     with gateway.connect() as wire:
         wire.send(post("/", gzip.compress(TEXT), "Content-Encoding: x-gzip", version="1.0"))
         assert wire.read_response().status == 200
-    assert target.got.pop().body == TEXT
+    assert target.requests.pop().body == TEXT
     url = f"http://127.0.0.1:{gateway.port}/"
-    for version in ("--http1.1", "--http2-prior-knowledge"):  # asks first whether it may send, and by HTTP/2
+    for version in ("--http1.1", "--http2-prior-knowledge"):
         done = subprocess.run(
             [
                 "curl",
@@ -107,11 +113,11 @@ def test_old_clients_and_curl(gateway: Gateway, target: Target) -> None:
             capture_output=True,
         )
         assert done.stdout == b"ok"
-        assert target.got.pop().body == TEXT
+        assert target.requests.pop().body == TEXT
 
 
-def test_what_goes_as_it_came(gateway: Gateway, target: Target) -> None:
-    packed = gzip.compress(TEXT)
+def test_body_is_unchanged_if_decompression_is_off_or_coding_is_unsupported(gateway: Gateway, target: Target) -> None:
+    compressed = gzip.compress(TEXT)
     for path, lines in [
         ("/off", ["Content-Encoding: gzip"]),
         ("/", ["Content-Encoding: zstd"]),
@@ -119,46 +125,46 @@ def test_what_goes_as_it_came(gateway: Gateway, target: Target) -> None:
         ("/", ["Content-Encoding: gzip", "Content-Encoding: gzip"]),
         ("/", []),
     ]:
-        assert gateway.request(post(path, packed, *lines)).status == 200
-        got = target.got.pop()
-        assert (got.body, got["content-length"]) == (packed, str(len(packed)))
-        assert len(got.fields.all("content-encoding")) == len(lines)
+        assert gateway.request(post(path, compressed, *lines)).status == 200
+        forwarded = target.requests.pop()
+        assert (forwarded.body, forwarded["content-length"]) == (compressed, str(len(compressed)))
+        assert len(forwarded.fields.all("content-encoding")) == len(lines)
     assert gateway.request(get("/", "Content-Encoding: gzip")).status == 200
-    assert target.got.pop()["transfer-encoding"] is None
+    assert target.requests.pop()["transfer-encoding"] is None
 
 
 @pytest.mark.parametrize(
     "body",
     [gzip.compress(TEXT)[:-5], b"plain " * 1000, gzip.compress(TEXT) + b"what is this?", gzip.compress(TEXT)[:7]],
-    ids=["cut", "plain", "more", "begun"],
+    ids=["truncated", "uncompressed", "trailing data", "partial header"],
 )
 @pytest.mark.parametrize("chunked", [False, True])
-def test_what_is_not_what_it_says(gateway: Gateway, target: Target, body: bytes, chunked: bool) -> None:
-    """It is the client's fault, and the target never takes a part for the whole."""
+def test_corrupt_compressed_body_gets_400(gateway: Gateway, target: Target, body: bytes, chunked: bool) -> None:
+    """The target must never receive a partial body as a complete request."""
     with gateway.connect() as wire:
         wire.send(post("/bad", body, "Content-Encoding: gzip", chunked=chunked))
-        got = wire.read_response()
-    assert got.status == 400 and "Content-Encoding" in got.problem["detail"]
+        response = wire.read_response()
+    assert response.status == 400 and "Content-Encoding" in response.problem["detail"]
     assert gateway.access_of("/bad")["error"] == "bad_request"
-    assert target.got == []
+    assert target.requests == []
 
 
-def test_the_limit_is_about_what_it_makes(gateway: Gateway, target: Target) -> None:
+def test_body_limit_applies_to_decompressed_size(gateway: Gateway, target: Target) -> None:
     assert gateway.request(post("/small", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
-    assert target.got.pop().body == TEXT
-    got = gateway.request(post("/small", gzip.compress(bytes(10_000_000)), "Content-Encoding: gzip"))
-    assert got.status == 413 and "decompressed request body is larger" in got.problem["detail"]
-    assert target.got == []
+    assert target.requests.pop().body == TEXT
+    response = gateway.request(post("/small", gzip.compress(bytes(10_000_000)), "Content-Encoding: gzip"))
+    assert response.status == 413 and "decompressed request body is larger" in response.problem["detail"]
+    assert target.requests == []
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("coding", ["gzip", "br"])
-def test_what_unfolds_waits_for_a_slow_target(
+def test_slow_target_applies_backpressure_to_decompression(
     start_gateway: Callable[..., Gateway], make_upstream: Any, coding: str
 ) -> None:
     size = 300_000_000
-    packer = brotli.Compressor(quality=5)
-    body = gzip.compress(bytes(size), 1) if coding == "gzip" else packer.process(bytes(size)) + packer.finish()
+    compressor = brotli.Compressor(quality=5)
+    body = gzip.compress(bytes(size), 1) if coding == "gzip" else compressor.process(bytes(size)) + compressor.finish()
     upstream = make_upstream()
     gateway = start_gateway(
         f"limits: {{body_bytes: 1GB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
@@ -174,13 +180,13 @@ def test_what_unfolds_waits_for_a_slow_target(
         other.send(get("/ok"))
         assert other.read_response().body == b"fine"
         assert gateway.resident(gateway.worker) - before < 24 << 20
-        got = 0
+        received = 0
         while piece := int(slow.read_until(b"\r\n"), 16):
-            got += slow.read(piece).count(0)
+            received += slow.read(piece).count(0)
             slow.read(2)
             slow.discard_read()
         slow.read(2)
-        assert got == size
+        assert received == size
         slow.send(build_response(b"thanks"))
         assert wire.read_response().body == b"thanks"
         sender.join()
@@ -188,7 +194,9 @@ def test_what_unfolds_waits_for_a_slow_target(
     assert gateway.metrics()["decompressed_requests_total"] == 1
 
 
-def test_a_target_that_answers_early_or_dies(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_early_response_or_target_reset_ends_decompression(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
         f"limits: {{body_bytes: 1GB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
@@ -209,35 +217,36 @@ def test_a_target_that_answers_early_or_dies(start_gateway: Callable[..., Gatewa
     gateway.wait_idle()
 
 
-def test_copies_are_plain_too(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_mirror_receives_decompressed_body(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
     first, shadow = Target(), Target()
     gateway = start_gateway(
         f"upstreams: {{u: {{targets: ['{first.raw.address}']}}, s: {{targets: ['{shadow.raw.address}']}}}}\n"
         "routes: [{path: /, upstream: u, mirror: s, compress: {decompress_requests: true}}]\n"
     )
     assert gateway.request(post("/", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
-    eventually(lambda: shadow.got)
-    assert first.got.pop().body == shadow.got.pop().body == TEXT
+    eventually(lambda: shadow.requests)
+    assert first.requests.pop().body == shadow.requests.pop().body == TEXT
     first.raw.close()
     shadow.raw.close()
 
 
-def test_a_retry_sends_it_again_or_not_at_all(start_gateway: Callable[..., Gateway], target: Target) -> None:
-    """Nothing was sent to a target that could not be reached: the next one gets all of it."""
-    [nobody] = free_ports(1)
+def test_retry_after_connect_failure_sends_whole_decompressed_body(
+    start_gateway: Callable[..., Gateway], target: Target
+) -> None:
+    [closed_port] = free_ports(1)
     gateway = start_gateway(
-        f"upstreams: {{u: {{targets: ['127.0.0.1:{nobody}', '{target.raw.address}']}}}}\n"
+        f"upstreams: {{u: {{targets: ['127.0.0.1:{closed_port}', '{target.raw.address}']}}}}\n"
         "routes: [{path: /, upstream: u, compress: {decompress_requests: true}}]\n"
     )
     for _ in range(4):
         assert gateway.request(post("/", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
-        assert target.got.pop().body == TEXT
+        assert target.requests.pop().body == TEXT
 
 
-def test_the_client_is_not_blamed_for_what_a_dead_target_did_not_take(
+def test_target_reset_during_decompression_gives_502_not_400(
     start_gateway: Callable[..., Gateway], make_upstream: Any
 ) -> None:
-    """The rest is never decoded. Many times, for the target has to die while the gateway writes to it."""
+    """The test repeats many times, because the reset must arrive while the gateway is writing to the target."""
     upstream = make_upstream()
     gateway = start_gateway("limits: {body_bytes: 1GB}\n" + SETTINGS.format(address=upstream.address))
     request = post("/", gzip.compress(bytes(12_000_000)), "Content-Encoding: gzip")

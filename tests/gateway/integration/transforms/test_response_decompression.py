@@ -1,4 +1,4 @@
-"""Answers that come compressed, for clients that take that and for those that do not."""
+"""Decompression of upstream responses for clients that do not accept their content coding."""
 
 import functools
 import gzip
@@ -19,8 +19,8 @@ from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
 
 TEXT = (b"All work and no play makes Jack a dull boy. " * 400)[:16_000]
-PACKED = {"gzip": gzip.compress(TEXT), "br": brotli.compress(TEXT)}
-PAGE = ["Content-Type: text/html; charset=utf-8"]
+COMPRESSED = {"gzip": gzip.compress(TEXT), "br": brotli.compress(TEXT)}
+HTML_HEADERS = ["Content-Type: text/html; charset=utf-8"]
 
 SETTINGS = """\
 compress: true
@@ -37,47 +37,47 @@ routes:
 
 
 class Origin:
-    """Answers with `said`; counts."""
+    """An upstream that sends `response` to every request and counts the requests."""
 
     def __init__(self) -> None:
-        self.said = b""
-        self.asked = 0
+        self.response = b""
+        self.request_count = 0
         self.raw = RawUpstream().serve(self._serve)
 
     def _serve(self, wire: Wire) -> None:
         while True:
-            got = wire.read_request()
-            self.asked += 1
-            head = self.said.partition(b"\r\n\r\n")[0] + b"\r\n\r\n"
-            wire.send(head if got.start.startswith("HEAD") else self.said)
+            forwarded = wire.read_request()
+            self.request_count += 1
+            head = self.response.partition(b"\r\n\r\n")[0] + b"\r\n\r\n"
+            wire.send(head if forwarded.start.startswith("HEAD") else self.response)
             if b"Connection: close" in head:
                 return
 
 
 @pytest.fixture(scope="module")
 def origin() -> Iterator[Origin]:
-    made = Origin()
-    yield made
-    made.raw.close()
+    origin = Origin()
+    yield origin
+    origin.raw.close()
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
-    return one_gateway(SETTINGS.format(address=origin.raw.address))
+def gateway(start_shared_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
+    return start_shared_gateway(SETTINGS.format(address=origin.raw.address))
 
 
-def packed(coding: str, *lines: str) -> bytes:
-    return build_response(PACKED[coding], *PAGE, f"Content-Encoding: {coding}", *lines)
+def compressed_response(coding: str, *lines: str) -> bytes:
+    return build_response(COMPRESSED[coding], *HTML_HEADERS, f"Content-Encoding: {coding}", *lines)
 
 
-def ask(gateway: Gateway, accept: str | None, path: str = "/", *lines: str, method: str = "GET") -> Message:
+def fetch(gateway: Gateway, accept: str | None, path: str = "/", *lines: str, method: str = "GET") -> Message:
     accepts = [f"Accept-Encoding: {accept}"] if accept is not None else []
     return gateway.request(get(path, *accepts, *lines, method=method), method)
 
 
 @pytest.mark.parametrize("coding", ["gzip", "br"])
 @pytest.mark.parametrize(
-    ("accept", "takes"),
+    ("accept", "accepted"),
     [
         ("gzip, br", True),
         ("*", True),
@@ -90,135 +90,150 @@ def ask(gateway: Gateway, accept: str | None, path: str = "/", *lines: str, meth
         ("*;q=0", False),
     ],
 )
-def test_who_gets_it_unpacked(gateway: Gateway, origin: Origin, coding: str, accept: str | None, takes: bool) -> None:
-    origin.said = packed(coding)
-    got = ask(gateway, accept)
-    assert (got["content-encoding"], got.body) == ((coding, PACKED[coding]) if takes else (None, TEXT))
-    assert got["vary"] == "Accept-Encoding"
-    assert got["content-length"] == (str(len(PACKED[coding])) if takes else None)
+def test_response_is_decompressed_only_if_client_does_not_accept_its_coding(
+    gateway: Gateway, origin: Origin, coding: str, accept: str | None, accepted: bool
+) -> None:
+    origin.response = compressed_response(coding)
+    response = fetch(gateway, accept)
+    assert (response["content-encoding"], response.body) == ((coding, COMPRESSED[coding]) if accepted else (None, TEXT))
+    assert response["vary"] == "Accept-Encoding"
+    assert response["content-length"] == (str(len(COMPRESSED[coding])) if accepted else None)
 
 
 @pytest.mark.parametrize("size", [1, 1024, 16_383, 65_536, 3_000_000])
 @pytest.mark.parametrize("framing", ["length", "chunked", "close"])
 @pytest.mark.parametrize("coding", ["gzip", "br"])
-def test_whatever_its_framing(gateway: Gateway, origin: Origin, size: int, framing: str, coding: str) -> None:
+def test_response_is_decompressed_with_any_size_and_framing(
+    gateway: Gateway, origin: Origin, size: int, framing: str, coding: str
+) -> None:
     text = (os.urandom(1000).hex().encode() * (size // 2000 + 1))[:size]
     body = gzip.compress(text) if coding == "gzip" else brotli.compress(text)
-    fields = [*PAGE, f"Content-Encoding: {coding}"]
+    fields = [*HTML_HEADERS, f"Content-Encoding: {coding}"]
     if framing == "length":
-        origin.said = build_response(body, *fields)
+        origin.response = build_response(body, *fields)
     elif framing == "chunked":
         pieces = b"".join(b"%x\r\n%s\r\n" % (len(piece), piece) for piece in (body[:1], body[1:7], body[7:]) if piece)
         head = "\r\n".join(["HTTP/1.1 200 OK", *fields, "Transfer-Encoding: chunked", "", ""]).encode()
-        origin.said = head + pieces + b"0\r\nDigest: 1\r\n\r\n"
+        origin.response = head + pieces + b"0\r\nDigest: 1\r\n\r\n"
     else:
-        origin.said = "\r\n".join(["HTTP/1.1 200 OK", *fields, "Connection: close", "", ""]).encode() + body
-    got = ask(gateway, None, "/", "TE: trailers", "Connection: TE")
-    assert (got["content-encoding"], got.body) == (None, text)
-    assert not got.trailers  # they were about other bytes
-    with gateway.connect() as old:  # who has no chunks knows the end by the connection's
+        origin.response = "\r\n".join(["HTTP/1.1 200 OK", *fields, "Connection: close", "", ""]).encode() + body
+    response = fetch(gateway, None, "/", "TE: trailers", "Connection: TE")
+    assert (response["content-encoding"], response.body) == (None, text)
+    assert not response.trailers  # The trailers described the compressed bytes.
+    with gateway.connect() as old:  # An HTTP/1.0 client gets a close-delimited body.
         old.send(get("/", "Connection: keep-alive", version="1.0"))
         head = old.read_head()
         assert (head["transfer-encoding"], head["content-length"], head["connection"]) == (None, None, "close")
         assert old.read_rest() == text
 
 
-def test_on_one_connection_and_over_http2(gateway: Gateway, origin: Origin) -> None:
-    origin.said = packed("gzip")
+def test_decompression_is_negotiated_per_request_on_http1_and_http2(gateway: Gateway, origin: Origin) -> None:
+    origin.response = compressed_response("gzip")
     with gateway.connect() as wire:
         for number in range(4):
             wire.send(get("/", *(["Accept-Encoding: gzip"] if number % 2 else [])))
-            assert wire.read_response().body == (PACKED["gzip"] if number % 2 else TEXT)
+            assert wire.read_response().body == (COMPRESSED["gzip"] if number % 2 else TEXT)
     with Client(gateway.connect()) as client:
-        got = client.get("/")
-        assert got.body == TEXT and "content-encoding" not in got.heads[0] and "content-length" not in got.heads[0]
+        response = client.get("/")
+        assert (
+            response.body == TEXT
+            and "content-encoding" not in response.heads[0]
+            and "content-length" not in response.heads[0]
+        )
 
 
-def test_members_are_joined(gateway: Gateway, origin: Origin) -> None:
+def test_concatenated_gzip_members_are_all_decompressed(gateway: Gateway, origin: Origin) -> None:
     """RFC 1952 2.2: a gzip file is a series of members."""
-    origin.said = build_response(PACKED["gzip"] + gzip.compress(b"more"), *PAGE, "Content-Encoding: x-gzip")
-    assert ask(gateway, None).body == TEXT + b"more"
+    origin.response = build_response(
+        COMPRESSED["gzip"] + gzip.compress(b"more"), *HTML_HEADERS, "Content-Encoding: x-gzip"
+    )
+    assert fetch(gateway, None).body == TEXT + b"more"
 
 
 @pytest.mark.parametrize(
-    "said",
+    "reply",
     [
-        build_response(PACKED["gzip"], *PAGE, "Content-Encoding: zstd"),
-        build_response(PACKED["gzip"], *PAGE, "Content-Encoding: gzip, br"),
-        build_response(PACKED["gzip"], *PAGE, "Content-Encoding: gzip", "Content-Encoding: br"),
-        packed("gzip", "Cache-Control: no-transform"),
+        build_response(COMPRESSED["gzip"], *HTML_HEADERS, "Content-Encoding: zstd"),
+        build_response(COMPRESSED["gzip"], *HTML_HEADERS, "Content-Encoding: gzip, br"),
+        build_response(COMPRESSED["gzip"], *HTML_HEADERS, "Content-Encoding: gzip", "Content-Encoding: br"),
+        compressed_response("gzip", "Cache-Control: no-transform"),
         build_response(
-            PACKED["gzip"],
-            *PAGE,
+            COMPRESSED["gzip"],
+            *HTML_HEADERS,
             "Content-Encoding: gzip",
             "Content-Range: bytes 0-99/20000",
             status="206 Partial Content",
         ),
     ],
 )
-def test_what_is_left_alone(gateway: Gateway, origin: Origin, said: bytes) -> None:
-    origin.said = said
-    got = ask(gateway, None)
-    assert got.fields.all("content-encoding") and not got["vary"]
-    assert got.body == said.partition(b"\r\n\r\n")[2]
+def test_ineligible_response_is_not_decompressed(gateway: Gateway, origin: Origin, reply: bytes) -> None:
+    origin.response = reply
+    response = fetch(gateway, None)
+    assert response.fields.all("content-encoding") and not response["vary"]
+    assert response.body == reply.partition(b"\r\n\r\n")[2]
 
 
-def test_what_does_not_hold_for_other_bytes(gateway: Gateway, origin: Origin) -> None:
-    origin.said = packed("br", 'ETag: "v1"', "Accept-Ranges: bytes", "Content-Digest: sha-256=:x:")
-    got = ask(gateway, "gzip")
-    assert (got["etag"], got["accept-ranges"], got["content-digest"]) == ('W/"v1"', None, None)
-    assert ask(gateway, "br")["etag"] == '"v1"'
-    got = ask(gateway, None, method="HEAD")
-    assert (got["content-encoding"], got["vary"]) == ("br", "Accept-Encoding")
+def test_decompression_weakens_etag_and_removes_range_and_digest_headers(gateway: Gateway, origin: Origin) -> None:
+    origin.response = compressed_response("br", 'ETag: "v1"', "Accept-Ranges: bytes", "Content-Digest: sha-256=:x:")
+    response = fetch(gateway, "gzip")
+    assert (response["etag"], response["accept-ranges"], response["content-digest"]) == ('W/"v1"', None, None)
+    assert fetch(gateway, "br")["etag"] == '"v1"'
+    response = fetch(gateway, None, method="HEAD")
+    assert (response["content-encoding"], response["vary"]) == ("br", "Accept-Encoding")
 
 
-def test_routes_have_their_own(gateway: Gateway, origin: Origin) -> None:
-    origin.said = packed("gzip")
+def test_route_overrides_global_decompression_settings(gateway: Gateway, origin: Origin) -> None:
+    origin.response = compressed_response("gzip")
     for path in ("/off", "/packs"):
-        got = ask(gateway, None, path)
-        assert (got["content-encoding"], got["vary"]) == ("gzip", None)
-    assert ask(gateway, None, "/only").body == TEXT
-    origin.said = build_response(TEXT, *PAGE)
-    assert ask(gateway, "gzip", "/only")["content-encoding"] is None
-    assert ask(gateway, "gzip", "/only")["vary"] is None
-    assert ask(gateway, "gzip", "/packs")["content-encoding"] == "gzip"
+        response = fetch(gateway, None, path)
+        assert (response["content-encoding"], response["vary"]) == ("gzip", None)
+    assert fetch(gateway, None, "/only").body == TEXT
+    origin.response = build_response(TEXT, *HTML_HEADERS)
+    assert fetch(gateway, "gzip", "/only")["content-encoding"] is None
+    assert fetch(gateway, "gzip", "/only")["vary"] is None
+    assert fetch(gateway, "gzip", "/packs")["content-encoding"] == "gzip"
 
 
 @pytest.mark.parametrize("size", [20_000, 3_000_000])
-def test_out_of_the_cache(gateway: Gateway, origin: Origin, size: int) -> None:
-    """Stored once as it came."""
+def test_cached_response_is_stored_once_and_decompressed_per_client(
+    gateway: Gateway, origin: Origin, size: int
+) -> None:
     text = os.urandom(1000).hex().encode() * (size // 2000)
     body = gzip.compress(text)
-    origin.said = build_response(body, *PAGE, "Content-Encoding: gzip", "Cache-Control: max-age=60")
-    before = origin.asked
+    origin.response = build_response(body, *HTML_HEADERS, "Content-Encoding: gzip", "Cache-Control: max-age=60")
+    before = origin.request_count
     for number, accept in enumerate([None, "gzip", "", "br", "gzip"]):
-        got = ask(gateway, accept, f"/cached/{size}")
-        assert got.body == (body if accept == "gzip" else text)
-        assert ("hit" in (got["cache-status"] or "")) == (number > 0)
+        response = fetch(gateway, accept, f"/cached/{size}")
+        assert response.body == (body if accept == "gzip" else text)
+        assert ("hit" in (response["cache-status"] or "")) == (number > 0)
     with gateway.connect() as old:
         old.send(get(f"/cached/{size}", version="1.0"))
         assert old.read_head()["content-encoding"] is None
         assert old.read_rest() == text
-    assert origin.asked == before + 1
+    assert origin.request_count == before + 1
 
 
 @pytest.mark.parametrize("framing", ["length", "close"])
 @pytest.mark.parametrize(
-    "body", [PACKED["gzip"][:-5], b"plain " * 1000, PACKED["gzip"] + b"what is this?"], ids=["cut", "plain", "more"]
+    "body",
+    [COMPRESSED["gzip"][:-5], b"plain " * 1000, COMPRESSED["gzip"] + b"what is this?"],
+    ids=["truncated", "uncompressed", "trailing data"],
 )
-def test_what_is_not_what_it_says(gateway: Gateway, origin: Origin, framing: str, body: bytes) -> None:
-    """Cut, so that nobody takes a part for the whole; and the log says whose fault it was."""
-    origin.said = build_response(body, *PAGE, "Content-Encoding: gzip")
+def test_corrupt_compressed_response_resets_client_and_is_logged(
+    gateway: Gateway, origin: Origin, framing: str, body: bytes
+) -> None:
+    """The reset prevents the client from mistaking a partial body for a complete one."""
+    origin.response = build_response(body, *HTML_HEADERS, "Content-Encoding: gzip")
     if framing == "close":
-        head = "\r\n".join(["HTTP/1.1 200 OK", *PAGE, "Content-Encoding: gzip", "Connection: close", "", ""])
-        origin.said = head.encode() + body
+        head = "\r\n".join(["HTTP/1.1 200 OK", *HTML_HEADERS, "Content-Encoding: gzip", "Connection: close", "", ""])
+        origin.response = head.encode() + body
     with gateway.connect() as wire:
         wire.send(get(f"/wrong/{framing}{len(body)}"))
         assert wire.was_reset()
         assert not wire.received.endswith(b"0\r\n\r\n")
     assert gateway.access_of(f"/wrong/{framing}{len(body)}")["error"] == "bad_coding"
     gateway.wait_idle()
-    assert ask(gateway, "gzip")["content-encoding"] == "gzip"
+    assert fetch(gateway, "gzip")["content-encoding"] == "gzip"
 
 
 @functools.cache
@@ -234,19 +249,19 @@ def compressed_zeros(size: int, coding: str) -> bytes:
 
 @pytest.mark.parametrize("path", ["/", pytest.param("/cached/zeros", marks=pytest.mark.full)])
 @pytest.mark.parametrize("coding", ["gzip", pytest.param("br", marks=pytest.mark.full)])
-def test_what_unfolds_waits_for_a_slow_client(
+def test_slow_client_applies_backpressure_to_decompression(
     start_gateway: Callable[..., Gateway], make_upstream: Any, path: str, coding: str
 ) -> None:
-    """A few kilobytes that are gigabytes: they are made as fast as the client reads, and others have their turn."""
+    """A decompression bomb expands only as fast as the client reads, and other clients are served meanwhile."""
     size = 300_000_000
     body = compressed_zeros(size, coding)
     origin = make_upstream()
 
     def serve(wire: Wire) -> None:
-        while got := wire.read_request():
+        while received := wire.read_request():
             wire.send(
                 build_response(b"small")
-                if got.start.startswith("GET /small")
+                if received.start.startswith("GET /small")
                 else build_response(body, f"Content-Encoding: {coding}", "Cache-Control: max-age=60")
             )
 
@@ -266,39 +281,40 @@ def test_what_unfolds_waits_for_a_slow_client(
         other.send(get("/small"))
         assert other.read_response().body == b"small"
         assert gateway.resident(gateway.worker) - before < 24 << 20
-        asked = 0
+        served = 0
 
-        def ask_on() -> None:
-            nonlocal asked
+        def send_other_requests() -> None:
+            nonlocal served
             while not stop.is_set():
                 other.send(get("/small"))
                 other.read_response()
                 other.discard_read()
-                asked += 1
+                served += 1
 
-        beside = threading.Thread(target=ask_on)
-        beside.start()
-        got = 0
+        thread = threading.Thread(target=send_other_requests)
+        thread.start()
+        received = 0
         while piece := int(wire.read_until(b"\r\n"), 16):
             assert wire.read(piece) == bytes(piece)
-            got += piece
+            received += piece
             wire.read(2)
             wire.discard_read()
         stop.set()
-        beside.join()
-        assert got == size and asked > 10
+        thread.join()
+        assert received == size and served > 10
         assert gateway.resident(gateway.worker) - before < 24 << 20
     gateway.wait_idle()
     assert gateway.metrics()["decompressed_responses_total"] == 1
 
 
-def test_what_came_is_here_at_once(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    """An event stream that its target packs: each event can be read as it comes."""
+def test_decompressed_event_stream_is_flushed_after_each_event(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
         f"compress: true\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\nroutes: [{{path: /, upstream: u}}]\n"
     )
-    packer = brotli.Compressor(quality=4)
+    compressor = brotli.Compressor(quality=4)
     with gateway.connect() as wire:
         wire.send(get("/"))
         target = upstream.accept()
@@ -309,36 +325,40 @@ def test_what_came_is_here_at_once(start_gateway: Callable[..., Gateway], make_u
         assert wire.read_head()["content-encoding"] is None
         for number in range(5):
             event = b"data: %d\n\n" % number
-            piece = packer.process(event) + packer.flush()
+            piece = compressor.process(event) + compressor.flush()
             target.send(b"%x\r\n%s\r\n" % (len(piece), piece))
             assert int(wire.read_until(b"\r\n"), 16) == len(event)
             assert wire.read(len(event) + 2) == event + b"\r\n"
-        piece = packer.finish()
+        piece = compressor.finish()
         target.send(b"%x\r\n%s\r\n0\r\n\r\n" % (len(piece), piece))
         assert wire.read(5) == b"0\r\n\r\n"
 
 
-def test_no_more_at_once_than_allowed(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_response_stays_compressed_at_compression_concurrency_limit(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
         f"compress: true\nlimits: {{compressions: 1}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
         "routes: [{path: /, upstream: u}]\n"
     )
-    head = "\r\n".join(["HTTP/1.1 200 OK", *PAGE, "Content-Encoding: gzip", "Content-Length: 5000", "", ""]).encode()
+    head = "\r\n".join(
+        ["HTTP/1.1 200 OK", *HTML_HEADERS, "Content-Encoding: gzip", "Content-Length: 5000", "", ""]
+    ).encode()
     with gateway.connect() as first, gateway.connect() as second:
         for wire, coding in ((first, None), (second, "gzip")):
             wire.send(get("/"))
             target = upstream.accept()
             target.read_request()
-            target.send(head + PACKED["gzip"][:10])
+            target.send(head + COMPRESSED["gzip"][:10])
             assert wire.read_head()["content-encoding"] == coding
         first.reset()
         second.reset()
     gateway.wait_idle()
-    with gateway.connect() as third:  # the place is free again
+    with gateway.connect() as third:  # The compression slot is free again.
         third.send(get("/"))
         target = upstream.accept()
         target.read_request()
-        target.send(packed("gzip"))
+        target.send(compressed_response("gzip"))
         assert third.read_response().body == TEXT
     eventually(lambda: gateway.metrics()["decompressed_responses_total"] == 2)

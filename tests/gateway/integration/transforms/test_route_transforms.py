@@ -1,4 +1,4 @@
-"""What routes change on the way, through a real gateway: fields, query, CORS, redirects, answers of its own."""
+"""Header and query transforms, CORS, redirects and static responses."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -13,7 +13,7 @@ from tests.support.http1 import Message, Wire
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
 
-ANSWER = (
+UPSTREAM_RESPONSE = (
     b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nX-Powered-By: old\r\nX-Frame-Options: SAMEORIGIN\r\nX-Old: 1\r\nX-Old: 2\r\n"
     b"Access-Control-Allow-Origin: *\r\nVary: Accept\r\n\r\nok"
 )
@@ -79,52 +79,54 @@ def upstream() -> Iterator[RawUpstream]:
     def serve(wire: Wire) -> None:
         while True:
             wire.read_request()
-            wire.send(ANSWER)
+            wire.send(UPSTREAM_RESPONSE)
 
-    made = RawUpstream().serve(serve)
-    yield made
-    made.close()
+    upstream = RawUpstream().serve(serve)
+    yield upstream
+    upstream.close()
 
 
 @pytest.fixture(scope="module")
 def file(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    made = tmp_path_factory.mktemp("pages") / "page.html"
-    made.write_bytes(b"<p>" + b"x" * 200_000)
-    return made
+    path = tmp_path_factory.mktemp("pages") / "page.html"
+    path.write_bytes(b"<p>" + b"x" * 200_000)
+    return path
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], upstream: RawUpstream, file: Path) -> Gateway:
+def gateway(start_shared_gateway: Callable[..., Gateway], upstream: RawUpstream, file: Path) -> Gateway:
     import hashlib
 
     digest = hashlib.sha256(b"the-key").hexdigest()
-    return one_gateway(SETTINGS.format(address=upstream.address, file=file, digest=digest))
+    return start_shared_gateway(SETTINGS.format(address=upstream.address, file=file, digest=digest))
 
 
 @pytest.fixture
-def ask(gateway: Gateway, upstream: RawUpstream) -> Callable[..., tuple[Message, Message | None]]:
-    """The answer, and what the upstream got."""
+def exchange(gateway: Gateway, upstream: RawUpstream) -> Callable[..., tuple[Message, Message | None]]:
+    """Return a function that sends a request and returns the response and the forwarded request, if any."""
 
-    def asked(target: str, method: str = "GET", **fields: str) -> tuple[Message, Message | None]:
+    def send(target: str, method: str = "GET", **fields: str) -> tuple[Message, Message | None]:
         lines = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in fields.items())
         before = len(upstream.received)
         with gateway.connect() as wire:
             wire.send(f"{method} {target} HTTP/1.1\r\nHost: api.test:80\r\n{lines}\r\n".encode())
-            answer = wire.read_response(method)
-        got = upstream.received[before:].decode("latin-1")
-        if not got:
-            return answer, None
-        head = got.split("\r\n")
-        return answer, Message(head[0], type(answer.fields)([tuple(line.split(": ", 1)) for line in head[1:] if line]))  # type: ignore[misc]
+            response = wire.read_response(method)
+        forwarded = upstream.received[before:].decode("latin-1")
+        if not forwarded:
+            return response, None
+        head = forwarded.split("\r\n")
+        return response, Message(
+            head[0], type(response.fields)([tuple(line.split(": ", 1)) for line in head[1:] if line])
+        )  # type: ignore[misc]
 
-    return asked
+    return send
 
 
-Ask = Callable[..., tuple[Message, Message | None]]
+Exchange = Callable[..., tuple[Message, Message | None]]
 
 
-def test_request_fields(ask: Ask) -> None:
-    answer, got = ask(
+def test_request_header_transforms_are_applied(exchange: Exchange) -> None:
+    response, forwarded = exchange(
         "/fields?two=2%0d%0aX-Evil:1",
         X_Client="forged",
         X_One="1",
@@ -135,78 +137,80 @@ def test_request_fields(ask: Ask) -> None:
         X_Before="b",
         Cookie="a=0; c=crumb",
     )
-    assert answer.status == 200
-    assert got is not None
-    assert got["X-Client"] == "127.0.0.1"
-    assert got["X-Id"] == got["X-Request-Id"]
-    assert got["X-Both"] == "1-2%0d%0aX-Evil:1"  # an escape stays one
-    assert got["X-Text"] == "{braces}"
-    assert got["X-Cookie"] == "crumb"
-    assert got.fields.all("X-More") == ["theirs", "mine"]
-    assert got["X-Default"] == "theirs"
-    assert got["X-Absent"] == "GET http api.test:80 /fields"
-    assert got["X-After"] == "b"
+    assert response.status == 200
+    assert forwarded is not None
+    assert forwarded["X-Client"] == "127.0.0.1"
+    assert forwarded["X-Id"] == forwarded["X-Request-Id"]
+    assert forwarded["X-Both"] == "1-2%0d%0aX-Evil:1"  # Percent-escapes are not decoded.
+    assert forwarded["X-Text"] == "{braces}"
+    assert forwarded["X-Cookie"] == "crumb"
+    assert forwarded.fields.all("X-More") == ["theirs", "mine"]
+    assert forwarded["X-Default"] == "theirs"
+    assert forwarded["X-Absent"] == "GET http api.test:80 /fields"
+    assert forwarded["X-After"] == "b"
     for name in ("X-None", "X-Secret", "User-Agent", "X-Before", "X-Evil"):
-        assert got.fields.all(name) == [], name
+        assert forwarded.fields.all(name) == [], name
 
 
-def test_answer_fields(ask: Ask, upstream: RawUpstream) -> None:
-    answer, _ = ask("/fields", X_Echo="back")
-    assert answer["X-Status"] == f"200 from {upstream.address}"
-    assert answer["X-Echo"] == "back"
-    assert answer.fields.all("X-New") == ["1", "2"]
-    assert answer.fields.all("X-Powered-By") == answer.fields.all("X-Old") == []
+def test_response_header_transforms_are_applied(exchange: Exchange, upstream: RawUpstream) -> None:
+    response, _ = exchange("/fields", X_Echo="back")
+    assert response["X-Status"] == f"200 from {upstream.address}"
+    assert response["X-Echo"] == "back"
+    assert response.fields.all("X-New") == ["1", "2"]
+    assert response.fields.all("X-Powered-By") == response.fields.all("X-Old") == []
 
 
-def test_security_fields(ask: Ask) -> None:
-    answer, _ = ask("/")
-    assert answer["X-Frame-Options"] == "SAMEORIGIN"  # the application's own word stands
-    assert answer["X-Content-Type-Options"] == "nosniff"
-    assert answer["Content-Security-Policy"] == "default-src 'self'"
-    assert answer["Strict-Transport-Security"] is None  # not in the clear (RFC 6797, 7.2)
-    answer, _ = ask("/users/1/x")
-    assert answer["X-Content-Type-Options"] is None
-    answer, _ = ask("/private")
-    assert answer.status == 401
-    assert answer["X-Content-Type-Options"] == "nosniff"  # answers of ours as well
+def test_security_headers_are_added_unless_route_disables_them(exchange: Exchange) -> None:
+    response, _ = exchange("/")
+    assert response["X-Frame-Options"] == "SAMEORIGIN"  # The upstream's own value takes precedence.
+    assert response["X-Content-Type-Options"] == "nosniff"
+    assert response["Content-Security-Policy"] == "default-src 'self'"
+    assert response["Strict-Transport-Security"] is None  # HSTS is not sent over plain HTTP (RFC 6797, section 7.2).
+    response, _ = exchange("/users/1/x")
+    assert response["X-Content-Type-Options"] is None
+    response, _ = exchange("/private")
+    assert response.status == 401
+    assert response["X-Content-Type-Options"] == "nosniff"  # Gateway-generated responses also get the headers.
 
 
-def test_path_parameters_and_the_query(ask: Ask) -> None:
-    _, got = ask("/users/a%20b/c/d?q=1&drop=2&id=9&tag=old&drop&x=%zz")
-    assert got is not None
-    assert got["X-User-Id"] == "a%20b"
-    assert got["X-Rest"] == "c/d"
-    assert got.target == "/users/a%20b/c/d?query=1&tag=old&x=%zz&id=a%20b&a=x&y&tag=new&page=1"
-    _, got = ask("/users/7/x?ID=9&Drop=1&page=3")
-    assert got is not None
-    assert got.target == "/users/7/x?ID=9&Drop=1&page=3&id=7&a=x&y&tag=new", "names of parameters have a letter case"
-    _, got = ask("/users/7/x?page=3")
-    assert got is not None
-    assert got.target == "/users/7/x?page=3&id=7&a=x&y&tag=new"
+def test_query_and_header_transforms_can_use_path_parameters(exchange: Exchange) -> None:
+    _, forwarded = exchange("/users/a%20b/c/d?q=1&drop=2&id=9&tag=old&drop&x=%zz")
+    assert forwarded is not None
+    assert forwarded["X-User-Id"] == "a%20b"
+    assert forwarded["X-Rest"] == "c/d"
+    assert forwarded.target == "/users/a%20b/c/d?query=1&tag=old&x=%zz&id=a%20b&a=x&y&tag=new&page=1"
+    _, forwarded = exchange("/users/7/x?ID=9&Drop=1&page=3")
+    assert forwarded is not None
+    assert forwarded.target == "/users/7/x?ID=9&Drop=1&page=3&id=7&a=x&y&tag=new", (
+        "parameter names must be case-sensitive"
+    )
+    _, forwarded = exchange("/users/7/x?page=3")
+    assert forwarded is not None
+    assert forwarded.target == "/users/7/x?page=3&id=7&a=x&y&tag=new"
 
 
-def test_what_is_no_part_of_a_url_is_encoded_wholly(ask: Ask) -> None:
-    _, got = ask("/encoded", X_Raw="50%26a=1&b c")
-    assert got is not None
-    assert got.target == "/encoded?raw=50%2526a%3D1%26b%20c"
+def test_header_value_inserted_into_query_is_percent_encoded(exchange: Exchange) -> None:
+    _, forwarded = exchange("/encoded", X_Raw="50%26a=1&b c")
+    assert forwarded is not None
+    assert forwarded.target == "/encoded?raw=50%2526a%3D1%26b%20c"
 
 
-def test_values_that_are_too_long_make_no_half_lines(ask: Ask, gateway: Gateway) -> None:
+def test_oversized_redirect_location_gives_431_instead_of_truncating(exchange: Exchange, gateway: Gateway) -> None:
     long = "x" * 30_000
-    answer, _ = ask("/long", X_Long=long)
-    assert answer["Location"] == f"/{long}"
-    answer, _ = ask("/longer", X_Long=long)
-    assert answer.status == 431
-    assert answer.problem["status"] == 431
+    response, _ = exchange("/long", X_Long=long)
+    assert response["Location"] == f"/{long}"
+    response, _ = exchange("/longer", X_Long=long)
+    assert response.status == 431
+    assert response.problem["status"] == 431
 
 
-def test_who_asks(ask: Ask) -> None:
-    answer, got = ask("/private", X_API_Key="the-key")
-    assert answer.status == 200
-    assert got is not None
-    assert got["X-Who"] == "alice smith"
-    assert got["X-May"] == "read"
-    assert got["X-API-Key"] is None
+def test_header_transforms_can_use_user_and_claims(exchange: Exchange) -> None:
+    response, forwarded = exchange("/private", X_API_Key="the-key")
+    assert response.status == 200
+    assert forwarded is not None
+    assert forwarded["X-Who"] == "alice smith"
+    assert forwarded["X-May"] == "read"
+    assert forwarded["X-API-Key"] is None
 
 
 # --- CORS -------------------------------------------------------------------------------------------------------------
@@ -229,86 +233,88 @@ def test_who_asks(ask: Ask) -> None:
         ("/open", "null", "*"),
     ],
 )
-def test_origins(ask: Ask, path: str, origin: str, allowed: str | None) -> None:
-    answer, got = ask(path, Origin=origin)
-    assert answer.status == 200
-    assert got is not None
-    assert answer.fields.all("Access-Control-Allow-Origin") == ([allowed] if allowed else [])
-    assert answer.fields.all("Vary") == (["Accept"] if path == "/open" else ["Accept", "Origin"])
-    before, got = ask(path, method="OPTIONS", Origin=origin, Access_Control_Request_Method="GET")
+def test_cors_allows_only_configured_origins(exchange: Exchange, path: str, origin: str, allowed: str | None) -> None:
+    response, forwarded = exchange(path, Origin=origin)
+    assert response.status == 200
+    assert forwarded is not None
+    assert response.fields.all("Access-Control-Allow-Origin") == ([allowed] if allowed else [])
+    assert response.fields.all("Vary") == (["Accept"] if path == "/open" else ["Accept", "Origin"])
+    before, forwarded = exchange(path, method="OPTIONS", Origin=origin, Access_Control_Request_Method="GET")
     assert before.status == 204
-    assert got is None
+    assert forwarded is None
     assert before["Access-Control-Allow-Origin"] == allowed
     assert bool(before["Access-Control-Allow-Methods"]) == bool(allowed)
 
 
-def test_preflights(ask: Ask) -> None:
-    answer, _ = ask(
+def test_cors_preflight_is_handled_by_route_of_requested_method(exchange: Exchange) -> None:
+    response, _ = exchange(
         "/get",
         method="OPTIONS",
         Origin="https://a.pages.test",
         Access_Control_Request_Method="GET",
         Access_Control_Request_Headers="x-c",
     )
-    assert answer["Access-Control-Allow-Methods"] == "GET"
-    assert answer["Access-Control-Allow-Headers"] == "X-A, X-B"
-    assert answer["Access-Control-Max-Age"] == "300"
-    answer, _ = ask(
+    assert response["Access-Control-Allow-Methods"] == "GET"
+    assert response["Access-Control-Allow-Headers"] == "X-A, X-B"
+    assert response["Access-Control-Max-Age"] == "300"
+    response, _ = exchange(
         "/private",
         method="OPTIONS",
         Origin="https://app.test",
         Access_Control_Request_Method="DELETE",
         Access_Control_Request_Headers="authorization,x-c",
     )
-    assert answer.status == 204, "before authentication: a browser sends no credentials with it"
-    assert answer["Access-Control-Allow-Methods"] == "DELETE"
-    assert answer["Access-Control-Allow-Headers"] == "authorization,x-c"
-    assert answer["Access-Control-Allow-Credentials"] == "true"
-    answer, got = ask("/get", method="OPTIONS", Origin="https://a.pages.test", Access_Control_Request_Method="DELETE")
-    assert answer.status == 200, "no route takes DELETE there, so it is the last route's, which leaves CORS alone"
-    assert got is not None
-    answer, got = ask("/get", method="OPTIONS", Origin="https://a.pages.test")
-    assert got is not None, "an OPTIONS that asks for nothing is like any request"
+    assert response.status == 204, "a preflight has no credentials and must skip authentication"
+    assert response["Access-Control-Allow-Methods"] == "DELETE"
+    assert response["Access-Control-Allow-Headers"] == "authorization,x-c"
+    assert response["Access-Control-Allow-Credentials"] == "true"
+    response, forwarded = exchange(
+        "/get", method="OPTIONS", Origin="https://a.pages.test", Access_Control_Request_Method="DELETE"
+    )
+    assert response.status == 200, "DELETE must select the catch-all route, which has no CORS settings"
+    assert forwarded is not None
+    response, forwarded = exchange("/get", method="OPTIONS", Origin="https://a.pages.test")
+    assert forwarded is not None, "an OPTIONS request that is not a preflight must be forwarded"
 
 
-def test_refusals_can_be_read_across_origins(ask: Ask) -> None:
-    answer, _ = ask("/private", Origin="https://app.test")
-    assert answer.status == 401
-    assert answer["Access-Control-Allow-Origin"] == "https://app.test"
-    assert answer["Access-Control-Expose-Headers"] == "X-Total"
-    answer, _ = ask("/", Origin="https://app.test")
-    assert answer["Access-Control-Allow-Origin"] == "*", "other routes keep what their targets say"
+def test_auth_error_has_cors_headers(exchange: Exchange) -> None:
+    response, _ = exchange("/private", Origin="https://app.test")
+    assert response.status == 401
+    assert response["Access-Control-Allow-Origin"] == "https://app.test"
+    assert response["Access-Control-Expose-Headers"] == "X-Total"
+    response, _ = exchange("/", Origin="https://app.test")
+    assert response["Access-Control-Allow-Origin"] == "*", "a route without CORS must keep the upstream's header"
 
 
-# --- answers without an upstream --------------------------------------------------------------------------------------
+# --- Redirects and static responses -----------------------------------------------------------------------------------
 
 
-def test_redirects(ask: Ask) -> None:
-    answer, got = ask("/away/x?a=1&b=2")
-    assert got is None
-    assert (answer.status, answer["Location"]) == (302, "https://api.test:80/away/x?a=1&b=2")
-    answer, _ = ask("/old/n%20m?c=3", method="POST")
-    assert (answer.status, answer["Location"]) == (308, "/new/n%20m?from=old")
+def test_redirect_expands_placeholders_in_location(exchange: Exchange) -> None:
+    response, forwarded = exchange("/away/x?a=1&b=2")
+    assert forwarded is None
+    assert (response.status, response["Location"]) == (302, "https://api.test:80/away/x?a=1&b=2")
+    response, _ = exchange("/old/n%20m?c=3", method="POST")
+    assert (response.status, response["Location"]) == (308, "/new/n%20m?from=old")
 
 
-def test_answers_of_the_settings(ask: Ask, file: Path) -> None:
-    answer, got = ask("/gone")
-    assert got is None
-    assert (answer.status, answer.body) == (410, b"gone for good\n")
-    assert answer["Content-Type"] == "text/plain; charset=utf-8"
-    answer, _ = ask("/json")
-    assert json.loads(answer.body) == {"ok": True}
-    assert answer["Cache-Control"] == "no-store"
-    answer, _ = ask("/file")
-    assert answer.body == file.read_bytes()
-    assert answer["Content-Type"] == "text/html; charset=utf-8"
-    answer, _ = ask("/file", method="HEAD")
-    assert answer["Content-Length"] == str(len(file.read_bytes()))
-    answer, _ = ask("/nothing")
-    assert (answer.status, answer.body, answer["Content-Length"]) == (204, b"", None)
+def test_static_response_serves_text_json_file_or_empty_body(exchange: Exchange, file: Path) -> None:
+    response, forwarded = exchange("/gone")
+    assert forwarded is None
+    assert (response.status, response.body) == (410, b"gone for good\n")
+    assert response["Content-Type"] == "text/plain; charset=utf-8"
+    response, _ = exchange("/json")
+    assert json.loads(response.body) == {"ok": True}
+    assert response["Cache-Control"] == "no-store"
+    response, _ = exchange("/file")
+    assert response.body == file.read_bytes()
+    assert response["Content-Type"] == "text/html; charset=utf-8"
+    response, _ = exchange("/file", method="HEAD")
+    assert response["Content-Length"] == str(len(file.read_bytes()))
+    response, _ = exchange("/nothing")
+    assert (response.status, response.body, response["Content-Length"]) == (204, b"", None)
 
 
-def test_many_answers_on_one_connection(gateway: Gateway) -> None:
+def test_static_responses_can_be_pipelined(gateway: Gateway) -> None:
     with gateway.connect() as wire:
         for _ in range(50):
             wire.send(b"GET /json HTTP/1.1\r\nHost: a\r\n\r\nGET /file HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -317,18 +323,18 @@ def test_many_answers_on_one_connection(gateway: Gateway) -> None:
     assert eventually(lambda: gateway.metrics()["active_requests"] == 0)
 
 
-def test_their_lines_in_the_log(gateway: Gateway, ask: Ask) -> None:
-    ask("/gone")
+def test_static_response_is_logged_without_error(gateway: Gateway, exchange: Exchange) -> None:
+    exchange("/gone")
     line = gateway.access_of("/gone")
     assert line["status"] == 410
     assert not line.get("error")
 
 
-# --- settings ---------------------------------------------------------------------------------------------------------
+# --- Settings ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("route", "said"),
+    ("route", "message"),
     [
         ("path: /", "a route needs one of upstream, split, redirect, respond"),
         ("path: /, upstream: u, respond: x", "respond conflicts with upstream"),
@@ -353,12 +359,12 @@ def test_their_lines_in_the_log(gateway: Gateway, ask: Ask) -> None:
         ("path: /, redirect: /x, rewrite: {host: b}", "rewrite has no effect without an upstream"),
     ],
 )
-def test_settings_that_are_refused(route: str, said: str) -> None:
+def test_invalid_transform_settings_are_rejected(route: str, message: str) -> None:
     loaded = load_settings(text=f"upstreams: {{u: {{targets: ['a:1']}}}}\nroutes:\n  - {{{route}}}\n")
-    assert [said in str(problem) for problem in loaded.problems] == [True], loaded.problems
-    assert str(loaded.problems[0]).startswith("<text>:3:"), "with its line"
+    assert [message in str(problem) for problem in loaded.problems] == [True], loaded.problems
+    assert str(loaded.problems[0]).startswith("<text>:3:"), "the error must include its line"
 
 
-def test_the_control_plane_shows_them(gateway: Gateway) -> None:
+def test_admin_api_lists_static_response_routes(gateway: Gateway) -> None:
     routes: list[dict[str, Any]] = gateway.get("/routes")[1]
     assert next(route for route in routes if route.get("exact") == "/gone")["respond"]["status"] == 410

@@ -1,5 +1,7 @@
-"""Adaptive concurrency: who is held back, who is not, and when a place is free again. How much an upstream can bear under
-load is measured by perf/load/gateway/overload.py."""
+"""Adaptive concurrency limits: load shedding by importance, permit release, and reaction to latency.
+
+perf/load/gateway/overload.py measures the behaviour under real overload.
+"""
 
 import contextlib
 import threading
@@ -28,14 +30,14 @@ routes:
 """
 
 
-class Held:
-    """Answers when it is told to."""
+class BlockingTarget:
+    """An upstream that delays its responses until `released` is set."""
 
     def __init__(self) -> None:
-        self.go = threading.Event()
-        self.inside = 0
-        self.quick = False
-        self.longest = SECONDS
+        self.released = threading.Event()
+        self.in_flight = 0
+        self.immediate = False
+        self.max_delay = SECONDS
         self.upstream = RawUpstream().serve(self._serve)
 
     def _serve(self, wire: Wire) -> None:
@@ -45,33 +47,33 @@ class Held:
                 wire.send(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
                 wire.sock.recv(1)
                 return
-            if not self.quick:
-                self.inside += 1
-                self.go.wait(self.longest)
-                self.inside -= 1
+            if not self.immediate:
+                self.in_flight += 1
+                self.released.wait(self.max_delay)
+                self.in_flight -= 1
             with contextlib.suppress(OSError):
                 wire.send(build_response())
 
 
 @pytest.fixture
-def held() -> Iterator[Held]:
-    made = Held()
-    yield made
-    made.go.set()
-    made.upstream.close()
+def backend() -> Iterator[BlockingTarget]:
+    backend = BlockingTarget()
+    yield backend
+    backend.released.set()
+    backend.upstream.close()
 
 
 @pytest.fixture
-def gateway(start_gateway: Callable[..., Gateway], held: Held) -> Gateway:
-    return start_gateway(SETTINGS.format(address=held.upstream.address))
+def gateway(start_gateway: Callable[..., Gateway], backend: BlockingTarget) -> Gateway:
+    return start_gateway(SETTINGS.format(address=backend.upstream.address))
 
 
-def adaptive(gateway: Gateway, name: str = "four") -> dict[str, int]:
+def adaptive_state(gateway: Gateway, name: str = "four") -> dict[str, int]:
     found: dict[str, int] = next(u for u in gateway.get("/upstreams")[1] if u["name"] == name)["adaptive"]
     return found
 
 
-def test_the_least_important_are_held_back_first(gateway: Gateway, held: Held) -> None:
+def test_least_important_requests_are_shed_first(gateway: Gateway, backend: BlockingTarget) -> None:
     with contextlib.ExitStack() as stack:
 
         def send(path: str) -> Wire:
@@ -79,29 +81,29 @@ def test_the_least_important_are_held_back_first(gateway: Gateway, held: Held) -
             wire.send(get(path))
             return wire
 
-        waiting = [send("/low"), send("/low")]  # 60 % of four
-        eventually(lambda: held.inside == 2)
+        waiting = [send("/low"), send("/low")]  # Low importance may use 60% of the limit of 4.
+        eventually(lambda: backend.in_flight == 2)
         refused = send("/low").read_response()
         assert (refused.status, refused["retry-after"]) == (503, "1")
         assert refused.problem["type"] == "urn:fastcore:problem:overloaded"
         assert gateway.access_of("/low")["error"] == "shed"
-        waiting.append(send("/normal"))  # 85 %
-        eventually(lambda: held.inside == 3)
+        waiting.append(send("/normal"))  # Normal importance may use 85%.
+        eventually(lambda: backend.in_flight == 3)
         assert send("/normal").read_response().status == 503
         waiting.append(send("/high"))
-        eventually(lambda: held.inside == 4)
+        eventually(lambda: backend.in_flight == 4)
         assert send("/high").read_response().status == 503
-        assert adaptive(gateway) == {"limit": 4, "in_flight": 4, "shed": 3}
-        held.go.set()
+        assert adaptive_state(gateway) == {"limit": 4, "in_flight": 4, "shed": 3}
+        backend.released.set()
         assert [wire.read_response().status for wire in waiting] == [200] * 4
-    eventually(lambda: adaptive(gateway)["in_flight"] == 0)
+    eventually(lambda: adaptive_state(gateway)["in_flight"] == 0)
     assert gateway.request(get("/low")).status == 200
-    figures = gateway.metrics()
-    assert (figures['upstream_shed_total{upstream="four"}'], figures['upstream_limit{upstream="four"}']) == (3, 4)
+    metrics = gateway.metrics()
+    assert (metrics['upstream_shed_total{upstream="four"}'], metrics['upstream_limit{upstream="four"}']) == (3, 4)
 
 
 @pytest.mark.parametrize("end", ["client", "timeout", "upstream", "tunnel"])
-def test_every_end_frees_a_place(gateway: Gateway, held: Held, end: str) -> None:
+def test_permit_is_released_however_the_request_ends(gateway: Gateway, backend: BlockingTarget, end: str) -> None:
     with gateway.connect() as wire:
         if end == "tunnel":
             wire.send(get("/high", "Connection: Upgrade", "Upgrade: websocket"))
@@ -110,50 +112,51 @@ def test_every_end_frees_a_place(gateway: Gateway, held: Held, end: str) -> None
             wire.send(get("/short"))
         else:
             wire.send(get("/high"))
-            eventually(lambda: held.inside == 1)
+            eventually(lambda: backend.in_flight == 1)
         if end == "client":
-            wire.reset()  # a FIN alone would be a client that has asked and goes on reading
+            wire.reset()  # A FIN alone would be a half-close from a client that still reads.
         elif end == "timeout":
             assert wire.read_response().status == 504
         elif end == "upstream":
-            for target in held.upstream.wires:
+            for target in backend.upstream.wires:
                 target.close()
             assert wire.read_response().status == 502
-        eventually(lambda: adaptive(gateway)["in_flight"] == 0)
+        eventually(lambda: adaptive_state(gateway)["in_flight"] == 0)
 
 
-def test_the_number_follows_the_latency(gateway: Gateway, held: Held) -> None:
-    """Once quick answers have shown what the upstream is at its best, slow ones bring it down."""
-    held.quick = True
+def test_concurrency_limit_falls_when_latency_rises(gateway: Gateway, backend: BlockingTarget) -> None:
+    """Fast responses first establish the baseline latency."""
+    backend.immediate = True
     stop = threading.Event()
-    answers = [0] * 8
+    responses = [0] * 8
 
-    def ask(place: int) -> None:
+    def send_requests(index: int) -> None:
         with gateway.connect() as wire:
             while not stop.is_set():
                 wire.send(get("/free"))
                 wire.read_response()
-                answers[place] += 1
+                responses[index] += 1
 
-    threads = [threading.Thread(target=ask, args=(place,)) for place in range(8)]
+    threads = [threading.Thread(target=send_requests, args=(index,)) for index in range(8)]
     for thread in threads:
         thread.start()
     try:
-        eventually(lambda: adaptive(gateway, "free")["limit"] == 10)
-        eventually(lambda: sum(answers) > 2000)
-        # Far beyond what eight threads of one interpreter cost each other, and far below what a baseline forgets in.
-        held.longest = 0.2
-        held.quick = False
-        eventually(lambda: adaptive(gateway, "free")["limit"] < 8)
+        eventually(lambda: adaptive_state(gateway, "free")["limit"] == 10)
+        eventually(lambda: sum(responses) > 2000)
+        # This delay is well above the jitter of eight Python threads, and well below the time in which the baseline
+        # adapts.
+        backend.max_delay = 0.2
+        backend.immediate = False
+        eventually(lambda: adaptive_state(gateway, "free")["limit"] < 8)
     finally:
         stop.set()
-        held.quick = True
-        held.go.set()
+        backend.immediate = True
+        backend.released.set()
         for thread in threads:
             thread.join(SECONDS)
 
 
-def test_settings() -> None:
+def test_adaptive_minimum_above_maximum_is_rejected() -> None:
     text = "upstreams: {u: {targets: ['127.0.0.1:1'], adaptive: {minimum: 9, maximum: 3}}}\n"
     (problem,) = load_settings("g.yaml", text=text).problems
     assert "minimum <= initial <= maximum" in str(problem)

@@ -22,15 +22,15 @@ TIMES = 12  # The adaptive limit changes only after ten samples.
 
 
 def serve(wire: Wire) -> None:
-    """Behave as the last segment of the path says."""
+    """Respond with the behaviour that the last path segment names."""
     while True:
         request = wire.read_head()
         action = request.target.rpartition("/")[2]
-        if action == "close":  # as an upstream does when its own timeout for the upload expires
+        if action == "close":  # Simulate an upstream whose own upload timeout expires.
             return
         if action.isdigit():
             wire.send(build_response(b"", "Connection: close", status=f"{action} Error"))
-        elif action == "echo":  # as a redirect does that encodes the URL twice
+        elif action == "echo":  # Simulate a redirect that encodes the URL twice.
             wire.send(build_response(b"", "Location: /" + "%257C" * len(request.target), status="302 Found"))
         elif action == "large":
             wire.send(build_response(b"x" * (8 << 20)))
@@ -201,14 +201,14 @@ PROTECTIONS = """
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
+def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
     """Each behaviour has a route and an upstream of its own name."""
-    first, second, deaf = RawUpstream().serve(serve), RawUpstream().serve(serve), RawUpstream()
-    closing = RawUpstream().serve(lambda wire: None)  # like a TCP proxy whose backend is down
+    first, second, stalled = RawUpstream().serve(serve), RawUpstream().serve(serve), RawUpstream()
+    closing = RawUpstream().serve(lambda wire: None)  # Simulate a TCP proxy whose backend is down.
     upstreams = {
         **{each.__name__: f"[{first.address}, {second.address}]{PROTECTIONS}" for each in CLIENT_FAULTS},
         **{each.__name__: f"[{first.address}]{PROTECTIONS}" for each in UPSTREAM_FAULTS},
-        upload_that_the_upstream_does_not_read.__name__: f"[{deaf.address}]{PROTECTIONS}",
+        upload_that_the_upstream_does_not_read.__name__: f"[{stalled.address}]{PROTECTIONS}",
         wait_for_upstream_that_closes.__name__: f"[{closing.address}]{PROTECTIONS}",
         "shadow": f"[{first.address}]{PROTECTIONS}",
         "plain": f"[{first.address}]",
@@ -218,7 +218,7 @@ def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
         },
     }
     timed = [each.__name__ for each in (*WAITING_FOR_THE_DEADLINE, *UPSTREAM_FAULTS)]
-    yield one_gateway(
+    yield start_shared_gateway(
         "upstreams:\n"
         + "".join(f"  {name}:\n    targets: {rest}\n" for name, rest in upstreams.items())
         + "routes:\n  - {path: /mirrored, upstream: plain, mirror: shadow}\n"
@@ -228,7 +228,7 @@ def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
             for name in upstreams
         )
     )
-    for upstream in (first, second, deaf, closing):
+    for upstream in (first, second, stalled, closing):
         upstream.close()
 
 
@@ -289,17 +289,17 @@ def test_stalled_upload_does_not_hold_the_trial_of_a_half_open_breaker(gateway: 
     assert view() == "closed", "a complete upload is a trial"
 
 
-def serve_http2(asked: ReceivedRequest) -> None:
+def serve_http2(request: ReceivedRequest) -> None:
     """Respond with the frame and error code that the path names, as in /reset/2."""
-    _, action, code = str(asked[":path"]).split("/")
+    _, action, code = str(request[":path"]).split("/")
     if action == "reset":
-        asked.reset(int(code))
+        request.reset(int(code))
     elif action == "goaway":
-        asked.session.h2.close_connection(int(code))
-        asked.session.flush()
-        asked.session.wire.sock.shutdown(socket.SHUT_WR)
+        request.session.h2.close_connection(int(code))
+        request.session.flush()
+        request.session.wire.sock.shutdown(socket.SHUT_WR)
     else:
-        asked.respond()
+        request.respond()
 
 
 def test_rejection_by_an_http2_upstream_does_not_open_the_breaker(start_gateway: Callable[..., Gateway]) -> None:

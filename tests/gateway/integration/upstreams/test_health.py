@@ -1,4 +1,4 @@
-"""Upstreams that fail in parts, in front of a gateway of two workers that must agree about them."""
+"""Health checks, outlier ejection, circuit breakers and retry budgets, whose state two workers must share."""
 
 import contextlib
 import http.client
@@ -24,7 +24,11 @@ CHECKS = f"health_check: {{path: {CHECK_PATH}, interval: 100ms, timeout: 100ms, 
 
 
 class Target:
-    """An upstream whose answers can be changed: `status` for requests, `check` for health checks; `hold`: no answer."""
+    """A target whose behaviour a test can change.
+
+    `status` is the status for requests and `check` the status for health checks. `hold` withholds responses. `stale`
+    closes the connection at the next request.
+    """
 
     def __init__(self, make: Make, port: int = 0):
         self.status = self.check = "200 OK"
@@ -58,14 +62,14 @@ class Target:
 
 @pytest.fixture
 def targets(make_upstream: Make) -> Any:
-    made: list[Target] = []
+    group: list[Target] = []
 
     def make(n: int) -> list[Target]:
-        made.extend(Target(make_upstream) for _ in range(n))
-        return made[-n:]
+        group.extend(Target(make_upstream) for _ in range(n))
+        return group[-n:]
 
     yield make
-    for target in made:
+    for target in group:
         target.released.set()
 
 
@@ -77,8 +81,8 @@ def settings(targets: list[Target], more: str, route: str = "") -> str:
     )
 
 
-def views(gateway: Gateway) -> dict[int, dict[str, Any]]:
-    """What each of both workers says about the upstream: two questions on one connection are answered by one worker."""
+def worker_views(gateway: Gateway) -> dict[int, dict[str, Any]]:
+    """Return each worker's view of the upstream, keyed by PID. Requests on one connection reach the same worker."""
     found: dict[int, dict[str, Any]] = {}
 
     def one() -> bool:
@@ -91,64 +95,64 @@ def views(gateway: Gateway) -> dict[int, dict[str, Any]]:
             found[bodies[0]["workers"][0]["pid"]] = bodies[1][0]
         return len(found) == 2
 
-    eventually(one, "both workers answer")
+    eventually(one, "both workers have responded")
     return found
 
 
-def everywhere(gateway: Gateway, check: Callable[[dict[str, Any]], bool], what: str) -> None:
-    eventually(lambda: all(map(check, views(gateway).values())), what)
+def wait_in_all_workers(gateway: Gateway, check: Callable[[dict[str, Any]], bool], description: str) -> None:
+    eventually(lambda: all(map(check, worker_views(gateway).values())), description)
 
 
 def target_of(upstream: dict[str, Any], target: Target) -> dict[str, Any]:
     return next(view for view in upstream["targets"] if view["address"] == target.address)
 
 
-def served(gateway: Gateway, n: int) -> list[int]:
-    """Statuses of n requests, each on a connection of its own, so that both workers get some."""
+def send_requests(gateway: Gateway, n: int) -> list[int]:
+    """Send `n` requests on separate connections, to reach both workers, and return their statuses."""
     return [gateway.request(get()).status for _ in range(n)]
 
 
-def test_target_that_answers_500_is_ejected_and_comes_back(start_gateway: Start, targets: Any) -> None:
-    good, other, bad = made = targets(3)
+def test_target_returning_500_is_ejected_and_later_restored(start_gateway: Start, targets: Any) -> None:
+    good, other, bad = group = targets(3)
     bad.status = "500 No"
-    gateway = start_gateway(settings(made, "outlier: {failures: 4, ejection: 3s}"), workers=2)
+    gateway = start_gateway(settings(group, "outlier: {failures: 4, ejection: 3s}"), workers=2)
     statuses: list[int] = []
-    while not any(target_of(view, bad)["ejected_for"] for view in views(gateway).values()):
-        statuses += served(gateway, 1)
-    assert statuses.count(500) == 4 == len(bad.requests), "counted over both workers, and not one more"
-    assert all(target_of(view, bad)["health"] == "down" for view in views(gateway).values())
-    assert set(served(gateway, 20)) == {200}
+    while not any(target_of(view, bad)["ejected_for"] for view in worker_views(gateway).values()):
+        statuses += send_requests(gateway, 1)
+    assert statuses.count(500) == 4 == len(bad.requests), "failures must be counted across both workers"
+    assert all(target_of(view, bad)["health"] == "down" for view in worker_views(gateway).values())
+    assert set(send_requests(gateway, 20)) == {200}
     assert len(bad.requests) == 4
     assert good.requests and other.requests
     gateway.wait_log(f"upstream u: {bad.address}: ejected for")
     eventually(lambda: gateway.metrics()["endpoint_ejected"] == 1)
     assert gateway.metrics()["endpoint_ejections_total"] == 1
     bad.status = "200 OK"
-    everywhere(gateway, lambda view: target_of(view, bad)["ejected_for"] == 0, "the ejection ends by itself")
-    assert set(served(gateway, 20)) == {200}
+    wait_in_all_workers(gateway, lambda view: target_of(view, bad)["ejected_for"] == 0, "the ejection has expired")
+    assert set(send_requests(gateway, 20)) == {200}
     assert len(bad.requests) > 4
     gateway.wait_log(f"upstream u: {bad.address}: no longer ejected")
 
 
-def test_share_of_failures_ejects(start_gateway: Start, targets: Any) -> None:
-    _, bad = made = targets(2)
+def test_target_is_ejected_by_failure_percentage(start_gateway: Start, targets: Any) -> None:
+    _, bad = group = targets(2)
     more = "outlier: {failures: 0, percent: 40, min_requests: 10, interval: 2s, ejection: 30s}"
-    gateway = start_gateway(settings(made, more), workers=2)
-    while not any(target_of(view, bad)["ejected_for"] for view in views(gateway).values()):
+    gateway = start_gateway(settings(group, more), workers=2)
+    while not any(target_of(view, bad)["ejected_for"] for view in worker_views(gateway).values()):
         bad.status = "200 OK" if len(bad.requests) % 2 else "500 No"
-        served(gateway, 1)
+        send_requests(gateway, 1)
     seen = len(bad.requests)
     assert seen >= 10
-    assert set(served(gateway, 10)) == {200} and len(bad.requests) == seen
+    assert set(send_requests(gateway, 10)) == {200} and len(bad.requests) == seen
 
 
-def test_at_most_a_share_of_the_targets_is_ejected(start_gateway: Start, targets: Any) -> None:
-    made = targets(3)
-    for target in made:
+def test_ejections_are_capped_by_max_percent(start_gateway: Start, targets: Any) -> None:
+    group = targets(3)
+    for target in group:
         target.status = "503 No"
-    gateway = start_gateway(settings(made, "outlier: {failures: 2, ejection: 30s, max_percent: 67}"), workers=2)
-    served(gateway, 30)
-    view = next(iter(views(gateway).values()))
+    gateway = start_gateway(settings(group, "outlier: {failures: 2, ejection: 30s, max_percent: 67}"), workers=2)
+    send_requests(gateway, 30)
+    view = next(iter(worker_views(gateway).values()))
     assert sum(target["ejected_for"] > 0 for target in view["targets"]) == 2
 
 
@@ -157,256 +161,268 @@ def test_breaker_opens_and_recovers_when_the_upstream_is_killed_and_restarted(
 ) -> None:
     (target,) = targets(1)
     gateway = start_gateway(settings([target], "breaker: {failures: 3, open: 2s}"), workers=2)
-    assert served(gateway, 4) == [200] * 4
+    assert send_requests(gateway, 4) == [200] * 4
     target.close()
-    statuses = served(gateway, 10)
-    assert statuses == [502] * 3 + [503] * 7, "it opens within its setting, whichever worker saw the failures"
+    statuses = send_requests(gateway, 10)
+    assert statuses == [502] * 3 + [503] * 7, "the breaker must open after 3 failures across both workers"
     refused = gateway.request(get("/refused"))
     assert refused.problem["type"] == "urn:fastcore:problem:breaker-open"
     assert refused["retry-after"] in ("1", "2")
     assert gateway.access_of("/refused")["error"] == "breaker_open"
-    assert {view["breaker"] for view in views(gateway).values()} == {"open"}
+    assert {view["breaker"] for view in worker_views(gateway).values()} == {"open"}
     gateway.wait_log("upstream u: breaker opened")
     eventually(lambda: gateway.metrics()["upstream_breaker_open"] == 1)
     assert gateway.metrics()["upstream_breaker_rejections_total"] == 8
-    again = Target(make_upstream, port=target.raw.port)
-    eventually(lambda: gateway.request(get()).status == 200, "it recovers by itself")
-    assert set(served(gateway, 10)) == {200}
-    assert len(again.requests) == 11
-    assert {view["breaker"] for view in views(gateway).values()} == {"closed"}
+    restarted = Target(make_upstream, port=target.raw.port)
+    eventually(lambda: gateway.request(get()).status == 200, "the breaker has recovered")
+    assert set(send_requests(gateway, 10)) == {200}
+    assert len(restarted.requests) == 11
+    assert {view["breaker"] for view in worker_views(gateway).values()} == {"closed"}
     gateway.wait_log("upstream u: breaker closed")
 
 
-def test_breaker_opens_by_rate(start_gateway: Start, targets: Any) -> None:
+def test_breaker_opens_by_failure_percentage(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
     more = "breaker: {failures: 0, percent: 50, min_requests: 10, window: 1m, open: 1m}"
     gateway = start_gateway(settings([target], more), workers=2)
-    assert served(gateway, 5) == [200] * 5
+    assert send_requests(gateway, 5) == [200] * 5
     target.status = "500 No"
-    assert served(gateway, 8) == [500] * 5 + [503] * 3
+    assert send_requests(gateway, 8) == [500] * 5 + [503] * 3
 
 
-def test_target_breaker_leaves_the_others_in_use(start_gateway: Start, targets: Any) -> None:
-    good, bad = made = targets(2)
+def test_target_breaker_leaves_other_targets_in_use(start_gateway: Start, targets: Any) -> None:
+    good, bad = group = targets(2)
     bad.status = "500 No"
-    gateway = start_gateway(settings(made, "target_breaker: {failures: 2, open: 1m}"), workers=2)
-    assert served(gateway, 20).count(500) == 2
-    assert {target_of(view, bad)["breaker"] for view in views(gateway).values()} == {"open"}
-    assert {target_of(view, good)["breaker"] for view in views(gateway).values()} == {"closed"}
+    gateway = start_gateway(settings(group, "target_breaker: {failures: 2, open: 1m}"), workers=2)
+    assert send_requests(gateway, 20).count(500) == 2
+    assert {target_of(view, bad)["breaker"] for view in worker_views(gateway).values()} == {"open"}
+    assert {target_of(view, good)["breaker"] for view in worker_views(gateway).values()} == {"closed"}
     good.status = "500 No"
-    assert served(gateway, 5) == [500, 500, 503, 503, 503], "both are open now"
+    assert send_requests(gateway, 5) == [500, 500, 503, 503, 503], "both breakers must be open"
 
 
 @pytest.mark.full
-def test_trial_whose_worker_was_killed_expires(start_gateway: Start, targets: Any) -> None:
+def test_half_open_trial_expires_after_its_worker_is_killed(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
     more = "breaker: {failures: 1, open: 300ms, half_open_requests: 1, half_open_timeout: 2s}"
     gateway = start_gateway(settings([target], more), workers=2)
     target.status = "500 No"
-    assert served(gateway, 1) == [500]
+    assert send_requests(gateway, 1) == [500]
     target.hold = True
-    eventually(lambda: next(iter(views(gateway).values()))["breaker"] == "half_open")
-    workers = views(gateway).keys()
+    eventually(lambda: next(iter(worker_views(gateway).values()))["breaker"] == "half_open")
+    workers = worker_views(gateway).keys()
     with gateway.connect() as client:
         client.send(get())
         eventually(lambda: len(target.requests) == 2, "the trial has reached the target")
-        assert gateway.request(get()).status == 503, "there is one trial only"
+        assert gateway.request(get()).status == 503, "only one trial request must be allowed"
         for pid in workers:
             os.kill(pid, signal.SIGKILL)
         client.ended()
     target.hold, target.status = False, "200 OK"
-    eventually(lambda: not (views(gateway).keys() & workers), "new workers")
+    eventually(lambda: not (worker_views(gateway).keys() & workers), "new workers")
     statuses: list[int] = []
     eventually(lambda: statuses.append(gateway.request(get()).status) or statuses[-1] == 200, "another trial")
     assert set(statuses[:-1]) <= {503}
-    assert {view["breaker"] for view in views(gateway).values()} == {"closed"}
+    assert {view["breaker"] for view in worker_views(gateway).values()} == {"closed"}
 
 
-def test_client_that_leaves_gives_the_trial_back(start_gateway: Start, targets: Any) -> None:
+def test_client_disconnect_releases_half_open_trial(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
     more = "breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}\n    target_breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
     gateway = start_gateway(settings([target], more), workers=2)
     target.status = "500 No"
-    assert served(gateway, 1) == [500]
+    assert send_requests(gateway, 1) == [500]
     target.hold = True
-    eventually(lambda: next(iter(views(gateway).values()))["breaker"] == "half_open")
+    eventually(lambda: next(iter(worker_views(gateway).values()))["breaker"] == "half_open")
     with gateway.connect() as client:
         client.send(get())
         eventually(lambda: len(target.requests) == 2, "the trial has reached the target")
-        assert gateway.request(get()).status == 503, "there is one trial only"
+        assert gateway.request(get()).status == 503, "only one trial request must be allowed"
         client.reset()
     target.hold, target.status = False, "200 OK"
     eventually(lambda: gateway.request(get()).status == 200, "another trial")
 
 
 @pytest.mark.full
-def test_trial_on_a_connection_that_went_stale(start_gateway: Start, targets: Any) -> None:
-    """Its repetition on a fresh connection is the same trial, not a second one."""
+def test_half_open_trial_is_retried_after_stale_connection(start_gateway: Start, targets: Any) -> None:
+    """The retry on a new connection counts as the same trial."""
     (target,) = targets(1)
     more = "retries: {attempts: 1}\n    breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
     gateway = start_gateway(settings([target], more))
     target.status = "500 No"
-    assert served(gateway, 1) == [500]
+    assert send_requests(gateway, 1) == [500]
     target.status = "200 OK"
     target.stale = True
     eventually(lambda: gateway.get("/upstreams")[1][0]["breaker"] == "half_open")
-    assert served(gateway, 2) == [200, 200]
+    assert send_requests(gateway, 2) == [200, 200]
     assert gateway.metrics()["upstream_stale_retries_total"] == 1
 
 
 @pytest.mark.full
-def test_states_survive_a_reload(start_gateway: Start, targets: Any) -> None:
-    _, bad = made = targets(2)
+def test_ejections_and_health_checks_survive_reload(start_gateway: Start, targets: Any) -> None:
+    _, bad = group = targets(2)
     more = CHECKS + "\n    outlier: {failures: 1, ejection: 10m}\n    breaker: {failures: 0, percent: 100}"
-    gateway = start_gateway(settings(made, more), workers=2)
+    gateway = start_gateway(settings(group, more), workers=2)
     bad.status = "500 No"
-    assert served(gateway, 4).count(500) == 1
-    workers = views(gateway).keys()
+    assert send_requests(gateway, 4).count(500) == 1
+    workers = worker_views(gateway).keys()
     gateway.process.send_signal(signal.SIGHUP)
-    eventually(lambda: not (views(gateway).keys() & workers), "new workers alone")
-    assert set(served(gateway, 10)) == {200}
-    assert all(target_of(view, bad)["ejected_for"] > 500 for view in views(gateway).values())
-    everywhere(gateway, lambda view: view["checker_pid"] not in (0, *workers), "one of the new ones makes the checks")
+    eventually(lambda: not (worker_views(gateway).keys() & workers), "only new workers are running")
+    assert set(send_requests(gateway, 10)) == {200}
+    assert all(target_of(view, bad)["ejected_for"] > 500 for view in worker_views(gateway).values())
+    wait_in_all_workers(
+        gateway, lambda view: view["checker_pid"] not in (0, *workers), "a new worker runs the health checks"
+    )
     checks = bad.checks
     eventually(lambda: bad.checks > checks)
 
 
 @pytest.mark.full
-def test_answer_is_passed_on_when_nobody_else_may_be_tried(start_gateway: Start, targets: Any) -> None:
-    first, second = made = targets(2)
+def test_upstream_error_is_forwarded_when_breaker_prevents_retry(start_gateway: Start, targets: Any) -> None:
+    first, second = group = targets(2)
     first.status = second.status = "503 No"
     more = "retries: {attempts: 1, on: [503]}\n    target_breaker: {failures: 3, open: 1m}"
-    gateway = start_gateway(settings(made, more), workers=2)
-    assert served(gateway, 3) == [503] * 3
+    gateway = start_gateway(settings(group, more), workers=2)
+    assert send_requests(gateway, 3) == [503] * 3
     assert len(first.requests) == len(second.requests) == 3
     first.status = "200 OK"
-    assert served(gateway, 1) == [503], "both breakers are open"
+    assert send_requests(gateway, 1) == [503], "both breakers are open"
     more = "retries: {attempts: 1, on: [503]}\n    breaker: {failures: 1, open: 1m}"
     second.status = "503 Mine"
     gateway = start_gateway(settings([second, first], more))
-    answers = [gateway.request(get()) for _ in range(3)]
-    assert {got.status for got in answers} <= {200, 503}
-    refused = next(got for got in answers if got.status == 503)
-    assert refused.start == "HTTP/1.1 503 Mine", "the target's own answer, for the breaker lets no second try through"
+    responses = [gateway.request(get()) for _ in range(3)]
+    assert {response.status for response in responses} <= {200, 503}
+    refused = next(response for response in responses if response.status == 503)
+    assert refused.start == "HTTP/1.1 503 Mine", "the client must get the target's own response"
 
 
 @pytest.mark.full
-def test_slow_target_of_three(start_gateway: Start, targets: Any) -> None:
-    *_, slow = made = targets(3)
+def test_hanging_target_is_retried_elsewhere_and_ejected(start_gateway: Start, targets: Any) -> None:
+    *_, slow = group = targets(3)
     slow.hold = True
     more = "{retries: {attempts: 2, on: [reset, timeout], per_try_timeout: 700ms}, outlier: {failures: 3, ejection: 1m}"
     more = more.removeprefix("{").replace(", outlier", "\n    outlier")
-    gateway = start_gateway(settings(made, more), workers=2)
-    assert set(served(gateway, 40)) == {200}, "no client sees the slow one"
+    gateway = start_gateway(settings(group, more), workers=2)
+    assert set(send_requests(gateway, 40)) == {200}, "retries must hide the slow target"
     assert len(slow.requests) == 3
-    assert all(target_of(view, slow)["ejected_for"] for view in views(gateway).values())
+    assert all(target_of(view, slow)["ejected_for"] for view in worker_views(gateway).values())
 
 
-def test_check_takes_a_target_out_before_a_client_sees_it(start_gateway: Start, targets: Any) -> None:
-    good, bad = made = targets(2)
+def test_failed_health_check_removes_target_until_it_recovers(start_gateway: Start, targets: Any) -> None:
+    good, bad = group = targets(2)
     # The timeout must not exceed the interval, and must outlast a pause of this process, which runs the targets.
     checks = f"health_check: {{path: {CHECK_PATH}, interval: 700ms, timeout: 700ms, healthy: 1, unhealthy: 2}}"
-    gateway = start_gateway(settings(made, checks), workers=2)
-    assert all(target_of(view, bad)["check"] == "healthy" for view in views(gateway).values()), "ready means looked at"
+    gateway = start_gateway(settings(group, checks), workers=2)
+    assert all(target_of(view, bad)["check"] == "healthy" for view in worker_views(gateway).values()), (
+        "targets must be checked before the gateway is ready"
+    )
     bad.check, bad.status = "503 No", "500 No"
-    everywhere(gateway, lambda view: target_of(view, bad)["check"] == "unhealthy", "both workers know")
-    assert set(served(gateway, 20)) == {200}
+    wait_in_all_workers(
+        gateway, lambda view: target_of(view, bad)["check"] == "unhealthy", "both workers see the target as unhealthy"
+    )
+    assert set(send_requests(gateway, 20)) == {200}
     assert not bad.requests
     gateway.wait_log(f"upstream u: {bad.address} is unhealthy: status 503")
     eventually(lambda: gateway.metrics()["endpoint_unhealthy"] == 1)
-    figures = gateway.metrics()
-    assert figures[f'health_checks_total{{endpoint="{bad.address}",result="failed",upstream="u"}}'] >= 2
+    metrics = gateway.metrics()
+    assert metrics[f'health_checks_total{{endpoint="{bad.address}",result="failed",upstream="u"}}'] >= 2
     bad.check = bad.status = "200 OK"
-    everywhere(gateway, lambda view: target_of(view, bad)["check"] == "healthy", "it is back")
-    assert set(served(gateway, 20)) == {200}
+    wait_in_all_workers(gateway, lambda view: target_of(view, bad)["check"] == "healthy", "the target is healthy again")
+    assert set(send_requests(gateway, 20)) == {200}
     assert bad.requests and good.requests
     gateway.wait_log(f"upstream u: {bad.address} is healthy again")
 
 
-def test_tcp_check(start_gateway: Start, targets: Any) -> None:
-    _, gone = made = targets(2)
+def test_tcp_health_check_detects_closed_port(start_gateway: Start, targets: Any) -> None:
+    _, closed = group = targets(2)
     more = "health_check: {type: tcp, interval: 100ms, timeout: 100ms, unhealthy: 1}"
-    gateway = start_gateway(settings(made, more), workers=2)
-    gone.close()
-    everywhere(gateway, lambda view: target_of(view, gone)["check"] == "unhealthy", "nobody listens there")
-    assert set(served(gateway, 10)) == {200}
+    gateway = start_gateway(settings(group, more), workers=2)
+    closed.close()
+    wait_in_all_workers(
+        gateway, lambda view: target_of(view, closed)["check"] == "unhealthy", "the target is unhealthy"
+    )
+    assert set(send_requests(gateway, 10)) == {200}
 
 
 @pytest.mark.full
-def test_worker_killed_while_it_leads_the_checks(start_gateway: Start, targets: Any) -> None:
-    _, bad = made = targets(2)
-    gateway = start_gateway(settings(made, CHECKS), workers=2)
-    leader = next(iter(views(gateway).values()))["checker_pid"]
-    assert leader in views(gateway)
+def test_another_worker_takes_over_health_checks_after_kill(start_gateway: Start, targets: Any) -> None:
+    _, bad = group = targets(2)
+    gateway = start_gateway(settings(group, CHECKS), workers=2)
+    leader = next(iter(worker_views(gateway).values()))["checker_pid"]
+    assert leader in worker_views(gateway)
     os.kill(leader, signal.SIGKILL)
     bad.check = "503 No"
-    everywhere(gateway, lambda view: view["checker_pid"] not in (0, leader), "another leads")
-    everywhere(gateway, lambda view: target_of(view, bad)["check"] == "unhealthy", "and makes the checks")
-    assert set(served(gateway, 10)) == {200} and not bad.requests
+    wait_in_all_workers(
+        gateway, lambda view: view["checker_pid"] not in (0, leader), "another worker runs the health checks"
+    )
+    wait_in_all_workers(gateway, lambda view: target_of(view, bad)["check"] == "unhealthy", "the target is unhealthy")
+    assert set(send_requests(gateway, 10)) == {200} and not bad.requests
 
 
 @pytest.mark.full
-def test_all_targets_unhealthy(start_gateway: Start, targets: Any) -> None:
-    made = targets(2)
-    for target in made:
+def test_all_targets_unhealthy_gives_503_only_if_panic_mode_is_off(start_gateway: Start, targets: Any) -> None:
+    group = targets(2)
+    for target in group:
         target.check = "503 No"
-    panicking = start_gateway(settings(made, CHECKS), workers=2)
-    assert set(served(panicking, 10)) == {200}, "too few are well: all are used"
-    steady = start_gateway(settings(made, CHECKS + "\n    panic_percent: 0"), workers=2)
+    panicking = start_gateway(settings(group, CHECKS), workers=2)
+    assert set(send_requests(panicking, 10)) == {200}, "panic mode must use all targets"
+    steady = start_gateway(settings(group, CHECKS + "\n    panic_percent: 0"), workers=2)
     refused = steady.request(get())
     assert refused.status == 503
     assert refused["retry-after"] == "1"
     assert steady.access_of("/")["error"] == "no_healthy_target"
 
 
-def test_retry_by_status_and_method(start_gateway: Start, targets: Any) -> None:
-    good, bad = made = targets(2)
+def test_retry_on_status_skips_post_unless_allowed_and_bodiless(start_gateway: Start, targets: Any) -> None:
+    good, bad = group = targets(2)
     bad.status = "503 No"
     more = "retries: {attempts: 1, on: [reset, 503]}"
-    gateway = start_gateway(settings(made, more), workers=2)
-    assert set(served(gateway, 10)) == {200}
+    gateway = start_gateway(settings(group, more), workers=2)
+    assert set(send_requests(gateway, 10)) == {200}
     assert bad.requests and len(good.requests) == 10
     post = get(method="POST")
     statuses = [gateway.request(post, "POST").status for _ in range(10)]
-    assert set(statuses) == {200, 503}, "a POST is sent once"
-    willing = start_gateway(settings(made, more, ", retry_any_method: true"), workers=2)
-    assert {willing.request(post, "POST").status for _ in range(10)} == {200}
+    assert set(statuses) == {200, 503}, "a POST must not be retried"
+    retrying = start_gateway(settings(group, more, ", retry_any_method: true"), workers=2)
+    assert {retrying.request(post, "POST").status for _ in range(10)} == {200}
     body = b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: 2\r\n\r\nhi"
-    assert {willing.request(body, "POST").status for _ in range(10)} == {200, 503}, "a body that was given away is gone"
+    assert {retrying.request(body, "POST").status for _ in range(10)} == {200, 503}, (
+        "a request whose body was sent must not be retried"
+    )
 
 
-def test_retry_budget_holds(start_gateway: Start, targets: Any) -> None:
-    made = targets(3)
-    for target in made:
+def test_retry_budget_limits_retries_across_workers(start_gateway: Start, targets: Any) -> None:
+    group = targets(3)
+    for target in group:
         target.status = "503 No"
     more = "retries: {attempts: 2, on: [503], budget: {percent: 20, per_second: 0}}"
-    gateway = start_gateway(settings(made, more), workers=2)
-    assert set(served(gateway, 200)) == {503}
-    received = sum(len(target.requests) for target in made)
-    assert received == 240, "200 requests and 20 % of them again, over both workers together"
-    figures = eventually(lambda: (found := gateway.metrics())["upstream_retries_total"] == 40 and found)
-    assert figures["upstream_retry_budget_exhausted_total"] > 0
+    gateway = start_gateway(settings(group, more), workers=2)
+    assert set(send_requests(gateway, 200)) == {503}
+    received = sum(len(target.requests) for target in group)
+    assert received == 240, "200 requests must allow 40 retries across both workers"
+    metrics = eventually(lambda: (found := gateway.metrics())["upstream_retries_total"] == 40 and found)
+    assert metrics["upstream_retry_budget_exhausted_total"] > 0
 
 
 def test_without_a_budget_every_attempt_is_made(start_gateway: Start, targets: Any) -> None:
-    made = targets(3)
-    for target in made:
+    group = targets(3)
+    for target in group:
         target.status = "503 No"
-    gateway = start_gateway(settings(made, "retries: {attempts: 2, on: [503]}"))
-    assert set(served(gateway, 10)) == {503}
-    assert [len(target.requests) for target in made] == [10] * 3
+    gateway = start_gateway(settings(group, "retries: {attempts: 2, on: [503]}"))
+    assert set(send_requests(gateway, 10)) == {503}
+    assert [len(target.requests) for target in group] == [10] * 3
 
 
 @pytest.mark.full
-def test_slow_start(start_gateway: Start, targets: Any) -> None:
-    _, back = made = targets(2)
-    back.status = "500 No"
-    gateway = start_gateway(settings(made, "slow_start: 10m\n    outlier: {failures: 2, ejection: 100ms}"), workers=2)
-    while not any(target_of(view, back)["ejected_for"] for view in views(gateway).values()):
-        served(gateway, 1)
-    back.status = "200 OK"
-    everywhere(gateway, lambda view: target_of(view, back)["ejected_for"] == 0, "it is back")
-    before = len(back.requests)
-    assert set(served(gateway, 300)) == {200}
-    came = len(back.requests) - before
-    assert 2 <= came <= 60, "about a tenth of its share, where it had half"
+def test_slow_start_reduces_traffic_to_restored_target(start_gateway: Start, targets: Any) -> None:
+    _, restored = group = targets(2)
+    restored.status = "500 No"
+    gateway = start_gateway(settings(group, "slow_start: 10m\n    outlier: {failures: 2, ejection: 100ms}"), workers=2)
+    while not any(target_of(view, restored)["ejected_for"] for view in worker_views(gateway).values()):
+        send_requests(gateway, 1)
+    restored.status = "200 OK"
+    wait_in_all_workers(gateway, lambda view: target_of(view, restored)["ejected_for"] == 0, "the ejection has expired")
+    before = len(restored.requests)
+    assert set(send_requests(gateway, 300)) == {200}
+    received = len(restored.requests) - before
+    assert 2 <= received <= 60, "the target must get about a tenth of its normal 150 requests"

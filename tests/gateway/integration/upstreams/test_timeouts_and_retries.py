@@ -1,7 +1,7 @@
-"""Slow clients, slow targets, dead targets: who is waited for, how long, and who is asked instead.
+"""Client and upstream timeouts, retries, connection pooling and load balancing.
 
-Only tests that wait for a deadline use the gateway with short ones, so that no other test has to race against them.
-Each group of tests has upstreams of its own, so that none disturbs another's pool.
+Only tests that wait for a timeout use the gateway with short timeouts, so that other tests do not race against them.
+Each group of tests has its own upstreams, and therefore its own connection pools.
 """
 
 import collections
@@ -69,12 +69,12 @@ def post(path: str, length: int) -> bytes:
 
 @pytest.fixture(scope="module")
 def targets() -> Iterator[dict[str, RawUpstream]]:
-    made = {name: RawUpstream() for name in ("one", "pool", "live", "left", "right", "narrow", "a", "b", "c")}
-    made["hole"] = RawUpstream(backlog=0)
+    upstreams = {name: RawUpstream() for name in ("one", "pool", "live", "left", "right", "narrow", "a", "b", "c")}
+    upstreams["hole"] = RawUpstream(backlog=0)
     for name in ("a", "b", "c"):
-        made[name].serve(_named(name.encode()))
-    yield made
-    for upstream in made.values():
+        upstreams[name].serve(_named(name.encode()))
+    yield upstreams
+    for upstream in upstreams.values():
         upstream.close()
 
 
@@ -89,7 +89,7 @@ def _named(name: bytes) -> Callable[[Wire], None]:
 
 @pytest.fixture(scope="module")
 def full_backlog(targets: dict[str, RawUpstream]) -> Iterator[None]:
-    """Connections nobody accepts, until the kernel ignores further ones: connecting there hangs."""
+    """Fill the listen backlog of the "hole" target, so that further connection attempts hang."""
     with contextlib.ExitStack() as held:
         for _ in range(4):
             sock = held.enter_context(socket.socket())
@@ -105,13 +105,13 @@ def settings(targets: dict[str, RawUpstream], full_backlog: None) -> str:
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], settings: str) -> Gateway:
-    return one_gateway("timeouts: {connect: 1m}" + settings)
+def gateway(start_shared_gateway: Callable[..., Gateway], settings: str) -> Gateway:
+    return start_shared_gateway("timeouts: {connect: 1m}" + settings)
 
 
 @pytest.fixture(scope="module")
-def hasty(one_gateway: Callable[..., Gateway], settings: str) -> Gateway:
-    return one_gateway(SHORT_TIMEOUTS + settings)
+def short_gateway(start_shared_gateway: Callable[..., Gateway], settings: str) -> Gateway:
+    return start_shared_gateway(SHORT_TIMEOUTS + settings)
 
 
 def connect_and_send(gateway: Gateway, data: bytes, receive_buffer: int = 0) -> Wire:
@@ -137,7 +137,7 @@ def client(gateway: Gateway) -> Iterator[Wire]:
 
 
 @contextlib.contextmanager
-def taking(at_least: float, at_most: float = 3.0) -> Iterator[None]:
+def assert_duration(at_least: float, at_most: float = 3.0) -> Iterator[None]:
     """Check how long the block takes. The step that starts the gateway's timer must be inside the block."""
     began = time.monotonic()
     yield
@@ -145,23 +145,23 @@ def taking(at_least: float, at_most: float = 3.0) -> Iterator[None]:
     assert at_least - 0.02 <= took <= at_least + at_most, took
 
 
-# --- clients ---
+# --- Clients ----------------------------------------------------------------------------------------------------------
 
 
-def test_silent_client_is_closed_without_a_word(hasty: Gateway) -> None:
-    with taking(HEADER), hasty.connect() as client:
+def test_client_that_sends_nothing_is_closed_without_response(short_gateway: Gateway) -> None:
+    with assert_duration(HEADER), short_gateway.connect() as client:
         assert client.ended()
 
 
-def test_idle_client_is_closed(hasty: Gateway) -> None:
-    with taking(IDLE), connect_and_send(hasty, get("/weighted")) as client:
+def test_idle_client_is_closed(short_gateway: Gateway) -> None:
+    with assert_duration(IDLE), connect_and_send(short_gateway, get("/weighted")) as client:
         client.read_response()
         assert client.ended()
 
 
 @pytest.mark.parametrize("drip", [False, True])
-def test_slow_header(hasty: Gateway, drip: bool) -> None:
-    with taking(HEADER), connect_and_send(hasty, b"GET /one HTTP/1.1\r\nX: ") as client:
+def test_incomplete_request_head_gets_408(short_gateway: Gateway, drip: bool) -> None:
+    with assert_duration(HEADER), connect_and_send(short_gateway, b"GET /one HTTP/1.1\r\nX: ") as client:
         stop = threading.Event()
 
         def feed() -> None:
@@ -171,35 +171,37 @@ def test_slow_header(hasty: Gateway, drip: bool) -> None:
 
         feeder = threading.Thread(target=feed)
         feeder.start()
-        got = client.read_response()
+        response = client.read_response()
         stop.set()
         feeder.join(SECONDS)
-    assert (got.status, got["connection"]) == (408, "close")
-    while hasty.next_access().get("error") != "header_timeout":  # Skip the lines of earlier tests.
+    assert (response.status, response["connection"]) == (408, "close")
+    while short_gateway.next_access().get("error") != "header_timeout":  # Skip the lines of earlier tests.
         pass
 
 
 @pytest.mark.parametrize(
     "head", [post("/one/b", 100), b"POST /one/b HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab"]
 )
-def test_body_that_stops(hasty: Gateway, targets: dict[str, RawUpstream], head: bytes) -> None:
-    with taking(BODY), connect_and_send(hasty, head) as client:
-        got = client.read_response()
+def test_stalled_request_body_gets_408(short_gateway: Gateway, targets: dict[str, RawUpstream], head: bytes) -> None:
+    with assert_duration(BODY), connect_and_send(short_gateway, head) as client:
+        response = client.read_response()
     with targets["one"].accept() as target:
-        assert got.status == 408
+        assert response.status == 408
         with pytest.raises(EndOfStreamError):
             target.read_request()
-    line = hasty.access_of("/one/b")
+    line = short_gateway.access_of("/one/b")
     assert (line["status"], line["error"]) == (408, "body_timeout")
 
 
-def test_client_that_half_closes_in_its_header(client: Wire) -> None:
+def test_half_close_inside_request_head_closes_connection(client: Wire) -> None:
     client.send(b"GET /one HTTP/1.1\r\n")
     client.finish()
     assert client.ended()
 
 
-def test_client_that_half_closes_in_its_body(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+def test_half_close_inside_request_body_aborts_and_logs_499(
+    client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]
+) -> None:
     client.send(post("/one/half", 10) + b"123")
     with targets["one"].accept() as target:
         target.read_head()
@@ -210,7 +212,7 @@ def test_client_that_half_closes_in_its_body(client: Wire, gateway: Gateway, tar
     assert (line["status"], line["error"]) == (499, "client_closed")
 
 
-def test_client_that_half_closes_behind_its_request_is_answered(client: Wire, targets: dict[str, RawUpstream]) -> None:
+def test_half_close_after_complete_request_still_gets_response(client: Wire, targets: dict[str, RawUpstream]) -> None:
     client.send(get("/one"))
     client.finish()
     with targets["one"].accept() as target:
@@ -220,7 +222,9 @@ def test_client_that_half_closes_behind_its_request_is_answered(client: Wire, ta
     assert client.ended()
 
 
-def test_client_that_resets_ends_the_exchange(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+def test_client_reset_closes_upstream_connection_and_logs_499(
+    client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]
+) -> None:
     client.send(get("/one/reset"))
     with targets["one"].accept() as target:
         target.read_head()
@@ -230,45 +234,49 @@ def test_client_that_resets_ends_the_exchange(client: Wire, gateway: Gateway, ta
     assert (line["status"], line["error"]) == (499, "client_closed")
 
 
-def test_client_that_never_reads(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
-    long = build_response(b"x" * 100_000_000)  # before the gateway waits for it
-    with connect_and_send(hasty, get("/one/unread"), receive_buffer=4096):
+def test_client_that_never_reads_hits_write_timeout(short_gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+    long = build_response(b"x" * 100_000_000)  # Build the response before any timeout starts.
+    with connect_and_send(short_gateway, get("/one/unread"), receive_buffer=4096):
         target = targets["one"].accept()
         target.read_head()
-        with taking(WRITE), contextlib.suppress(OSError):
+        with assert_duration(WRITE), contextlib.suppress(OSError):
             target.send(long)
         target.close()
-        line = hasty.access_of("/one/unread")
+        line = short_gateway.access_of("/one/unread")
         assert (line["status"], line["error"]) == (200, "write_timeout")
 
 
-# --- targets ---
+# --- Targets ----------------------------------------------------------------------------------------------------------
 
 
-def test_first_byte(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
-    with taking(FIRST), connect_and_send(hasty, get("/one/mute")) as client, targets["one"].accept() as target:
-        got = client.read_response()
+def test_first_byte_timeout_gives_504(short_gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+    with (
+        assert_duration(FIRST),
+        connect_and_send(short_gateway, get("/one/mute")) as client,
+        targets["one"].accept() as target,
+    ):
+        response = client.read_response()
         assert target.read_request().start == "GET /one/mute HTTP/1.1"
         assert target.ended()
-    assert got.status == 504
-    assert got.problem["type"].endswith("response-timeout")
-    assert got["connection"] is None, "it is not the client's fault"
-    assert hasty.access_of("/one/mute")["error"] == "first_byte_timeout"
+    assert response.status == 504
+    assert response.problem["type"].endswith("response-timeout")
+    assert response["connection"] is None, "the client connection must stay open"
+    assert short_gateway.access_of("/one/mute")["error"] == "first_byte_timeout"
 
 
-def test_between_bytes(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
-    with connect_and_send(hasty, get("/one/pause")) as client, targets["one"].accept() as target:
+def test_between_bytes_timeout_aborts_response(short_gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+    with connect_and_send(short_gateway, get("/one/pause")) as client, targets["one"].accept() as target:
         target.read_request()
-        with taking(BETWEEN):
+        with assert_duration(BETWEEN):
             target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
             assert client.was_reset()
         assert target.ended()
     assert client.received.endswith(b"half")
-    line = hasty.access_of("/one/pause")
+    line = short_gateway.access_of("/one/pause")
     assert (line["status"], line["error"]) == (200, "response_truncated")
 
 
-def test_between_bytes_counts_pauses_only(client: Wire, targets: dict[str, RawUpstream]) -> None:
+def test_between_bytes_timeout_allows_slow_but_steady_response(client: Wire, targets: dict[str, RawUpstream]) -> None:
     client.send(get("/one/slow"))
     with targets["one"].accept() as target:
         target.read_request()
@@ -277,22 +285,24 @@ def test_between_bytes_counts_pauses_only(client: Wire, targets: dict[str, RawUp
         assert client.read_response().body == b"x" * 20
 
 
-@pytest.mark.parametrize("begun", [False, True])
-def test_total(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], begun: bool) -> None:
-    with taking(TOTAL):
+@pytest.mark.parametrize("started", [False, True])
+def test_total_timeout_gives_504_or_aborts_started_response(
+    client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], started: bool
+) -> None:
+    with assert_duration(TOTAL):
         client.send(get("/one/total"))
         with targets["one"].accept() as target:
             target.read_request()
-            if begun:
+            if started:
                 target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
                 assert client.was_reset()
             else:
                 assert client.read_response().status == 504
             assert target.ended()
-    assert gateway.access_of("/one/total")["error"] == ("response_truncated" if begun else "total_timeout")
+    assert gateway.access_of("/one/total")["error"] == ("response_truncated" if started else "total_timeout")
 
 
-def test_target_that_never_reads(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+def test_target_that_never_reads_gives_504(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
     size = 100_000_000
     client.send(post("/one/deaf", size))
 
@@ -304,60 +314,64 @@ def test_target_that_never_reads(client: Wire, gateway: Gateway, targets: dict[s
     sender = threading.Thread(target=send)
     sender.start()
     with targets["one"].accept():
-        got = client.read_response()
-    assert got.status == 504
+        response = client.read_response()
+    assert response.status == 504
     client.close()
     sender.join(SECONDS)
     assert gateway.access_of("/one/deaf")["error"] == "send_timeout"
 
 
-def test_slow_upload_is_no_fault_of_the_target(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
-    """Longer than first_byte and between_bytes, with a piece before the body's own deadline each time."""
-    with connect_and_send(hasty, post("/one/slow", 20)) as client, targets["one"].accept() as target:
+def test_slow_upload_does_not_trigger_upstream_timeouts(
+    short_gateway: Gateway, targets: dict[str, RawUpstream]
+) -> None:
+    """The upload takes longer than first_byte and between_bytes, but each byte arrives within the body timeout."""
+    with connect_and_send(short_gateway, post("/one/slow", 20)) as client, targets["one"].accept() as target:
         trickle(client)
         assert target.read_request().body == b"x" * 20
         target.send(OK_RESPONSE)
         assert client.read_response().body == b"ok"
 
 
-def test_connect_timeout(hasty: Gateway) -> None:
-    with taking(CONNECT), connect_and_send(hasty, get("/hole")) as client:
-        got = client.read_response()
-    assert got.status == 504
-    assert got.problem["type"].endswith("connect-timeout")
-    line = hasty.access_of("/hole")
+def test_connect_timeout_gives_504(short_gateway: Gateway) -> None:
+    with assert_duration(CONNECT), connect_and_send(short_gateway, get("/hole")) as client:
+        response = client.read_response()
+    assert response.status == 504
+    assert response.problem["type"].endswith("connect-timeout")
+    line = short_gateway.access_of("/hole")
     assert line["error"] == "connect_timeout"
     assert line["upstream"].startswith("hole/127.0.0.1:")
 
 
-def test_all_targets_down(client: Wire, gateway: Gateway) -> None:
+def test_refused_connection_gives_502_and_marks_target_down(client: Wire, gateway: Gateway) -> None:
     client.send(get("/dead"))
-    got = client.read_response()
-    assert got.status == 502
-    assert got.problem["type"].endswith("connect-failed")
+    response = client.read_response()
+    assert response.status == 502
+    assert response.problem["type"].endswith("connect-failed")
     assert gateway.access_of("/dead")["error"] == "connect"
     states = {upstream["name"]: upstream["targets"] for upstream in gateway.get("/upstreams")[1]}
     assert states["dead"][0]["health"] == "down"
 
 
-# --- retries ---
+# --- Retries ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("path", ["/some-dead", "/some-hole"])
-def test_connect_failure_goes_on_to_the_next_target(hasty: Gateway, targets: dict[str, RawUpstream], path: str) -> None:
-    """Also for POST: nothing of it has been sent anywhere."""
+def test_connect_failure_is_retried_on_next_target(
+    short_gateway: Gateway, targets: dict[str, RawUpstream], path: str
+) -> None:
+    """This is safe even for POST, because nothing has been sent yet."""
     tries = []
     for _ in range(2):
-        with connect_and_send(hasty, post(path, 4) + b"body") as client, targets["live"].accept() as target:
+        with connect_and_send(short_gateway, post(path, 4) + b"body") as client, targets["live"].accept() as target:
             assert target.read_request().body == b"body"
             target.send(OK_RESPONSE)
             assert client.read_response().status == 200
-        tries.append(hasty.access_of(path).get("tries", 1))
+        tries.append(short_gateway.access_of(path).get("tries", 1))
     assert sorted(tries) == [1, 2]
 
 
-def pooled(client: Wire, upstream: RawUpstream) -> Wire:
-    """A connection that has served a request of this client and waits in the pool."""
+def open_pooled_connection(client: Wire, upstream: RawUpstream) -> Wire:
+    """Run one request and return the target's end of the connection, which is now idle in the pool."""
     client.send(get("/pool"))
     target = upstream.accept()
     target.read_request()
@@ -368,10 +382,10 @@ def pooled(client: Wire, upstream: RawUpstream) -> Wire:
 
 @pytest.mark.parametrize("how", ["close", "reset"])
 @pytest.mark.parametrize("method", ["GET", "HEAD", "OPTIONS", "DELETE", "QUERY"])
-def test_stale_connection_is_replaced(
+def test_idempotent_request_is_retried_after_stale_connection(
     client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], method: str, how: str
 ) -> None:
-    stale = pooled(client, targets["pool"])
+    stale = open_pooled_connection(client, targets["pool"])
     before = gateway.metrics()["upstream_stale_retries_total"]
     client.send(get("/pool", method=method))
     stale.read_request()
@@ -394,33 +408,37 @@ def test_stale_connection_is_replaced(
     ],
     ids=["POST", "empty POST", "PUT with its body sent", "PUT with its last chunk sent", "unknown method"],
 )
-def test_stale_connection_is_an_error_where_repeating_is_not_safe(
+def test_stale_connection_gives_502_if_retry_is_unsafe(
     client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], request_bytes: bytes
 ) -> None:
-    stale = pooled(client, targets["pool"])
+    stale = open_pooled_connection(client, targets["pool"])
     client.send(request_bytes)
     stale.read_request()
     stale.close()
-    got = client.read_response()
-    assert got.status == 502
+    response = client.read_response()
+    assert response.status == 502
     assert gateway.access_of("/pool/2")["error"] == "upstream_closed"
     assert targets["pool"].no_pending_connection()
 
 
-def test_pooled_connection_is_closed_when_idle(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
-    with taking(POOLED), connect_and_send(hasty, get("/pool")) as client, targets["pool"].accept() as target:
+def test_pooled_connection_is_closed_when_idle(short_gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+    with (
+        assert_duration(POOLED),
+        connect_and_send(short_gateway, get("/pool")) as client,
+        targets["pool"].accept() as target,
+    ):
         target.read_request()
         target.send(OK_RESPONSE)
         assert client.read_response().body == b"ok"
         assert target.ended()
 
 
-def test_pooled_connection_closed_by_the_target_is_noticed(
+def test_connection_closed_by_target_is_removed_from_pool(
     client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]
 ) -> None:
-    pooled(client, targets["pool"]).close()
-    figure = f'endpoint_open{{endpoint="{targets["pool"].address}",upstream="pool"}}'
-    eventually(lambda: gateway.metrics()[figure] == 0)
+    open_pooled_connection(client, targets["pool"]).close()
+    metric = f'endpoint_open{{endpoint="{targets["pool"].address}",upstream="pool"}}'
+    eventually(lambda: gateway.metrics()[metric] == 0)
     client.send(post("/pool", 0))
     with targets["pool"].accept() as target:
         target.read_request()
@@ -429,7 +447,7 @@ def test_pooled_connection_closed_by_the_target_is_noticed(
 
 
 def accept_either(targets: dict[str, RawUpstream]) -> tuple[str, Wire]:
-    """The next connection to left or right."""
+    """Accept the next connection to the "left" or "right" target. Return the target's name and the connection."""
     import select
 
     listeners = {targets[name].listener: name for name in ("left", "right")}
@@ -438,7 +456,7 @@ def accept_either(targets: dict[str, RawUpstream]) -> tuple[str, Wire]:
     return name, targets[name].accept()
 
 
-def test_retry_at_another_target(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+def test_retry_uses_another_target(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
     client.send(get("/left-right/x"))
     first, target = accept_either(targets)
     target.read_request()
@@ -454,7 +472,7 @@ def test_retry_at_another_target(client: Wire, gateway: Gateway, targets: dict[s
     assert line["upstream"] == f"left-right/{targets[second].address}"
 
 
-def test_retries_have_an_end(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+def test_exhausted_retries_give_502(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
     client.send(get("/left-right/x"))
     for _ in range(2):
         _, target = accept_either(targets)
@@ -472,9 +490,11 @@ def test_retries_have_an_end(client: Wire, gateway: Gateway, targets: dict[str, 
         ("/left-right/x", b"HTTP/1.1 200 O"),
         ("/left-right/x", b"HTTP/1.1 103 Hints\r\n\r\n"),
     ],
-    ids=["route forbids", "answer begun", "interim answer sent"],
+    ids=["route forbids", "response started", "interim response sent"],
 )
-def test_no_retry(client: Wire, targets: dict[str, RawUpstream], path: str, reply: bytes) -> None:
+def test_no_retry_if_disabled_or_response_has_started(
+    client: Wire, targets: dict[str, RawUpstream], path: str, reply: bytes
+) -> None:
     client.send(get(path))
     _, target = accept_either(targets)
     target.read_request()
@@ -485,10 +505,12 @@ def test_no_retry(client: Wire, targets: dict[str, RawUpstream], path: str, repl
     assert targets["right"].no_pending_connection()
 
 
-# --- limits ---
+# --- Limits -----------------------------------------------------------------------------------------------------------
 
 
-def test_waiting_line(gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+def test_requests_queue_at_max_connections_and_get_503_when_queue_is_full(
+    gateway: Gateway, targets: dict[str, RawUpstream]
+) -> None:
     gateway.access.clear()
     with gateway.connect() as first, gateway.connect() as second, gateway.connect() as third:
         first.send(get("/narrow/1"))
@@ -497,31 +519,33 @@ def test_waiting_line(gateway: Gateway, targets: dict[str, RawUpstream]) -> None
         second.send(get("/narrow/2"))
         eventually(lambda: gateway.metrics()["waiting_requests"] == 1)
         third.send(get("/narrow/3"))
-        got = third.read_response()
-        assert (got.status, got["retry-after"]) == (503, "1")
-        assert got.problem["type"].endswith("overloaded")
+        response = third.read_response()
+        assert (response.status, response["retry-after"]) == (503, "1")
+        assert response.problem["type"].endswith("overloaded")
         assert gateway.access_of("/narrow/3")["error"] == "overload"
         target.send(OK_RESPONSE)
         assert first.read_response().status == 200
-        assert target.read_request().target == "/narrow/2", "the same connection serves who waited"
+        assert target.read_request().target == "/narrow/2", "the queued request must reuse the connection"
         target.send(build_response(b"ok", "Connection: close"))
         assert second.read_response().status == 200
         assert targets["narrow"].no_pending_connection()
         assert target.ended()
 
 
-def test_wait_for_a_connection_times_out(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
-    with connect_and_send(hasty, get("/narrow/1")) as first, targets["narrow"].accept() as target:
+def test_wait_for_a_connection_times_out(short_gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+    with connect_and_send(short_gateway, get("/narrow/1")) as first, targets["narrow"].accept() as target:
         target.read_request()
-        with taking(CONNECT), connect_and_send(hasty, get("/narrow/2")) as second:
+        with assert_duration(CONNECT), connect_and_send(short_gateway, get("/narrow/2")) as second:
             assert second.read_response().status == 504
-        assert hasty.access_of("/narrow/2")["error"] == "connect_timeout"
+        assert short_gateway.access_of("/narrow/2")["error"] == "connect_timeout"
         target.send(build_response(b"ok", "Connection: close"))
         assert first.read_response().status == 200
         assert targets["narrow"].no_pending_connection()
 
 
-def test_who_waits_may_leave(gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+def test_disconnected_client_is_removed_from_connection_queue(
+    gateway: Gateway, targets: dict[str, RawUpstream]
+) -> None:
     with gateway.connect() as first, gateway.connect() as second:
         first.send(get("/narrow/1"))
         with targets["narrow"].accept() as target:
@@ -535,10 +559,10 @@ def test_who_waits_may_leave(gateway: Gateway, targets: dict[str, RawUpstream]) 
             assert target.ended()
 
 
-# --- balancing ---
+# --- Balancing --------------------------------------------------------------------------------------------------------
 
 
-def test_weights(client: Wire) -> None:
+def test_round_robin_follows_target_weights(client: Wire) -> None:
     counted: collections.Counter[bytes] = collections.Counter()
     for _ in range(40):
         client.send(get("/weighted"))
@@ -546,17 +570,17 @@ def test_weights(client: Wire) -> None:
     assert counted == {b"a": 30, b"b": 10}
 
 
-def test_consistent_hash(client: Wire) -> None:
-    places: dict[int, set[bytes]] = collections.defaultdict(set)
+def test_consistent_hash_maps_each_key_to_one_target(client: Wire) -> None:
+    assignments: dict[int, set[bytes]] = collections.defaultdict(set)
     for user in range(30):
         for _ in range(2):
             client.send(get("/hashed", f"X-User: {user}"))
-            places[user].add(client.read_response().body)
-    assert all(len(found) == 1 for found in places.values()), "a user stays at one target"
-    assert set().union(*places.values()) == {b"a", b"b", b"c"}
+            assignments[user].add(client.read_response().body)
+    assert all(len(found) == 1 for found in assignments.values()), "each user must stay on one target"
+    assert set().union(*assignments.values()) == {b"a", b"b", b"c"}
 
 
-def test_least_connections(gateway: Gateway, client: Wire, targets: dict[str, RawUpstream]) -> None:
+def test_least_connections_avoids_busy_target(gateway: Gateway, client: Wire, targets: dict[str, RawUpstream]) -> None:
     with gateway.connect() as holder:
         holder.send(get("/least"))
         busy, held = accept_either(targets)
@@ -574,10 +598,10 @@ def test_least_connections(gateway: Gateway, client: Wire, targets: dict[str, Ra
         held.close()
 
 
-# --- names ---
+# --- Name resolution --------------------------------------------------------------------------------------------------
 
 
-def test_name_that_is_not_found(
+def test_unresolvable_hostname_fails_only_its_own_upstream(
     start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]
 ) -> None:
     good = make_upstream().serve()
@@ -590,9 +614,9 @@ routes: [{{path: /bad, upstream: bad}}, {{path: /, upstream: good}}]
         ready=False,
     )
     gateway.wait_log("Listening at")
-    assert gateway.get("/readyz")[0] == 200, "every replica would leave its load balancer at once"
+    assert gateway.get("/readyz")[0] == 200, "a DNS failure must not make every gateway replica unready"
     gateway.wait_log("upstream bad: nowhere.invalid:80")
-    got = gateway.request(get("/bad"))
-    assert (got.status, got.problem["type"]) == (503, "urn:fastcore:problem:no-target")
+    response = gateway.request(get("/bad"))
+    assert (response.status, response.problem["type"]) == (503, "urn:fastcore:problem:no-target")
     assert gateway.access_of("/bad")["error"] == "no_target"
     assert gateway.request(get("/")).body == b"ok", "other upstreams are served meanwhile"
