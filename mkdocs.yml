@@ -65,15 +65,96 @@ nav:
       - installation.md
       - changelog.md
   - Gateway:
-      - gateway/protocol.md
+      - gateway/index.md
+      - Tutorial: gateway/tutorial.md
+      - How-to guides:
+          - gateway/tls.md
+          - gateway/authentication.md
+          - gateway/limits.md
+          - gateway/health.md
+          - gateway/overload.md
+          - gateway/splitting.md
+          - gateway/mirroring.md
+          - gateway/http2.md
+          - gateway/cache.md
+          - gateway/compression.md
+          - gateway/transformations.md
+          - gateway/json-transforms.md
+          - gateway/hooks.md
+          - gateway/reload.md
+          - gateway/admin.md
+          - gateway/monitoring.md
+          - gateway/tracing.md
+      - Reference:
+          - gateway/configuration.md
+          - gateway/routing.md
+          - gateway/protocol.md
+      - Guarantees: gateway/guarantees.md
   - Task queue:
-      - tasks/protocol.md
+      - tasks/index.md
+      - Tutorial: tasks/tutorial.md
+      - How-to guides:
+          - tasks/sdk.md
+          - tasks/worker.md
+          - tasks/testing.md
+          - tasks/postgres.md
+          - tasks/control.md
+          - tasks/monitoring.md
+          - tasks/grpc.md
+          - tasks/faktory.md
+          - tasks/equivalents.md
+      - Reference:
+          - tasks/configuration.md
+          - tasks/protocol.md
+      - Guarantees: tasks/guarantees.md
   - Real-time:
-      - realtime/protocol.md
+      - realtime/index.md
+      - Tutorial: realtime/tutorial.md
+      - How-to guides:
+          - realtime/authentication.md
+          - realtime/channels.md
+          - realtime/collab.md
+          - realtime/demos.md
+          - realtime/operations.md
+          - realtime/redis.md
+          - realtime/control.md
+          - realtime/monitoring.md
+      - Reference:
+          - realtime/configuration.md
+          - realtime/protocol.md
+      - Guarantees: realtime/guarantees.md
   - Key-value store:
-      - kv/raft.md
+      - kv/index.md
+      - Tutorial: kv/tutorial.md
+      - How-to guides:
+          - kv/cluster.md
+          - kv/consistency.md
+          - kv/leaderless.md
+          - kv/monitoring.md
+          - kv/operations.md
+          - kv/backup.md
+          - kv/repair.md
+      - Reference:
+          - kv/configuration.md
+          - kv/compatibility.md
+          - kv/cluster-clients.md
+          - kv/scripting.md
+          - kv/clocks.md
+          - kv/cluster-design.md
+          - kv/raft.md
+          - kv/peers.md
+          - kv/performance.md
+      - Guarantees: kv/guarantees.md
   - Toolkit:
       - toolkit/index.md
+      - Storage engine:
+          - storage/index.md
+          - storage/operations.md
+          - storage/store.md
+          - storage/wal.md
+          - storage/table.md
+          - storage/manifest.md
+          - storage/guarantees.md
   - Operations:
       - command-line.md
       - gunicorn.md

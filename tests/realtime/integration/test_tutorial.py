@@ -1,4 +1,4 @@
-"""Runs the commands of the tutorial in docs/realtime/index.md."""
+"""Runs the commands of docs/realtime/tutorial.md."""
 
 import json
 import urllib.request
@@ -14,7 +14,7 @@ def test_tutorial_commands_work_as_documented(tmp_path: Path) -> None:
     port, control = (f"127.0.0.1:{port}" for port in free_ports(2))
     settings = {"FASTCORE_REALTIME_LISTEN": port, "FASTCORE_REALTIME_CONTROL": control}
     tutorial = Tutorial(
-        "docs/realtime/index.md", tmp_path, {"127.0.0.1:8000": port, "127.0.0.1:8001": control}, settings
+        "docs/realtime/tutorial.md", tmp_path, {"127.0.0.1:8000": port, "127.0.0.1:8001": control}, settings
     )
 
     def get(path: str) -> Any:

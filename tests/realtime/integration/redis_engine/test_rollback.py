@@ -23,7 +23,7 @@ DOCUMENTATION = Path(__file__).parents[4] / "docs/realtime/redis.md"
 def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
     """A server whose user `realtime` has exactly the documented permissions."""
     directory = tmp_path_factory.mktemp("redis")
-    (rights,) = re.findall(r"^\| rights \| `(.*?)`", DOCUMENTATION.read_text(), re.MULTILINE)
+    (rights,) = re.findall(r"^\| ACL rules \| `(.*?)`", DOCUMENTATION.read_text(), re.MULTILINE)
     (directory / "users.acl").write_text(f"user default on nopass ~* &* +@all\nuser realtime on >secret {rights}\n")
     with contextlib.closing(RedisServer(directory, {"aclfile": str(directory / "users.acl")})) as server:
         yield server
