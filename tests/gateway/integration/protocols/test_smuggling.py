@@ -65,9 +65,9 @@ def parse_responses(received: bytes) -> list[Message]:
     class Replay(Wire):
         def __init__(self) -> None:
             self.received = bytearray(received)
-            self._used = 0
+            self._read_offset = 0
 
-        def _more(self) -> bool:
+        def _receive(self) -> bool:
             return False
 
     wire, found = Replay(), []
