@@ -260,7 +260,7 @@ def timer_rows(bench: microbench.Bench, count: int) -> None:
 
 def c_rows(bench: microbench.Bench, jobs: int) -> None:
     best: dict[str, float] = {}
-    with cprogram.compiled("micro/bench_jobindex", "ds/**/*.c", "base/*.c", "shm/**/*.c") as program:
+    with cprogram.compiled("micro/bench_jobindex", "ds/**/*.c", "base/*.c", "shm/pidlock.c") as program:
         for _ in range(1 if bench.quick else 5):
             for name, value in program(jobs):
                 better = min if name.startswith("bytes") else max

@@ -65,7 +65,7 @@ def concurrent_writer(cache: SharedCache) -> Iterator[None]:
 
 def c_results(loops: int) -> dict[str, float]:
     """Run the C benchmark and return the nanoseconds per operation, by name."""
-    with cprogram.compiled("micro/bench_sharedcache", "shm/**/*.c", "base/h*.c") as program:
+    with cprogram.compiled("micro/bench_sharedcache", "shm/cache/*.c", "shm/pidlock.c", "base/h*.c") as program:
         return {name: float(ns) for name, ns in program(loops)}
 
 
