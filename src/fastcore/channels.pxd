@@ -79,7 +79,7 @@ cdef extern from "fc/shm/channels.h" nogil:
 cdef class Channels:
     cdef fc_channels c
     cdef readonly Region region
-    cdef readonly SharedCache history   # None if history is disabled.
+    cdef readonly SharedCache history  # None if history is disabled.
     cdef bint pinned
 
 

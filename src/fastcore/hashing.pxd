@@ -112,10 +112,10 @@ cdef uint32_t crc(uint32_t value, const char *p, size_t n) noexcept nogil
 
 cdef class Placement:
     cdef readonly uint64_t version  # Incremented whenever the nodes change.
-    cdef list names                 # Node names as passed by the caller.
-    cdef dict index_by_name                 # Maps encoded node names to indexes.
+    cdef list names  # Node names as passed by the caller.
+    cdef dict index_by_name  # Maps encoded node names to indexes.
     cdef fc_hash_key key
-    cdef uint64_t *ids              # Keyed hash of each node name.
+    cdef uint64_t *ids  # Keyed hash of each node name.
     cdef double *weights
     cdef double weight_sum
     cdef uint32_t count
@@ -156,8 +156,8 @@ cdef class Jump(Placement):
 cdef class BoundedLoad:
     cdef readonly Placement placement
     cdef fc_bounded bounds
-    cdef dict index_by_name      # The placement's name-to-index map at the last `sync_nodes`.
-    cdef dict removed_loads       # Maps encoded names of removed nodes to their remaining load.
+    cdef dict index_by_name  # The placement's name-to-index map at the last `sync_nodes`.
+    cdef dict removed_loads  # Maps encoded names of removed nodes to their remaining load.
     cdef uint64_t version
     cdef int sync_nodes(self) except -1
     cdef uint32_t choose(self, object key) except? 0xFFFFFFFF

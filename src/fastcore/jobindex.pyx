@@ -20,7 +20,9 @@ cdef extern from "Python.h":
     unsigned long long PyLong_AsUnsignedLongLong(object number) except? 0xFFFFFFFFFFFFFFFF
 
 
-__all__ = ["Depth", "DuplicateJobError", "JobIndexFullError", "Job", "JobIndex", "PRIORITY_MAX", "RUN_AT_MAX", "WEIGHT_MAX"]
+__all__ = [
+    "PRIORITY_MAX", "RUN_AT_MAX", "WEIGHT_MAX", "Depth", "DuplicateJobError", "Job", "JobIndex", "JobIndexFullError",
+]
 
 PRIORITY_MAX = FC_JOB_PRIORITY_MAX
 RUN_AT_MAX = FC_JOB_RUN_AT_MAX

@@ -4,56 +4,56 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from fastcore.cache.singleflight cimport Flight, SingleFlight
 
 
-cdef struct Slot:           # Hash index slot: open addressing, linear probing, no tombstones.
-    uint32_t tag            # Upper bits of the mixed hash. The tag's top bits select the first slot to probe.
-    uint32_t entry          # Entry index, or 0 if the slot is empty.
+cdef struct Slot:  # Hash index slot: open addressing, linear probing, no tombstones.
+    uint32_t tag  # Upper bits of the mixed hash. The tag's top bits select the first slot to probe.
+    uint32_t entry  # Entry index, or 0 if the slot is empty.
 
 
-cdef struct Entry:          # Sized and aligned to 64 bytes, so that an item occupies one cache line.
+cdef struct Entry:  # Sized and aligned to 64 bytes, so that an item occupies one cache line.
     Py_hash_t hash
-    PyObject *key           # Owned reference, or NULL in a free entry.
-    PyObject *value         # Owned reference.
-    double at               # Expiry time in timer units. Only TTLCache uses this and the last three fields.
-    uint32_t older, newer   # Links of the LRU list. `newer` also links free and removed entries.
+    PyObject *key  # Owned reference, or NULL in a free entry.
+    PyObject *value  # Owned reference.
+    double at  # Expiry time in timer units. Only TTLCache uses this and the last three fields.
+    uint32_t older, newer  # Links of the LRU list. `newer` also links free and removed entries.
     uint32_t before, after  # Links of the insertion-order list.
     uint32_t sooner, later  # Links of the expiry list.
-    uint32_t heap_index          # Position in the expiry heap plus 1, or 0 if in the expiry list.
+    uint32_t heap_index  # Position in the expiry heap plus 1, or 0 if in the expiry list.
 
 
-cdef struct Cursor:           # The range of entries that an active iterator has yet to visit.
-    uint32_t at             # Next entry to visit, or 0 when exhausted.
-    uint32_t last           # Last entry to visit.
+cdef struct Cursor:  # The range of entries that an active iterator has yet to visit.
+    uint32_t at  # Next entry to visit, or 0 when exhausted.
+    uint32_t last  # Last entry to visit.
     Cursor *next
-    Cursor **link             # The list pointer that points to this cursor, or NULL if unregistered.
+    Cursor **link  # The list pointer that points to this cursor, or NULL if unregistered.
 
 
-cdef struct Chain:          # A list of removed entries whose keys and values have not been released yet.
+cdef struct Chain:  # A list of removed entries whose keys and values have not been released yet.
     uint32_t head, tail
 
 
 cdef struct Table:
     Slot *slots
-    Entry *entries          # The first 64-byte-aligned address in `block`.
+    Entry *entries  # The first 64-byte-aligned address in `block`.
     void *block
-    double *sizes           # Item sizes by entry index. Allocated only if `sized`.
-    uint32_t *heap          # Expiry heap for entries with a per-item TTL or an out-of-order deadline.
+    double *sizes  # Item sizes by entry index. Allocated only if `sized`.
+    uint32_t *heap  # Expiry heap for entries with a per-item TTL or an out-of-order deadline.
     Cursor *cursors
-    uint64_t version        # Incremented on insertion and removal, so that lookups detect changes made by `==`.
-    uint64_t limit          # Entry count implied by maxsize. Keeps the array from growing more than needed.
-    double current          # Total size of all items.
+    uint64_t version  # Incremented on insertion and removal, so that lookups detect changes made by `==`.
+    uint64_t limit  # Entry count implied by maxsize. Keeps the array from growing more than needed.
+    double current  # Total size of all items.
     uint32_t mask, shift
-    uint32_t capacity       # Number of allocated entries.
-    uint32_t filled         # Number of entries that have ever been used.
-    uint32_t free           # Head of the free list, or 0.
+    uint32_t capacity  # Number of allocated entries.
+    uint32_t filled  # Number of entries that have ever been used.
+    uint32_t free  # Head of the free list, or 0.
     uint32_t used
     uint32_t heap_used, heap_capacity
-    uint32_t held_chains          # Number of callers holding a Chain. The arrays must not be freed while nonzero.
+    uint32_t held_chains  # Number of callers holding a Chain. The arrays must not be freed while nonzero.
     bint sized, timed
 
 
 cdef class Timer:
-    cdef object timer       # The wrapped timer function.
-    cdef object origin      # The first reading, if readings are not exact as doubles. Otherwise None.
+    cdef object timer  # The wrapped timer function.
+    cdef object origin  # The first reading, if readings are not exact as doubles. Otherwise None.
     cdef object frozen_value
     cdef double frozen
     cdef Py_ssize_t nesting
@@ -66,14 +66,14 @@ cdef class Timer:
 
 cdef class Cache:
     cdef Table t
-    cdef object bound       # The original `maxsize` argument.
+    cdef object bound  # The original `maxsize` argument.
     cdef double maximum
-    cdef int overrides      # Bit mask of the methods that a Python subclass overrides.
-    cdef bint fractional    # Whether any item had a non-integer size.
+    cdef int overrides  # Bit mask of the methods that a Python subclass overrides.
+    cdef bint fractional  # Whether any item had a non-integer size.
     cdef object on_evict
-    cdef Timer clock        # None in an LRUCache.
-    cdef object lifetime    # The original `ttl` argument.
-    cdef double default_ttl     # Default TTL in timer units, or NaN before first use.
+    cdef Timer clock  # None in an LRUCache.
+    cdef object lifetime  # The original `ttl` argument.
+    cdef double default_ttl  # Default TTL in timer units, or NaN before first use.
     cdef SingleFlight flights
     cdef uint64_t hits, misses, insertions, evictions, expirations
     cdef dict __dict__

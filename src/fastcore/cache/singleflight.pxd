@@ -1,12 +1,12 @@
 cdef enum:
     RUNNING
-    SUCCEEDED      # `value` holds the result.
-    FAILED      # `error` holds an Exception that is raised in all waiters.
-    ABANDONED   # The owner was killed or interrupted, so a waiter must take over.
+    SUCCEEDED  # `value` holds the result.
+    FAILED  # `error` holds an Exception that is raised in all waiters.
+    ABANDONED  # The owner was killed or interrupted, so a waiter must take over.
 
 
 cdef class Flight:
-    cdef object owner       # The greenlet or thread that runs the computation.
+    cdef object owner  # The greenlet or thread that runs the computation.
     cdef unsigned long thread
     cdef int process
     cdef int state
@@ -17,7 +17,7 @@ cdef class Flight:
 
 
 cdef class SingleFlight:
-    cdef dict in_flight        # Maps each key to its Flight.
+    cdef dict in_flight  # Maps each key to its Flight.
     cdef Flight join(self, object key, bint *first)
     cdef int finish(self, object key, Flight flight) except -1
     cdef int succeed(self, object key, Flight flight, object value) except -1

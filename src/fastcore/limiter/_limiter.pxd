@@ -87,12 +87,12 @@ cdef class RateLimitResult:
 @cython.final
 cdef class RateLimiter:
     cdef fc_limiter table
-    cdef fc_gcra monotonic_gcra            # GCRA parameters for the monotonic clock, which never steps back.
-    cdef fc_gcra explicit_gcra          # GCRA parameters for caller-supplied times.
-    cdef fc_hash_key keys[4]    # One hash key per key type: str, bytes, int, tuple.
+    cdef fc_gcra monotonic_gcra  # GCRA parameters for the monotonic clock, which never steps back.
+    cdef fc_gcra explicit_gcra  # GCRA parameters for caller-supplied times.
+    cdef fc_hash_key keys[4]  # One hash key per key type: str, bytes, int, tuple.
     cdef char *base
     cdef uint64_t size
-    cdef Region region          # None if the table is in private memory.
+    cdef Region region  # None if the table is in private memory.
     cdef readonly object quota
     cdef readonly str name
 

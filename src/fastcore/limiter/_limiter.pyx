@@ -348,7 +348,10 @@ cdef class RateLimiter:
             raise RegionError(
                 f"section {section!r} does not hold a limiter table with a compatible layout and capacity"
             )
-        scope = (name and f"name {name}" or f"quota {self.monotonic_gcra.interval} {self.monotonic_gcra.shift} {self.monotonic_gcra.burst}").encode()
+        scope = (
+            name and f"name {name}"
+            or f"quota {self.monotonic_gcra.interval} {self.monotonic_gcra.shift} {self.monotonic_gcra.burst}"
+        ).encode()
         for kind in range(4):
             for half in range(2):
                 part = bytes([kind, half]) + scope
@@ -394,7 +397,9 @@ cdef class RateLimiter:
             A RateLimitResult, which is truthy if the request was allowed.
         """
         cdef fc_gcra_result a
-        cdef bint enforced = self.check(self.fingerprint_of(key), cost_of(cost), USE_MONOTONIC if now is None else time_of(now), &a)
+        cdef bint enforced = self.check(
+            self.fingerprint_of(key), cost_of(cost), USE_MONOTONIC if now is None else time_of(now), &a
+        )
         return make_result(&a, enforced)
 
     def peek(self, key, cost=1, now=None):
@@ -416,7 +421,9 @@ cdef class RateLimiter:
 
     def reset(self, key, now=None):
         """Restore the key's full quota. Return True if the key had used any of it."""
-        return fc_limiter_reset(&self.table, self.fingerprint_of(key), fc_monotonic_ns() if now is None else time_of(now))
+        return fc_limiter_reset(
+            &self.table, self.fingerprint_of(key), fc_monotonic_ns() if now is None else time_of(now)
+        )
 
     def counts(self, now=None):
         """Return usage statistics for the whole table. This scans the table, at about 1 ms per 10 MB."""

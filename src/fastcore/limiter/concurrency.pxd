@@ -50,11 +50,11 @@ cdef class ConcurrencyLimiter:
     cdef fc_concurrency shared  # Without a region, only `permits` is set.
     cdef Region region
     cdef uint32_t maximum
-    cdef uint32_t pid           # The process that owns the held permits.
-    cdef uint32_t count         # Number of permits held.
-    cdef uint32_t *held_permits         # Indexes of the held permits, or NULL without a region.
+    cdef uint32_t pid  # The process that owns the held permits.
+    cdef uint32_t count  # Number of permits held.
+    cdef uint32_t *held_permits  # Indexes of the held permits, or NULL without a region.
     cdef uint32_t hint
-    cdef uint64_t last_reclaim_ns     # Time of the last scan for permits of dead processes.
+    cdef uint64_t last_reclaim_ns  # Time of the last scan for permits of dead processes.
     cdef uint64_t reclaim_interval_ns
 
     cdef bint try_acquire(self) noexcept

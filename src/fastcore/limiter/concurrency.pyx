@@ -276,7 +276,8 @@ cdef class AdaptiveLimiter:
 
     def release(self, latency, now=None, *, bint dropped=False):
         """Finish a request that took `latency` seconds. Set `dropped` if it timed out or the server rejected it."""
-        cdef uint64_t latency_ns = ns_of(latency, "latency"), at = fc_monotonic_ns() if now is None else ns_of(now, "now")
+        cdef uint64_t latency_ns = ns_of(latency, "latency")
+        cdef uint64_t at = fc_monotonic_ns() if now is None else ns_of(now, "now")
         if self.a.inflight == 0:
             raise RuntimeError("the limiter was released more often than acquired")
         fc_adaptive_release(&self.a, at, latency_ns, dropped)

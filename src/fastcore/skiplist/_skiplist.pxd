@@ -71,14 +71,14 @@ cdef extern from "fc/ds/skiplist.h" nogil:
 # Converts Python keys to and from bytes whose memcmp order matches the keys' Python order.
 @cython.final
 cdef class KeyCodec:
-    cdef int kind         # The key type, or 0 if not yet known.
-    cdef bint declared       # Whether the type was declared rather than inferred.
+    cdef int kind  # The key type, or 0 if not yet known.
+    cdef bint declared  # Whether the type was declared rather than inferred.
     cdef bint shape_declared
-    cdef list shape       # The element types of tuple keys.
-    cdef char[8] word     # Storage for an encoded number.
-    cdef char *buffer     # Storage for an encoded tuple.
+    cdef list shape  # The element types of tuple keys.
+    cdef char[8] word  # Storage for an encoded number.
+    cdef char *buffer  # Storage for an encoded tuple.
     cdef size_t used, capacity
-    cdef bytes held       # Storage for an encoded str that contains surrogates.
+    cdef bytes held  # Storage for an encoded str that contains surrogates.
 
     # Encode `key`. `out` is valid until the next call, while `key` is alive. With `infer_type`, an unknown key type is
     # set to that of `key`.

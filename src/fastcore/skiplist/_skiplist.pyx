@@ -418,7 +418,9 @@ cdef class _Iterator:
             found = fc_skiplist_prev(&self.list.list, &self.c)
         else:
             found = fc_skiplist_next(&self.list.list, &self.c)
-        if not found or (self.stop is not None and is_past_end(self.c.item.key, self.stop, self.inclusive, self.reverse)):
+        if not found or (
+            self.stop is not None and is_past_end(self.c.item.key, self.stop, self.inclusive, self.reverse)
+        ):
             self.list = None
             self.last = None
             raise StopIteration

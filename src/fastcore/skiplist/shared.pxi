@@ -354,7 +354,9 @@ cdef class _SharedIterator:
             self.buffer = larger
             self.capacity = 2 * self.c.need
             found = self.step()
-        if not found or (self.stop is not None and is_past_end(self.c.item.key, self.stop, self.inclusive, self.reverse)):
+        if not found or (
+            self.stop is not None and is_past_end(self.c.item.key, self.stop, self.inclusive, self.reverse)
+        ):
             self.list = None
             raise StopIteration
         self.started = True
@@ -366,7 +368,9 @@ cdef class _SharedIterator:
         return self.list.codec.decode(self.c.item.key), value
 
 
-cdef _SharedIterator make_shared_iterator(SharedSkipList list, int yield_kind, object lo, object hi, bint low, bint high, bint reverse):
+cdef _SharedIterator make_shared_iterator(
+    SharedSkipList list, int yield_kind, object lo, object hi, bint low, bint high, bint reverse
+):
     cdef _SharedIterator self = _SharedIterator.__new__(_SharedIterator)
     cdef fc_slice k
     list.check_open()
