@@ -11,7 +11,6 @@ from tests.support.ports import free_ports
 from tests.support.processes import children, command_line
 from tests.support.service_process import ServiceProcess
 from tests.support.stock_gunicorn import gunicorn_command
-from tests.support.waiting import eventually
 
 
 def file_limit(soft: int, hard: int) -> list[str]:
@@ -45,9 +44,6 @@ class LimitedService(ServiceProcess):
     def worker(self) -> int:
         (pid,) = self.workers()
         return pid
-
-    def wait_log(self, text: str) -> None:
-        eventually(lambda: text in "".join(self.log), f"{text!r} in the log")
 
     def limits_line(self) -> str:
         """Return the log line that states the chosen values. There must be exactly one."""

@@ -14,6 +14,7 @@ class Relay:
         self.port: int = self._listener.getsockname()[1]
         self._open: list[tuple[socket.socket, socket.socket]] = []
         self._blackholed: set[socket.socket] = set()
+        self._is_cut = False
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
         self._threads[0].start()
 
@@ -29,6 +30,8 @@ class Relay:
                 client.close()
             else:
                 self._open.append((client, server))
+                if self._is_cut:
+                    self._shut_down([client, server])
                 for source, destination in ((client, server), (server, client)):
                     self._threads.append(
                         threading.Thread(target=self._forward, args=[source, destination], daemon=True)
@@ -41,19 +44,29 @@ class Relay:
                 if source not in self._blackholed:
                     destination.sendall(data)
         if source not in self._blackholed:
-            for sock in (source, destination):
-                with contextlib.suppress(OSError):
-                    sock.shutdown(socket.SHUT_RDWR)
+            self._shut_down([source, destination])
 
     def blackhole(self) -> None:
         """Discard all further traffic on the current connections, but keep them open. New connections still work."""
         self._blackholed.update(sock for pair in self._open for sock in pair)
 
-    def close(self) -> None:
-        self._listener.shutdown(socket.SHUT_RDWR)
-        for sock in (sock for pair in self._open for sock in pair):
+    def cut(self) -> None:
+        """Break all connections, and also each new one until `restore` is called."""
+        self._is_cut = True
+        self._shut_down([sock for pair in self._open for sock in pair])
+
+    def restore(self) -> None:
+        self._is_cut = False
+
+    @staticmethod
+    def _shut_down(sockets: list[socket.socket]) -> None:
+        for sock in sockets:
             with contextlib.suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self.cut()
         for thread in self._threads:
             thread.join()
         self._listener.close()

@@ -1,20 +1,18 @@
 """Runs a service in a subprocess through the `fastcore` command."""
 
-import contextlib
 import json
 import os
-import signal
-import subprocess
 import sys
 import threading
 import urllib.request
 from pathlib import Path
 from typing import Any
 
+from tests.support.logged_process import LoggedProcess
 from tests.support.waiting import SECONDS, eventually
 
 
-class ServiceProcess:
+class ServiceProcess(LoggedProcess):
     """Runs `fastcore <command> -c <file>`. The service can be started again after `stop` or `kill`.
 
     Args:
@@ -30,7 +28,7 @@ class ServiceProcess:
     ):
         self.file, self.control = file, control
         self._command, self._environment = command, environment or {}
-        self.log: list[str] = []
+        super().__init__()
         self.up = threading.Event()
         """Set while the service is running and ready."""
         if start:
@@ -41,15 +39,7 @@ class ServiceProcess:
 
     def launch(self) -> None:
         """Start the process without waiting until it is ready."""
-        self.process = subprocess.Popen(
-            self.command_line(),
-            env={**os.environ, **self._environment},
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
-        self._reader = threading.Thread(target=self._read, args=[self.process], daemon=True)
-        self._reader.start()
+        self.spawn(self.command_line(), env={**os.environ, **self._environment})
 
     def start(self) -> None:
         self.launch()
@@ -59,12 +49,6 @@ class ServiceProcess:
             self.kill()
             raise AssertionError("the service did not start:\n" + "".join(self.log)) from None
         self.up.set()
-
-    def _read(self, process: "subprocess.Popen[bytes]") -> None:
-        assert process.stdout is not None
-        with process.stdout:
-            for line in process.stdout:
-                self.log.append(line.decode())
 
     def ready(self) -> bool:
         if self.process.poll() is not None:
@@ -99,19 +83,8 @@ class ServiceProcess:
     def kill(self) -> None:
         """Send SIGKILL to all processes of the service."""
         self.up.clear()
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(self.process.pid, signal.SIGKILL)
-        self.process.wait(SECONDS)
-        self._reader.join(SECONDS)
+        super().kill()
 
     def stop(self) -> None:
-        if self.process.poll() is None:
-            self.process.send_signal(signal.SIGTERM)
-        try:
-            status = self.process.wait(SECONDS)
-        except subprocess.TimeoutExpired:
-            raise AssertionError("the service did not stop:\n" + "".join(self.log)) from None
-        finally:
-            self.kill()
-        text = "".join(self.log)
+        status, text = self.terminate(), self.log_text()
         assert "Traceback" not in text and status == 0, text

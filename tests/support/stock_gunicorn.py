@@ -40,9 +40,6 @@ class StockGunicorn(ServiceProcess):
                 return int(process.name)
         return None
 
-    def wait_log(self, text: str, times: int = 1) -> None:
-        eventually(lambda: sum(text in line for line in self.log) >= times, f"{text!r} in the log")
-
     def reload(self) -> None:
         """Send HUP, and wait until the old workers have exited."""
         old = self.workers()

@@ -84,9 +84,6 @@ class Service(ServiceProcess):
     def admin(self, method: str, path: str, body: str | None = None, **headers: str) -> tuple[int, str]:
         return request(self.control, method, path, body, **{"Content-Type": "application/json", **headers})
 
-    def wait_log(self, text: str) -> None:
-        eventually(lambda: text in "".join(self.log), f"{text!r} in the log")
-
 
 def request(port: int, method: str, path: str, body: str | None = None, **headers: str) -> tuple[int, str]:
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=SECONDS)) as connection:

@@ -1,6 +1,7 @@
 """Compatibility with unmodified third-party clients: npm's centrifuge and PyPI's centrifuge-python."""
 
 import asyncio
+import contextlib
 import itertools
 import time
 from collections.abc import Awaitable, Iterator
@@ -10,10 +11,10 @@ import centrifuge
 import pytest
 from centrifuge import handlers
 
-from tests.support.breakable_relay import BreakableRelay
 from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
 from tests.support.realtime.npm_clients import NpmClients
 from tests.support.realtime.process import ALLOWED, OPEN, RealtimeProcess
+from tests.support.relay import Relay
 from tests.support.waiting import SECONDS, eventually
 
 SHORT_TTL = 1.6  # `exp` is rounded down to a whole second, so such a token is valid for at least 0.6 seconds.
@@ -154,8 +155,8 @@ class TestNpm:
 
     def test_server_side_subscriptions_deliver_and_recover(self, server: RealtimeProcess, npm: NpmClients) -> None:
         claims = {"channels": ["given"], "subs": {"kept:given": {"info": {"role": "reader"}, "data": {"hi": 1}}}}
-        with BreakableRelay(server.port) as cable:
-            url = server.url.replace(str(server.port), str(cable.port))
+        with contextlib.closing(Relay(server.port)) as relay:
+            url = server.url.replace(str(server.port), str(relay.port))
             client = npm.client(url, token=signed(sub="carl", **claims))
             subscribed = {}
             for _ in range(3):
@@ -175,10 +176,10 @@ class TestNpm:
 
             server.api("publish", channel="kept:given", data=1)
             assert client.wait("publication")["data"] == 1
-            cable.cut()
+            relay.cut()
             client.wait("connecting")
             server.api("publish", channel="kept:given", data=2)
-            cable.restore()
+            relay.restore()
             again = client.wait("subscribed", lambda event: event["channel"] == "kept:given")
             assert again["wasRecovering"]
             assert again["recovered"]
@@ -187,14 +188,14 @@ class TestNpm:
     def test_publications_arrive_once_and_in_order_across_reconnects(
         self, server: RealtimeProcess, npm: NpmClients
     ) -> None:
-        with BreakableRelay(server.port) as cable:
-            client = npm.client(server.url.replace(str(server.port), str(cable.port)))
+        with contextlib.closing(Relay(server.port)) as relay:
+            client = npm.client(server.url.replace(str(server.port), str(relay.port)))
             subscription = client.subscribe("cut", recoverable=True)
             for n in range(30):
                 if n % 10 == 5:
-                    cable.cut()
+                    relay.cut()
                 if n % 10 == 8:
-                    cable.restore()
+                    relay.restore()
                 server.api("publish", channel="cut", data=n)
             assert subscription.data(30) == list(range(30))
 

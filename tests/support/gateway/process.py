@@ -13,12 +13,12 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from tests.support.http1 import Message, Wire
+from tests.support.logged_process import LoggedProcess
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS, eventually
@@ -49,7 +49,7 @@ def _environment() -> dict[str, str]:
     return environ
 
 
-class Gateway:
+class Gateway(LoggedProcess):
     """A gateway process. `settings` is YAML without `listen` and `control`, which are set to free ports.
 
     `log` collects the server's log lines. `access` collects the parsed access log entries if `access_log` is "-".
@@ -68,19 +68,10 @@ class Gateway:
         self.file = directory / f"gateway-{self.port}.yaml"
         self.workers = workers
         self.write(settings)
-        self.log: list[str] = []
+        super().__init__()
         self.access: list[dict[str, Any]] = []
-        self._changed = threading.Condition()
-        self.process = subprocess.Popen(
-            [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "-c", str(self.file)],
-            env=_environment(),
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            preexec_fn=limit,
-            start_new_session=True,
-        )
-        self._reader = threading.Thread(target=self._read, daemon=True)
-        self._reader.start()
+        command = [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "-c", str(self.file)]
+        self.spawn(command, env=_environment(), preexec_fn=limit)
         if ready:
             try:
                 self.wait_log("Listening at")
@@ -99,33 +90,16 @@ class Gateway:
     def write(self, settings: str) -> None:
         self.file.write_text(self.text(settings))
 
-    def _read(self) -> None:
-        assert self.process.stdout is not None
-        for raw in self.process.stdout:
-            line = raw.decode()
-            with self._changed:
-                if line.startswith('{"time"'):
-                    self.access.append(json.loads(line))
-                else:
-                    self.log.append(line)
-                self._changed.notify_all()
-        self.process.wait()
-        with self._changed:
-            self._changed.notify_all()
-
-    def wait_log(self, text: str, times: int = 1) -> None:
-        with self._changed:
-            found = self._changed.wait_for(
-                lambda: sum(text in line for line in self.log) >= times or self.process.poll() is not None, SECONDS
-            )
-            found = found and sum(text in line for line in self.log) >= times
-            assert found, f"{text!r} did not appear in the log:\n" + "".join(self.log)
+    def _add_line(self, line: str) -> None:
+        if line.startswith('{"time"'):
+            self.access.append(json.loads(line))
+        else:
+            self.log.append(line)
 
     def next_access(self) -> dict[str, Any]:
         """Wait for the next access log entry and return it."""
-        with self._changed:
-            assert self._changed.wait_for(lambda: self.access, SECONDS), "no line in the access log"
-            return self.access.pop(0)
+        self.wait_for_output(lambda: self.access, "an access log entry")
+        return self.access.pop(0)
 
     def access_of(self, path: str) -> dict[str, Any]:
         """Return the next access log entry for `path`, discarding earlier entries."""
@@ -191,19 +165,7 @@ class Gateway:
             return client.read_response(method)
 
     def stop(self, number: int = signal.SIGTERM) -> int:
-        if self.process.poll() is None:
-            self.process.send_signal(number)
-        try:
-            status = self.process.wait(SECONDS)
-        except subprocess.TimeoutExpired:
-            raise AssertionError("the gateway did not stop:\n" + "".join(self.log)) from None
-        finally:
-            # Leftover processes, such as an upgraded master or orphaned workers, would keep the log pipe open.
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(self.process.pid, signal.SIGKILL)
-            self._reader.join(SECONDS)
-            assert self.process.stdout is not None
-            self.process.stdout.close()
+        status = self.terminate(number)
         crash_markers = (
             "Sanitizer",
             "runtime error",

@@ -2,22 +2,20 @@
 
 import os
 import re
-import signal
 import socket
-import subprocess
 import sys
-import threading
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from tests.support.logged_process import LoggedProcess
+
 TIMEOUT = 20.0
 FASTCORE = "fastcore.worker.FastcoreWorker"
 
 
-class Gunicorn:
+class Gunicorn(LoggedProcess):
     """Context manager that runs gunicorn and collects its log, so that tests can wait for log lines."""
 
     def __init__(
@@ -27,39 +25,17 @@ class Gunicorn:
             str(Path(sys.executable).parent / "gunicorn"), "-k", worker_class, "-w", str(workers), "-b", bind,
             "--no-control-socket", *options, app,
         ]  # fmt: skip
-        self.process = subprocess.Popen(
-            command,
-            stderr=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            env={**os.environ, "PYTHONWARNINGS": "error"},
-        )
-        self.lines: list[str] = []
-        self.changed = threading.Condition()
-        self.reader = threading.Thread(target=self._read, daemon=True)
-        self.reader.start()
-
-    def _read(self) -> None:
-        assert self.process.stderr is not None
-        for line in self.process.stderr:
-            with self.changed:
-                self.lines.append(line)
-                self.changed.notify_all()
+        super().__init__()
+        self.spawn(command, env={**os.environ, "PYTHONWARNINGS": "error"})
 
     def wait_for(self, pattern: str, times: int = 1) -> list[re.Match[str]]:
         """Wait until at least `times` log lines match `pattern`, and return the matches."""
-        end = time.monotonic() + TIMEOUT
-        with self.changed:
-            while len(found := [m for line in self.lines if (m := re.search(pattern, line))]) < times:
-                left = end - time.monotonic()
-                assert left > 0, f"timed out waiting for {times} log lines matching {pattern!r}:\n{''.join(self.lines)}"
-                self.changed.wait(left)
-        return found
 
-    def log(self) -> str:
-        """Return the log so far."""
-        with self.changed:
-            return "".join(self.lines)
+        def matches() -> list[re.Match[str]]:
+            return [match for line in self.log if (match := re.search(pattern, line))]
+
+        self.wait_for_output(lambda: len(matches()) >= times, f"{times} lines that match {pattern!r}")
+        return matches()
 
     def __enter__(self) -> Self:
         address = self.wait_for(r"Listening at: ([^,\s]+)")[0][1]
@@ -74,21 +50,12 @@ class Gunicorn:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, value: BaseException | None, tb: TracebackType | None) -> None:
-        if self.process.poll() is None:
-            self.process.send_signal(signal.SIGTERM)
-            try:
-                self.process.wait(TIMEOUT)
-            except subprocess.TimeoutExpired:
-                self.process.kill()
-        self.close()
+        self.terminate()
 
     def close(self) -> int:
         """Wait for the master to exit, and return its exit status."""
         status = self.process.wait(TIMEOUT)
         self.reader.join(TIMEOUT)
-        for pipe in (self.process.stdout, self.process.stderr):
-            assert pipe is not None
-            pipe.close()
         return status
 
     def signal(self, number: int) -> None:

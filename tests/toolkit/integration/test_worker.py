@@ -236,8 +236,8 @@ def test_server_passes_wsgiref_validator() -> None:
         ):
             client.send(raw_request)
             response = client.read_response(raw_request.startswith(b"HEAD"))
-            assert re.match(rb"HTTP/1.1 (200|404|405) ", response), server.log()
-        assert "AssertionError" not in server.log()
+            assert re.match(rb"HTTP/1.1 (200|404|405) ", response), server.log_text()
+        assert "AssertionError" not in server.log_text()
 
 
 @pytest.mark.parametrize("sizes", ["1000", "65536", "1,5,100000", "1000000000"])
@@ -455,7 +455,7 @@ def test_access_log_and_hooks_see_each_request(tmp_path: Path) -> None:
         server.wait_for(r"after /hello\?q 200 OK")
         server.wait_for("after /raises 500 Internal Server Error")
         pid = server.pids()[0]
-    assert f"user child_exit {pid}" in server.log()
+    assert f"user child_exit {pid}" in server.log_text()
     lines = log.read_text().splitlines()
     assert '127.0.0.1 "GET /hello?q HTTP/1.1" 200 5 yes 5' in lines
     assert any(line.startswith('127.0.0.1 "GET /raises HTTP/1.1" 500') for line in lines)
@@ -539,7 +539,7 @@ def test_max_requests_replaces_the_worker() -> None:
     with Gunicorn(APP, "--max-requests", "5") as server:
         responses = 1  # Gunicorn.__enter__ has sent one request.
         # A draining worker still serves accepted connections, so its total request count varies.
-        while server.log().count("Autorestarting worker") < 3:
+        while server.log_text().count("Autorestarting worker") < 3:
             with Client(server.address) as client:
                 assert client.get("/pid").startswith(b"HTTP/1.1 200")
             responses += 1
@@ -549,7 +549,7 @@ def test_max_requests_replaces_the_worker() -> None:
 
 def test_service_claims_one_listener_and_wsgi_serves_the_other() -> None:
     with Gunicorn("tests.support.toolkit.service_app:app", "-b", "127.0.0.1:0") as server:
-        addresses = re.findall(r"http://([\d.]+):(\d+)", server.log())
+        addresses = re.findall(r"http://([\d.]+):(\d+)", server.log_text())
         wsgi, raw = [(host, int(port)) for host, port in addresses[:2]]
         with Client(raw) as client:
             client.send(b"over raw bytes")

@@ -173,7 +173,7 @@ def test_usr2_upgrade_loses_nothing_and_keeps_shared_memory(tmp_path: Path) -> N
                 server.wait_for("Shutting down", 2)
         # Only connection attempts after the final shutdown may fail.
         assert [f for f in load.failures if "ConnectionRefused" not in f and "FileNotFound" not in f] == []
-        assert "cannot attach the inherited shared memory" not in server.log()
+        assert "cannot attach the inherited shared memory" not in server.log_text()
 
 
 def test_sigterm_finishes_requests_in_flight_and_exits_promptly() -> None:
