@@ -1,4 +1,4 @@
-"""Runs the tutorial in docs/tasks/index.md."""
+"""Runs the tutorial in docs/tasks/tutorial.md."""
 
 import subprocess
 from pathlib import Path
@@ -14,7 +14,7 @@ def test_tutorial_commands_produce_documented_output(tmp_path: Path) -> None:
         "FASTCORE_TASKS_CONTROL": control,
         "FASTCORE_TASKS_URL": f"tcp://{port}",
     }
-    tutorial = Tutorial("docs/tasks/index.md", tmp_path, {"127.0.0.1:7420": control}, settings)
+    tutorial = Tutorial("docs/tasks/tutorial.md", tmp_path, {"127.0.0.1:7420": control}, settings)
 
     def ready() -> bytes:
         return subprocess.run(["curl", "-sf", f"{control}/readyz"], capture_output=True).stdout

@@ -1,4 +1,4 @@
-"""Settings of leaderless (CRDT) keys; see docs/kv/available.md."""
+"""Settings of leaderless (CRDT) keys; see docs/kv/leaderless.md."""
 
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Literal
