@@ -31,7 +31,7 @@ class Format(enum.Enum):
     UNRELATED = "unrelated files"
 
 
-# Files that say nothing about the format of a directory.
+# Files that do not indicate a directory's format.
 NEUTRAL = re.compile(
     r"""
     \..* | lost\+found                                                       # of file systems and tools
@@ -114,10 +114,10 @@ def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> 
 
 
 def is_empty(directory: Path, ignore: str = "") -> bool:
-    """Return whether `directory` holds nothing but what a new volume may: `lost+found` and hidden files.
+    """Return whether `directory` is empty, ignoring `lost+found` and hidden files, which a new volume may contain.
 
     Args:
-        ignore: Another name that does not count.
+        ignore: An additional file name to ignore.
     """
     return all(entry.name in ("lost+found", ignore) or entry.name.startswith(".") for entry in directory.iterdir())
 
@@ -140,5 +140,5 @@ def _read_head(file: Path) -> bytes:
             return b""
         with file.open("rb") as reader:
             return reader.read(HEAD_BYTES)
-    except FileNotFoundError:  # The directory is in use.
+    except FileNotFoundError:  # A running service deleted the file after it was listed.
         return b""

@@ -1,5 +1,5 @@
-# The storage engine's disks for other compiled modules: `disk.handle()` is the C interface (fc/storage/disk.h), good while the disk
-# is pinned. Closing a disk takes effect when the last pin is gone.
+# Cython API of disks. `disk.handle()` returns the C handle (fc/storage/disk.h), which is valid while the disk is
+# pinned. Closing a disk takes effect when its last pin is released.
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
@@ -56,28 +56,28 @@ cdef extern from "fc/storage/disk_sim.h" nogil:
 cdef class Disk:
     cdef fc_disk *d
     cdef uint32_t pins
-    cdef bint shut
-    cdef object where
+    cdef bint close_requested
+    cdef object root
 
-    cdef fc_disk *handle(self) except NULL   # ValueError when closed
+    cdef fc_disk *handle(self) except NULL   # Raises ValueError if the disk is closed.
     cdef void pin(self) noexcept
     cdef void unpin(self) noexcept
-    cdef File file(self, bytes name, int mode)   # FC_FILE_*, or -1 to lock
-    cdef int name_call(self, int which, object first, object second) except -1
+    cdef File file(self, bytes name, int mode)   # `mode` is FC_FILE_*, or -1 to lock the file.
+    cdef int name_call(self, int operation, object first, object second) except -1
 
 
 cdef class SimDisk(Disk):
     cdef fc_disk_sim_options options
     cdef uint64_t streams
 
-    cdef uint64_t stream(self) noexcept      # a seed of its own for whoever asks, the same in each run
+    cdef uint64_t stream(self) noexcept      # Returns a new, deterministic seed on each call.
 
 
 cdef class File:
     cdef Disk disk
     cdef fc_file *f
     cdef uint32_t busy
-    cdef bint shut
+    cdef bint close_requested
     cdef readonly str name
 
     cdef fc_file *enter(self) except NULL

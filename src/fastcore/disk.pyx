@@ -1,13 +1,13 @@
-"""What the storage engine asks of a disk, and a simulated disk that keeps its promises and nothing more.
+"""The storage engine's file system interface, and a simulated disk for crash and fault injection tests.
 
     disk = SimDisk(seed=7, sync_fail=0.01)
     log = fastcore.wal.Log(disk)
     ...
-    disk.crash()              # what was not synced may be gone
+    disk.crash()              # unsynced data may be lost
     log = fastcore.wal.Log(disk)
 
-Names are relative to the disk's root, flat or one folder deep. The calls block the thread that makes them, with the GIL
-released: they are for tests and tools; the log and the store have threads of their own for their disks.
+File names are relative to the disk's root and at most one directory deep. Methods block the calling thread with the GIL
+released and are intended for tests and tools. Logs and stores use their own I/O threads.
 """
 
 import os
@@ -24,74 +24,76 @@ cdef extern from "fc/storage/disk_posix.h" nogil:
 __all__ = ["Disk", "File", "SimDisk", "SimStats"]
 
 SimStats = namedtuple("SimStats", ["steps", "writes", "written_bytes", "syncs", "dir_syncs", "faults"])
-SimStats.__doc__ = """What a simulated disk has done: steps are since the last call of faults(), the others since it was made.
+SimStats.__doc__ = """Counters of a simulated disk. All except `steps` count from its creation.
 
-faults: errors given on purpose, without those of a lost power."""
+Attributes:
+    steps: Operations since the last call to `faults()`.
+    faults: Injected errors, excluding those caused by a simulated power loss.
+"""
 
 MODES = {"r": FC_FILE_READ, "w": FC_FILE_WRITE, "x": FC_FILE_CREATE}
 
 
-cdef int check(int64_t answer, object name) except -1:
-    if answer < 0:
-        if answer == FC_DISK_SHORT:
-            raise EOFError(f"{name}: the file is shorter")
-        raise OSError(-answer, os.strerror(-answer), name)
+cdef int check(int64_t result, object name) except -1:
+    if result < 0:
+        if result == FC_DISK_SHORT:
+            raise EOFError(f"{name}: unexpected end of file")
+        raise OSError(-result, os.strerror(-result), name)
     return 0
 
 
-cdef bytes encoded(object name, bint root=False):
-    """A name as bytes. The disk is a directory and nothing outside it: no absolute names, no '..'."""
+cdef bytes encode_name(object name, bint root=False):
+    """Validate and encode a file name. Absolute paths and '..' are rejected so that names stay inside the root."""
     if not isinstance(name, str):
-        raise TypeError(f"a name on a disk is a str, not {type(name).__name__}")
+        raise TypeError(f"file name must be a str, not {type(name).__name__}")
     if name == "" and root:
         return b""
     parts = name.split("/")
     if len(parts) > 2 or "\0" in name or any(part in ("", ".", "..") for part in parts):
-        raise ValueError(f"{name!r} is no name on a disk: 'file' or 'folder/file'")
+        raise ValueError(f"invalid file name {name!r}: must have the form 'file' or 'directory/file'")
     return os.fsencode(name)
 
 
-cdef uint64_t natural(object value, str what) except? 0:
-    """A number of bytes or a place among them."""
+cdef uint64_t checked_uint(object value, str name) except? 0:
+    """Validate a non-negative 63-bit integer, such as a size or an offset."""
     if not 0 <= value <= 0x7FFFFFFFFFFFFFFF:
-        raise ValueError(f"{what} is {value}; it is 0 or more, below 2**63")
+        raise ValueError(f"{name} must be from 0 to 2**63 - 1, not {value}")
     return value
 
 
 cdef int collect(void *ctx, const char *name) noexcept with gil:
     try:
         (<list>ctx).append(os.fsdecode(name))
-    except BaseException:   # no memory: the list stays short, and the caller sees the length it has
+    except BaseException:   # Out of memory: stop the listing with -ENOMEM.
         return -12
     return 0
 
 
 cdef class Disk:
-    """The directory `path` as a disk, made if it is absent and `create` is true.
+    """File access rooted at the directory `path`, which is created if it is missing and `create` is true.
 
-    Raises OSError, of the kind the error has (FileNotFoundError, FileExistsError, ...), from here and all methods;
-    ValueError once it is closed.
+    The constructor and all methods raise OSError or a subclass on I/O errors. Methods raise ValueError after `close()`.
     """
 
     def __init__(self, path, *, bint create=True):
         if self.d != NULL:
-            raise RuntimeError("the disk is open already")
+            raise RuntimeError("the disk is already open")
         cdef bytes name = os.fsencode(path)
         cdef const char *text = name
         cdef int error
         if 0 in name:
-            raise ValueError("a path has no null bytes")
+            raise ValueError("path must not contain NUL bytes")
         with nogil:
             error = fc_disk_open(text, create, &self.d)
         check(error, path)
-        self.where = os.fspath(path)
+        self.root = os.fspath(path)
 
     def __dealloc__(self):
         if self.d != NULL:
             fc_disk_close(self.d)
 
     cdef fc_disk *handle(self) except NULL:
-        if self.d == NULL or self.shut:
+        if self.d == NULL or self.close_requested:
             raise ValueError("the disk is closed")
         return self.d
 
@@ -100,7 +102,7 @@ cdef class Disk:
 
     cdef void unpin(self) noexcept:
         self.pins -= 1
-        if self.pins == 0 and self.shut:
+        if self.pins == 0 and self.close_requested:
             fc_disk_close_descriptors(self.d)  # Iterators of a closed store can still refer to the disk and its files.
 
     cdef File file(self, bytes name, int mode):
@@ -120,30 +122,40 @@ cdef class Disk:
 
     @property
     def path(self):
-        """Where it is; None for a simulated one."""
-        return self.where
+        """The root directory, or None for a simulated disk."""
+        return self.root
 
     @property
     def closed(self):
-        return self.d == NULL or self.shut
+        """Whether the disk is closed."""
+        return self.d == NULL or self.close_requested
 
     def open(self, name, mode="r"):
-        """A File: "r" to read, "w" to read and write what exists, "x" to make a new one."""
+        """Open a file and return a File.
+
+        Args:
+            mode: "r" to read, "w" to read and write an existing file without truncating it, or "x" to create a new
+                file.
+        """
         if mode not in MODES:
-            raise ValueError(f"mode {mode!r}: it is one of 'r', 'w', 'x'")
-        return self.file(encoded(name), MODES[mode])
+            raise ValueError(f"mode must be one of 'r', 'w', 'x', not {mode!r}")
+        return self.file(encode_name(name), MODES[mode])
 
     def lock(self, name):
-        """The file `name`, made if absent, for nobody else until it is closed. BlockingIOError when somebody has it."""
-        return self.file(encoded(name), -1)
+        """Lock the file `name` exclusively, creating it if necessary. Closing the returned File releases the lock.
+
+        Raises:
+            BlockingIOError: The file is already locked.
+        """
+        return self.file(encode_name(name), -1)
 
     def read(self, name):
-        """All bytes of a file."""
+        """Return the entire contents of a file."""
         with self.open(name) as file:
             return file.read()
 
     def write(self, name, data):
-        """A file with these bytes instead of what it held; made if absent. Nothing is synced."""
+        """Create or overwrite a file with `data`, without syncing it."""
         try:
             file = self.open(name, "x")
         except FileExistsError:
@@ -152,10 +164,10 @@ cdef class Disk:
             file.truncate(0)
             file.write(data)
 
-    def list(self, folder=""):
-        """The names in a folder ("": the root), sorted."""
+    def list(self, directory=""):
+        """Return the sorted names in a directory, by default the root."""
         cdef fc_disk *d = self.handle()
-        cdef bytes name = encoded(folder, True)
+        cdef bytes name = encode_name(directory, True)
         cdef const char *text = name
         cdef list found = []
         cdef void *ctx = <void *>found
@@ -166,26 +178,26 @@ cdef class Disk:
                 error = fc_disk_list(d, text, collect, ctx)
         finally:
             self.unpin()
-        check(error, folder)
+        check(error, directory)
         found.sort()
         return found
 
-    cdef int name_call(self, int which, object first, object second) except -1:
+    cdef int name_call(self, int operation, object first, object second) except -1:
         cdef fc_disk *d = self.handle()
-        cdef bytes one = encoded(first, which == 4), two = b"" if second is None else encoded(second)
+        cdef bytes one = encode_name(first, operation == 4), two = b"" if second is None else encode_name(second)
         cdef const char *a = one
         cdef const char *b = two
         cdef int error
         self.pin()
         try:
             with nogil:
-                if which == 0:
+                if operation == 0:
                     error = fc_disk_rename(d, a, b)
-                elif which == 1:
+                elif operation == 1:
                     error = fc_disk_link(d, a, b)
-                elif which == 2:
+                elif operation == 2:
                     error = fc_disk_remove(d, a)
-                elif which == 3:
+                elif operation == 3:
                     error = fc_disk_make_dir(d, a)
                 else:
                     error = fc_disk_sync_dir(d, a)
@@ -194,35 +206,35 @@ cdef class Disk:
         return check(error, first)
 
     def rename(self, old, new):
-        """`new` is the file's name from now on; what had it before goes. Atomic; durable after sync_dir."""
+        """Atomically rename `old` to `new`, replacing any existing file. Call `sync_dir` to make this durable."""
         self.name_call(0, old, new)
 
     def link(self, old, new):
-        """A second name for the same bytes."""
+        """Create `new` as a hard link to `old`."""
         self.name_call(1, old, new)
 
     def remove(self, name):
-        """The file's name goes, and its bytes with the last name."""
+        """Unlink a file. Its data is freed when the last hard link is removed."""
         self.name_call(2, name, None)
 
     def make_dir(self, name):
-        """A folder; nothing happens if it is there."""
+        """Create a directory unless it exists."""
         self.name_call(3, name, None)
 
-    def sync_dir(self, folder=""):
-        """Names made, renamed and removed in a folder are durable when this returns."""
-        self.name_call(4, folder, None)
+    def sync_dir(self, directory=""):
+        """Make file creations, renames and removals in a directory (by default the root) durable."""
+        self.name_call(4, directory, None)
 
     def free_bytes(self):
-        """What may still be written."""
-        cdef int64_t answer = fc_disk_free_bytes(self.handle())
-        check(answer, self.where)
-        return answer
+        """Return the available disk space in bytes."""
+        cdef int64_t result = fc_disk_free_bytes(self.handle())
+        check(result, self.root)
+        return result
 
     def close(self):
-        """No more calls. Files, logs and stores that are open on it work on until they are closed."""
-        if self.d != NULL and not self.shut:
-            self.shut = True
+        """Close the disk. Files, logs and stores that are already open on it keep working until they are closed."""
+        if self.d != NULL and not self.close_requested:
+            self.close_requested = True
             self.pin()
             self.unpin()
 
@@ -233,46 +245,48 @@ cdef class Disk:
         self.close()
 
     def __repr__(self):
-        return f"<fastcore.disk.{type(self).__name__} {'closed' if self.closed else repr(self.where)}>"
+        return f"<fastcore.disk.{type(self).__name__} {'closed' if self.closed else repr(self.root)}>"
 
 
 # --- simulated -------------------------------------------------------------------------------------------------------
 
-cdef uint32_t chance(object value, str what) except? 0:
+cdef uint32_t probability_to_ppm(object value, str name) except? 0:
     if not 0 <= value <= 1:
-        raise ValueError(f"{what} is {value}; a chance is between 0 and 1")
+        raise ValueError(f"{name} must be a probability between 0 and 1, not {value}")
     return <uint32_t>(value * 1000000 + 0.5)
 
 
 cdef int sim_options(fc_disk_sim_options *o, seed, capacity, crash_at, write_fail, sync_fail, sync_stall) except -1:
-    o.seed = natural(seed, "seed")
-    o.capacity = 0 if capacity is None else natural(capacity, "capacity")
-    o.crash_at = 0 if crash_at is None else natural(crash_at, "crash_at")
+    o.seed = checked_uint(seed, "seed")
+    o.capacity = 0 if capacity is None else checked_uint(capacity, "capacity")
+    o.crash_at = 0 if crash_at is None else checked_uint(crash_at, "crash_at")
     if (capacity is not None and o.capacity == 0) or (crash_at is not None and o.crash_at == 0):
-        raise ValueError("capacity and crash_at are at least 1, or None")
-    o.write_fail_ppm = chance(write_fail, "write_fail")
-    o.sync_fail_ppm = chance(sync_fail, "sync_fail")
+        raise ValueError("capacity and crash_at must be at least 1, or None")
+    o.write_fail_ppm = probability_to_ppm(write_fail, "write_fail")
+    o.sync_fail_ppm = probability_to_ppm(sync_fail, "sync_fail")
     if not 0 <= sync_stall <= 3600:
-        raise ValueError(f"sync_stall is {sync_stall}; it is 0 to 3600 seconds")
+        raise ValueError(f"sync_stall must be from 0 to 3600 seconds, not {sync_stall}")
     o.sync_stall_ms = <uint32_t>(sync_stall * 1000 + 0.5)
     return 0
 
 
 @cython.final
 cdef class SimDisk(Disk):
-    """A disk in memory that loses what was not synced, and fails as it is told to.
+    """An in-memory disk that simulates power loss and I/O errors deterministically.
 
-    seed: all its chances come from it, in the order of operations: one seed, one history.
-    capacity: bytes of all files together, beyond which ENOSPC; None: no bound.
-    crash_at: at this step (each operation is one) the power goes, and all operations fail with EIO until crash().
-    write_fail, sync_fail: chances, 0 to 1, that one fails with EIO. A failed sync forgets the changes, as Linux does: they can
-    be read, no later sync writes them, and a crash loses them.
-    sync_stall: seconds that each sync takes.
+    Args:
+        seed: Random seed. The same seed and sequence of operations produce the same faults.
+        capacity: Total bytes after which writes fail with ENOSPC. None means unlimited.
+        crash_at: The number of the operation at which power is lost. All operations then fail with EIO until `crash()`.
+        write_fail: Probability, from 0 to 1, that a write fails with EIO.
+        sync_fail: Probability that a sync fails with EIO. As on Linux, the affected data stays readable, but no later
+            sync writes it and a crash loses it.
+        sync_stall: Seconds that each sync takes.
     """
 
     def __init__(self, seed=0, *, capacity=None, crash_at=None, write_fail=0.0, sync_fail=0.0, sync_stall=0.0):
         if self.d != NULL:
-            raise RuntimeError("the disk is open already")
+            raise RuntimeError("the disk is already open")
         sim_options(&self.options, seed, capacity, crash_at, write_fail, sync_fail, sync_stall)
         self.d = fc_disk_sim_new(&self.options)
         if self.d == NULL:
@@ -283,7 +297,10 @@ cdef class SimDisk(Disk):
         return (self.options.seed << 20) + self.streams
 
     def faults(self, seed=None, *, capacity=None, crash_at=None, write_fail=0.0, sync_fail=0.0, sync_stall=0.0):
-        """From here on these faults and no others; the count of steps starts anew. seed: None is the one it was made with."""
+        """Replace all fault settings and reset the operation count used by `crash_at`.
+
+        The arguments are those of SimDisk. Omitted faults are disabled, and `seed=None` keeps the current seed.
+        """
         cdef fc_disk_sim_options options
         sim_options(&options, self.options.seed if seed is None else seed, capacity, crash_at, write_fail, sync_fail,
                     sync_stall)
@@ -291,24 +308,23 @@ cdef class SimDisk(Disk):
         fc_disk_sim_set(self.handle(), &options)
 
     def crash(self):
-        """The power goes and comes back. Of what was not synced any part may be there. Files that were open are dead: each use
-        raises OSError (EIO)."""
+        """Simulate a power loss and restart. Any unsynced data may be lost, and open files then fail with EIO."""
         check(fc_disk_sim_crash(self.handle()), None)
 
     @property
     def power_off(self):
-        """Has the step crash_at come?"""
+        """Whether the simulated power loss configured by `crash_at` has occurred."""
         return fc_disk_sim_off(self.handle())
 
     def flip(self, name, bit):
-        """Invert one bit of a file, in the cache and on the platter. ValueError past its end."""
-        cdef int error = fc_disk_sim_flip(self.handle(), encoded(name), natural(bit, "bit"))
+        """Flip one bit in both the cached and durable contents of a file. Raises ValueError if it is out of range."""
+        cdef int error = fc_disk_sim_flip(self.handle(), encode_name(name), checked_uint(bit, "bit"))
         if error == -22:
-            raise ValueError(f"{name!r} has no bit {bit}")
+            raise ValueError(f"bit {bit} is beyond the end of {name!r}")
         check(error, name)
 
     def stats(self):
-        """SimStats: what it has done."""
+        """Return the disk's operation and fault counters as SimStats."""
         cdef fc_disk_sim_stats s
         fc_disk_sim_get_stats(self.handle(), &s)
         return SimStats(s.steps, s.writes, s.written_bytes, s.syncs, s.dir_syncs, s.faults)
@@ -320,51 +336,52 @@ cdef class SimDisk(Disk):
 # --- files -----------------------------------------------------------------------------------------------------------
 
 @cython.final
-@cython.no_gc_clear   # the disk is needed when the file goes
+@cython.no_gc_clear   # The disk must still be alive in __dealloc__.
 cdef class File:
-    """An open file; made by Disk.open and Disk.lock. There is no position: each call says where."""
+    """An open file, returned by `Disk.open` and `Disk.lock`. Reads and writes take explicit offsets, like pread(2)."""
 
     def __init__(self, *args, **kwargs):
-        raise TypeError("files are made by Disk.open and Disk.lock")
+        raise TypeError("File cannot be instantiated directly; use Disk.open or Disk.lock")
 
     def __dealloc__(self):
         if self.f != NULL:
             fc_file_close(self.f)
             self.disk.unpin()
 
-    # A thread may close while another is reading: the file is closed when both are done.
+    # If one thread calls close() during another thread's I/O, closing is deferred until that I/O finishes.
 
     cdef fc_file *enter(self) except NULL:
-        if self.f == NULL or self.shut:
+        if self.f == NULL or self.close_requested:
             raise ValueError("the file is closed")
         self.busy += 1
         return self.f
 
     cdef void leave(self) noexcept:
         self.busy -= 1
-        if self.busy == 0 and self.shut and self.f != NULL:
+        if self.busy == 0 and self.close_requested and self.f != NULL:
             fc_file_close(self.f)
             self.f = NULL
             self.disk.unpin()
 
     @property
     def closed(self):
-        return self.f == NULL or self.shut
+        """Whether the file is closed."""
+        return self.f == NULL or self.close_requested
 
     def read(self, size=None, offset=0):
-        """Up to `size` bytes (None: all) from `offset`; fewer at the end of the file."""
-        cdef uint64_t at = natural(offset, "offset"), want
+        """Read up to `size` bytes at `offset`. If `size` is None, read to the end of the file."""
+        cdef uint64_t at = checked_uint(offset, "offset"), want
         cdef fc_file *f = self.enter()
-        cdef int64_t there
+        cdef int64_t file_size
         cdef bytes data
         cdef char *p
         cdef int error = 0
         try:
-            there = fc_file_size(f)
-            check(there, self.name)
-            want = max(there - <int64_t>at, 0)
+            file_size = fc_file_size(f)
+            check(file_size, self.name)
+            want = max(file_size - <int64_t>at, 0)
             if size is not None:
-                want = min(want, natural(size, "size"))
+                want = min(want, checked_uint(size, "size"))
             data = PyBytes_FromStringAndSize(NULL, want)
             p = data
             with nogil:
@@ -375,8 +392,8 @@ cdef class File:
         return data
 
     def write(self, data, offset=0):
-        """All of the data at `offset`. After an error the range holds anything."""
-        cdef uint64_t at = natural(offset, "offset")
+        """Write all of `data` at `offset`. After an error, the contents of that range are undefined."""
+        cdef uint64_t at = checked_uint(offset, "offset")
         cdef Py_buffer view
         cdef int error
         cdef fc_file *f
@@ -391,8 +408,8 @@ cdef class File:
         check(error, self.name)
 
     def allocate(self, size):
-        """Make it at least `size` bytes long, with zeros that are written out and synced."""
-        cdef uint64_t n = natural(size, "size")
+        """Extend the file to at least `size` bytes by writing and syncing zeros."""
+        cdef uint64_t n = checked_uint(size, "size")
         cdef fc_file *f = self.enter()
         cdef int error
         with nogil:
@@ -401,8 +418,8 @@ cdef class File:
         check(error, self.name)
 
     def truncate(self, size):
-        """Make it exactly `size` bytes long."""
-        cdef uint64_t n = natural(size, "size")
+        """Set the file's length to `size` bytes."""
+        cdef uint64_t n = checked_uint(size, "size")
         cdef fc_file *f = self.enter()
         cdef int error
         with nogil:
@@ -411,7 +428,7 @@ cdef class File:
         check(error, self.name)
 
     def sync(self):
-        """What was written is durable when this returns (fdatasync). Never call it again after an error: it would lie."""
+        """Make written data durable (fdatasync). Do not retry after an error: a retry can succeed despite lost data."""
         cdef fc_file *f = self.enter()
         cdef int error
         with nogil:
@@ -420,16 +437,16 @@ cdef class File:
         check(error, self.name)
 
     def size(self):
-        """Length in bytes."""
-        cdef int64_t answer = fc_file_size(self.enter())
+        """Return the file's length in bytes."""
+        cdef int64_t result = fc_file_size(self.enter())
         self.leave()
-        check(answer, self.name)
-        return answer
+        check(result, self.name)
+        return result
 
     def close(self):
-        """Give it back, and the lock if it is one."""
-        if self.f != NULL and not self.shut:
-            self.shut = True
+        """Close the file and release its lock, if any."""
+        if self.f != NULL and not self.close_requested:
+            self.close_requested = True
             self.busy += 1
             self.leave()
 

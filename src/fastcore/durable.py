@@ -20,8 +20,8 @@ __all__ = ["append_line", "create", "make_directory", "remove", "rename", "repla
 
 StrPath = str | os.PathLike[str]
 
-LINKS_MAX = 40  # As in Linux.
-# Not the other security attributes, which are signatures of the old contents.
+LINKS_MAX = 40  # Linux's limit on nested symbolic links.
+# Other security.* attributes are excluded because they are signatures of the old contents.
 PRESERVED_ATTRIBUTES = ("user.", "system.", "security.selinux")
 
 
@@ -87,10 +87,10 @@ def replacing(path: StrPath, mode: int = 0o600) -> Iterator[BinaryIO]:
         raise OSError(errno.EINVAL, "only a regular file can be replaced", str(target))
     with _temporary_file(target, 0o600 if exists else mode) as (temporary, file):
         if exists:
-            with _naming(target, temporary):
+            with _report_errors_as(target, temporary):
                 _copy_access_rights(target, file.fileno())
         yield file
-        with _naming(target, temporary):
+        with _report_errors_as(target, temporary):
             file.flush()
             os.fsync(file.fileno())
             try:
@@ -106,7 +106,7 @@ def create(path: StrPath, data: bytes, mode: int = 0o600) -> None:
     """Atomically create a file unless it exists. An existing file is kept and synced."""
     target = _follow_links(path)
     if not target.exists():
-        with _temporary_file(target, mode) as (temporary, file), _naming(target, temporary):
+        with _temporary_file(target, mode) as (temporary, file), _report_errors_as(target, temporary):
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
@@ -157,8 +157,8 @@ def _follow_links(path: StrPath) -> Path:
 
 
 @contextlib.contextmanager
-def _naming(target: Path, temporary: Path) -> Iterator[None]:
-    """Make errors about the temporary file name `target` instead."""
+def _report_errors_as(target: Path, temporary: Path) -> Iterator[None]:
+    """Report errors about the temporary file as errors about `target`."""
     try:
         yield
     except OSError as error:
@@ -172,11 +172,11 @@ class _NewFile(io.FileIO):
 
     def __init__(self, target: Path, temporary: Path, mode: int):
         self._paths = target, temporary
-        with _naming(target, temporary):
+        with _report_errors_as(target, temporary):
             super().__init__(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "w")
 
     def write(self, data: "ReadableBuffer", /) -> int:
-        with _naming(*self._paths):
+        with _report_errors_as(*self._paths):
             return super().write(data)
 
 

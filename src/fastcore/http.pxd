@@ -1,4 +1,4 @@
-# The C parser for other compiled modules, and the head object they may look into.
+# Cython declarations for the C HTTP/1.1 parser and the parsed message types.
 cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
@@ -123,7 +123,7 @@ cdef extern from "fc/proto/chunked.h" nogil:
 
 @cython.final
 cdef class Headers:
-    cdef bytes buffer              # the head the spans point into
+    cdef bytes buffer              # Raw message head that the spans point into.
     cdef const char *text
     cdef fc_http1_field *fields
     cdef Py_ssize_t count
@@ -132,7 +132,7 @@ cdef class Headers:
 
 
 cdef class Message:
-    cdef fc_http1_head head        # its spans are valid for headers.text; head.fields is headers.fields
+    cdef fc_http1_head head        # Spans are relative to headers.text; head.fields is headers.fields.
     cdef readonly Headers headers
     cdef readonly int head_bytes
 

@@ -1,11 +1,11 @@
-"""HTTP/1.1 without sockets: bytes in, events out, strict by RFC 9112 and RFC 9110.
+"""A strict sans-I/O HTTP/1.1 parser (RFC 9112, RFC 9110).
 
-Two ways in. `feed(data)` follows a connection: heads, bodies, pipelining. `parse_head(data)` looks at one head and
-keeps nothing, which is the fastest way from bytes to a method and a path. Either way a head is parsed once in C, and a
-header becomes Python objects only when it is asked for.
+`feed(data)` parses a connection's byte stream into events, including bodies and pipelined messages. `parse_head(data)`
+is a faster, stateless call that parses only the message head: the start line and headers. Parsing happens in C, and
+headers become Python objects only when accessed.
 
-The rules are those of cext/include/fc/proto/http1.h: what two implementations could read differently is an error, and each
-leniency is a keyword that is off by default.
+Input that two implementations could interpret differently is rejected. Each leniency is an `allow_*` option that is off
+by default. See cext/include/fc/proto/http1.h for the rules.
 """
 
 from collections import deque
@@ -39,9 +39,13 @@ __all__ = [
 
 
 class ProtocolError(Exception):
-    """What was wrong, where, and what a server answers: `code` (a short name), `offset` (bytes), `status`.
+    """Base class of HTTP protocol errors.
 
-    `events` are those that `feed` had found before the error.
+    Attributes:
+        code: A short identifier, such as "bad_method".
+        status: The HTTP status that a server should respond with.
+        offset: The byte offset of the error.
+        events: The events that `feed` parsed before the error.
     """
 
     def __init__(self, message, *, code, status, offset):
@@ -53,14 +57,14 @@ class ProtocolError(Exception):
 
 
 class RemoteProtocolError(ProtocolError):
-    """The peer broke the protocol. `offset` counts from the first byte of the message, or of the piece of body."""
+    """The peer violated the protocol. `offset` is relative to the start of the message or of the body data fed."""
 
 
 class LocalProtocolError(ProtocolError):
-    """This side used the parser in a way the protocol does not allow. `status` is 500."""
+    """The caller used the parser in a state that does not allow the call. `status` is 500."""
 
 
-# By fc_http1_error.
+# Indexed by fc_http1_error.
 cdef tuple ERROR_CODES = (
     "ok", "bad_method", "bad_target", "bad_version", "unsupported_version", "bad_status", "bad_reason", "bad_line_end",
     "bad_field_name", "bad_field_value", "obs_fold", "bad_host", "bad_length", "bad_coding", "unsupported_coding",
@@ -74,16 +78,16 @@ cdef tuple METHODS = tuple((<bytes>fc_http_method_name(<fc_http_method>i)).decod
 @cython.final
 @cython.freelist(32)
 cdef class Headers:
-    """The fields of one head, in order: a lazy, read-only sequence of `(name, value)` pairs of bytes.
+    """A lazy, read-only sequence of a message's headers, as `(name, value)` pairs of bytes in received order.
 
-    Names keep the letter case they came with and are looked up in any. A value is without surrounding blanks.
+    Names keep their original case, and lookups are case-insensitive. Values are stripped of surrounding whitespace.
     """
 
     def __cinit__(self):
         self.fields = NULL
 
     def __init__(self):
-        raise TypeError("headers come from a parser")
+        raise TypeError("Headers cannot be instantiated directly; use a parser")
 
     def __dealloc__(self):
         PyMem_Free(self.fields)
@@ -92,7 +96,7 @@ cdef class Headers:
         return self.count
 
     def __getitem__(self, name):
-        """The value of the first field of this name (bytes, any case). KeyError without one."""
+        """Return the value of the first header called `name` (bytes, case-insensitive), or raise KeyError."""
         cdef Py_ssize_t i = self.find(name, 0)
         if i < 0:
             raise KeyError(name)
@@ -110,12 +114,12 @@ cdef class Headers:
         return f"<Headers {self.items()!r}>"
 
     def get(self, bytes name not None, default=None):
-        """The value of the first field of this name, else `default`."""
+        """Return the value of the first header called `name` (case-insensitive), or `default`."""
         cdef Py_ssize_t i = self.find(name, 0)
         return default if i < 0 else span_bytes(self.text, self.fields[i].value)
 
     def get_all(self, bytes name not None):
-        """The values of all fields of this name, in order."""
+        """Return the values of all headers called `name` (case-insensitive), in order."""
         cdef list values = []
         cdef Py_ssize_t i = self.find(name, 0)
         while i >= 0:
@@ -124,14 +128,14 @@ cdef class Headers:
         return values
 
     def items(self):
-        """All fields as a list of `(name, value)`."""
+        """Return all headers as a list of `(name, value)` pairs."""
         cdef list pairs = PyList_New(self.count)
         cdef tuple pair
         cdef Py_ssize_t i
         for i in range(self.count):
             pair = PyTuple_New(2)
-            keep_item(pair, 0, name_bytes(self.text, self.fields[i].name))
-            keep_item(pair, 1, span_bytes(self.text, self.fields[i].value))
+            set_tuple_item(pair, 0, name_bytes(self.text, self.fields[i].name))
+            set_tuple_item(pair, 1, span_bytes(self.text, self.fields[i].value))
             Py_INCREF(pair)
             PyList_SET_ITEM(pairs, i, pair)
         return pairs
@@ -150,14 +154,14 @@ cdef class Headers:
         return -1
 
 
-cdef inline char fold(char c) noexcept nogil:
+cdef inline char ascii_lower(char c) noexcept nogil:
     return c | 0x20 if c"A" <= c <= c"Z" else c
 
 
 cdef bint same_name(const char *a, const char *b, Py_ssize_t n) noexcept nogil:
     cdef Py_ssize_t i
     for i in range(n):
-        if fold(a[i]) != fold(b[i]):
+        if ascii_lower(a[i]) != ascii_lower(b[i]):
             return False
     return True
 
@@ -166,13 +170,13 @@ cdef inline bytes span_bytes(const char *text, fc_span span):
     return PyBytes_FromStringAndSize(text + span.off, span.len)
 
 
-cdef inline void keep_item(tuple pair, Py_ssize_t i, bytes item):
+cdef inline void set_tuple_item(tuple pair, Py_ssize_t i, bytes item):
     Py_INCREF(item)
     PyTuple_SET_ITEM(pair, i, item)
 
 
-# Field names repeat from head to head: the last one seen of each slot is kept, so most names cost no new object. Bounded
-# by its size and by NAME_BYTES_MAX, whatever peers send; a peer that spoils it costs what no cache would.
+# A direct-mapped cache of header names, which avoids an allocation for most headers. Its size is fixed, so a peer that
+# forces collisions only makes parsing as slow as it would be without the cache.
 cdef enum:
     NAME_SLOTS = 256
     NAME_BYTES_MAX = 32
@@ -198,84 +202,100 @@ cdef inline bytes name_bytes(const char *text, fc_span span):
 
 
 cdef class Message:
-    """What requests and responses have in common. `head_bytes` is the length of the head with its empty line."""
+    """Base class of Request and Response.
+
+    Attributes:
+        headers: The message's Headers.
+        head_bytes: The length of the start line and headers, including the final empty line.
+    """
 
     def __init__(self):
-        raise TypeError("messages come from a parser")
+        raise TypeError("messages cannot be instantiated directly; use a parser")
 
-    @cython.nonecheck(True)  # __new__ alone makes a message without headers
+    @cython.nonecheck(True)  # Calling __new__ directly leaves `headers` as None.
     cdef bytes part(self, fc_span span):
         return PyBytes_FromStringAndSize(self.headers.text + span.off, span.len)
 
     @property
     def http_version(self):
+        """The HTTP version: "1.0" or "1.1"."""
         return "1.1" if self.head.minor else "1.0"
 
     @property
     def framing(self):
-        """How the body ends: "none", "length", "chunked" or "close"."""
+        """How the body is delimited: "none", "length", "chunked" or "close"."""
         return FRAMINGS[self.head.framing]
 
     @property
     def content_length(self):
-        """As declared (also where there is no body: answers to HEAD, 304), or None."""
+        """The declared Content-Length, or None. It can be set without a body, as in HEAD and 304 responses."""
         return self.head.content_length if self.head.has_length else None
 
     @property
     def keep_alive(self):
-        """May the connection be used for another message, by version, Connection and framing."""
+        """Whether the connection can be reused, based on the HTTP version, Connection header and body framing."""
         return self.head.keep_alive
 
     @property
     def upgrade(self):
-        """Connection names upgrade and there is an Upgrade field."""
+        """Whether the message has an Upgrade header and its Connection header lists "upgrade"."""
         return self.head.has_upgrade
 
     @property
     def connection_names(self):
-        """Connection lists something besides close, keep-alive, upgrade and TE."""
+        """Whether the Connection header lists any option other than close, keep-alive, upgrade and TE."""
         return self.head.connection_names
 
 
 @cython.final
 cdef class Request(Message):
-    """The head of a request."""
+    """A parsed request line and its headers."""
 
     @property
     def method(self):
+        """The request method as a str, such as "GET"."""
         return METHODS[self.head.method_id] if self.head.method_id else self.part(self.head.method).decode("ascii")
 
     @property
     def target(self):
-        """As sent."""
+        """The request target exactly as received, as bytes."""
         return self.part(self.head.target)
 
     @property
     def target_form(self):
-        """ "origin", "absolute", "authority" or "asterisk" (RFC 9112 3.2)."""
+        """The form of the request target: "origin", "absolute", "authority" or "asterisk" (RFC 9112 3.2)."""
         return TARGET_FORMS[self.head.target_form]
 
     @property
     def path(self):
-        """ "/" for an absolute target without one (empty with OPTIONS), "*" for asterisk form, empty for CONNECT."""
+        """The path of the request target, as undecoded bytes.
+
+        It is "*" for the asterisk form and empty for CONNECT. For an absolute target without a path, it is "/", or
+        empty if the method is OPTIONS.
+        """
         return self.part(self.head.path)
 
     @property
     def query(self):
-        """What follows the first '?', or None without one."""
+        """The query string after the first "?", as bytes, or None if the target has no "?"."""
         return self.part(self.head.query) if self.head.has_query else None
 
     @property
     def authority(self):
-        """The host[:port] that counts: the target's, else Host's. Empty only in 1.0 or leniently."""
+        """The effective host[:port], from the request target if present and otherwise from the Host header.
+
+        It can be empty only for HTTP/1.0 or with `allow_missing_host`.
+        """
         return self.part(self.head.authority)
 
     @property
     def expect_continue(self):
+        """Whether the client expects a 100 (Continue) response before it sends the body."""
         return self.head.expect_continue
 
     @property
     def te_trailers(self):
+        """Whether the TE header lists "trailers"."""
         return self.head.te_trailers
 
     def __repr__(self):
@@ -284,14 +304,16 @@ cdef class Request(Message):
 
 @cython.final
 cdef class Response(Message):
-    """The head of a response; also of an interim one (1xx), which no EndOfMessage follows unless it is 101."""
+    """A parsed status line and its headers. No EndOfMessage follows an interim (1xx) response, except for 101."""
 
     @property
     def status(self):
+        """The status code as an int."""
         return self.head.status
 
     @property
     def reason(self):
+        """The reason phrase as bytes."""
         return self.part(self.head.reason)
 
     def __repr__(self):
@@ -300,7 +322,7 @@ cdef class Response(Message):
 
 @cython.final
 cdef class Data:
-    """A piece of body; `data` is never empty."""
+    """An event with part of a message body. `data` is never empty."""
 
     cdef readonly bytes data
 
@@ -321,14 +343,14 @@ cdef class EndOfMessage:
         return f"<EndOfMessage {self.trailers!r}>"
 
 
-cdef EndOfMessage END = EndOfMessage.__new__(EndOfMessage)  # the one without trailers, which is nearly every one
+cdef EndOfMessage END = EndOfMessage.__new__(EndOfMessage)  # Shared instance for the common case of no trailers.
 END.trailers = Headers.__new__(Headers)
 
 Event = Request | Response | Data | EndOfMessage
 
 
 def chunk(data):
-    """`data` (bytes-like, not empty) as one chunk of the chunked coding. The body ends with b"0\\r\\n\\r\\n"."""
+    """Encode non-empty `data` as one chunk of the chunked transfer coding. End the body with b"0\\r\\n\\r\\n"."""
     cdef char head[18]  # FC_CHUNK_HEAD_MAX
     cdef Py_buffer view
     cdef bytes out
@@ -337,7 +359,7 @@ def chunk(data):
     PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
     try:
         if view.len == 0:
-            raise ValueError("an empty chunk would end the body")
+            raise ValueError("data must not be empty, because an empty chunk would end the body")
         n = fc_chunk_head(head, view.len)
         out = PyBytes_FromStringAndSize(NULL, n + view.len + 2)
         p = PyBytes_AS_STRING(out)
@@ -355,24 +377,24 @@ cdef enum State:
     CHUNKED
     TRAILERS
     UNTIL_CLOSE
-    PAUSED       # after CONNECT or an upgrade: what follows may be another protocol
+    PAUSED       # After CONNECT or an upgrade, later bytes may belong to another protocol.
     CLOSED
-    BROKEN
+    FAILED
 
 
 cdef class Parser:
-    """What both directions share: limits, states, bodies."""
+    """Base class of RequestParser and ResponseParser, which implements limits, connection state and body framing."""
 
     cdef fc_http1_limits limits
     cdef uint32_t trailer_bytes_max
-    cdef fc_http1_head head         # scratch: the last look
+    cdef fc_http1_head head         # Scratch space for the most recent parse.
     cdef State state
-    cdef State after                # the state behind the current message
-    cdef uint64_t left              # of a body with a length
+    cdef State next_state                # State to enter after the current message.
+    cdef uint64_t remaining              # Remaining bytes of a Content-Length body.
     cdef fc_chunked chunks
     cdef uint32_t chunk_ext_max
     cdef bytearray pending          # an unfinished head or trailer section
-    cdef bytes rest                 # what came behind a message that paused the parser
+    cdef bytes rest                 # Bytes received after the message that paused the parser.
 
     def __cinit__(self):
         self.state = HEAD
@@ -384,15 +406,15 @@ cdef class Parser:
 
     cdef int configure(self, list flags, max_head_bytes, max_target_bytes, max_fields, max_chunk_ext_bytes,
                        max_trailer_bytes) except -1:
-        for name, value, least, most in (
+        for name, value, minimum, maximum in (
             ("max_head_bytes", max_head_bytes, 1, 2**30),
             ("max_target_bytes", max_target_bytes, 1, 2**30),
             ("max_trailer_bytes", max_trailer_bytes, 2, 2**30),
             ("max_fields", max_fields, 0, 2**16),
             ("max_chunk_ext_bytes", max_chunk_ext_bytes, 0, 2**16),
         ):
-            if not least <= value <= most:
-                raise ValueError(f"{name} must be from {least} to {most}, not {value!r}")
+            if not minimum <= value <= maximum:
+                raise ValueError(f"{name} must be from {minimum} to {maximum}, not {value!r}")
         self.limits.flags = sum([bit for enabled, bit in flags if enabled])
         self.limits.head_bytes_max = max_head_bytes
         self.limits.target_bytes_max = max_target_bytes
@@ -405,13 +427,13 @@ cdef class Parser:
             raise MemoryError
         return 0
 
-    # --- what the two directions do differently ---------------------------------------------------------------------
+    # --- methods that subclasses must implement ---------------------------------------------------------------------
     cdef int parse(self, const char *p, size_t n, size_t seen) except? -3:
-        """One look at the head at p, into self.head."""
+        """Try to parse the message head at `p` into self.head."""
         raise NotImplementedError
 
     cdef int begin(self, const char *p, Py_ssize_t n, list events) except -1:
-        """self.head is complete in p[0..n): append its event, set `state` for its body and `after`."""
+        """Emit the event for the complete head in p[0..n), and set `state` and `next_state`."""
         raise NotImplementedError
 
     cdef int error_status(self, int error) except -1:
@@ -423,8 +445,8 @@ cdef class Parser:
         return RemoteProtocolError(f"{text} (byte {offset})", code=ERROR_CODES[error],
                                    status=self.error_status(error), offset=offset)
 
-    cdef int look(self, const char *p, size_t n, size_t seen) except? -3:
-        """Length of the head (or trailer section, by state) at p, or FC_HTTP1_PARTIAL."""
+    cdef int parse_section(self, const char *p, size_t n, size_t seen) except? -3:
+        """Parse the head or trailer section at `p` and return its length, or FC_HTTP1_PARTIAL."""
         cdef fc_http1_limits limits
         cdef int end
         if self.state == TRAILERS:
@@ -438,7 +460,7 @@ cdef class Parser:
         return end
 
     cdef Headers take_headers(self, const char *p, Py_ssize_t n):
-        """The fields of self.head with a copy of the n bytes they point into."""
+        """Build Headers from self.head, copying the `n` bytes that its fields point into."""
         cdef Headers headers = Headers.__new__(Headers)
         cdef size_t size = self.head.fields_len * sizeof(fc_http1_field)
         if size:
@@ -459,21 +481,21 @@ cdef class Parser:
         return message
 
     cdef Py_ssize_t feed_head(self, const char *p, Py_ssize_t n, list events) except -1:
-        """Bytes of p[0..n) used for a head or trailer section, which go to `pending` until it is complete."""
-        cdef Py_ssize_t seen = PyByteArray_GET_SIZE(self.pending), total, room
+        """Consume head or trailer bytes, buffering them in `pending` until complete. Returns the bytes consumed."""
+        cdef Py_ssize_t seen = PyByteArray_GET_SIZE(self.pending), total, capacity
         cdef int end
         if seen == 0 and not self.limits.flags & FC_HTTP1_LENIENT_OBS_FOLD:
-            end = self.look(p, n, 0)
+            end = self.parse_section(p, n, 0)
             if end != FC_HTTP1_PARTIAL:
                 self.complete(p, end, events)
                 return end
             self.pending[:] = p[:n]
             return n
-        # No more than the limit can matter. A fold is blanked out in place, so the text must be our own.
-        room = max(self.limits.head_bytes_max, self.trailer_bytes_max) - seen
-        self.pending += p[:min(n, room)]
+        # Buffer no more than the size limit. Line folding (obs-fold) is replaced in place, which needs a private copy.
+        capacity = max(self.limits.head_bytes_max, self.trailer_bytes_max) - seen
+        self.pending += p[:min(n, capacity)]
         total = PyByteArray_GET_SIZE(self.pending)
-        end = self.look(PyByteArray_AS_STRING(self.pending), total, seen)
+        end = self.parse_section(PyByteArray_AS_STRING(self.pending), total, seen)
         if end == FC_HTTP1_PARTIAL:
             return n
         text, self.pending = self.pending, bytearray()
@@ -495,7 +517,7 @@ cdef class Parser:
         if self.head.framing == FC_BODY_NONE:
             self.finish(END, events)
         elif self.head.framing == FC_BODY_LENGTH:
-            self.left = self.head.content_length
+            self.remaining = self.head.content_length
             self.state = LENGTH
         elif self.head.framing == FC_BODY_CHUNKED:
             fc_chunked_init(&self.chunks, self.chunk_ext_max)
@@ -506,15 +528,15 @@ cdef class Parser:
 
     cdef int finish(self, EndOfMessage done, list events) except -1:
         events.append(done)
-        self.state = self.after
+        self.state = self.next_state
         return 0
 
     cdef Py_ssize_t feed_length(self, const char *p, Py_ssize_t n, list events) except -1:
-        if <uint64_t>n > self.left:
-            n = self.left
+        if <uint64_t>n > self.remaining:
+            n = self.remaining
         events.append(Data(p[:n]))
-        self.left -= n
-        if self.left == 0:
+        self.remaining -= n
+        if self.remaining == 0:
             self.finish(END, events)
         return n
 
@@ -522,15 +544,15 @@ cdef class Parser:
         cdef Py_ssize_t at = 0
         cdef size_t used
         cdef fc_slice data
-        cdef fc_chunk answer = FC_CHUNK_DATA
-        while answer == FC_CHUNK_DATA:
-            answer = fc_chunked_next(&self.chunks, p + at, n - at, &used, &data)
+        cdef fc_chunk result = FC_CHUNK_DATA
+        while result == FC_CHUNK_DATA:
+            result = fc_chunked_next(&self.chunks, p + at, n - at, &used, &data)
             at += used
-            if answer == FC_CHUNK_DATA:
+            if result == FC_CHUNK_DATA:
                 events.append(Data(data.p[:data.n]))
-        if answer == FC_CHUNK_ERROR:
+        if result == FC_CHUNK_ERROR:
             raise self.failure(FC_HTTP1_BAD_CHUNK, at)
-        if answer == FC_CHUNK_LAST:
+        if result == FC_CHUNK_LAST:
             self.state = TRAILERS
         return at
 
@@ -559,21 +581,26 @@ cdef class Parser:
         try:
             self.run(p, n, events)
         except RemoteProtocolError as error:
-            self.state = BROKEN
+            self.state = FAILED
             error.events = events
             raise
         return events
 
     def feed(self, data):
-        """Events in the bytes that came (bytes-like), after what came before.
+        """Parse the next bytes of the connection and return a list of events.
 
-        Raises RemoteProtocolError, with the events before the error in its `events`; the parser is then of no more
-        use. Raises LocalProtocolError when it was already, or while it is paused. What follows a message that ended
-        the connection is ignored.
+        Data after a message that closes the connection is ignored.
+
+        Raises:
+            RemoteProtocolError: The data is invalid, and the parser cannot be used again. The exception's `events`
+                holds
+                the events parsed before the error.
+            LocalProtocolError: The parser is paused or has already failed.
         """
         cdef Py_buffer view
-        if self.state == BROKEN or self.state == PAUSED:
-            raise LocalProtocolError("the parser is paused" if self.state == PAUSED else "the parser has failed",
+        if self.state == FAILED or self.state == PAUSED:
+            raise LocalProtocolError(
+                "the parser is paused; call resume() first" if self.state == PAUSED else "the parser has failed",
                                      code="paused" if self.state == PAUSED else "failed", status=500, offset=0)
         PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
         try:
@@ -582,42 +609,47 @@ cdef class Parser:
             PyBuffer_Release(&view)
 
     def feed_eof(self):
-        """Events when the peer has closed: the end of a close-delimited body. RemoteProtocolError inside a message."""
+        """Signal that the peer closed the connection. Returns [EndOfMessage] for a close-delimited body, or [].
+
+        Raises:
+            RemoteProtocolError: A message is incomplete, or an expected response has not arrived.
+        """
         cdef list events = []
         if self.state == UNTIL_CLOSE:
-            self.after = CLOSED
+            self.next_state = CLOSED
             self.finish(END, events)
-        elif self.state == PAUSED or self.state == CLOSED or self.state == BROKEN:
+        elif self.state == PAUSED or self.state == CLOSED or self.state == FAILED:
             pass
-        elif self.state != HEAD or self.pending or self.waiting():
-            self.state = BROKEN
-            raise RemoteProtocolError("the peer closed inside a message", code="incomplete",
+        elif self.state != HEAD or self.pending or self.expects_message():
+            self.state = FAILED
+            raise RemoteProtocolError(
+                "the peer closed the connection before the message was complete", code="incomplete",
                                       status=self.error_status(FC_HTTP1_OK), offset=len(self.pending))
         else:
             self.state = CLOSED
         return events
 
-    cdef bint waiting(self):
-        """Is a message owed to us?"""
+    cdef bint expects_message(self):
+        """Return whether a response is still outstanding."""
         return False
 
     @property
     def paused(self):
-        """After CONNECT or an upgrade: the bytes that follow may be another protocol. See `unparsed`, `resume`."""
+        """Whether parsing stopped after CONNECT or an upgrade, as another protocol may follow. See `resume`."""
         return self.state == PAUSED
 
     @property
     def closed(self):
-        """No further message will come: the last one ended the connection, or the peer closed."""
+        """Whether the connection is finished, because the last message was not keep-alive or the peer closed it."""
         return self.state == CLOSED
 
     @property
     def unparsed(self):
-        """The bytes that came behind the message that paused the parser."""
+        """The bytes received after the CONNECT or upgrade message that paused the parser."""
         return self.rest
 
     def resume(self):
-        """The other protocol was declined: go on with HTTP. Events in what came meanwhile."""
+        """Resume HTTP parsing after a declined upgrade or CONNECT, and return the events in the buffered bytes."""
         if self.state != PAUSED:
             raise LocalProtocolError("the parser is not paused", code="not_paused", status=500, offset=0)
         cdef bytes rest = self.rest
@@ -628,10 +660,19 @@ cdef class Parser:
 
 @cython.final
 cdef class RequestParser(Parser):
-    """The server's side of connections: requests in.
+    """Parses the requests of one connection, for servers.
 
-    Limits are in bytes, `max_fields` in fields; what is over them is answered 431 (target: 414). The `allow_*`
-    leniencies are explained in fc/proto/http1.h.
+    Args:
+        max_head_bytes: Limit on the request line and headers. Exceeding it is an error with status 431.
+        max_target_bytes: Limit on the request target (status 414).
+        max_fields: Limit on the number of headers (status 431).
+        max_chunk_ext_bytes: Limit on chunk extensions.
+        max_trailer_bytes: Limit on the trailer section.
+        allow_bare_lf: Accept LF without CR as a line ending (RFC 9112 2.2).
+        allow_obs_fold: Replace obsolete line folding with spaces (RFC 9112 5.2).
+        allow_target_bytes: Accept non-ASCII bytes and some unescaped punctuation in the target.
+        allow_repeated_length: Accept several Content-Length values if they are equal.
+        allow_missing_host: Accept an HTTP/1.1 request with a missing or empty Host header.
     """
 
     def __init__(self, *, max_head_bytes=32768, max_target_bytes=8192, max_fields=100, max_chunk_ext_bytes=256,
@@ -652,15 +693,15 @@ cdef class RequestParser(Parser):
     cdef int begin(self, const char *p, Py_ssize_t n, list events) except -1:
         events.append(self.fill(Request.__new__(Request), p, n))
         if self.head.method_id == FC_METHOD_CONNECT or self.head.has_upgrade:
-            self.after = PAUSED
+            self.next_state = PAUSED
         else:
-            self.after = HEAD if self.head.keep_alive else CLOSED
+            self.next_state = HEAD if self.head.keep_alive else CLOSED
         return self.begin_body(events)
 
     def parse_head(self, data):
-        """The request whose head `data` (bytes-like) begins with, or None if the head is not complete.
+        """Parse the request line and headers at the start of `data`. Returns a Request, or None if incomplete.
 
-        Keeps nothing and does not touch the connection that `feed` follows. Raises RemoteProtocolError.
+        This call is stateless and does not affect `feed`. It raises RemoteProtocolError for invalid input.
         """
         cdef int end
         cdef bytes text = data if type(data) is bytes else bytes(memoryview(data))
@@ -676,12 +717,17 @@ cdef class RequestParser(Parser):
 
 @cython.final
 cdef class ResponseParser(Parser):
-    """The client's side of connections: responses in, in the order of the requests named with `expect`.
+    """Parses the responses of one connection, for clients. Call `expect` for each request sent.
 
-    Errors have status 502. A byte that no request asked for is an error: such a connection must not be used again.
+    Parse errors have status 502. Unsolicited data is an error, after which the connection must not be reused. See
+    RequestParser for the options not listed here.
+
+    Args:
+        allow_space_before_colon: Ignore whitespace between a header name and its colon (RFC 9112 5.1).
+        allow_missing_reason_space: Accept a status line that ends directly after the status code.
     """
 
-    cdef object methods     # of the requests that are not answered yet
+    cdef object methods     # Methods of the requests that await a response.
     cdef fc_http_method method
 
     def __init__(self, *, max_head_bytes=32768, max_fields=100, max_chunk_ext_bytes=256, max_trailer_bytes=8192,
@@ -695,20 +741,21 @@ cdef class ResponseParser(Parser):
         self.methods = deque()
 
     def expect(self, str method not None):
-        """A request with this method was sent; its response is the next one not yet expected."""
+        """Register a sent request. Call this in request order, because the method affects the response's framing."""
         cdef bytes name = method.encode()
         self.methods.append(<int>fc_http_method_id(name, len(name)))
 
     cdef int parse(self, const char *p, size_t n, size_t seen) except? -3:
         if not self.methods:
-            raise RemoteProtocolError("a response that no request asked for", code="unsolicited", status=502, offset=0)
+            raise RemoteProtocolError(
+                "received a response with no outstanding request", code="unsolicited", status=502, offset=0)
         self.method = <fc_http_method><int>self.methods[0]
         return fc_http1_parse_response(p, n, seen, &self.limits, self.method, &self.head)
 
     cdef int error_status(self, int error) except -1:
         return 502
 
-    cdef bint waiting(self):
+    cdef bint expects_message(self):
         return bool(self.methods)
 
     cdef int begin(self, const char *p, Py_ssize_t n, list events) except -1:
@@ -718,15 +765,16 @@ cdef class ResponseParser(Parser):
             return 0
         self.methods.popleft()
         if self.head.status == 101 or connected:
-            self.after = PAUSED
+            self.next_state = PAUSED
         else:
-            self.after = HEAD if self.head.keep_alive else CLOSED
+            self.next_state = HEAD if self.head.keep_alive else CLOSED
         return self.begin_body(events)
 
     def parse_head(self, data, str request_method not None="GET"):
-        """The response whose head `data` (bytes-like) begins with, or None if the head is not complete.
+        """Parse the status line and headers at the start of `data`. Returns a Response, or None if incomplete.
 
-        `request_method` decides framing. Keeps nothing, as RequestParser.parse_head. Raises RemoteProtocolError.
+        `request_method` determines the body framing. This call is stateless and does not affect `feed`. It raises
+        RemoteProtocolError for invalid input.
         """
         cdef int end
         cdef bytes text = data if type(data) is bytes else bytes(memoryview(data))

@@ -1,4 +1,4 @@
-# Keys and values as Redis knows them (fc/kv/keyspace.h), for other compiled modules.
+# Cython API of the Redis-compatible keyspace (fc/kv/keyspace.h).
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
@@ -58,6 +58,6 @@ cdef extern from "fc/kv/keyspace.h" nogil:
 cdef class Keyspace:
     cdef fc_keyspace *k
     cdef fc_resp_out out
-    cdef uint64_t now_ms  # of the last command
-    cdef bint copying
-    cdef tuple next_piece(self, size_t piece_bytes)
+    cdef uint64_t now_ms  # Time of the last command.
+    cdef bint snapshot_active
+    cdef tuple next_chunk(self, size_t chunk_bytes)

@@ -1,7 +1,9 @@
-# The write-ahead log for other compiled modules:
-#     log.put(slice, type, urgent, &position)     # like append, from C memory
-#     log.wait_for(position, None)                # waits as wait() does: a greenlet through its hub, a thread on a condition
-# A Station is how the greenlets of one hub wait for one log; fc_wal_watch (fc/storage/wal.h) is underneath.
+# Cython API of the write-ahead log:
+#
+#     log.put(slice, type, urgent, &position)     # like append(), from C memory
+#     log.wait_for(position, None)                # like wait()
+#
+# Greenlets wait through a HubNotifier, which wraps fc_wal_watch (fc/storage/wal.h). Threads use a condition variable.
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
@@ -91,26 +93,26 @@ cdef extern from "fc/storage/wal.h" nogil:
 
 # The gevent hub of this thread, or None.
 cdef object current_hub()
-# function(), in a thread of gevent's pool if this one runs a hub and `threaded`: for what reads from disks or waits for
-# them. It returns its errors: gevent prints what is raised there.
-cdef object off_the_hub(bint threaded, object function)
+# Call a blocking function, in gevent's thread pool if `threaded` is set and this thread runs a hub. The function should
+# return its errors, because gevent prints exceptions raised in the pool.
+cdef object run_blocking(bint threaded, object function)
 
 
-# A LogReport.
+# Build a LogReport for the C log.
 cdef object report_of(fc_wal *w)
-# Log a warning if opening the log at `place` cut off a torn tail.
-cdef object warn_of_torn_tail(fc_wal *w, str place)
+# Log a warning if opening the log truncated a torn tail.
+cdef object warn_if_torn_tail(fc_wal *w, str display_path)
 
 
-# The C log, as long as anybody uses it.
+# Reference-counted owner of the C log.
 cdef class Core:
     cdef fc_wal *w
     cdef Disk disk
-    cdef uint32_t generation     # of processes: a forked child's is another
+    cdef uint32_t generation     # Fork generation of the process that opened the log.
     cdef bint threaded, closed
-    cdef str place
-    cdef object failure          # the sticky error as an exception, once it has been asked for
-    cdef object owner            # whose log it is, if it is part of something: closing it is the owner's business
+    cdef str display_path
+    cdef object failure          # Cached exception for the log's permanent error.
+    cdef object owner            # The store that owns and closes this log, or None.
 
     cdef fc_wal *use(self) except NULL
     cdef object exception(self, int error)
@@ -125,13 +127,13 @@ cdef class Waiter:
     cdef bint queued
 
 
-cdef class Station:
+cdef class HubNotifier:
     cdef Core core
     cdef fc_wal_watch watch
-    cdef object hub              # a weak reference
+    cdef object hub              # Weak reference to the gevent hub.
     cdef object io
     cdef bint watching
-    cdef Waiter head, tail       # by position, the least first
+    cdef Waiter head, tail       # Linked list in ascending order of position.
 
     cdef void insert(self, Waiter waiter) noexcept
     cdef void remove(self, Waiter waiter) noexcept
@@ -140,22 +142,22 @@ cdef class Station:
 
 cdef class Log:
     cdef Core core
-    cdef bint own_disk
+    cdef bint owns_disk
     cdef uint32_t record_bytes_max
-    cdef Station station         # of the hub that waited last
-    cdef object stations         # hub -> Station, weakly
+    cdef HubNotifier notifier         # Cached notifier of the most recently used hub.
+    cdef object notifiers         # WeakKeyDictionary from hub to HubNotifier.
 
     cdef int put(self, fc_slice data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1
     cdef int put_object(self, object data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1
     cdef int wait_for(self, fc_wal_pos pos, object timeout) except -1
-    cdef Station station_of(self, object hub)
+    cdef HubNotifier notifier_for(self, object hub)
 
 
 cdef class Records:
     cdef Log log
     cdef fc_wal_reader *reader
-    cdef object batch            # Record tuples that have been read, the next one last
-    cdef object error            # what follows them
+    cdef object batch            # Prefetched records, in reverse order.
+    cdef object error            # Exception to raise once `batch` is exhausted.
     cdef bint busy, finished
 
     cdef int open(self, fc_wal_pos pos)

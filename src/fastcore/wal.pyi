@@ -63,7 +63,7 @@ class ForkedError(LogError, RuntimeError): ...
 class Log:
     def __init__(
         self,
-        where: str | bytes | PathLike[str] | PathLike[bytes] | Disk,
+        location: str | bytes | PathLike[str] | PathLike[bytes] | Disk,
         *,
         segment_bytes: int = ...,
         record_bytes_max: int | None = None,

@@ -1,4 +1,4 @@
-"""A write-ahead log: records appended by many, made durable together.
+"""A write-ahead log with group commit.
 
     with Log("/var/lib/app/log") as log:
         position = log.append(b"something happened")
@@ -6,9 +6,9 @@
         for position, type, data in log.read_from():
             ...
 
-A C thread writes and syncs. While it syncs one batch the next one gathers, so a lone writer waits for one sync and a
-thousand for two at most. Waiting stops nobody else: in a thread that runs a gevent hub only the calling greenlet waits,
-in any other the GIL is released. docs/storage/wal.md describes the files.
+A background C thread writes and syncs records in batches. The next batch accumulates during each sync, so a single
+writer waits for one sync and concurrent writers wait for at most two. Under gevent, waiting blocks only the calling
+greenlet; otherwise it releases the GIL. See docs/storage/wal.md for the file format.
 """
 
 import errno
@@ -45,48 +45,59 @@ cdef extern from "<unistd.h>" nogil:
     int close(int fd)
 
 Record = namedtuple("Record", ["position", "type", "data"])
-Record.__doc__ = "One record: the position that append gave, its type, its bytes."
+Record.__doc__ = "A log record: the position returned by `Log.append`, the record type and the payload."
 
 LogReport = namedtuple("LogReport", ["first", "durable", "end", "records", "torn_bytes", "appends", "bytes", "batches", "syncs",
                                      "sync_seconds", "sync_seconds_max", "sync_times", "torn_file", "torn_offset", "full"])
-LogReport.__doc__ = """What a log holds, and what it has done since it was opened.
+LogReport.__doc__ = """A log's positions, recovery results and I/O statistics since it was opened.
 
-first, durable, end: positions: what can be read lies from first to durable, what was appended ends at end.
-records, torn_bytes: found and cut off when it was opened. appends, bytes: of payload. batches, syncs: a batch is one sync,
-or one for each segment it touches. sync_seconds, sync_seconds_max: spent in them, and in the longest. sync_times: (seconds,
-how many took so long, or up to an eighth less), shortest first.
-torn_file, torn_offset: where torn_bytes were cut off, or None. full: the disk has no space for the next segment."""
+Attributes:
+    first, durable: The range of readable positions.
+    end: The position of the last appended record.
+    records: The number of records found on opening.
+    torn_bytes: Bytes of incomplete records truncated on opening.
+    torn_file, torn_offset: Where that truncation happened, or None.
+    appends, bytes: Records and payload bytes appended.
+    batches, syncs: Group commits and syncs. A batch needs one sync per segment that it touches.
+    sync_seconds, sync_seconds_max: Total and longest sync duration.
+    sync_times: A histogram of sync durations as ascending (upper bound in seconds, count) pairs, accurate to 12.5%.
+    full: Whether the disk lacks space for the next segment.
+"""
 
 
 # --- errors ----------------------------------------------------------------------------------------------------------
 
 class LogError(OSError):
-    """What went wrong with a log: `errno`, `strerror`, and the place as `filename`. Once an append or a sync has failed the log
-    stays failed: nobody knows what is on the disk. Open it again to find out."""
+    """Base class of log errors. `filename` is the log's directory.
+
+    After a failed disk write or sync, the state on disk is unknown, so the log rejects appends until it is reopened.
+    """
 
 
 class CorruptionError(LogError):
-    """Durable data is damaged or missing. `file` and `offset` say where; `file` is "*.wal" if the whole log is missing."""
+    """Durable data is damaged or missing at `file` and `offset`. `file` is "*.wal" if the whole log is missing."""
 
     file = None
     offset = None
 
 
 class DiskFullError(LogError):
-    """There is no room for one more segment. Nothing is lost and the log works on: truncate_before() makes room, and so does
-    anybody who frees some. Appends with urgent=True have a reserve."""
+    """The disk has no space for another segment. No data is lost, and the log remains usable.
+
+    Call `truncate_before()` or free other disk space, then retry. Appends with `urgent=True` can use reserved space.
+    """
 
 
 class LockedError(LogError):
-    """The log is open already, here or in another process."""
+    """The log is already open in this or another process."""
 
 
 class FormatError(LogError):
-    """The files are not a log's, or of another version."""
+    """The directory contains something other than a log, or a log with an unsupported format version."""
 
 
 class TruncatedError(LogError, LookupError):
-    """The position has been truncated."""
+    """The requested records were removed by `truncate_before()`."""
 
 
 class RecordTooLargeError(LogError, ValueError):
@@ -98,10 +109,10 @@ class ClosedError(LogError, ValueError):
 
 
 class ForkedError(LogError, RuntimeError):
-    """A log belongs to the process that opened it, and this is a forked child."""
+    """The log was used in a forked child. Only the process that opened it may use it."""
 
 
-cdef dict KINDS = {
+cdef dict ERROR_TYPES = {
     FC_WAL_ECORRUPT: (CorruptionError, errno.EBADMSG),
     FC_WAL_EFULL: (LogError, errno.ENOBUFS),
     FC_WAL_ELARGE: (RecordTooLargeError, errno.EMSGSIZE),
@@ -120,7 +131,7 @@ cdef int no_memory = errno.ENOMEM
 
 # --- the C log -------------------------------------------------------------------------------------------------------
 
-# How many forks lie between this process and the one that loaded the module.
+# Fork generation: the number of forks between the process that loaded this module and the current one.
 cdef uint32_t generation = 0
 
 
@@ -132,37 +143,37 @@ cdef void count_fork() noexcept nogil:
 pthread_atfork(NULL, NULL, count_fork)
 
 
-# no_gc_clear, here and below: what the collector finds in a circle still needs its disk, or its log, when it goes.
+# These classes use no_gc_clear because __dealloc__ needs the disk or log even when a reference cycle is collected.
 
 @cython.final
 @cython.no_gc_clear
 cdef class Core:
-    """Freed when the log, its iterators and everybody who waits have let go of it."""
+    """Owns the C log, which is freed once no Log, iterator or waiter references it."""
 
     cdef fc_wal *use(self) except NULL:
         if self.w == NULL:
             raise ValueError("the log has not been opened")
         if self.generation != generation:
             raise ForkedError(errno.EPERM, "the log was opened before this process was forked; close it in the parent "
-                              "process and then open it again", self.place)
+                              "process and then open it again", self.display_path)
         if self.closed:
-            raise ClosedError(errno.EBADF, "the log is closed", self.place)
+            raise ClosedError(errno.EBADF, "the log is closed", self.display_path)
         return self.w
 
     cdef object exception(self, int error):
         cdef fc_wal_report report
-        kind, number = KINDS.get(error, (LogError, -error))
+        kind, number = ERROR_TYPES.get(error, (LogError, -error))
         if error != FC_WAL_ECORRUPT:
-            return kind(number, fc_wal_strerror(error).decode(), self.place)
+            return kind(number, fc_wal_strerror(error).decode(), self.display_path)
         fc_wal_get_report(self.w, &report)
         file = (<bytes>report.corrupt_name).decode()
-        what = report.corrupt_what if report.corrupt_what != NULL else fc_wal_strerror(error)
-        where = f"{file}, offset {report.corrupt_offset}" if report.corrupt_offset else file
-        made = kind(number, f"{what.decode()} ({where}); put the original file back, or open the log with salvage=True and copy "
-                    "the readable records to a new one", self.place)
-        made.file = file
-        made.offset = report.corrupt_offset
-        return made
+        reason = report.corrupt_what if report.corrupt_what != NULL else fc_wal_strerror(error)
+        position = f"{file}, offset {report.corrupt_offset}" if report.corrupt_offset else file
+        exc = kind(number, f"{reason.decode()} ({position}); put the original file back, or open the log with "
+                   "salvage=True and copy the readable records to a new one", self.display_path)
+        exc.file = file
+        exc.offset = report.corrupt_offset
+        return exc
 
     cdef int fail(self, int error) except -1:
         raise self.exception(error)
@@ -181,7 +192,7 @@ cdef class Core:
     def __dealloc__(self):
         if self.w == NULL or self.owner is not None:
             return
-        if self.generation == generation:   # a child has no thread to wait for, and perhaps a lock that is held for ever
+        if self.generation == generation:   # A forked child has no thread to join and may have inherited a held lock.
             with nogil:
                 fc_wal_close(self.w)
             if not self.closed:
@@ -201,7 +212,7 @@ cdef object current_hub():
     return get_hub_if_exists()
 
 
-cdef object off_the_hub(bint threaded, object function):
+cdef object run_blocking(bint threaded, object function):
     hub = current_hub() if threaded else None
     if hub is None:
         return function()
@@ -214,7 +225,7 @@ cdef object off_the_hub(bint threaded, object function):
 
 cdef fc_wal_pos position_of(object position) except? 1:
     if not 0 <= position < FC_WAL_NOTHING:
-        raise ValueError(f"{position!r} is no position in a log")
+        raise ValueError(f"log position must be from 0 to {FC_WAL_NOTHING - 1}, not {position!r}")
     return position
 
 
@@ -227,17 +238,19 @@ cdef class Waiter:
 
 @cython.final
 @cython.no_gc_clear
-cdef class Station:
-    """Where the greenlets of one hub wait for one log: in order of position, so that a wake-up costs what is ready.
+cdef class HubNotifier:
+    """Wakes the greenlets of one gevent hub when their log positions become durable.
 
-    The hub watches the descriptor only while somebody waits: a loop with nothing else to do may end."""
+    Waiters are sorted by position, so a wakeup visits only those that are ready. The hub watches the eventfd only while
+    there are waiters, so that an idle event loop can exit.
+    """
 
     def __cinit__(self, Core core not None, object hub):
         self.watch.event_fd = -1
         cdef fc_wal *w = core.use()
         cdef int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC)
         if fd < 0:
-            raise OSError(errno.EMFILE, "no descriptor for waiting")
+            raise OSError(errno.EMFILE, "cannot create an eventfd to wait for the log")
         self.core = core
         self.hub = weakref.ref(hub)
         self.watch.event_fd = fd
@@ -252,7 +265,7 @@ cdef class Station:
         close(self.watch.event_fd)
 
     cdef void insert(self, Waiter waiter) noexcept:
-        # Positions grow, so who comes later nearly always belongs at the end.
+        # Positions increase, so a new waiter almost always belongs at the tail.
         cdef Waiter before = self.tail
         while before is not None and before.pos > waiter.pos:
             before = before.before
@@ -284,10 +297,10 @@ cdef class Station:
             self.io.stop()
 
     def ready(self):
-        """The log has come further: called by the hub."""
+        """Wake the waiters whose positions are durable. The hub calls this when the eventfd is readable."""
         cdef uint64_t count
         cdef Waiter waiter
-        cdef fc_wal_pos reached = FC_WAL_NOTHING   # in a forked child all are woken, to be told so
+        cdef fc_wal_pos reached = FC_WAL_NOTHING   # In a forked child, wake all waiters to raise ForkedError.
         hub = self.hub()
         if self.core.generation == generation:
             read(self.watch.event_fd, &count, sizeof(count))
@@ -298,13 +311,13 @@ cdef class Station:
                 if fc_wal_watch_for(self.core.w, &self.watch, waiter.pos):
                     break
                 reached = fc_wal_durable(self.core.w)
-                if waiter.pos > reached:   # never: the log has failed or is closed
+                if waiter.pos > reached:   # The log has failed or is closed, so wake all waiters.
                     reached = FC_WAL_NOTHING
             self.remove(waiter)
             hub.loop.run_callback(waiter.greenlet.switch, None)
 
     cdef int wait(self, object hub, fc_wal_pos pos, object timeout) except 1:
-        """What fc_wal_state says when it is over; -EAGAIN when the time is."""
+        """Wait for `pos` to become durable and return fc_wal_state's result, which is -EAGAIN on timeout."""
         from gevent.hub import Waiter as Switch
         cdef Waiter waiter = Waiter.__new__(Waiter)
         waiter.pos = pos
@@ -333,42 +346,47 @@ cdef class Station:
 # --- the log ---------------------------------------------------------------------------------------------------------
 
 cdef enum:
-    COPIED_AT_ONCE = 8192          # bytes that are appended without releasing the GIL: it costs more than to copy them
-    SIGNALS_EVERY_NS = 50000000    # how long Ctrl-C may have to wait for a thread that waits
+    # Appends up to this size keep the GIL, because releasing it costs more than the copy.
+    GIL_COPY_MAX = 8192
+    SIGNAL_CHECK_NS = 50000000    # How often a blocked thread checks for signals such as Ctrl-C.
 
 
 @cython.final
 @cython.no_gc_clear
 cdef class Log:
-    """A write-ahead log in the directory `where`, which is made if need be, or on a Disk.
+    """An append-only write-ahead log, stored in fixed-size segment files.
 
-    segment_bytes: size of its files, 4 KiB to 1 GiB; the unit in which space is taken and given back. Up to three are taken
-    ahead of need.
-    record_bytes_max: longest record, at most half a segment.
-    buffer_bytes_max: what may wait for the disk; beyond it append waits. At most half a segment, or a disk that fills up may
-    make the log fail rather than refuse.
-    ballast: keep one segment's room for urgent appends on a full disk.
-    threaded: None is True but for a SimDisk. Without a thread whoever waits does the work, and step() does: tests are
-    reproducible.
-    salvage: open a damaged log for reading: up to the damage, where the iterator raises.
+    A log is safe to share between threads and greenlets. Using it in a forked child raises ForkedError, and the child
+    keeps the directory locked until it exits or calls exec. After a crash, opening the log truncates incomplete records
+    at its end, logs a warning and reports them in `report()`.
 
-    After a crash, incomplete records at the end are cut off. This is logged as a warning and shown by report().
+    Args:
+        location: A directory path, which is created if necessary, or a `fastcore.disk.Disk`.
+        segment_bytes: Segment size, a multiple of 8 from 4 KiB to 1 GiB. Up to three segments are preallocated.
+        record_bytes_max: Maximum record size, at most half a segment. Defaults to a quarter segment, up to 16 MiB.
+        buffer_bytes_max: Maximum unwritten data before `append` blocks. Defaults to half a segment, up to 32 MiB. With
+            more than half a segment, a full disk may fail the log permanently instead of rejecting an append.
+        ballast: Reserve one segment of disk space for urgent appends.
+        threaded: Use a background thread. Defaults to True except on a SimDisk. If False, I/O runs in `step()` and in
+            calls that wait for it, which makes tests deterministic.
+        salvage: Open a damaged log for reading. Iteration raises CorruptionError when it reaches the damage.
 
-    Raises CorruptionError, FormatError, LockedError, DiskFullError, LogError for other errors of the disk.
-
-    Any thread and greenlet may call anything. A forked child must not use it: every call raises ForkedError; it also keeps the
-    directory locked as long as it lives, or until it executes another program.
+    Raises:
+        LockedError: The log is already open.
+        FormatError: The directory contains something else.
+        CorruptionError: The log is damaged and `salvage` is False.
+        LogError: Another I/O error occurred, such as DiskFullError.
     """
 
     def __cinit__(self):
         self.core = Core.__new__(Core)
 
-    def __init__(self, where, *, segment_bytes=64 << 20, record_bytes_max=None, buffer_bytes_max=None, bint ballast=True,
+    def __init__(self, location, *, segment_bytes=64 << 20, record_bytes_max=None, buffer_bytes_max=None, bint ballast=True,
                  threaded=None, bint salvage=False):
         cdef fc_wal_options options = FC_WAL_OPTIONS
         cdef Core core = self.core
         if core.w != NULL:
-            raise RuntimeError("the log is open already")
+            raise RuntimeError("the log is already open")
         if record_bytes_max is None:
             record_bytes_max = min(16 << 20, segment_bytes // 4)
         if buffer_bytes_max is None:
@@ -376,31 +394,33 @@ cdef class Log:
         for name, value in (("segment_bytes", segment_bytes), ("record_bytes_max", record_bytes_max),
                             ("buffer_bytes_max", buffer_bytes_max)):
             if not 0 < value <= 1 << 30:
-                raise ValueError(f"{name} is {value}; it is 1 to 2**30")
+                raise ValueError(f"{name} must be from 1 to 2**30, not {value}")
         options.segment_bytes = segment_bytes
         options.record_bytes_max = record_bytes_max
         options.buffer_bytes_max = buffer_bytes_max
         options.ballast = ballast
-        self.own_disk = not isinstance(where, Disk)
-        if self.own_disk:
-            directories.require(where, directories.Format.LOG, FormatError)
-        core.disk = Disk(where) if self.own_disk else where
-        core.threaded = options.threaded = not isinstance(where, SimDisk) if threaded is None else threaded
-        if isinstance(where, SimDisk) and not options.threaded:
-            options.salt_seed = (<SimDisk>where).stream()
+        self.owns_disk = not isinstance(location, Disk)
+        if self.owns_disk:
+            directories.require(location, directories.Format.LOG, FormatError)
+        core.disk = Disk(location) if self.owns_disk else location
+        core.threaded = options.threaded = not isinstance(location, SimDisk) if threaded is None else threaded
+        if isinstance(location, SimDisk) and not options.threaded:
+            options.salt_seed = (<SimDisk>location).stream()
         core.generation = generation
-        core.place = "a simulated disk" if core.disk.path is None else os.fsdecode(core.disk.path)
+        core.display_path = "a simulated disk" if core.disk.path is None else os.fsdecode(core.disk.path)
         cdef fc_disk *d = core.disk.handle()
-        cdef int error = off_the_hub(core.threaded, lambda: core.open(d, &options))
-        if self.own_disk and error < 0:
+        cdef int error = run_blocking(core.threaded, lambda: core.open(d, &options))
+        if self.owns_disk and error < 0:
             core.disk.close()
         if error == -invalid:
-            raise ValueError("segment_bytes is 4 KiB to 1 GiB and a multiple of 8, record_bytes_max at most half of it and at "
-                             "most buffer_bytes_max")
+            raise ValueError(
+                "segment_bytes must be a multiple of 8 from 4 KiB to 1 GiB, and record_bytes_max must not "
+                "exceed half a segment or buffer_bytes_max"
+            )
         if error < 0 and not (salvage and core.w != NULL):
             core.fail(error)
         if error == 0:
-            warn_of_torn_tail(core.w, core.place)
+            warn_if_torn_tail(core.w, core.display_path)
         self.record_bytes_max = options.record_bytes_max
 
     cdef int wait_for(self, fc_wal_pos pos, object timeout) except -1:
@@ -411,24 +431,24 @@ cdef class Log:
             return 0
         hub = current_hub() if self.core.threaded else None
         if timeout is not None and not timeout >= 0:
-            raise ValueError(f"timeout is {timeout!r}; it is None or 0 or more seconds")
+            raise ValueError(f"timeout must be None or at least 0 seconds, not {timeout!r}")
         if hub is not None:
             from greenlet import getcurrent
             if getcurrent() is hub:
-                raise RuntimeError("a callback of the hub cannot wait: spawn a greenlet")
-            error = self.station_of(hub).wait(hub, pos, timeout)
+                raise RuntimeError("a gevent hub callback cannot wait for the log; spawn a greenlet")
+            error = self.notifier_for(hub).wait(hub, pos, timeout)
         else:
-            left = None if timeout is None else <int64_t>min(timeout * 1e9, 9e18)
+            remaining_ns = None if timeout is None else <int64_t>min(timeout * 1e9, 9e18)
             while True:
-                slice_ns = SIGNALS_EVERY_NS if left is None else min(left, SIGNALS_EVERY_NS)
+                slice_ns = SIGNAL_CHECK_NS if remaining_ns is None else min(remaining_ns, SIGNAL_CHECK_NS)
                 with nogil:
                     error = fc_wal_wait_for(w, pos, slice_ns)
                 if error != -timed_out or fc_wal_error(w) != 0:
                     break
                 PyErr_CheckSignals()
-                if left is not None:
-                    left -= slice_ns
-                    if left <= 0:
+                if remaining_ns is not None:
+                    remaining_ns -= slice_ns
+                    if remaining_ns <= 0:
                         error = -again
                         break
         if error == -again:
@@ -439,23 +459,23 @@ cdef class Log:
             self.core.fail(error)
         return 0
 
-    cdef Station station_of(self, object hub):
-        cdef Station station = self.station
-        if station is None or station.hub() is not hub:
-            if self.stations is None:
-                self.stations = weakref.WeakKeyDictionary()
-            station = self.stations.get(hub)
-            if station is None:
-                station = self.stations[hub] = Station(self.core, hub)
-            self.station = station
-        return station
+    cdef HubNotifier notifier_for(self, object hub):
+        cdef HubNotifier notifier = self.notifier
+        if notifier is None or notifier.hub() is not hub:
+            if self.notifiers is None:
+                self.notifiers = weakref.WeakKeyDictionary()
+            notifier = self.notifiers.get(hub)
+            if notifier is None:
+                notifier = self.notifiers[hub] = HubNotifier(self.core, hub)
+            self.notifier = notifier
+        return notifier
 
     cdef int put(self, fc_slice data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1:
         cdef fc_wal *w
         cdef int error
         while True:
             w = self.core.use()
-            if data.n <= COPIED_AT_ONCE:
+            if data.n <= GIL_COPY_MAX:
                 error = fc_wal_append(w, type, &data, 1, urgent, pos)
             else:
                 with nogil:
@@ -464,7 +484,7 @@ cdef class Log:
                 return 0
             if error != FC_WAL_EFULL:
                 self.core.fail(error)
-            self.wait_for(fc_wal_durable(w) + 1, None)   # until the batch that is being written is through
+            self.wait_for(fc_wal_durable(w) + 1, None)   # The buffer is full; wait for the current batch.
 
     cdef int put_object(self, object data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1:
         cdef Py_buffer view
@@ -475,33 +495,44 @@ cdef class Log:
             PyBuffer_Release(&view)
 
     def append(self, data, type=1, *, bint sync=False, bint urgent=False):
-        """One record: any contiguous buffer. Returns its position, which grows with each record; it is durable later (wait), or
-        with sync=True when this returns.
+        """Append a record and return its position. Positions increase with each record.
 
-        type: 1 to 254, the caller's own. urgent: may use the reserve when the disk is full (deletions, shutdown).
-        Waits when buffer_bytes_max bytes wait for the disk. Raises RecordTooLargeError, DiskFullError."""
+        Blocks while `buffer_bytes_max` bytes are waiting to be written.
+
+        Args:
+            data: The payload, as a contiguous bytes-like object.
+            type: An application-defined record type, from 1 to 254.
+            sync: Block until the record is durable. Otherwise, pass the position to `wait` later.
+            urgent: Allow use of the reserved space on a full disk, for example for deletions or shutdown.
+
+        Raises:
+            RecordTooLargeError: `data` exceeds `record_bytes_max`.
+            DiskFullError: The disk has no space for another segment.
+        """
         cdef fc_wal_pos pos = 0
         if not 1 <= type <= 254:
-            raise ValueError(f"type is {type}; it is 1 to 254")
+            raise ValueError(f"type must be from 1 to 254, not {type}")
         self.put_object(data, type, urgent, &pos)
         if sync:
             self.wait_for(pos, None)
         return pos
 
     def append_many(self, records, type=1, *, bint sync=False, bint urgent=False):
-        """A record of each buffer, in order. Returns their positions. All are looked at before the first is appended; still they
-        are records and no transaction: a crash may leave the first few of them."""
+        """Append several records in order and return their positions. See `append` for the options.
+
+        All records are validated first, but the append is not atomic: a crash may preserve only a prefix of them.
+        """
         cdef fc_wal_pos pos = 0
         cdef list positions = []
         if not 1 <= type <= 254:
-            raise ValueError(f"type is {type}; it is 1 to 254")
+            raise ValueError(f"type must be from 1 to 254, not {type}")
         if isinstance(records, (bytes, bytearray, memoryview, str)):
             raise TypeError(f"append_many takes an iterable of records, not {records.__class__.__name__}")
         records = list(records)
         self.core.use()
         for record in records:
             if not PyObject_CheckBuffer(record):
-                raise TypeError(f"a record is a bytes-like object, not {record.__class__.__name__}")
+                raise TypeError(f"each record must be a bytes-like object, not {record.__class__.__name__}")
             if memoryview(record).nbytes > self.record_bytes_max:
                 self.core.fail(FC_WAL_ELARGE)
         for record in records:
@@ -512,18 +543,29 @@ cdef class Log:
         return positions
 
     def wait(self, position, timeout=None):
-        """Until everything up to the position is durable. timeout: seconds, then TimeoutError. ValueError for a position
-        beyond the end, LogError when the log has failed before."""
+        """Block until all records up to and including `position` are durable.
+
+        Raises:
+            TimeoutError: `timeout` seconds have passed.
+            ValueError: `position` is beyond the end of the log.
+            LogError: The log failed before reaching `position`.
+        """
         self.wait_for(position_of(position), timeout)
 
     def sync(self, timeout=None):
-        """Until everything that has been appended is durable. Returns the position of the last record."""
+        """Block until all appended records are durable, and return the last record's position.
+
+        Raises TimeoutError after `timeout` seconds, if given.
+        """
         cdef fc_wal_pos end = fc_wal_end(self.core.use())
         self.wait_for(end, timeout)
         return end
 
     def truncate_before(self, position):
-        """Records before the position are not needed any more. Whole segments are given back, soon; the others stay readable."""
+        """Allow the records before `position` to be discarded.
+
+        Only whole segments are freed, in the background, so some earlier records may remain readable.
+        """
         cdef fc_wal *w = self.core.use()
         cdef fc_wal_pos pos = position_of(position)
         if pos > fc_wal_end(w):
@@ -531,16 +573,20 @@ cdef class Log:
         fc_wal_truncate_before(w, pos)
 
     def read_from(self, position=0):
-        """An iterator of Record tuples: those whose position is greater, to what is durable when it gets there. 0: from the
-        oldest. Raises TruncatedError when the position is gone, here or later on; CorruptionError at a damaged record."""
+        """Return an iterator of the durable records after `position`. Pass 0 to start at the oldest record.
+
+        Raises:
+            TruncatedError: The requested records were truncated, before or during iteration.
+            CorruptionError: Iteration reached a damaged record.
+        """
         return Records(self, position)
 
     def step(self):
-        """Of a log without a thread: the next piece of its work. False when there is none."""
+        """Run one unit of background work, or return False if none is pending. Requires `threaded=False`."""
         cdef fc_wal *w = self.core.use()
         cdef int error
         if self.core.threaded:
-            raise RuntimeError("the log has a thread that does its work")
+            raise RuntimeError("step() requires a log opened with threaded=False")
         with nogil:
             error = fc_wal_step(w)
         if error < 0:
@@ -549,7 +595,7 @@ cdef class Log:
 
     @property
     def durable(self):
-        """The position up to which everything is on the disk."""
+        """The position up to which all records are synced to disk."""
         return fc_wal_durable(self.core.use())
 
     @property
@@ -559,18 +605,19 @@ cdef class Log:
 
     @property
     def error(self):
-        """The LogError that the log has failed with, for good; None while it works."""
+        """The LogError that permanently failed the log, or None if the log is healthy."""
         cdef int error = fc_wal_error(self.core.use())
         if error != 0 and self.core.failure is None:
             self.core.failure = self.core.exception(error)
         return self.core.failure
 
     def report(self):
-        """LogReport: what the log holds and has done."""
+        """Return a LogReport with the log's positions, recovery results and I/O statistics."""
         return report_of(self.core.use())
 
     @property
     def closed(self):
+        """Whether the log is closed."""
         return self.core.closed or self.core.w == NULL
 
     def close(self):
@@ -584,10 +631,10 @@ cdef class Log:
         core.closed = True
         if core.generation != generation:
             return
-        if self.own_disk:
-            core.disk.close()  # Takes effect when `stop` unpins it.
-        error = off_the_hub(core.threaded, lambda: stop(core))
-        self.station = self.stations = None  # Each has an eventfd, which is closed when its last waiter has left.
+        if self.owns_disk:
+            core.disk.close()  # The disk closes when `stop` unpins it.
+        error = run_blocking(core.threaded, lambda: stop(core))
+        self.notifier = self.notifiers = None  # Each notifier's eventfd is closed when its last waiter returns.
         if error < 0 and fc_wal_durable(core.w) < fc_wal_end(core.w):
             core.fail(error)
 
@@ -599,7 +646,7 @@ cdef class Log:
         self.close()
 
     def __repr__(self):
-        return f"<fastcore.wal.Log {'closed' if self.closed else self.core.place!r}>"
+        return f"<fastcore.wal.Log {'closed' if self.closed else self.core.display_path!r}>"
 
 
 cdef object report_of(fc_wal *w):
@@ -614,12 +661,12 @@ cdef object report_of(fc_wal *w):
                      r.torn_offset if r.torn_bytes else None, bool(r.full))
 
 
-cdef object warn_of_torn_tail(fc_wal *w, str place):
+cdef object warn_if_torn_tail(fc_wal *w, str display_path):
     report = report_of(w)
     if report.torn_bytes:
         logging.getLogger("fastcore.wal").warning(
             "truncated the write-ahead log after an unclean shutdown: discarded %d bytes of incomplete or damaged records at byte "
-            "%d of %s", report.torn_bytes, report.torn_offset, os.path.join(place, report.torn_file))
+            "%d of %s", report.torn_bytes, report.torn_offset, os.path.join(display_path, report.torn_file))
 
 
 cdef int stop(Core core):

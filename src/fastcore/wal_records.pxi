@@ -1,10 +1,10 @@
 # The iterator over the records of a log.
 
 cdef enum:
-    BATCH_RECORDS = 512       # read in one go without the GIL
+    BATCH_RECORDS = 512       # Maximum records read per release of the GIL.
     BATCH_BYTES = 262144
 
-cdef struct Found:
+cdef struct RecordSpan:
     fc_wal_pos pos
     size_t at, n
     uint8_t type
@@ -13,7 +13,7 @@ cdef struct Found:
 @cython.final
 @cython.no_gc_clear
 cdef class Records:
-    """An iterator over a log's records; made by Log.read_from."""
+    """An iterator of Record tuples, returned by `Log.read_from`."""
 
     def __cinit__(self):
         self.batch = []
@@ -22,10 +22,10 @@ cdef class Records:
     def __init__(self, Log log not None, position=0):
         cdef fc_wal_pos pos = position_of(position)
         if self.log is not None:
-            raise RuntimeError("the iterator has been made already")
+            raise RuntimeError("the iterator is already initialized")
         log.core.use()
         self.log = log
-        cdef int error = off_the_hub(log.core.threaded, lambda: self.open(pos))
+        cdef int error = run_blocking(log.core.threaded, lambda: self.open(pos))
         if error < 0:
             log.core.fail(error)
         self.finished = False
@@ -44,39 +44,39 @@ cdef class Records:
         return error
 
     cdef object fetch(self):
-        """Some more records into the batch, or what comes instead."""
-        cdef Found found[BATCH_RECORDS]
+        """Read the next batch of records, and note whether an error or the end of the log follows it."""
+        cdef RecordSpan found[BATCH_RECORDS]
         cdef fc_wal_record record
         cdef fc_wal_reader *reader = self.reader
-        cdef char *bytes_ = NULL
+        cdef char *buffer = NULL
         cdef char *grown
-        cdef size_t n = 0, used = 0, room = 0, i
-        cdef int answer = 1
+        cdef size_t n = 0, used = 0, capacity = 0, i
+        cdef int result = 1
         with nogil:
             while n < BATCH_RECORDS and used < BATCH_BYTES:
-                answer = fc_wal_reader_next(reader, &record)
-                if answer <= 0:
+                result = fc_wal_reader_next(reader, &record)
+                if result <= 0:
                     break
-                if used + record.payload.n > room:
-                    room = 2 * (used + record.payload.n)
-                    grown = <char *>realloc(bytes_, room)
+                if used + record.payload.n > capacity:
+                    capacity = 2 * (used + record.payload.n)
+                    grown = <char *>realloc(buffer, capacity)
                     if grown == NULL:
-                        answer = -no_memory
+                        result = -no_memory
                         break
-                    bytes_ = grown
+                    buffer = grown
                 if record.payload.n:
-                    memcpy(bytes_ + used, record.payload.p, record.payload.n)
-                found[n] = Found(record.pos, used, record.payload.n, record.type)
+                    memcpy(buffer + used, record.payload.p, record.payload.n)
+                found[n] = RecordSpan(record.pos, used, record.payload.n, record.type)
                 used += record.payload.n
                 n += 1
         try:
-            self.finished = answer <= 0
-            self.error = self.log.core.exception(answer) if answer < 0 else None
+            self.finished = result <= 0
+            self.error = self.log.core.exception(result) if result < 0 else None
             for i in range(n, 0, -1):
                 self.batch.append(Record(found[i - 1].pos, found[i - 1].type,
-                                         PyBytes_FromStringAndSize(bytes_ + found[i - 1].at, found[i - 1].n)))
+                                         PyBytes_FromStringAndSize(buffer + found[i - 1].at, found[i - 1].n)))
         finally:
-            free(bytes_)
+            free(buffer)
 
     def __iter__(self):
         return self
@@ -88,7 +88,7 @@ cdef class Records:
                 raise ValueError("the iterator is being used by another thread or greenlet")
             self.busy = True
             try:
-                off_the_hub(self.log.core.threaded, lambda: self.fetch())
+                run_blocking(self.log.core.threaded, lambda: self.fetch())
             finally:
                 self.busy = False
         if self.batch:

@@ -1,21 +1,23 @@
-"""Requests and responses that a strict HTTP/1.1 implementation refuses: malformed, ambiguous, or shaped for smuggling.
+"""Malformed, ambiguous and request-smuggling messages that a strict HTTP/1.1 implementation must reject.
 
-Data only, so that the parser tests and the tests over real sockets share it. Each case stands for itself: `data` is
-what one side sends on a fresh connection, nothing comes before it. Smuggling-shaped requests carry a second request to
-`/smuggled` behind the ambiguity: whoever sees that request has been fooled.
+The parser tests and the socket tests share these cases. Each is sent on a new connection. Smuggling cases embed a
+second request for `/smuggled`, which must never be processed.
 
-`status` is the answer a server owes to a request (400, 414, 417, 431, 501, 505). For responses, which answer
-`GET / HTTP/1.1`, it is the 502 of a gateway. `where` is "body" if the head alone is in order: a gateway that streams
-may then have sent on a valid head before it can know, and must cut the message short.
-
-Limits assumed by the cases about size: 32 KB of head, 8 KB of target, 100 fields, 256 bytes of chunk extension.
+The size cases assume limits of 32 KB for the head, 8 KB for the target, 100 headers and 256 bytes per chunk extension.
 """
 
 from typing import NamedTuple
 
 
 class Case(NamedTuple):
-    """One refused message: what it is called, its bytes, the answer it gets, the rule it breaks."""
+    """An invalid HTTP message.
+
+    Attributes:
+        status: The expected error status. For a response (to `GET / HTTP/1.1`), this is the gateway's 502.
+        rfc: The RFC number and section that the message violates.
+        where: "head", or "body" if the head is valid. A streaming gateway may then have forwarded the head already
+            and must abort the message.
+    """
 
     name: str
     data: bytes
@@ -29,27 +31,27 @@ SMUGGLED = b"GET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
 def line(name: str, request_line: bytes, status: int = 400, rfc: str = "9112 3") -> Case:
-    """A bad request line before a good field."""
+    """Build a case with an invalid request line and a valid Host header."""
     return Case(name, request_line + b"\r\nHost: a\r\n\r\n", status, rfc)
 
 
 def field(name: str, lines: bytes, status: int = 400, rfc: str = "9112 5") -> Case:
-    """Bad field lines in an otherwise good GET."""
+    """Build a GET request with invalid header lines."""
     return Case(name, b"GET / HTTP/1.1\r\nHost: a\r\n" + lines + b"\r\n\r\n", status, rfc)
 
 
 def host(name: str, lines: bytes, target: bytes = b"/", rfc: str = "9112 3.2") -> Case:
-    """Bad Host lines."""
+    """Build a request with a missing or invalid Host header."""
     return Case(name, b"GET " + target + b" HTTP/1.1\r\n" + lines + b"\r\n\r\n", 400, rfc)
 
 
 def framed(name: str, lines: bytes, status: int = 400, rfc: str = "9112 6.3", body: bytes = b"0\r\n\r\n") -> Case:
-    """Bad framing in a POST, with a second request hidden behind the body."""
+    """Build a POST request with invalid framing and a smuggled request after its body."""
     return Case(name, b"POST / HTTP/1.1\r\nHost: a\r\n" + lines + b"\r\n\r\n" + body + SMUGGLED, status, rfc)
 
 
 def chunked(name: str, body: bytes, rfc: str = "9112 7.1") -> Case:
-    """A bad chunked body behind a good head."""
+    """Build a request with valid headers and an invalid chunked body."""
     head = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
     return Case(name, head + body + SMUGGLED, 400, rfc, "body")
 
@@ -374,24 +376,24 @@ REQUESTS: list[Case] = [
     chunked("bare LF after the last chunk", b"0\r\n\n", "9112 7.1.2"),
     chunked("bare CR after the last chunk", b"0\r\n\rX", "9112 7.1.2"),
 ]
-# An over-long trailer section is the peer's to shorten, like an over-long head.
+# Oversized trailers get status 431, like oversized headers.
 REQUESTS.append(
     chunked("trailers over the limit", b"0\r\nX: " + b"a" * 40000 + b"\r\n\r\n", "6585 5")._replace(status=431)
 )
 
 
 def response(name: str, head: bytes, rfc: str, body: bytes = b"") -> Case:
-    """A bad response head, given without its empty line."""
+    """Build a response from an invalid `head`, which excludes the final empty line."""
     return Case(name, head + b"\r\n\r\n" + body, 502, rfc)
 
 
-def answer(name: str, lines: bytes, rfc: str = "9112 5", body: bytes = b"") -> Case:
-    """Bad field lines in a 200."""
+def response_field(name: str, lines: bytes, rfc: str = "9112 5", body: bytes = b"") -> Case:
+    """Build a 200 response with invalid header lines."""
     return response(name, b"HTTP/1.1 200 OK\r\n" + lines, rfc, body)
 
 
-def answer_chunked(name: str, body: bytes, rfc: str = "9112 7.1") -> Case:
-    """A bad chunked body behind a good response head."""
+def response_chunked(name: str, body: bytes, rfc: str = "9112 7.1") -> Case:
+    """Build a response with valid headers and an invalid chunked body."""
     return Case(name, b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + body, 502, rfc, "body")
 
 
@@ -436,39 +438,41 @@ RESPONSES: list[Case] = [
     Case("HTTP/2 settings", b"\0\0\x12\x04\0\0\0\0\0\0\x03\0\0\0\x80\0\x04\0\1\0\0\0\5\0\xff\xff\xff", 502, "9113 3.4"),
     # --- fields ---
     response("space before the first field", b"HTTP/1.1 200 OK\r\n X: y\r\nContent-Length: 0", "9112 2.2"),
-    answer("space before colon", b"Content-Length : 0", "9112 5.1"),
-    answer("empty name", b": y\r\nContent-Length: 0", "9110 5.1"),
-    answer("no colon", b"X\r\nContent-Length: 0", "9112 5"),
-    answer("space in a name", b"X Y: z\r\nContent-Length: 0", "9110 5.1"),
-    answer("NUL in a name", b"X\0: z\r\nContent-Length: 0", "9110 5.1"),
-    answer("non-ASCII in a name", b"X\xff: z\r\nContent-Length: 0", "9110 5.1"),
-    answer("second status line", b"HTTP/1.1 200 OK\r\nContent-Length: 0", "9110 5.1"),
-    answer("NUL in a value", b"X: \0\r\nContent-Length: 0", "9110 5.5"),
-    answer("DEL in a value", b"X: \x7f\r\nContent-Length: 0", "9110 5.5"),
-    answer("bare CR splits the response", b"X: y\rSet-Cookie: a=b\r\nContent-Length: 0", "9112 2.2"),
-    answer("bare LF after a field", b"X: y\nContent-Length: 0", "9112 2.2"),
-    answer("folded value", b"X: y\r\n z\r\nContent-Length: 0", "9112 5.2"),
-    answer("fold hides the length", b"X: y\r\n Content-Length: 9\r\nContent-Length: 0", "9112 5.2"),
-    answer("head over the limit", b"X: " + b"a" * 40000, "9110 5.4"),
-    answer("more fields than the limit", b"\r\n".join(b"X-%d: y" % i for i in range(120)), "9110 5.4"),
+    response_field("space before colon", b"Content-Length : 0", "9112 5.1"),
+    response_field("empty name", b": y\r\nContent-Length: 0", "9110 5.1"),
+    response_field("no colon", b"X\r\nContent-Length: 0", "9112 5"),
+    response_field("space in a name", b"X Y: z\r\nContent-Length: 0", "9110 5.1"),
+    response_field("NUL in a name", b"X\0: z\r\nContent-Length: 0", "9110 5.1"),
+    response_field("non-ASCII in a name", b"X\xff: z\r\nContent-Length: 0", "9110 5.1"),
+    response_field("second status line", b"HTTP/1.1 200 OK\r\nContent-Length: 0", "9110 5.1"),
+    response_field("NUL in a value", b"X: \0\r\nContent-Length: 0", "9110 5.5"),
+    response_field("DEL in a value", b"X: \x7f\r\nContent-Length: 0", "9110 5.5"),
+    response_field("bare CR splits the response", b"X: y\rSet-Cookie: a=b\r\nContent-Length: 0", "9112 2.2"),
+    response_field("bare LF after a field", b"X: y\nContent-Length: 0", "9112 2.2"),
+    response_field("folded value", b"X: y\r\n z\r\nContent-Length: 0", "9112 5.2"),
+    response_field("fold hides the length", b"X: y\r\n Content-Length: 9\r\nContent-Length: 0", "9112 5.2"),
+    response_field("head over the limit", b"X: " + b"a" * 40000, "9110 5.4"),
+    response_field("more fields than the limit", b"\r\n".join(b"X-%d: y" % i for i in range(120)), "9110 5.4"),
     # --- framing ---
-    answer("CL and TE", b"Content-Length: 5\r\nTransfer-Encoding: chunked", "9112 6.1", b"0\r\n\r\n"),
-    answer("TE and CL", b"Transfer-Encoding: chunked\r\nContent-Length: 5", "9112 6.1", b"0\r\n\r\n"),
-    answer("two lengths that differ", b"Content-Length: 5\r\nContent-Length: 6", "9112 6.3", b"hello!"),
-    answer("two lengths that agree", b"Content-Length: 5\r\nContent-Length: 5", "9112 6.3", b"hello"),
-    answer("list of lengths", b"Content-Length: 5, 5", "9112 6.3", b"hello"),
-    answer("length with plus", b"Content-Length: +5", "9110 8.6", b"hello"),
-    answer("length with minus", b"Content-Length: -1", "9110 8.6"),
-    answer("length in hexadecimal", b"Content-Length: 0x5", "9110 8.6", b"hello"),
-    answer("empty length", b"Content-Length:", "9110 8.6"),
-    answer("length of 2**64 + 5", b"Content-Length: 18446744073709551621", "9110 8.6", b"hello"),
-    answer("gzip, chunked", b"Transfer-Encoding: gzip, chunked", "9112 6.1", b"0\r\n\r\n"),
-    answer("gzip", b"Transfer-Encoding: gzip", "9112 6.1", b"x"),
-    answer("identity", b"Transfer-Encoding: identity", "9112 6.1", b"x"),
-    answer("chunked, gzip", b"Transfer-Encoding: chunked, gzip", "9112 6.1", b"0\r\n\r\n"),
-    answer("chunked twice", b"Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked", "9112 6.1", b"0\r\n\r\n"),
-    answer("empty coding", b"Transfer-Encoding:", "9112 6.1", b"0\r\n\r\n"),
-    answer("chunked with control byte", b"Transfer-Encoding: \x0bchunked", "9110 5.5", b"0\r\n\r\n"),
+    response_field("CL and TE", b"Content-Length: 5\r\nTransfer-Encoding: chunked", "9112 6.1", b"0\r\n\r\n"),
+    response_field("TE and CL", b"Transfer-Encoding: chunked\r\nContent-Length: 5", "9112 6.1", b"0\r\n\r\n"),
+    response_field("two lengths that differ", b"Content-Length: 5\r\nContent-Length: 6", "9112 6.3", b"hello!"),
+    response_field("two lengths that agree", b"Content-Length: 5\r\nContent-Length: 5", "9112 6.3", b"hello"),
+    response_field("list of lengths", b"Content-Length: 5, 5", "9112 6.3", b"hello"),
+    response_field("length with plus", b"Content-Length: +5", "9110 8.6", b"hello"),
+    response_field("length with minus", b"Content-Length: -1", "9110 8.6"),
+    response_field("length in hexadecimal", b"Content-Length: 0x5", "9110 8.6", b"hello"),
+    response_field("empty length", b"Content-Length:", "9110 8.6"),
+    response_field("length of 2**64 + 5", b"Content-Length: 18446744073709551621", "9110 8.6", b"hello"),
+    response_field("gzip, chunked", b"Transfer-Encoding: gzip, chunked", "9112 6.1", b"0\r\n\r\n"),
+    response_field("gzip", b"Transfer-Encoding: gzip", "9112 6.1", b"x"),
+    response_field("identity", b"Transfer-Encoding: identity", "9112 6.1", b"x"),
+    response_field("chunked, gzip", b"Transfer-Encoding: chunked, gzip", "9112 6.1", b"0\r\n\r\n"),
+    response_field(
+        "chunked twice", b"Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked", "9112 6.1", b"0\r\n\r\n"
+    ),
+    response_field("empty coding", b"Transfer-Encoding:", "9112 6.1", b"0\r\n\r\n"),
+    response_field("chunked with control byte", b"Transfer-Encoding: \x0bchunked", "9110 5.5", b"0\r\n\r\n"),
     response("chunked in HTTP/1.0", b"HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked", "9112 6.1", b"0\r\n\r\n"),
     response("204 with length", b"HTTP/1.1 204 No Content\r\nContent-Length: 5", "9110 8.6", b"hello"),
     response("204 with coding", b"HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked", "9112 6.1", b"0\r\n\r\n"),
@@ -480,17 +484,17 @@ RESPONSES: list[Case] = [
         "101 in HTTP/1.0", b"HTTP/1.0 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket", "9110 7.8"
     ),
     # --- chunked bodies ---
-    answer_chunked("size with 0x", b"0x5\r\nhello\r\n0\r\n\r\n"),
-    answer_chunked("size with plus", b"+5\r\nhello\r\n0\r\n\r\n"),
-    answer_chunked("size with trailing space", b"5 \r\nhello\r\n0\r\n\r\n"),
-    answer_chunked("no size", b"\r\nhello\r\n0\r\n\r\n"),
-    answer_chunked("size of 2**64 + 5", b"10000000000000005\r\nhello\r\n0\r\n\r\n"),
-    answer_chunked("bare LF after size", b"5\nhello\r\n0\r\n\r\n", "9112 7.1, errata 7633"),
-    answer_chunked("bare CR in extension", b"5;a\rb\r\nhello\r\n0\r\n\r\n", "9112 7.1.1"),
-    answer_chunked("extension over the limit", b"5;" + b"a" * 300 + b"\r\nhello\r\n0\r\n\r\n", "9112 7.1.1"),
-    answer_chunked("data longer than its size", b"4\r\nhello\r\n0\r\n\r\n"),
-    answer_chunked("data shorter than its size", b"6\r\nhello\r\n0\r\n\r\n"),
-    answer_chunked("no chunks but text", b"hello"),
-    answer_chunked("folded trailer", b"0\r\nX: a\r\n b\r\n\r\n", "9112 7.1.2"),
-    answer_chunked("trailer with bare LF", b"0\r\nX: a\n\n", "9112 7.1.2"),
+    response_chunked("size with 0x", b"0x5\r\nhello\r\n0\r\n\r\n"),
+    response_chunked("size with plus", b"+5\r\nhello\r\n0\r\n\r\n"),
+    response_chunked("size with trailing space", b"5 \r\nhello\r\n0\r\n\r\n"),
+    response_chunked("no size", b"\r\nhello\r\n0\r\n\r\n"),
+    response_chunked("size of 2**64 + 5", b"10000000000000005\r\nhello\r\n0\r\n\r\n"),
+    response_chunked("bare LF after size", b"5\nhello\r\n0\r\n\r\n", "9112 7.1, errata 7633"),
+    response_chunked("bare CR in extension", b"5;a\rb\r\nhello\r\n0\r\n\r\n", "9112 7.1.1"),
+    response_chunked("extension over the limit", b"5;" + b"a" * 300 + b"\r\nhello\r\n0\r\n\r\n", "9112 7.1.1"),
+    response_chunked("data longer than its size", b"4\r\nhello\r\n0\r\n\r\n"),
+    response_chunked("data shorter than its size", b"6\r\nhello\r\n0\r\n\r\n"),
+    response_chunked("no chunks but text", b"hello"),
+    response_chunked("folded trailer", b"0\r\nX: a\r\n b\r\n\r\n", "9112 7.1.2"),
+    response_chunked("trailer with bare LF", b"0\r\nX: a\n\n", "9112 7.1.2"),
 ]

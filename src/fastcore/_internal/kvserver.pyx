@@ -559,7 +559,7 @@ cdef class Node:
         self.stopped = True
         error = fc_kvserver_stop(s)
         if error < 0:
-            raise OSError(-error if error > -10000 else errno.EIO, "cannot persist the last writes", self.disk.where)
+            raise OSError(-error if error > -10000 else errno.EIO, "cannot persist the last writes", self.disk.root)
 
     @property
     def id(self):

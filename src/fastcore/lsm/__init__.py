@@ -1,16 +1,15 @@
-"""An ordered key-value store: keys and values are bytes, and what was acknowledged as durable is there after any crash.
+"""An embedded, ordered key-value store built on a log-structured merge (LSM) tree. Keys and values are bytes.
 
     with Store("/var/lib/app/store") as store:
-        store.put(b"key", b"value")                         # survives the death of the process
+        store.put(b"key", b"value")                         # survives a process crash
         store.put(b"key", b"value", durability="flushed")   # also survives a power loss
         store.get(b"key")
         for key, value in store.scan(prefix=b"k"):
             ...
 
-The calls are those of plyvel where it has them. Slow disks stop nobody else: in a thread that runs a gevent hub only the
-calling greenlet waits, in any other the GIL is released; what is in memory is answered at once. C threads write tables and
-merge them. As in LevelDB, a write with the default durability makes one write(2) call in the calling thread.
-docs/storage/store.md tells how it works.
+The API follows plyvel where possible. Under gevent, disk reads and syncs block only the calling greenlet; otherwise
+they release the GIL. Background C threads flush and compact tables. As in LevelDB, a write with the default durability
+makes one write(2) call in the calling thread. See docs/storage/store.md for the design.
 """
 
 from fastcore.lsm._lsm import (

@@ -1,5 +1,5 @@
-# The store for other compiled modules: `store.core.use()` is the C interface (fc/storage/store.h), `store.waits` how greenlets and
-# threads wait for it.
+# Cython API of the store. `store.core.use()` returns the C handle (fc/storage/store.h), and `store.scheduler` provides
+# blocking operations for threads and greenlets.
 from libc.stddef cimport size_t
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
@@ -143,7 +143,7 @@ cdef extern from "fc/storage/store.h" nogil:
     fc_view *fc_scan_view(fc_scan *scan)
     int fc_store_flush(fc_store *s, uint32_t keyspace)
     int fc_store_compact(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice end)
-    int fc_store_checkpoint(fc_store *s, const char *folder)
+    int fc_store_checkpoint(fc_store *s, const char *directory)
     ctypedef struct fc_level_stats:
         uint64_t tables, bytes, entries, deletes
     ctypedef struct fc_store_keyspace_stats:
@@ -165,7 +165,7 @@ cdef extern from "fc/storage/store.h" nogil:
     const char *fc_store_strerror(int error)
 
 
-# Called with the GIL, and calls back with it.
+# This function and its callback run with the GIL held.
 cdef extern from "fc/storage/store.h":
     void fc_store_keyspaces(fc_store *s, void (*fn)(void *ctx, uint32_t id, fc_slice name) noexcept, void *ctx)
 
@@ -176,41 +176,41 @@ cdef enum Durability:
     FLUSHED
 
 
-# The C store, as long as anybody uses it.
+# Reference-counted owner of the C store.
 cdef class Core:
     cdef fc_store *s
     cdef fc_pool *pool
     cdef Disk disk
-    cdef uint32_t generation     # of processes: a forked child's is another
+    cdef uint32_t generation     # Fork generation of the process that opened the store.
     cdef bint threaded, closed
-    cdef str place
-    cdef object clock            # the user's, or None
-    cdef uint64_t clock_ms       # what it last said
-    cdef fc_batch scratch        # for single operations; used only while the GIL is held
-    cdef uint64_t owed_ns        # delays that have not been spent
-    cdef uint64_t resume_ns      # when those that have been are over
+    cdef str display_path
+    cdef object clock            # User-supplied clock, or None.
+    cdef uint64_t clock_ms       # Most recent reading of `clock`.
+    cdef fc_batch scratch        # Reused for single writes; protected by the GIL.
+    cdef uint64_t pending_delay_ns        # Throttling delay that no writer has slept for yet.
+    cdef uint64_t resume_ns      # Monotonic time at which the scheduled delays end.
 
     cdef fc_store *use(self) except NULL
-    cdef fc_store *use_slowly(self) except NULL
+    cdef fc_store *use_slow_path(self) except NULL
     cdef object exception(self, int error)
     cdef int fail(self, int error) except? -1
     cdef int open(self, fc_disk *d, fc_store_options *options, fc_damage *damage)
     cdef uint64_t expiry(self, object ttl) except? 0
 
 
-# What a pool's thread is doing for a job: looking keys up, walking a scan one step, writing a batch, waiting for room.
-cdef struct Wanted:
+# One key to look up in a thread pool job, and its result.
+cdef struct Lookup:
     fc_slice key
     fc_value value
     int found
 
 cdef struct Work:
-    fc_pool_job job              # first: the pool gives it back
-    void *object                 # the Job
-    int what, error
+    fc_pool_job job              # Must be first: the pool's job pointer is cast to Work.
+    void *object                 # The owning Job.
+    int kind, error
     fc_read read
     bint reading
-    Wanted *wanted
+    Lookup *lookups
     size_t n
     fc_scan *scan
     bint forward
@@ -220,56 +220,56 @@ cdef struct Work:
     fc_write_result result
 
 
-# What one user at a time may have.
-cdef class Single:
-    cdef bint busy, left_behind
+# Base class for objects that only one thread or greenlet may use at a time.
+cdef class Exclusive:
+    cdef bint busy, held_by_job
 
-    cdef int take(self) except -1
-    cdef void give(self) noexcept
+    cdef int acquire(self) except -1
+    cdef void release_if_idle(self) noexcept
 
 
 cdef class Job:
     cdef Work work
-    cdef Station station
-    cdef object keep             # what the work's pointers point into
-    cdef Single subject          # that its user, who is gone, left taken
-    cdef list waiters            # of gevent
+    cdef HubNotifier notifier
+    cdef object keepalive        # Keeps the memory that `work` points to alive.
+    cdef Exclusive resource          # Released on completion if the waiting greenlet was killed.
+    cdef list waiters            # gevent Waiter objects.
     cdef bint done
     cdef uint32_t generation
 
     cdef void finish(self) noexcept
 
 
-# Where the jobs of one hub come back.
-cdef class Station:
+# Delivers completed pool jobs to one gevent hub.
+cdef class HubNotifier:
     cdef Core core
     cdef fc_pool_completion_queue c
-    cdef object hub              # a weak reference
+    cdef object hub              # Weak reference to the gevent hub.
     cdef object io
-    cdef set jobs                # under way
-    cdef Job room                # the one that waits for room, for all greenlets
+    cdef set jobs                # Jobs in progress.
+    cdef Job stall_job                # Shared by all greenlets that wait for a write stall to end.
 
     cdef int submit(self, Job job) except -1
     cdef int wait(self, object hub, Job job) except -1
 
 
-# How greenlets and threads wait for the store: shared by all that reads and writes it.
-cdef class Waits:
+# Blocking operations for threads and greenlets, shared by all readers and writers of a store.
+cdef class Scheduler:
     cdef Core core
     cdef Log log
-    cdef Station station         # of the hub that waited last
-    cdef object stations         # hub -> Station, weakly
+    cdef HubNotifier notifier         # Cached notifier of the most recently used hub.
+    cdef object notifiers         # WeakKeyDictionary from hub to HubNotifier.
 
-    cdef Station station_of(self, object hub)
+    cdef HubNotifier notifier_for(self, object hub)
     cdef int run(self, Job job) except -1
-    cdef int run_for(self, Job job, Single subject) except -1
-    cdef int written(self, fc_wal_pos pos) except -1
-    cdef int durable(self, fc_wal_pos pos, object timeout) except -1
-    cdef int room(self) except -1
-    cdef int pay(self) except -1
+    cdef int run_for(self, Job job, Exclusive resource) except -1
+    cdef int wait_written(self, fc_wal_pos pos) except -1
+    cdef int wait_durable(self, fc_wal_pos pos, object timeout) except -1
+    cdef int wait_writable(self) except -1
+    cdef int throttle(self) except -1
 
 
-cdef class Held:
+cdef class SnapshotHandle:
     cdef Core core
     cdef fc_snapshot *p
 
@@ -278,24 +278,24 @@ cdef class Held:
 
 cdef class Reader:
     cdef Core core
-    cdef Waits waits
+    cdef Scheduler scheduler
     cdef uint32_t id
-    cdef bytes prefix            # before every key, or None
+    cdef bytes prefix            # Prepended to every key, or None.
     cdef readonly str name
-    cdef Held held               # the snapshot that is read, or None
+    cdef SnapshotHandle snapshot_handle               # The snapshot to read from, or None.
 
-    cdef bytes full(self, object key)
-    cdef int look(self, bytes key, fc_read *r, fc_value *v) except? -1
-    cdef int look_on_disk(self, bytes key, fc_read *r, fc_value *v) except? -1
+    cdef bytes full_key(self, object key)
+    cdef int lookup(self, bytes key, fc_read *r, fc_value *v) except? -1
+    cdef int lookup_on_disk(self, bytes key, fc_read *r, fc_value *v) except? -1
     cdef tuple full_bounds(self, object start, object stop, object prefix, bint include_start, bint include_stop)
     cdef Reader copy_to(self, Reader other)
 
 
 cdef class Writer(Reader):
     cdef int commit(self, WriteBatch batch, unsigned int flags, fc_write_result *result) except? -1
-    cdef int single(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, Durability level) except -1
-    cdef int after(self, fc_write_result *result, Durability level) except -1
-    cdef int upkeep(self, bint flush, bytes lower, bytes upper) except? -1
+    cdef int write_one(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, Durability level) except -1
+    cdef int finish_write(self, fc_write_result *result, Durability level) except -1
+    cdef int run_maintenance(self, bint flush, bytes lower, bytes upper) except? -1
 
 
 cdef class Keyspace(Writer):
@@ -307,13 +307,13 @@ cdef class Snapshot(Reader):
 
 
 cdef class Store(Writer):
-    cdef bint own_disk
+    cdef bint owns_disk
 
 
-cdef class WriteBatch(Single):
+cdef class WriteBatch(Exclusive):
     cdef Writer writer
     cdef fc_batch c
-    cdef list expected           # keys of the expectations, for the error
+    cdef list expected           # Keys passed to expect(), for ConflictError.key.
     cdef bint transaction
     cdef Durability level
 
@@ -322,25 +322,26 @@ cdef class WriteBatch(Single):
     cdef int check(self) except -1
 
 
-cdef class Iterator(Single):
+cdef class Iterator(Exclusive):
     cdef Reader reader
     cdef fc_scan *scan
     cdef fc_view *view
     cdef bytes lower, upper
     cdef bint reverse, include_key, include_value
-    cdef Py_ssize_t left         # of the limit; -1: none
-    cdef size_t strip            # bytes of the reader's prefix
-    # The cursor stands between items[at - 1] and items[at], which are in ascending order; without items where `place` says.
+    cdef Py_ssize_t remaining         # Entries remaining until the limit, or -1 for no limit.
+    cdef size_t strip            # Length of the prefix to strip from keys.
+    # The current chunk, in ascending order. The cursor is between items[at - 1] and items[at], or at `anchor` if the
+    # chunk is empty.
     cdef list items
     cdef Py_ssize_t at
-    cdef int place
+    cdef int anchor
     cdef bytes target
-    cdef bytes first, last       # keys of the ends of items
-    cdef int view_at             # which end of items the view stands on
-    cdef bint ended              # there is nothing further on from there
+    cdef bytes first, last       # First and last keys of `items`.
+    cdef int view_at             # The end of `items` at which the C iterator is positioned.
+    cdef bint ended              # The C iterator has reached the end of the range.
     cdef Py_ssize_t chunk
-    cdef char *key               # of the last entry collected
-    cdef size_t key_n, key_room
+    cdef char *key               # Copy of the last collected key.
+    cdef size_t key_n, key_capacity
 
     cdef int open(self, bint fill_cache) except -1
     cdef Py_ssize_t fetch(self, bint forward) except -1
@@ -348,8 +349,8 @@ cdef class Iterator(Single):
     cdef bytes key_of(self, object item)
     cdef bytes begin(self, bint forward)
     cdef int step(self, bint forward) except -1
-    cdef int remember(self) except -1
+    cdef int save_key(self) except -1
     cdef object item(self)
     cdef bint forwards(self) except -1
     cdef bint backwards(self) except -1
-    cdef int go(self, int place) except -1
+    cdef int reset_cursor(self, int anchor) except -1

@@ -59,7 +59,7 @@ class StoreError(OSError): ...
 class CorruptionError(StoreError):
     file: str | None
     offset: int | None
-    what: str | None
+    reason: str | None
 
 class ReadOnlyError(StoreError): ...
 class DiskFullError(StoreError): ...
@@ -265,7 +265,7 @@ class Keyspace(Writer):
 class Store(Writer):
     def __init__(
         self,
-        where: str | bytes | PathLike[str] | PathLike[bytes] | Disk,
+        location: str | bytes | PathLike[str] | PathLike[bytes] | Disk,
         *,
         create_if_missing: bool = True,
         error_if_exists: bool = False,
@@ -338,10 +338,14 @@ class Iterator(Generic[_T]):
     ) -> None: ...
 
 def verify(
-    where: str | bytes | PathLike[str] | PathLike[bytes] | Disk, *, progress: Callable[[int, int], object] | None = None
+    location: str | bytes | PathLike[str] | PathLike[bytes] | Disk,
+    *,
+    progress: Callable[[int, int], object] | None = None,
 ) -> CheckReport: ...
 def repair(
-    where: str | bytes | PathLike[str] | PathLike[bytes] | Disk, *, progress: Callable[[int, int], object] | None = None
+    location: str | bytes | PathLike[str] | PathLike[bytes] | Disk,
+    *,
+    progress: Callable[[int, int], object] | None = None,
 ) -> RepairReport: ...
 def backups(path: str | PathLike[str]) -> list[Backup]: ...
 def restore(

@@ -1,6 +1,6 @@
 # cython: binding=False, embedsignature=True, embedsignature.format=clinic
-# Plain C methods, as in fastcore.cache: the interpreter calls those by the shortest way, which is a third of a get that
-# finds its key in memory.
+# binding=False compiles plain C methods, as in fastcore.cache. Their lower call overhead saves a third of the time of
+# an in-memory get().
 
 """The implementation of `fastcore.lsm`. Import these names from that package."""
 
@@ -31,8 +31,8 @@ from fastcore.disk cimport SimDisk
 from fastcore.lsm.memtable cimport (FC_EWOULDREAD, FC_FOUND, FC_KEY_DELETE, FC_KEY_RANGE_DELETE, FC_KEY_VALUE, FC_VIEW_ESKIPPED,
                                 bounds_of, bytes_of, fc_view_first, fc_view_last, fc_view_next, fc_view_prev, fc_view_seek,
                                 fc_view_seek_back, prefix_end)
-from fastcore.wal cimport (current_hub, fc_wal_end, fc_wal_hold, fc_wal_release, fc_wal_write, off_the_hub, report_of,
-                           warn_of_torn_tail)
+from fastcore.wal cimport (current_hub, fc_wal_end, fc_wal_hold, fc_wal_release, fc_wal_write, run_blocking, report_of,
+                           warn_if_torn_tail)
 
 __all__ = ["CacheStats", "ClosedError", "ConflictError", "CorruptionError", "DiskFullError", "Entry", "ExistsError", "ForkedError",
            "FormatError", "Iterator", "Keyspace", "KeyspaceError", "KeyspaceStats", "LevelStats", "LockedError", "Memtable",

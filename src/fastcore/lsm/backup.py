@@ -1,18 +1,20 @@
-"""Backups of a store, each of them whole and all of them sharing what they have in common.
+"""Incremental backups of a store. Each backup is complete, and backups share unchanged table files.
 
-    backup(store, "/mnt/backups/orders")                 # while it works on; copies only tables that are not there yet
-    for made in backups("/mnt/backups/orders"):
-        print(made.number, made.created, made.bytes)
+    backup(store, "/mnt/backups/orders")                 # online; copies only new tables
+    for info in backups("/mnt/backups/orders"):
+        print(info.number, info.created, info.bytes)
     restore("/mnt/backups/orders", "/var/lib/app/store")
     purge("/mnt/backups/orders", keep=7)
 
-    <path>/tables/<table's number>-<digest>.tbl    what several backups may name; never changed
-    <path>/<number>/backup.json                    which tables, with a checksum over the list
-    <path>/<number>/CURRENT, MANIFEST-...          the other files of the store
+Directory layout:
 
-Everything a list names is synced before the list gets its name, and a list is gone before what it alone names is
-removed, so that a crash leaves whole backups and perhaps files that nobody names, which the next purge removes. Files
-are copied, not linked: the backup may be on another filesystem, and bits that rot in the store do not rot here.
+    <path>/tables/<table number>-<digest>.tbl      immutable tables, shared between backups
+    <path>/<number>/backup.json                    checksummed metadata that lists the backup's files
+    <path>/<number>/CURRENT, MANIFEST-...          the store's other files
+
+Files are synced before the metadata that references them is published, and metadata is removed before its files. A
+crash therefore leaves only complete backups and possibly unreferenced files, which the next purge removes. Files are
+copied rather than linked, so a backup can be on another filesystem and is unaffected by later corruption of the store.
 """
 
 import contextlib
@@ -36,21 +38,29 @@ from fastcore.lsm.integrity import verify as verify_store
 __all__ = ["Backup", "backup", "backups", "purge", "restore"]
 
 FORMAT = 1
-LIST = "backup.json"
+METADATA = "backup.json"
 TABLES = "tables"
-LEAVING = "backup.leaving"  # the checkpoint that is copied, in the store's folder: links stay on its filesystem
+CHECKPOINT = "backup.leaving"  # Created inside the store's directory, because hard links cannot cross filesystems.
 COPY_BYTES = 1 << 20
-# Of a table's end, where its index and its properties are; with size and time of its making it tells tables apart that
-# have the same number, as those of a store that was restored and went another way.
+# Bytes hashed from the end of a table, which holds its index and properties. Together with size and modification time,
+# they distinguish tables with the same number, which occur when a restored store diverges from the original.
 TAIL_BYTES = 64 << 10
 
-Where = str | os.PathLike[str]
+StrPath = str | os.PathLike[str]
 Progress = Callable[[int, int], object]
 
 
 class Backup(NamedTuple):
-    """number: counts up. created: seconds since 1970. bytes: of all its tables. copied_tables, copied_bytes: those that
-    had not been there before."""
+    """A summary of one backup.
+
+    Attributes:
+        number: Sequential backup ID, starting at 1.
+        created: Creation time in seconds since the Unix epoch.
+        bytes: Total size of the backup's tables.
+        tables: Number of tables in the backup.
+        copied_tables: Number of tables that were copied because no earlier backup contained them.
+        copied_bytes: Total size of the copied tables.
+    """
 
     number: int
     created: float
@@ -63,12 +73,12 @@ class Backup(NamedTuple):
 # --- files -----------------------------------------------------------------------------------------------------------
 
 
-def _copy(source: Path, target: Path, told: Callable[[int], None]) -> None:
+def _copy(source: Path, target: Path, on_copied: Callable[[int], None]) -> None:
     """Copy a file and its modification time, atomically and durably."""
     with source.open("rb") as reader, durable.replacing(target) as writer:
         while data := reader.read(COPY_BYTES):
             writer.write(data)
-            told(len(data))
+            on_copied(len(data))
         writer.flush()
         status = os.fstat(reader.fileno())
         os.utime(writer.fileno(), ns=(status.st_atime_ns, status.st_mtime_ns))
@@ -82,8 +92,8 @@ def _digest(table: Path) -> str:
     return hashlib.blake2b(b"%d %d " % (status.st_size, status.st_mtime_ns) + tail, digest_size=8).hexdigest()
 
 
-class _Counter:
-    """Tells how many bytes of all have been copied."""
+class _ProgressCounter:
+    """Counts copied bytes and reports them to a progress callback."""
 
     def __init__(self, total: int, progress: Progress | None):
         self.done, self.total, self.progress = 0, total, progress
@@ -96,33 +106,33 @@ class _Counter:
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[File]:
-    """The folder of backups, for one writer at a time."""
+    """Hold the exclusive lock on a backup directory."""
     with Disk(path, create=False) as disk:
         try:
             lock = disk.lock("LOCK")
         except BlockingIOError:
-            text = "a backup is being made or purged here already; wait until it is done"
+            text = "another backup or purge is running in this directory; wait until it is done"
             raise LockedError(errno.EBUSY, text, str(path)) from None
         with lock:
             yield lock
 
 
-# --- lists -----------------------------------------------------------------------------------------------------------
+# --- metadata --------------------------------------------------------------------------------------------------------
 
 
 def _checksum(content: dict[str, Any]) -> str:
     return hashlib.blake2b(json.dumps(content, sort_keys=True).encode(), digest_size=16).hexdigest()
 
 
-def _read(path: Path, number: int) -> dict[str, Any]:
-    file = path / str(number) / LIST
+def _read_metadata(path: Path, number: int) -> dict[str, Any]:
+    file = path / str(number) / METADATA
     try:
         content: dict[str, Any] = json.loads(file.read_text())
         checksum = content.pop("checksum")
     except (ValueError, KeyError, AttributeError, FileNotFoundError):
         checksum, content = None, {}
     if checksum != _checksum(content):
-        text = f"the list of backup {number} is damaged; delete the directory {file.parent}, and use another backup"
+        text = f"the metadata of backup {number} is damaged; delete the directory {file.parent}, and use another backup"
         raise CorruptionError(errno.EBADMSG, text, str(file))
     if content["format"] != FORMAT:
         text = f"backup {number} was made by a later version of fastcore; use that version, or another backup"
@@ -130,47 +140,53 @@ def _read(path: Path, number: int) -> dict[str, Any]:
     return content
 
 
-def _numbers(path: Path) -> list[int]:
+def _backup_numbers(path: Path) -> list[int]:
     directories.require(path, directories.Format.STORE_BACKUPS, FormatError)
     if not path.is_dir():
-        raise MissingError(errno.ENOENT, "there are no backups here", str(path))
+        raise MissingError(errno.ENOENT, "no backups found: the directory does not exist", str(path))
     return sorted(int(entry.name) for entry in path.iterdir() if re.fullmatch("[1-9][0-9]*", entry.name))
 
 
-def _of(number: int, content: dict[str, Any]) -> Backup:
+def _summarize(number: int, content: dict[str, Any]) -> Backup:
     tables = content["tables"]
     total = sum(table["bytes"] for table in tables)
     return Backup(number, content["created"], total, len(tables), content["copied_tables"], content["copied_bytes"])
 
 
-def backups(path: Where) -> list[Backup]:
-    """Those that are there, the oldest first."""
+def backups(path: StrPath) -> list[Backup]:
+    """Return the backups in the directory `path`, oldest first."""
     root = Path(path)
-    return [_of(number, _read(root, number)) for number in _numbers(root)]
+    return [_summarize(number, _read_metadata(root, number)) for number in _backup_numbers(root)]
 
 
-# --- making one ------------------------------------------------------------------------------------------------------
+# --- backing up ------------------------------------------------------------------------------------------------------
 
 
-def backup(store: Store, path: Where, *, progress: Progress | None = None) -> Backup:
-    """Back up everything that has been written to the store so far. It works on meanwhile.
+def backup(store: Store, path: StrPath, *, progress: Progress | None = None) -> Backup:
+    """Back up all writes made so far. The store remains usable during the backup.
 
-    path: a folder for the backups of this one store, made if it is absent.
-    progress: called with bytes that have been copied, and bytes to copy in all."""
+    Args:
+        path: The backup directory, which must not be shared with other stores. It is created if its parent exists.
+        progress: Called with the bytes copied so far and the total.
+
+    Raises:
+        LockedError: Another backup or purge is running in `path`.
+        FormatError: `path` contains something other than backups.
+    """
     if store.path is None:
         raise ValueError("a store on a simulated disk has no files to back up")
-    root, leaving = Path(path), Path(os.fsdecode(store.path)) / LEAVING
+    root, checkpoint = Path(path), Path(os.fsdecode(store.path)) / CHECKPOINT
     directories.require(root, directories.Format.STORE_BACKUPS, FormatError)
     if not root.is_dir():
         root.mkdir(0o700)  # Without parents: a missing one can mean that the backup volume is not mounted.
     durable.make_directory(root)
     with _locked(root):
-        shutil.rmtree(leaving, ignore_errors=True)  # a crash's
-        store.checkpoint(leaving)
+        shutil.rmtree(checkpoint, ignore_errors=True)  # A crashed backup may have left its checkpoint.
+        store.checkpoint(checkpoint)
         try:
-            return _copy_checkpoint(leaving, root, progress)
+            return _copy_checkpoint(checkpoint, root, progress)
         finally:
-            shutil.rmtree(leaving, ignore_errors=True)
+            shutil.rmtree(checkpoint, ignore_errors=True)
 
 
 def _is_table(name: str) -> bool:
@@ -183,16 +199,16 @@ def _copy_checkpoint(source: Path, root: Path, progress: Progress | None) -> Bac
     tables, missing = [], []
     for table in sorted(entry for entry in source.iterdir() if _is_table(entry.name)):
         size = table.stat().st_size
-        kept = shared / f"{table.stem}-{_digest(table)}.tbl"
-        tables.append({"name": table.name, "file": kept.name, "bytes": size})
-        if not kept.exists() or kept.stat().st_size != size:
-            missing.append((table, kept, size))
+        target = shared / f"{table.stem}-{_digest(table)}.tbl"
+        tables.append({"name": table.name, "file": target.name, "bytes": size})
+        if not target.exists() or target.stat().st_size != size:
+            missing.append((table, target, size))
     total = sum(size for _, _, size in missing)
-    counter = _Counter(total, progress)
-    for table, kept, _ in missing:
-        _copy(table, kept, counter)
+    counter = _ProgressCounter(total, progress)
+    for table, target, _ in missing:
+        _copy(table, target, counter)
     durable.sync(shared)  # An interrupted backup may have left tables that this one reuses.
-    number = max(_numbers(root), default=0) + 1
+    number = max(_backup_numbers(root), default=0) + 1
     content = {
         "format": FORMAT,
         "created": time.time(),
@@ -200,28 +216,30 @@ def _copy_checkpoint(source: Path, root: Path, progress: Progress | None) -> Bac
         "copied_tables": len(missing),
         "copied_bytes": total,
     }
-    _write_list(root, number, source, content)
-    return _of(number, content)
+    _publish_backup(root, number, source, content)
+    return _summarize(number, content)
 
 
-def _write_list(root: Path, number: int, source: Path, content: dict[str, Any]) -> None:
-    made = root / f"{number}.new"
-    shutil.rmtree(made, ignore_errors=True)
-    made.mkdir(0o700)
+def _publish_backup(root: Path, number: int, source: Path, content: dict[str, Any]) -> None:
+    staging = root / f"{number}.new"
+    shutil.rmtree(staging, ignore_errors=True)
+    staging.mkdir(0o700)
     others = sorted(entry for entry in source.iterdir() if entry.is_file() and not _is_table(entry.name))
     content["files"] = [entry.name for entry in others]
     for entry in others:
-        _copy(entry, made / entry.name, lambda n: None)
-    durable.write(made / LIST, json.dumps({**content, "checksum": _checksum(content)}, indent=1).encode() + b"\n")
+        _copy(entry, staging / entry.name, lambda n: None)
+    durable.write(
+        staging / METADATA, json.dumps({**content, "checksum": _checksum(content)}, indent=1).encode() + b"\n"
+    )
     durable.sync(root)
-    durable.rename(made, root / str(number))
+    durable.rename(staging, root / str(number))
 
 
 # --- restoring -------------------------------------------------------------------------------------------------------
 
 
 def restore(
-    path: Where, target: Where, number: int | None = None, *, verify: bool = True, progress: Progress | None = None
+    path: StrPath, target: StrPath, number: int | None = None, *, verify: bool = True, progress: Progress | None = None
 ) -> Backup:
     """Create a store from a backup, by default the newest.
 
@@ -230,31 +248,33 @@ def restore(
         verify: Check every block first. A damaged backup then raises CorruptionError and creates no store.
         progress: Called with the bytes copied so far and the total.
     """
-    root, goal = Path(path), Path(target).absolute()
-    numbers = _numbers(root)
+    root, destination = Path(path), Path(target).absolute()
+    numbers = _backup_numbers(root)
     if not numbers or number not in (None, *numbers):
-        there = f"there are {', '.join(map(str, numbers))}" if numbers else "there is none"
-        raise MissingError(
-            errno.ENOENT, "no such backup" if number is None else f"no backup {number}: {there}", str(root)
+        available = (
+            f"available backups are {', '.join(map(str, numbers))}" if numbers else "the directory contains no backups"
         )
-    content = _read(root, number or numbers[-1])
-    existed = goal.exists()
-    made = goal / directories.RESTORING  # Inside the target, which may be a mount point.
-    with _reserve(goal):
-        shutil.rmtree(made, ignore_errors=True)
-        durable.make_directory(made)
+        raise MissingError(
+            errno.ENOENT, "no such backup" if number is None else f"no backup {number}: {available}", str(root)
+        )
+    content = _read_metadata(root, number or numbers[-1])
+    existed = destination.exists()
+    staging = destination / directories.RESTORING  # Inside the target, which may be a mount point.
+    with _reserve(destination):
+        shutil.rmtree(staging, ignore_errors=True)
+        durable.make_directory(staging)
         try:
-            _fill(root, number or numbers[-1], content, made, progress)
+            _copy_backup_files(root, number or numbers[-1], content, staging, progress)
             if verify:
-                _check(made)
+                _verify_restored(staging)
         except BaseException:
-            shutil.rmtree(made, ignore_errors=True)
+            shutil.rmtree(staging, ignore_errors=True)
             if not existed:
                 with contextlib.suppress(OSError):
-                    goal.rmdir()
+                    destination.rmdir()
             raise
-        _move_up(made)
-    return _of(number or numbers[-1], content)
+        _move_up(staging)
+    return _summarize(number or numbers[-1], content)
 
 
 @contextlib.contextmanager
@@ -279,61 +299,67 @@ def _reserve(target: Path) -> Iterator[None]:
         os.close(fd)
 
 
-def _move_up(made: Path) -> None:
-    """Move a store's files to the parent directory. Tables go first and CURRENT last, so that a part does not open."""
-    for file in sorted(made.iterdir(), key=lambda file: (file.name == "CURRENT", not _is_table(file.name))):
+def _move_up(staging: Path) -> None:
+    """Move a store's files to the parent directory, tables first and CURRENT last, so a partial store cannot open."""
+    for file in sorted(staging.iterdir(), key=lambda file: (file.name == "CURRENT", not _is_table(file.name))):
         if file.name == "CURRENT":
-            durable.sync(made.parent)
-        file.rename(made.parent / file.name)
-    made.rmdir()
-    durable.sync(made.parent)
+            durable.sync(staging.parent)
+        file.rename(staging.parent / file.name)
+    staging.rmdir()
+    durable.sync(staging.parent)
 
 
-def _fill(root: Path, number: int, content: dict[str, Any], made: Path, progress: Progress | None) -> None:
-    counter = _Counter(sum(table["bytes"] for table in content["tables"]), progress)
+def _copy_backup_files(
+    root: Path, number: int, content: dict[str, Any], staging: Path, progress: Progress | None
+) -> None:
+    counter = _ProgressCounter(sum(table["bytes"] for table in content["tables"]), progress)
     try:
         for table in content["tables"]:
-            _copy(root / TABLES / table["file"], made / table["name"], counter)
+            _copy(root / TABLES / table["file"], staging / table["name"], counter)
         for name in content["files"]:
-            _copy(root / str(number) / name, made / name, lambda n: None)
+            _copy(root / str(number) / name, staging / name, lambda n: None)
     except FileNotFoundError as error:
         text = f"a file of backup {number} is missing; restore another backup"
         raise CorruptionError(errno.EBADMSG, text, error.filename) from None
 
 
-def _check(made: Path) -> None:
-    report = verify_store(made)
-    if not report.sound:
+def _verify_restored(staging: Path) -> None:
+    report = verify_store(staging)
+    if not report.ok:
         bad = next(problem for problem in report.problems if problem.kind != "leftover")
         text = (
-            f"the backup is damaged: {bad.what} ({bad.file}, offset {bad.offset}); restore another backup, or restore "
-            "this one with --no-verify (in Python, verify=False) and run `fastcore store repair` on the result"
+            f"the backup is damaged: {bad.reason} ({bad.file}, offset {bad.offset}); restore another backup, or "
+            "restore this one with --no-verify (in Python, verify=False) and run `fastcore store repair` on the result"
         )
-        raise CorruptionError(errno.EBADMSG, text, str(made))
+        raise CorruptionError(errno.EBADMSG, text, str(staging))
 
 
 # --- purging ---------------------------------------------------------------------------------------------------------
 
 
-def purge(path: Where, *, keep: int) -> list[int]:
-    """Remove all but the newest `keep` backups, tables that none of those has, and what a crash has left.
+def purge(path: StrPath, *, keep: int) -> list[int]:
+    """Remove all but the newest `keep` backups, along with unreferenced tables and files left by crashes.
 
-    Answers the numbers of those that are gone."""
+    Returns:
+        The numbers of the removed backups.
+    """
     if keep < 1:
-        raise ValueError(f"keep is {keep}; at least one backup is kept: remove the folder to have none")
+        raise ValueError(f"keep must be at least 1, not {keep}; to delete all backups, remove the directory")
     root = Path(path)
-    numbers = _numbers(root)
+    numbers = _backup_numbers(root)
     with _locked(root):
-        gone = numbers[:-keep]
-        kept = [_read(root, number) for number in numbers[-keep:]]  # before anything is removed
-        for number in gone:
+        removed = numbers[:-keep]
+        kept = [
+            _read_metadata(root, number) for number in numbers[-keep:]
+        ]  # Fail on damaged metadata before removing anything.
+        for number in removed:
             (root / str(number)).rename(root / f"{number}.gone")
         durable.sync(root)
         for entry in root.iterdir():
             if re.fullmatch(r"[1-9][0-9]*\.(new|gone)", entry.name):
                 shutil.rmtree(entry)
-        named = {table["file"] for content in kept for table in content["tables"]}
+        referenced = {table["file"] for content in kept for table in content["tables"]}
         for entry in (root / TABLES).iterdir():
-            if entry.name not in named:
+            if entry.name not in referenced:
                 entry.unlink()
-    return gone
+    return removed

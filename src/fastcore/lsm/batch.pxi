@@ -1,14 +1,17 @@
-# Batches: operations that are done at once.
+# Atomic write batches.
 
 @cython.final
-@cython.no_gc_clear   # it has C memory of its own, and a store that may be using it
-cdef class WriteBatch(Single):
-    """Operations to be done at once, all or none; made by write_batch().
+@cython.no_gc_clear   # The batch owns C memory that the store may still be using.
+cdef class WriteBatch(Exclusive):
+    """A group of writes that are applied atomically. Create one with `write_batch()`.
 
-    As a context manager it is written at the end of the block, and discarded when the block raises."""
+    As a context manager, the batch is written when the block ends. By default it is discarded if the block raises.
+    Methods that take `keyspace` can target any keyspace of the same store; the default is the one that created the
+    batch.
+    """
 
     def __init__(self, *args, **kwargs):
-        raise TypeError("batches are made by write_batch()")
+        raise TypeError("WriteBatch cannot be instantiated directly; use write_batch()")
 
     def __dealloc__(self):
         fc_batch_free(&self.c)
@@ -16,16 +19,16 @@ cdef class WriteBatch(Single):
     cdef fc_batch *use(self) except NULL:
         self.writer.core.use()
         if self.busy:
-            raise ValueError("the WriteBatch is being written")
+            raise ValueError("the WriteBatch cannot be used while it is being written")
         return &self.c
 
     cdef Writer target(self, object keyspace):
         if keyspace is None:
             return self.writer
         if not isinstance(keyspace, Writer):
-            raise TypeError(f"keyspace is what keyspace() gives, not {type(keyspace).__name__}")
+            raise TypeError(f"keyspace must be a Keyspace or Store, not {type(keyspace).__name__}")
         if (<Writer>keyspace).core is not self.writer.core:
-            raise ValueError("the keyspace is another store's")
+            raise ValueError("the keyspace belongs to another store")
         return <Writer>keyspace
 
     cdef int check(self) except -1:
@@ -34,24 +37,29 @@ cdef class WriteBatch(Single):
         return 0
 
     def put(self, key, value, *, ttl=None, keyspace=None):
-        """key has this value; for ttl seconds, if that is given. keyspace: another one of the same store."""
+        """Add a write that sets `key` to `value`.
+
+        Args:
+            ttl: Seconds from this call until the key expires. None means never.
+            keyspace: A keyspace of the same store. Defaults to the one that created the batch.
+        """
         cdef fc_batch *b = self.use()
         cdef Writer w = self.target(keyspace)
         cdef uint64_t expires = 0 if ttl is None else w.core.expiry(ttl)
-        cdef bytes k = w.full(key), v = bytes_of(value, "value")
+        cdef bytes k = w.full_key(key), v = bytes_of(value, "value")
         fc_batch_put(b, w.id, slice_of(k), slice_of(v), expires)
         self.check()
 
     def delete(self, key, *, keyspace=None):
-        """key is gone, if it is there."""
+        """Add a deletion of `key` to the batch. The key need not exist."""
         cdef fc_batch *b = self.use()
         cdef Writer w = self.target(keyspace)
-        cdef bytes k = w.full(key)
+        cdef bytes k = w.full_key(key)
         fc_batch_delete(b, w.id, slice_of(k))
         self.check()
 
     def delete_range(self, begin=None, end=None, *, keyspace=None):
-        """All keys from begin to before end are gone. None: from the first, to the last."""
+        """Add a deletion of all keys in [begin, end) to the batch. None means unbounded."""
         cdef fc_batch *b = self.use()
         cdef Writer w = self.target(keyspace)
         cdef bytes lower, upper
@@ -61,20 +69,25 @@ cdef class WriteBatch(Single):
         self.check()
 
     def expect(self, key, version, *, keyspace=None):
-        """The batch is written only if the key has this version (get_entry), 0 or None: if it is not there. Else writing
-        raises ConflictError. What the batch does itself does not count."""
+        """Make the batch conditional on `key` having the given version.
+
+        The condition is checked before any of the batch's writes apply. If it fails, writing raises ConflictError.
+
+        Args:
+            version: A version from `get_entry`, or 0 or None to require that the key does not exist.
+        """
         cdef fc_batch *b = self.use()
         cdef Writer w = self.target(keyspace)
-        cdef bytes k = w.full(key)
+        cdef bytes k = w.full_key(key)
         fc_batch_expect(b, w.id, slice_of(k), version_of(version))
         self.expected.append(k if w.prefix is None else k[len(w.prefix):])
         self.check()
 
     def append(self, WriteBatch other not None):
-        """All operations and expectations of another batch of the same store, after these."""
+        """Append the operations and conditions of another batch of the same store."""
         cdef fc_batch *b = self.use()
         if other.writer.core is not self.writer.core:
-            raise ValueError("the batch is another store's")
+            raise ValueError("the batch belongs to another store")
         if other is self:
             raise ValueError("a batch cannot be appended to itself")
         fc_batch_append(b, other.use())
@@ -82,21 +95,27 @@ cdef class WriteBatch(Single):
         self.check()
 
     def clear(self):
-        """As it was made."""
+        """Remove all operations and conditions from the batch."""
         fc_batch_clear(self.use())
         self.expected = []
 
     def write(self):
-        """Write it, as it was told when it was made. It keeps its operations: clear() it to use it again."""
+        """Apply the batch atomically, with the durability passed to `write_batch()`.
+
+        The batch keeps its operations, so call `clear()` before reusing it.
+
+        Raises:
+            ConflictError: A condition added with `expect` failed. Nothing was written.
+        """
         self.writer.write(self, durability=LEVEL_NAMES[self.level])
 
     @property
     def bytes(self):
-        """Of keys and values."""
+        """The total size of the keys and values in the batch."""
         return self.c.data_bytes
 
     def __len__(self):
-        """Operations."""
+        """Return the number of operations in the batch."""
         return self.c.operations
 
     def __enter__(self):
@@ -113,5 +132,5 @@ cdef uint64_t version_of(object version) except? 0:
     if version is None:
         return 0
     if not 0 <= version <= 0xFFFFFFFFFFFFFFFF:
-        raise ValueError(f"{version} is no version; get_entry() gives them")
+        raise ValueError(f"version must be an unsigned 64-bit integer from get_entry(), not {version}")
     return version

@@ -1,28 +1,30 @@
-# What can go wrong with a store.
+# Store exceptions and their mapping from C error codes.
 
 class StoreError(OSError):
-    """What went wrong with a store: `errno`, `strerror`, and the place as `filename`."""
+    """Base class of store errors. `filename` is the path involved, usually the store's directory."""
 
 
 class CorruptionError(StoreError):
-    """Something that had been durable is damaged: `file`, `offset` in it, `what` is wrong there."""
+    """Stored data is corrupt. `file` and `offset` locate the corruption, and `reason` describes it."""
 
     file = None
     offset = None
-    what = None
+    reason = None
 
 
 class ReadOnlyError(StoreError):
-    """A write or a sync has failed, and nobody knows what is on the disk: nothing is written any more, what is there can be
-    read. Close the store, see to the disk, open it again: everything that was durable is there."""
+    """The store rejects writes because an earlier write or sync failed. Reads still work.
+
+    Close the store, fix the disk and reopen it. No durable write is lost.
+    """
 
 
 class DiskFullError(StoreError):
-    """There is no room. Nothing is lost: deletions have a reserve, and writing works again when there is room."""
+    """The disk is full. Deletions can use reserved space, and other writes succeed again once space is freed."""
 
 
 class LockedError(StoreError):
-    """The store is open already, here or in another process."""
+    """The store is already open in this or another process."""
 
 
 class FormatError(StoreError):
@@ -30,15 +32,15 @@ class FormatError(StoreError):
 
 
 class MissingError(StoreError):
-    """There is no store, and none was to be made."""
+    """The store or backup does not exist."""
 
 
 class ExistsError(StoreError):
-    """There is one already."""
+    """The store, checkpoint or restore target already exists."""
 
 
 class ConflictError(StoreError):
-    """An expectation of the batch does not hold, and nothing was written: `key` is whose."""
+    """A `WriteBatch.expect` condition failed, so nothing was written. `key` is the conflicting key."""
 
     key = None
 
@@ -56,20 +58,20 @@ class ClosedError(StoreError, ValueError):
 
 
 class ForkedError(StoreError, RuntimeError):
-    """A store belongs to the process that opened it, and this is a forked child."""
+    """The store was used in a forked child. Only the process that opened it may use it."""
 
 
 REPAIR_ADVICE = "run `fastcore store repair` on this directory to recover the rest, or restore a backup"
 FORMAT_ADVICE = "use the version of fastcore that wrote it, or another directory"
 
-cdef dict KINDS = {
+cdef dict ERROR_TYPES = {
     FC_STORE_ECORRUPT: (CorruptionError, errno.EBADMSG, REPAIR_ADVICE),
     FC_STORE_EFORMAT: (FormatError, errno.EBADMSG, FORMAT_ADVICE),
     FC_STORE_ELOCKED: (LockedError, errno.EBUSY, "close it in the process that has it open"),
     FC_STORE_ECLOSED: (ClosedError, errno.EBADF, "open it again"),
     FC_STORE_EBUSY: (StoreError, errno.EAGAIN, "try again"),
     FC_STORE_ECONFLICT: (ConflictError, errno.ECANCELED, "read the key again and retry"),
-    FC_STORE_ESIZE: (TooLargeError, errno.EMSGSIZE, "split it"),
+    FC_STORE_ESIZE: (TooLargeError, errno.EMSGSIZE, "split it into smaller writes"),
     FC_STORE_ENOKEYSPACE: (KeyspaceError, errno.ENOENT, "it was dropped, or keyspace() was called with create=False"),
     FC_STORE_EMISSING: (MissingError, errno.ENOENT, "open it with create_if_missing=True to make one"),
     FC_STORE_EEXISTS: (ExistsError, errno.EEXIST, "choose another name, or open it with error_if_exists=False"),
@@ -77,18 +79,18 @@ cdef dict KINDS = {
 }
 
 
-cdef object damage_error(const fc_damage *damage, object place):
-    file, what = os.fsdecode(damage.name), damage.what.decode() if damage.what != NULL else "it does not check"
-    where = f"{file}, offset {damage.offset}" if damage.offset else file
-    made = CorruptionError(errno.EBADMSG, f"the store is damaged: {what} ({where}); {REPAIR_ADVICE}", place)
-    made.file, made.offset, made.what = file, damage.offset, what
-    return made
+cdef object damage_error(const fc_damage *damage, object display_path):
+    file, reason = os.fsdecode(damage.name), damage.what.decode() if damage.what != NULL else "integrity check failed"
+    position = f"{file}, offset {damage.offset}" if damage.offset else file
+    exc = CorruptionError(errno.EBADMSG, f"the store is damaged: {reason} ({position}); {REPAIR_ADVICE}", display_path)
+    exc.file, exc.offset, exc.reason = file, damage.offset, reason
+    return exc
 
 
-cdef object error_of(int error, str place):
-    """The exception for an error that is neither damage nor a store's failure for good."""
+cdef object error_of(int error, str display_path):
+    """Return the exception for a C error code. `Core.exception` handles corruption details and read-only mode."""
     if error == -errno.ENOMEM:
         return MemoryError()
-    kind, number, advice = KINDS.get(error, (StoreError, -error, None))
+    kind, number, advice = ERROR_TYPES.get(error, (StoreError, -error, None))
     text = fc_store_strerror(error).decode()
-    return kind(number, text if advice is None else f"{text}; {advice}", place)
+    return kind(number, text if advice is None else f"{text}; {advice}", display_path)

@@ -11,7 +11,7 @@ class Problem(NamedTuple):
     kind: Literal["damage", "missing", "leftover"]
     file: str
     offset: int
-    what: str
+    reason: str
 
 class _CheckReport(NamedTuple):
     bytes: int
@@ -27,7 +27,7 @@ class _CheckReport(NamedTuple):
 
 class CheckReport(_CheckReport):
     @property
-    def sound(self) -> bool: ...
+    def ok(self) -> bool: ...
 
 _Key = bytes | None
 
@@ -35,14 +35,14 @@ class Loss(NamedTuple):
     file: str
     offset: int
     bytes: int
-    what: str
+    reason: str
     keyspace: str | None
     first: _Key
     last: _Key
 
 class RepairReport(NamedTuple):
     changed: bool
-    tables_sound: int
+    tables_intact: int
     tables_salvaged: int
     tables_lost: int
     entries_salvaged: int
@@ -57,5 +57,5 @@ class RepairReport(NamedTuple):
 _Where = str | bytes | PathLike[str] | PathLike[bytes]
 _Progress = Callable[[int, int], object]
 
-def verify(where: _Where | Disk | Store, *, progress: _Progress | None = None) -> CheckReport: ...
-def repair(where: _Where | Disk, *, progress: _Progress | None = None) -> RepairReport: ...
+def verify(location: _Where | Disk | Store, *, progress: _Progress | None = None) -> CheckReport: ...
+def repair(location: _Where | Disk, *, progress: _Progress | None = None) -> RepairReport: ...

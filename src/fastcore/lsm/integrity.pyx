@@ -1,12 +1,12 @@
-"""Is everything of a store as it was written, and what to do when it is not.
+"""Integrity checks and repair for `fastcore.lsm` stores.
 
-    report = verify("/var/lib/app/store")       # nobody has it open
-    if not report.sound:
+    report = verify("/var/lib/app/store")       # the store must be closed
+    if not report.ok:
         for problem in report.problems:
-            print(problem.file, problem.offset, problem.what)
-        report = repair("/var/lib/app/store")   # opens again; what was damaged lies in lost/
+            print(problem.file, problem.offset, problem.reason)
+        report = repair("/var/lib/app/store")   # moves damaged files to lost/
 
-`Store.verify()` looks at the tables of a store that is open. docs/storage/operations.md says what repair can bring back.
+Use `Store.verify()` to check the tables of an open store. docs/storage/operations.md describes what repair can recover.
 """
 
 import errno
@@ -25,7 +25,7 @@ cimport cython
 from fastcore.disk cimport Disk, fc_disk
 from fastcore.lsm cimport (FC_STORE_ECORRUPT, FC_STORE_EFORMAT, FC_STORE_ELOCKED, FC_STORE_EMISSING, Core, Store, fc_damage,
                            fc_store, fc_store_strerror)
-from fastcore.wal cimport FC_WAL_EFORMAT, fc_slice, off_the_hub
+from fastcore.wal cimport FC_WAL_EFORMAT, fc_slice, run_blocking
 
 __all__ = ["CheckReport", "Loss", "Problem", "RepairReport", "repair", "verify"]
 
@@ -76,69 +76,88 @@ cdef extern from "fc/storage/store_check.h" nogil:
     size_t fc_store_repair_moved(const fc_store_repair *r, const char *const **out)
     void fc_store_repair_close(fc_store_repair *r)
 
-Problem = namedtuple("Problem", ["kind", "file", "offset", "what"])
-Problem.__doc__ = """Something that was found: what it is, in which file, where in it.
+Problem = namedtuple("Problem", ["kind", "file", "offset", "reason"])
+Problem.__doc__ = """A problem found by `verify`.
 
-kind: "damage", bytes that are not what was written; "missing", a file that ought to be there;
-"leftover", a file that nothing refers to, which is no harm."""
+Attributes:
+    kind: "damage" (corrupt data), "missing" (a required file is absent) or "leftover" (a harmless unreferenced file).
+    file, offset: The file name and byte offset of the problem.
+    reason: A description of the problem.
+"""
 
 _CheckReport = namedtuple("_CheckReport", ["bytes", "keyspaces", "tables", "blocks", "entries", "log_records", "log_torn_bytes",
                                            "manifest", "damages", "problems"])
 
 
 class CheckReport(_CheckReport):
-    """What was looked at, and what was found.
+    """The result of `verify`.
 
-    log_torn_bytes: of records that were not durable when power went: nobody was told that they are there.
-    manifest: whether the tables could be looked at against what it says of them.
-    damages: how many problems are no leftovers; problems has the first 65,536 of all."""
+    Attributes:
+        bytes, keyspaces, tables, blocks, entries, log_records: How much data was checked.
+        log_torn_bytes: Size of the incomplete records at the end of the log, which were never acknowledged as durable.
+        manifest: Whether the manifest was readable, so that tables could be checked against it.
+        damages: Number of problems, excluding harmless leftover files.
+        problems: The first 65,536 problems, as Problem tuples.
+    """
 
     __slots__ = ()
 
     @property
-    def sound(self):
-        """Nothing is damaged or missing."""
+    def ok(self):
+        """Whether the check found no damaged or missing files."""
         return self.damages == 0
 
 
-Loss = namedtuple("Loss", ["file", "offset", "bytes", "what", "keyspace", "first", "last"])
-Loss.__doc__ = """Something that could not be brought back. Lost keys are not outside [first, last]; None: not known.
+Loss = namedtuple("Loss", ["file", "offset", "bytes", "reason", "keyspace", "first", "last"])
+Loss.__doc__ = """Data that `repair` could not recover.
 
-keyspace: its name; None: not known, or of the log, which is all keyspaces'."""
+Attributes:
+    file, offset, bytes: The location and size of the lost data.
+    reason: A description of the damage.
+    keyspace: The keyspace name, or None if it is unknown or the data was in the shared write-ahead log.
+    first, last: Inclusive bounds on the lost keys, or None if unknown.
+"""
 
 RepairReport = namedtuple("RepairReport", [
-    "changed", "tables_sound", "tables_salvaged", "tables_lost", "entries_salvaged", "log_records", "keyspaces_rebuilt",
+    "changed", "tables_intact", "tables_salvaged", "tables_lost", "entries_salvaged", "log_records", "keyspaces_rebuilt",
     "bytes_lost", "manifest_lost", "log_replaced", "losses", "moved"])
-RepairReport.__doc__ = """What was done.
+RepairReport.__doc__ = """The result of `repair`.
 
-changed: False when there was nothing to repair. tables_salvaged: damaged ones whose sound blocks are in a new table.
-log_records: read from the log into tables. keyspaces_rebuilt: whose tables were all merged anew.
-moved: where the files are that were damaged or replaced, in the store's folder."""
+Attributes:
+    changed: False if there was nothing to repair.
+    tables_intact, tables_lost: Numbers of undamaged and of unrecoverable tables.
+    tables_salvaged: Damaged tables whose intact blocks were copied to a new table.
+    log_records: Records recovered from the log into tables.
+    keyspaces_rebuilt: Keyspaces whose tables were all merged and rewritten.
+    losses: A Loss for each range of unrecoverable data.
+    moved: New paths of the damaged or replaced files, relative to the store's directory.
+"""
 
 cdef dict PROBLEMS = {FC_PROBLEM_DAMAGE: "damage", FC_PROBLEM_MISSING: "missing", FC_PROBLEM_LEFTOVER: "leftover"}
 
-# How long the GIL is let go of between two looks at signals and calls of `progress`.
-cdef uint64_t TURN_NS = 50_000_000
+# How long to work without the GIL before checking for signals and calling `progress`.
+cdef uint64_t TIME_SLICE_NS = 50_000_000
 
 
-cdef object error_of(int error, object place):
+cdef object error_of(int error, object display_path):
     if error == -errno.ENOMEM:
         return MemoryError()
     text = fc_store_strerror(error).decode()
     if error == FC_STORE_ELOCKED:
-        return lsm.LockedError(errno.EBUSY, f"{text}; close it there first", place)
+        return lsm.LockedError(errno.EBUSY, f"{text}; close it in the process that has it open", display_path)
     if error == FC_STORE_EMISSING:
-        return lsm.MissingError(errno.ENOENT, text, place)
+        return lsm.MissingError(errno.ENOENT, text, display_path)
     if error == FC_STORE_EFORMAT or error == FC_WAL_EFORMAT:
-        return lsm.FormatError(errno.EBADMSG, f"{text}; {lsm._lsm.FORMAT_ADVICE}", place)
+        return lsm.FormatError(errno.EBADMSG, f"{text}; {lsm._lsm.FORMAT_ADVICE}", display_path)
     if error == FC_TABLE_ECODEC:
-        return lsm.StoreError(errno.ENOTSUP, text, place)
+        return lsm.StoreError(errno.ENOTSUP, text, display_path)
     if error == -errno.ENOSPC:
-        return lsm.DiskFullError(errno.ENOSPC, f"{text}: repair needs about as much room as the damaged tables take", place)
-    return lsm.StoreError(-error if -200 < error < 0 else errno.EIO, text, place)
+        return lsm.DiskFullError(errno.ENOSPC, 
+            f"{text}: repair needs about as much free space as the damaged tables occupy", display_path)
+    return lsm.StoreError(-error if -200 < error < 0 else errno.EIO, text, display_path)
 
 
-cdef object place_of(Disk disk):
+cdef object display_path_of(Disk disk):
     return "a simulated disk" if disk.path is None else os.fsdecode(disk.path)
 
 
@@ -153,7 +172,7 @@ cdef object key_of(fc_slice s, bint known):
 cdef class Check:
     cdef fc_store_check *c
     cdef Disk disk
-    cdef Core core   # of a store that is open
+    cdef Core core   # Set only when checking an open store.
 
     def __dealloc__(self):
         if self.c != NULL:
@@ -167,14 +186,14 @@ cdef class Check:
         with nogil:
             return fc_store_check_open(d, &self.c)
 
-    cdef int turn(self):
-        cdef int answer = 1
+    cdef int run_slice(self):
+        cdef int result = 1
         cdef uint64_t until
         with nogil:
-            until = fc_monotonic_ns() + TURN_NS
-            while answer == 1 and fc_monotonic_ns() < until:
-                answer = fc_store_check_step(self.c)
-        return answer
+            until = fc_monotonic_ns() + TIME_SLICE_NS
+            while result == 1 and fc_monotonic_ns() < until:
+                result = fc_store_check_step(self.c)
+        return result
 
     cdef object report(self):
         cdef fc_store_check_report r
@@ -187,35 +206,42 @@ cdef class Check:
                            bool(r.manifest), r.damages + r.missing, problems)
 
 
-def verify(where, *, progress=None):
-    """Look at everything of a store and report every problem, a CheckReport. Nothing is changed.
+def verify(location, *, progress=None):
+    """Check a store for corruption without modifying it, and return a CheckReport.
 
-    where: the directory of a store that nobody has open, or a Disk (LockedError, MissingError); or a Store: the tables it
-    consists of now, while it works on.
-    progress: called with bytes that have been looked at, and bytes in all, some times a second. What it raises ends the look."""
+    Args:
+        location: The directory or Disk of a closed store, or an open Store. For an open Store, only its current tables
+            are checked, and it remains usable.
+        progress: Called several times a second with the bytes checked so far and the total. An exception that it raises
+            aborts the check.
+
+    Raises:
+        LockedError: A directory or Disk was given, but the store is open.
+        MissingError: The store does not exist.
+    """
     cdef Check check = Check.__new__(Check)
     cdef fc_store_check_report r
-    cdef int answer
+    cdef int result
     cdef bint own = False
-    if isinstance(where, lsm.Store):
-        check.core = (<Store>where).core
+    if isinstance(location, lsm.Store):
+        check.core = (<Store>location).core
         check.core.use()
         check.disk = check.core.disk
     else:
-        own = not isinstance(where, Disk)
-        check.disk = open_disk(where) if own else where
+        own = not isinstance(location, Disk)
+        check.disk = open_disk(location) if own else location
     try:
-        answer = off_the_hub(True, lambda: check.open())
-        if answer == 0:
-            answer = 1
-        while answer == 1:
-            answer = off_the_hub(True, lambda: check.turn())
+        result = run_blocking(True, lambda: check.open())
+        if result == 0:
+            result = 1
+        while result == 1:
+            result = run_blocking(True, lambda: check.run_slice())
             PyErr_CheckSignals()
-            if progress is not None and answer >= 0:
+            if progress is not None and result >= 0:
                 fc_store_check_get_report(check.c, &r)
                 progress(r.bytes_done, r.bytes)
-        if answer < 0:
-            raise error_of(answer, place_of(check.disk))
+        if result < 0:
+            raise error_of(result, display_path_of(check.disk))
         return check.report()
     finally:
         if check.c != NULL:
@@ -225,12 +251,12 @@ def verify(where, *, progress=None):
             check.disk.close()
 
 
-cdef Disk open_disk(object where):
-    directories.require(where, directories.Format.STORE, lsm.FormatError)
+cdef Disk open_disk(object location):
+    directories.require(location, directories.Format.STORE, lsm.FormatError)
     try:
-        return Disk(where, create=False)
+        return Disk(location, create=False)
     except FileNotFoundError:
-        raise error_of(FC_STORE_EMISSING, os.fsdecode(where)) from None
+        raise error_of(FC_STORE_EMISSING, os.fsdecode(location)) from None
 
 
 # --- repairing -------------------------------------------------------------------------------------------------------
@@ -250,14 +276,14 @@ cdef class Repair:
         with nogil:
             return fc_store_repair_open(d, &self.r)
 
-    cdef int turn(self):
-        cdef int answer = 1
+    cdef int run_slice(self):
+        cdef int result = 1
         cdef uint64_t until
         with nogil:
-            until = fc_monotonic_ns() + TURN_NS
-            while answer == 1 and fc_monotonic_ns() < until:
-                answer = fc_store_repair_step(self.r)
-        return answer
+            until = fc_monotonic_ns() + TIME_SLICE_NS
+            while result == 1 and fc_monotonic_ns() < until:
+                result = fc_store_repair_step(self.r)
+        return result
 
     cdef object name_of(self, const fc_store_loss *l):
         cdef fc_slice name
@@ -282,29 +308,38 @@ cdef class Repair:
                             r.keyspaces_rebuilt, r.bytes_lost, bool(r.manifest_lost), bool(r.log_replaced), losses, names)
 
 
-def repair(where, *, progress=None):
-    """Make a damaged store one that opens again: a RepairReport. A store in which nothing is damaged is not changed.
+def repair(location, *, progress=None):
+    """Repair a damaged store so that it can be opened, and return a RepairReport.
 
-    where: its directory, or a Disk; nobody has it open (LockedError). Files that were damaged are moved into its folder
-    "lost", never removed. Needs about as much room as the damaged tables take, all of them if the manifest is damaged.
-    progress: as for verify(). What it raises ends the repair, and the store is as it was."""
+    An undamaged store is not modified. Damaged files are moved to the subdirectory "lost" and never deleted. Repair
+    needs about as much free space as the damaged tables occupy, or as all tables occupy if the manifest is damaged.
+
+    Args:
+        location: The directory or Disk of a closed store.
+        progress: Called several times a second with the bytes processed so far and the total. An exception that it
+            raises aborts the repair and leaves the store as it was.
+
+    Raises:
+        LockedError: The store is open.
+        MissingError: The store does not exist.
+    """
     cdef Repair work = Repair.__new__(Repair)
     cdef fc_store_repair_report r
-    cdef int answer
-    cdef bint own = not isinstance(where, Disk)
-    work.disk = open_disk(where) if own else where
+    cdef int result
+    cdef bint own = not isinstance(location, Disk)
+    work.disk = open_disk(location) if own else location
     try:
-        answer = off_the_hub(True, lambda: work.open())
-        if answer == 0:
-            answer = 1
-        while answer == 1:
-            answer = off_the_hub(True, lambda: work.turn())
+        result = run_blocking(True, lambda: work.open())
+        if result == 0:
+            result = 1
+        while result == 1:
+            result = run_blocking(True, lambda: work.run_slice())
             PyErr_CheckSignals()
-            if progress is not None and answer >= 0:
+            if progress is not None and result >= 0:
                 fc_store_repair_get_report(work.r, &r)
                 progress(r.bytes_done, r.bytes)
-        if answer < 0:
-            raise error_of(answer, place_of(work.disk))
+        if result < 0:
+            raise error_of(result, display_path_of(work.disk))
         return work.report()
     finally:
         if work.r != NULL:

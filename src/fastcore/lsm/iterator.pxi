@@ -1,19 +1,19 @@
-# Walking ranges. Entries are fetched in chunks: a call that leaves Python and a look at every source for each of them would
-# be most of what a scan costs.
+# Range iterators. Entries are prefetched in chunks, because per-entry call overhead would otherwise dominate a scan.
 
 cdef enum:
-    CHUNK_FIRST = 8           # entries of the first chunk, for who wants one or two; each next is four times as long
+    # Entries in the first chunk, kept small for short scans. Each later chunk is four times larger.
+    CHUNK_FIRST = 8
     CHUNK_MAX = 256
     CHUNK_BYTES = 65536
-    SKIP_MAX = 4096           # entries that are passed over while the GIL is held
+    SKIP_MAX = 4096           # Maximum entries to skip while holding the GIL.
 
 cdef enum:
     AT_START
     AT_END
-    AT_TARGET                 # before the first key at or after the target
+    AT_TARGET                 # Just before the first key >= target.
 
 cdef enum:
-    VIEW_LOST
+    VIEW_UNKNOWN
     VIEW_FIRST
     VIEW_LAST
 
@@ -27,28 +27,30 @@ cdef Iterator new_iterator(Reader reader, object start, object stop, object pref
     it.reverse = reverse
     it.include_key = include_key
     it.include_value = include_value
-    it.left = -1
+    it.remaining = -1
     if limit is not None:
         if not 0 <= limit < 1 << 62:
-            raise ValueError(f"limit is {limit}; it is 0 or more, or None")
-        it.left = limit
+            raise ValueError(f"limit must be None or from 0 to 2**62 - 1, not {limit}")
+        it.remaining = limit
     it.open(fill_cache)
-    it.place = AT_END if reverse else AT_START
+    it.anchor = AT_END if reverse else AT_START
     return it
 
 
 @cython.final
 @cython.no_gc_clear
-cdef class Iterator(Single):
-    """A cursor between entries, made by iterator(), scan() and iter(): next() gives the one behind it and goes over it, prev()
-    the one before it, so that prev() after next() gives the same once more. Of a reverse one it is the other way round.
+cdef class Iterator(Exclusive):
+    """A bidirectional iterator over a key range, returned by `iterator()`, `scan()` and `iter()`.
 
-    It sees what was there when it was made. Closing it, or letting it go, gives back what it holds."""
+    As in plyvel, the cursor lies between entries, so `prev()` after `next()` returns the same entry again. A reverse
+    iterator swaps the two directions. The iterator does not see writes made after its creation. Its resources are
+    released when it is closed or garbage collected.
+    """
 
     __class_getitem__ = classmethod(GenericAlias)
 
     def __init__(self, *args, **kwargs):
-        raise TypeError("iterators are made by iterator() and scan()")
+        raise TypeError("Iterator cannot be instantiated directly; use iterator() or scan()")
 
     def __cinit__(self):
         self.items = []
@@ -65,8 +67,8 @@ cdef class Iterator(Single):
         cdef fc_scan_options options
         cdef int error
         memset(&options, 0, sizeof(options))
-        if self.reader.held is not None:
-            options.snapshot = self.reader.held.use()
+        if self.reader.snapshot_handle is not None:
+            options.snapshot = self.reader.snapshot_handle.use()
         options.bounded_below = self.lower is not None
         if options.bounded_below:
             options.lower = slice_of(self.lower)
@@ -95,55 +97,57 @@ cdef class Iterator(Single):
         return (<tuple>item)[0] if self.include_value else item
 
     cdef bytes begin(self, bint forward):
-        """The view's first step of a chunk: from where it stands if that is the right end, else with a search. Returns a key
-        that the search may find and the cursor has already gone over, or None."""
+        """Position the C iterator at the start of the next chunk, by stepping if possible and otherwise by seeking.
+
+        Returns a key that the caller must skip if the seek lands on it, or None.
+        """
         cdef fc_view *v = self.view
-        cdef bytes over = None
+        cdef bytes skip = None
         if self.items:
             if self.view_at == (VIEW_LAST if forward else VIEW_FIRST):
-                if forward:   # also where it was broken off by what is not in memory: it goes on from there
+                if forward:   # This also resumes a step that stopped at an uncached block.
                     fc_view_next(v)
                 else:
                     fc_view_prev(v)
             elif forward:
-                over = self.last
+                skip = self.last
                 fc_view_seek(v, slice_of(self.last))
             else:
-                over = self.first
+                skip = self.first
                 fc_view_seek_back(v, slice_of(self.first))
-        elif self.place == AT_START:
+        elif self.anchor == AT_START:
             fc_view_first(v)
-        elif self.place == AT_END:
+        elif self.anchor == AT_END:
             fc_view_last(v)
         elif forward:
             fc_view_seek(v, slice_of(self.target))
         else:
-            over = self.target
+            skip = self.target
             fc_view_seek_back(v, slice_of(self.target))
         if v.error == FC_EWOULDREAD or v.error == FC_VIEW_ESKIPPED:
             self.step(forward)
-        return over
+        return skip
 
     cdef int step(self, bint forward) except -1:
-        """The view goes on where it would have had to read, or had passed over many."""
+        """Finish a step without the GIL after it hit an uncached block or the limit on skipped entries."""
         cdef Job job = Job.__new__(Job)
-        job.keep = self
-        job.work.what = STEP
+        job.keepalive = self
+        job.work.kind = STEP
         job.work.scan = self.scan
         job.work.forward = forward
-        self.view_at = VIEW_LOST   # if this raises
-        return self.reader.waits.run_for(job, self)
+        self.view_at = VIEW_UNKNOWN   # The position is unknown if the job raises.
+        return self.reader.scheduler.run_for(job, self)
 
-    cdef int remember(self) except -1:
-        """The view's key, which is lost when it goes on."""
+    cdef int save_key(self) except -1:
+        """Copy the C iterator's current key, which its next step invalidates."""
         cdef fc_view *v = self.view
         cdef char *grown
-        if v.key.n > self.key_room:
+        if v.key.n > self.key_capacity:
             grown = <char *>realloc(self.key, v.key.n + 64)
             if grown == NULL:
                 raise MemoryError
             self.key = grown
-            self.key_room = v.key.n + 64
+            self.key_capacity = v.key.n + 64
         if v.key.n:
             memcpy(self.key, v.key.p, v.key.n)
         self.key_n = v.key.n
@@ -154,17 +158,18 @@ cdef class Iterator(Single):
         cdef list items = []
         cdef bytes skip, nearest = None, farthest
         cdef size_t used = 0
-        cdef Py_ssize_t n = 0, most
+        cdef Py_ssize_t n = 0, max_entries
         cdef int this_end = VIEW_LAST if forward else VIEW_FIRST
-        cdef bint whole = self.include_key and self.strip == 0   # the items have the keys that are to be remembered
+        # If items contain full keys, the boundary keys need no separate copy.
+        cdef bint has_full_keys = self.include_key and self.strip == 0
         if self.items:
             if self.view_at != this_end:
-                self.chunk = CHUNK_FIRST   # it has turned round
+                self.chunk = CHUNK_FIRST   # The direction changed.
             elif self.ended:
                 return 0
-        elif self.place == (AT_END if forward else AT_START):
+        elif self.anchor == (AT_END if forward else AT_START):
             return 0
-        most = self.chunk if self.left < 0 else max(min(self.chunk, self.left), 1)
+        max_entries = self.chunk if self.remaining < 0 else max(min(self.chunk, self.remaining), 1)
         skip = self.begin(forward)
         while v.valid:
             if skip is not None and v.key.n == <size_t>len(skip) and memcmp(v.key.p, PyBytes_AS_STRING(skip), v.key.n) == 0:
@@ -172,12 +177,12 @@ cdef class Iterator(Single):
             else:
                 items.append(self.item())
                 n += 1
-                if not whole:
-                    self.remember()
+                if not has_full_keys:
+                    self.save_key()
                     if n == 1:
                         nearest = PyBytes_FromStringAndSize(v.key.p, v.key.n)
                 used += v.key.n + v.value.n
-                if n >= most or used >= CHUNK_BYTES:
+                if n >= max_entries or used >= CHUNK_BYTES:
                     break
             if forward:
                 fc_view_next(v)
@@ -188,17 +193,17 @@ cdef class Iterator(Single):
                     break
                 self.step(forward)
         if n == 0:
-            self.view_at = VIEW_LOST
+            self.view_at = VIEW_UNKNOWN
             if v.error < 0:
                 self.reader.core.fail(v.error)
             return 0
         self.ended = not v.valid and v.error == 0
-        # An error is met again, and raised, when these entries have been given.
+        # Return the collected entries first. The next fetch hits any error again and raises it.
         if v.valid or self.ended or v.error == FC_EWOULDREAD or v.error == FC_VIEW_ESKIPPED:
             self.view_at = this_end
         else:
-            self.view_at = VIEW_LOST
-        if whole:
+            self.view_at = VIEW_UNKNOWN
+        if has_full_keys:
             nearest, farthest = self.key_of(items[0]), self.key_of(items[n - 1])
         else:
             farthest = PyBytes_FromStringAndSize(self.key, self.key_n)
@@ -212,15 +217,15 @@ cdef class Iterator(Single):
         return n
 
     cdef Py_ssize_t fetch(self, bint forward) except -1:
-        """Entries on that side of the cursor, where it has none left. How many."""
+        """Fetch the next chunk in the given direction and return its number of entries."""
         self.reader.core.use()
         if self.scan == NULL:
-            raise ClosedError(errno.EBADF, "the iterator is closed", self.reader.core.place)
-        self.take()
+            raise ClosedError(errno.EBADF, "the iterator is closed", self.reader.core.display_path)
+        self.acquire()
         try:
             return self.collect(forward)
         finally:
-            self.give()
+            self.release_if_idle()
 
     cdef inline bint forwards(self) except -1:
         if self.at == PyList_GET_SIZE(self.items) and self.fetch(True) == 0:
@@ -238,64 +243,65 @@ cdef class Iterator(Single):
         return self
 
     def __next__(self):
-        if self.left == 0:
+        if self.remaining == 0:
             raise StopIteration
         if not (self.backwards() if self.reverse else self.forwards()):
             raise StopIteration
-        if self.left > 0:
-            self.left -= 1
+        if self.remaining > 0:
+            self.remaining -= 1
         return self.items[self.at if self.reverse else self.at - 1]
 
     def prev(self):
-        """The entry before the cursor, which goes over it. StopIteration when there is none."""
+        """Step back and return the previous entry. Raises StopIteration if there is none."""
         if not (self.forwards() if self.reverse else self.backwards()):
             raise StopIteration
         return self.items[self.at - 1 if self.reverse else self.at]
 
-    cdef int go(self, int place) except -1:
+    cdef int reset_cursor(self, int anchor) except -1:
         self.reader.core.use()
-        self.take()
+        self.acquire()
         self.items = []
         self.at = 0
-        self.place = place
-        self.view_at = VIEW_LOST
+        self.anchor = anchor
+        self.view_at = VIEW_UNKNOWN
         self.chunk = CHUNK_FIRST
-        self.give()
+        self.release_if_idle()
         return 0
 
     def seek(self, target):
-        """The cursor before the first key at or after target, but not outside the bounds."""
-        cdef bytes key = self.reader.full(target)
+        """Move the cursor to just before the first key >= `target`, clamped to the iterator's range."""
+        cdef bytes key = self.reader.full_key(target)
         if self.lower is not None and key < self.lower:
             key = self.lower
         if self.upper is not None and key > self.upper:
             key = self.upper
-        self.go(AT_TARGET)
+        self.reset_cursor(AT_TARGET)
         self.target = key
 
     def seek_to_start(self):
-        """The cursor before the first entry."""
-        self.go(AT_START)
+        """Move the cursor to just before the smallest key in the range."""
+        self.reset_cursor(AT_START)
 
     def seek_to_stop(self):
-        """The cursor behind the last entry."""
-        self.go(AT_END)
+        """Move the cursor to just after the largest key in the range."""
+        self.reset_cursor(AT_END)
 
     def close(self):
-        """Give back what it holds."""
+        """Release the iterator's resources. Closing it again has no effect."""
         if self.scan == NULL:
             return
         if self.reader.core.generation != generation:
             return
-        self.take()
+        self.acquire()
         fc_scan_close(self.scan)
         self.scan = NULL
         self.items = []
         self.at = 0
-        self.give()
+        self.release_if_idle()
 
     @property
     def closed(self):
+        """Whether the iterator or its store is closed."""
         return self.scan == NULL or self.reader.core.closed
 
     def __enter__(self):

@@ -1,4 +1,4 @@
-# The engine's memtable, and what its other parts share with it, for compiled modules.
+# Cython declarations for the memtable and the key and iterator helpers that it shares with the store.
 from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -62,7 +62,7 @@ cdef extern from "fc/storage/merge.h" nogil:
         FC_VIEW_ESKIPPED
     ctypedef struct fc_source:
         pass
-    fc_source fc_source_memtable(const fc_memtable *m, const fc_read_options *how)
+    fc_source fc_source_memtable(const fc_memtable *m, const fc_read_options *options)
     ctypedef struct fc_view_options:
         uint64_t snapshot, now_ms
         uint32_t skip_max
@@ -81,11 +81,11 @@ cdef extern from "fc/storage/merge.h" nogil:
     void fc_view_prev(fc_view *v)
 
 
-# A key or value as bytes, what it is called in the error.
-cdef bytes bytes_of(object data, str what)
-# Where the keys with this prefix end: None when all keys follow it.
+# Convert a key or value to bytes. `name` identifies the argument in error messages.
+cdef bytes bytes_of(object data, str name)
+# Return the exclusive upper bound of the keys with this prefix, or None if there is no such bound.
 cdef bytes prefix_end(bytes prefix)
-# (lower, upper), half-open, each bytes or None, of what plyvel calls start, stop, prefix, include_start, include_stop.
+# Convert plyvel-style range arguments to a half-open range (lower, upper). None means unbounded.
 cdef tuple bounds_of(object start, object stop, object prefix, bint include_start, bint include_stop)
 
 

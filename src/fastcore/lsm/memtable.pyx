@@ -1,5 +1,6 @@
-"""An ordered table of byte strings in memory that remembers every version, bounded by bytes: the newest part of
-fastcore.lsm.Store, usable by itself.
+"""A size-bounded, ordered, multi-version map of byte strings in memory.
+
+It is the write buffer of `fastcore.lsm.Store` and can also be used on its own:
 
     table = Memtable(64 << 20)
     before = table.put(b"a", b"1")
@@ -19,18 +20,18 @@ __all__ = ["Memtable", "MemtableFullError", "MemtableScan"]
 
 
 class MemtableFullError(Exception):
-    """There is no room for the operation within max_bytes; nothing has changed."""
+    """The write would exceed the memtable's `max_bytes`. The memtable is unchanged."""
 
 
 # --- keys and bounds -------------------------------------------------------------------------------------------------
 
-cdef bytes bytes_of(object data, str what):
+cdef bytes bytes_of(object data, str name):
     if type(data) is bytes:
         return <bytes>data
     if isinstance(data, str):
-        raise TypeError(f"a {what} is bytes, not str: use .encode()")
+        raise TypeError(f"{name} must be bytes, not str: use .encode()")
     if not PyObject_CheckBuffer(data):
-        raise TypeError(f"a {what} is a bytes-like object, not {type(data).__name__}")
+        raise TypeError(f"{name} must be a bytes-like object, not {type(data).__name__}")
     return bytes(memoryview(data))
 
 
@@ -42,7 +43,7 @@ cdef bytes prefix_end(bytes prefix):
 
 
 cdef tuple bounds_of(object start, object stop, object prefix, bint include_start, bint include_stop):
-    """Half-open bounds, None for none."""
+    """Return the half-open key range (lower, upper). None means unbounded."""
     cdef bytes lower = None, upper = None
     if prefix is not None:
         if start is not None or stop is not None:
@@ -68,7 +69,7 @@ cdef uint64_t snapshot_of(Memtable table, object at) except? 0:
     if at is None:
         return table.seq
     if not 0 <= at <= table.seq:
-        raise ValueError(f"at is {at}; the table's operations are numbered 1 to {table.seq}")
+        raise ValueError(f"at must be a sequence number from 0 to {table.seq}, not {at}")
     return at
 
 
@@ -76,16 +77,23 @@ cdef uint64_t snapshot_of(Memtable table, object at) except? 0:
 
 @cython.final
 cdef class Memtable:
-    """max_bytes: what it may take, 64 KiB to 32 GiB; the versions of a key, and deletions, count until it goes.
+    """A thread-safe, ordered in-memory map that keeps every version of each key.
 
-    Each change has a number, one more than the last, which it returns. `at=number` reads what was there right after it.
-    Scans do not see what is changed after they began. Any thread may use it."""
+    Each write returns the next sequence number. Pass it as `at` to read the state just after that write. Scans do not
+    see writes made after they were created.
+
+    Args:
+        max_bytes: Memory limit, from 64 KiB to 32 GiB. Old versions and tombstones count toward it for the lifetime of
+            the memtable. Writes beyond it raise MemtableFullError.
+    """
 
     def __init__(self, max_bytes=64 << 20):
         if self.m != NULL:
-            raise RuntimeError("the table has been made already")
+            raise RuntimeError("the memtable is already initialized")
         if not FC_MEMTABLE_MIN_BYTES <= max_bytes <= FC_MEMTABLE_MAX_BYTES:
-            raise ValueError(f"max_bytes is {max_bytes}; it is {FC_MEMTABLE_MIN_BYTES} to {FC_MEMTABLE_MAX_BYTES}")
+            raise ValueError(
+                f"max_bytes must be from {FC_MEMTABLE_MIN_BYTES} to {FC_MEMTABLE_MAX_BYTES}, not {max_bytes}"
+            )
         self.hash_key.k0, self.hash_key.k1 = struct.unpack("QQ", os.urandom(16))
         self.m = fc_memtable_new(max_bytes, &self.hash_key)
         if self.m == NULL:
@@ -98,7 +106,7 @@ cdef class Memtable:
 
     cdef fc_memtable *use(self) except NULL:
         if self.m == NULL:
-            raise ValueError("the table has not been made")
+            raise ValueError("the memtable is not initialized")
         return self.m
 
     cdef int add(self, fc_key_type type, bytes key, bytes value) except -1:
@@ -109,41 +117,47 @@ cdef class Memtable:
         else:
             error = fc_memtable_add(m, self.seq + 1, type, slice_of(key), slice_of(value))
         if error == FC_MEMTABLE_EFULL:
-            raise MemtableFullError(f"no room within {self.max_bytes} bytes")
+            raise MemtableFullError(f"the memtable is full: the write would exceed its limit of {self.max_bytes} bytes")
         if error == FC_MEMTABLE_ESIZE:
-            raise ValueError(f"a key has at most {FC_KEY_MAX} bytes, a value {FC_VALUE_MAX}")
+            raise ValueError(f"keys must be at most {FC_KEY_MAX} bytes and values at most {FC_VALUE_MAX} bytes")
         if error < 0:
             raise MemoryError
         self.seq += 1
         return 0
 
     def put(self, key, value):
-        """key has this value. Returns the number of the change."""
+        """Set `key` to `value` and return the write's sequence number."""
         self.add(FC_KEY_VALUE, bytes_of(key, "key"), bytes_of(value, "value"))
         return self.seq
 
     def delete(self, key):
-        """key is gone, if it was there. Returns the number of the change."""
+        """Delete `key` if it exists, and return the write's sequence number."""
         self.add(FC_KEY_DELETE, bytes_of(key, "key"), b"")
         return self.seq
 
     def delete_range(self, begin, end):
-        """All keys from begin to before end are gone. Returns the number of the change."""
+        """Delete all keys in [begin, end) and return the write's sequence number."""
         self.add(FC_KEY_RANGE_DELETE, bytes_of(begin, "key"), bytes_of(end, "key"))
         return self.seq
 
     def get(self, key, default=None, *, at=None):
-        """The value of key, now or right after change number `at`."""
+        """Return the value of `key`, or `default`. If `at` is given, read as of that sequence number."""
         cdef fc_memtable *m = self.use()
-        cdef bytes wanted = bytes_of(key, "key")
-        cdef fc_lookup lookup = fc_lookup_of(slice_of(wanted), snapshot_of(self, at), 0, &self.hash_key)
+        cdef bytes key_bytes = bytes_of(key, "key")
+        cdef fc_lookup lookup = fc_lookup_of(slice_of(key_bytes), snapshot_of(self, at), 0, &self.hash_key)
         cdef fc_found found
         if fc_memtable_get(m, &lookup, &found) != FC_FOUND:
             return default
         return PyBytes_FromStringAndSize(found.value.p, found.value.n)
 
     def scan(self, start=None, stop=None, *, prefix=None, bint reverse=False, at=None):
-        """An iterator of (key, value): from start to before stop, or those with the prefix; the last first if reverse."""
+        """Return an iterator of (key, value) pairs in [start, stop), in key order.
+
+        Args:
+            prefix: Select the keys with this prefix. Cannot be combined with `start` or `stop`.
+            reverse: Iterate in descending order.
+            at: Read as of this sequence number. None means the latest.
+        """
         self.use()
         return MemtableScan(self, start, stop, prefix, reverse, snapshot_of(self, at))
 
@@ -154,52 +168,52 @@ cdef class Memtable:
         return self.get(key) is not None
 
     def __len__(self):
-        """How many keys it has ever had; those that were deleted count."""
+        """Return the number of distinct keys ever written, including deleted ones."""
         cdef fc_memtable_stats s
         fc_memtable_get_stats(self.use(), &s)
         return s.keys
 
     @property
     def bytes(self):
-        """What has been taken of max_bytes."""
+        """The memory used so far, in bytes."""
         return fc_memtable_bytes(self.use())
 
     @property
     def last(self):
-        """The number of the last change, 0 before the first."""
+        """The sequence number of the latest write, or 0 if there has been none."""
         return self.seq
 
     def __repr__(self):
-        return f"<fastcore.lsm.Memtable {'not made' if self.m == NULL else f'of {len(self)} keys'}>"
+        return f"<fastcore.lsm.Memtable {'uninitialized' if self.m == NULL else f'of {len(self)} keys'}>"
 
 
 @cython.final
-@cython.no_gc_clear   # the iterator needs the table when it goes
+@cython.no_gc_clear   # The memtable must still be alive in __dealloc__.
 cdef class MemtableScan:
-    """An iterator over a Memtable; made by Memtable.scan."""
+    """An iterator of (key, value) pairs, returned by `Memtable.scan`."""
 
     cdef Memtable table
     cdef bytes lower, upper
-    cdef fc_read_options how
+    cdef fc_read_options read_options
     cdef fc_view *view
-    cdef bint reverse, begun
+    cdef bint reverse, started
 
     def __init__(self, Memtable table not None, start, stop, prefix, bint reverse, at):
         cdef fc_view_options options
         cdef fc_source source
         if self.view != NULL:
-            raise RuntimeError("the iterator has been made already")
+            raise RuntimeError("the iterator is already initialized")
         self.lower, self.upper = bounds_of(start, stop, prefix, True, False)
-        self.how.bounded_below = self.lower is not None
-        if self.how.bounded_below:
-            self.how.lower = slice_of(self.lower)
-        self.how.bounded_above = self.upper is not None
-        if self.how.bounded_above:
-            self.how.upper = slice_of(self.upper)
+        self.read_options.bounded_below = self.lower is not None
+        if self.read_options.bounded_below:
+            self.read_options.lower = slice_of(self.lower)
+        self.read_options.bounded_above = self.upper is not None
+        if self.read_options.bounded_above:
+            self.read_options.upper = slice_of(self.upper)
         options.snapshot = at
         options.now_ms = 0
         options.skip_max = 0
-        source = fc_source_memtable(table.use(), &self.how)
+        source = fc_source_memtable(table.use(), &self.read_options)
         self.table = table
         self.reverse = reverse
         self.view = fc_view_open(&source, 1, &options)
@@ -216,8 +230,8 @@ cdef class MemtableScan:
         cdef fc_view *v = self.view
         if v == NULL:
             raise StopIteration
-        if not self.begun:
-            self.begun = True
+        if not self.started:
+            self.started = True
             if self.reverse:
                 fc_view_last(v)
             else:

@@ -1,31 +1,37 @@
-# What an operator does with a store; the work is in modules of its own, which need this one.
+# Wrappers for the integrity and backup modules, which are imported lazily because they import this module.
 
-def verify(where, *, progress=None):
-    """Look at everything of a store that nobody has open: a fastcore.lsm.integrity.CheckReport. See there."""
+def verify(location, *, progress=None):
+    """Check a store for corruption and return a CheckReport. See `fastcore.lsm.integrity.verify`."""
     from fastcore.lsm import integrity
-    return integrity.verify(where, progress=progress)
+    return integrity.verify(location, progress=progress)
 
 
-def repair(where, *, progress=None):
-    """Make a damaged store one that opens again: a fastcore.lsm.integrity.RepairReport. See there."""
+def repair(location, *, progress=None):
+    """Repair a closed, damaged store and return a RepairReport. See `fastcore.lsm.integrity.repair`."""
     from fastcore.lsm import integrity
-    return integrity.repair(where, progress=progress)
+    return integrity.repair(location, progress=progress)
 
 
 def backups(path):
-    """The backups in a folder: fastcore.lsm.backup.Backup, the oldest first."""
+    """Return the backups in the directory `path` as `fastcore.lsm.backup.Backup` tuples, oldest first."""
     from fastcore.lsm import backup
     return backup.backups(path)
 
 
 def restore(path, target, number=None, *, bint verify=True, progress=None):
-    """Make a store at target of a backup in the folder path, of the newest unless a number is given. See
-    fastcore.lsm.backup."""
+    """Create a store at `target` from a backup in the directory `path`, and return that Backup.
+
+    Args:
+        target: A directory that is absent or empty.
+        number: The backup to restore. None means the newest.
+        verify: Check every block first. A damaged backup then raises CorruptionError and creates no store.
+        progress: Called with the bytes copied so far and the total.
+    """
     from fastcore.lsm import backup
-    return off_the_hub(True, lambda: backup.restore(path, target, number, verify=verify, progress=progress))
+    return run_blocking(True, lambda: backup.restore(path, target, number, verify=verify, progress=progress))
 
 
 def purge(path, *, keep):
-    """Remove all but the newest backups of a folder; the numbers of those that are gone."""
+    """Remove all but the newest `keep` backups in the directory `path`, and return the removed backup numbers."""
     from fastcore.lsm import backup
-    return off_the_hub(True, lambda: backup.purge(path, keep=keep))
+    return run_blocking(True, lambda: backup.purge(path, keep=keep))

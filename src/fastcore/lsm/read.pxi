@@ -1,18 +1,22 @@
-# Reading: what keyspaces, the store and snapshots have in common.
+# The read methods shared by Store, Keyspace and Snapshot.
 
 Entry = namedtuple("Entry", ["value", "version", "expires"])
-Entry.__doc__ = """A value with its version, which no other value of the store has and which grows with every write, and the
-time when it expires, in seconds since 1970; None: never."""
+Entry.__doc__ = """A value and its metadata, returned by `get_entry`.
+
+Attributes:
+    version: A number that is unique within the store and increases with every write.
+    expires: Expiry time in seconds since the Unix epoch, or None if the key has no TTL.
+"""
 
 
 @cython.final
 @cython.no_gc_clear
-cdef class Held:
-    """A snapshot of the C store."""
+cdef class SnapshotHandle:
+    """Owns a C snapshot and releases it on deallocation."""
 
     cdef fc_snapshot *use(self) except NULL:
         if self.p == NULL:
-            raise ClosedError(errno.EBADF, "the snapshot is closed", self.core.place)
+            raise ClosedError(errno.EBADF, "the snapshot is closed", self.core.display_path)
         return self.p
 
     def __dealloc__(self):
@@ -20,32 +24,32 @@ cdef class Held:
             fc_snapshot_release(self.p)
 
 
-cdef Held NO_SNAPSHOT = Held.__new__(Held)
-NO_SNAPSHOT.core = NOWHERE
+cdef SnapshotHandle NO_SNAPSHOT = SnapshotHandle.__new__(SnapshotHandle)
+NO_SNAPSHOT.core = UNOPENED_CORE
 
 
 cdef inline bint is_empty(bytes lower, bytes upper) noexcept:
-    """To the C store, an empty upper bound is the end of all keys."""
+    """Return whether the range is empty. Check this first: the C store treats an upper bound of b"" as unbounded."""
     return upper is not None and upper <= (b"" if lower is None else lower)
 
 
 @cython.no_gc_clear
 cdef class Reader:
-    """Reading one keyspace: the calls that Store, Keyspace and Snapshot share."""
+    """The read methods that Store, Keyspace and Snapshot share."""
 
     def __cinit__(self):
-        self.core = NOWHERE
+        self.core = UNOPENED_CORE
 
     cdef Reader copy_to(self, Reader other):
         other.core = self.core
-        other.waits = self.waits
+        other.scheduler = self.scheduler
         other.id = self.id
         other.prefix = self.prefix
         other.name = self.name
-        other.held = self.held
+        other.snapshot_handle = self.snapshot_handle
         return other
 
-    cdef bytes full(self, object key):
+    cdef bytes full_key(self, object key):
         if self.prefix is None:
             return bytes_of(key, "key")
         return self.prefix + bytes_of(key, "key")
@@ -60,27 +64,27 @@ cdef class Reader:
 
     # --- single keys
 
-    cdef int look(self, bytes key, fc_read *r, fc_value *v) except? -1:
-        """1 and a value in a read that is the caller's to end, or 0."""
+    cdef int lookup(self, bytes key, fc_read *r, fc_value *v) except? -1:
+        """Look up `key` and return 1 if found, or 0. On 1, the caller must release `v` and end the read `r`."""
         cdef fc_store *s = self.core.use()
         cdef fc_snapshot *snapshot = NULL
         cdef int found
-        if self.held is not None:
-            snapshot = self.held.use()
+        if self.snapshot_handle is not None:
+            snapshot = self.snapshot_handle.use()
         found = fc_read_begin(s, self.id, snapshot, r)
         if found < 0:
             return self.core.fail(found)
         found = fc_read_get(r, slice_of(key), True, v)
         if found == FC_EWOULDREAD:
-            found = self.look_on_disk(key, r, v)
+            found = self.lookup_on_disk(key, r, v)
         if found != 1:
             fc_read_end(r)
             if found < 0:
                 return self.core.fail(found)
         return found
 
-    cdef int look_on_disk(self, bytes key, fc_read *r, fc_value *v) except? -1:
-        """When this raises, the read is not the caller's any more: a thread may be at work with it."""
+    cdef int lookup_on_disk(self, bytes key, fc_read *r, fc_value *v) except? -1:
+        """Finish a lookup that needs disk I/O. If this raises, the job owns `r`, as a pool thread may be using it."""
         cdef Job job
         cdef int found
         cdef fc_slice k = slice_of(key)
@@ -89,31 +93,31 @@ cdef class Reader:
                 found = fc_read_get(r, k, False, v)
             return found
         job = Job.__new__(Job)
-        job.keep = key
-        job.work.what = LOOK_UP
+        job.keepalive = key
+        job.work.kind = LOOK_UP
         job.work.read = r[0]
         job.work.reading = True
-        job.work.wanted = <Wanted *>calloc(1, sizeof(Wanted))
-        if job.work.wanted == NULL:
+        job.work.lookups = <Lookup *>calloc(1, sizeof(Lookup))
+        if job.work.lookups == NULL:
             raise MemoryError
         job.work.n = 1
-        job.work.wanted.key = k
-        job.work.wanted.found = FC_EWOULDREAD
-        self.waits.run(job)
+        job.work.lookups.key = k
+        job.work.lookups.found = FC_EWOULDREAD
+        self.scheduler.run(job)
         r[0] = job.work.read
-        v[0] = job.work.wanted.value
-        found = job.work.wanted.found
+        v[0] = job.work.lookups.value
+        found = job.work.lookups.found
         job.work.reading = False
         job.work.n = 0
         return found
 
     def get(self, key, default=None):
-        """The value of a key, default if it has none."""
+        """Return the value of `key`, or `default` if the key does not exist or has expired."""
         cdef fc_read r
         cdef fc_value v
         if type(key) is not bytes or self.prefix is not None:
-            key = self.full(key)
-        if self.look(<bytes>key, &r, &v) == 0:
+            key = self.full_key(key)
+        if self.lookup(<bytes>key, &r, &v) == 0:
             return default
         try:
             return PyBytes_FromStringAndSize(v.value.p, v.value.n)
@@ -122,10 +126,10 @@ cdef class Reader:
             fc_read_end(&r)
 
     def get_entry(self, key):
-        """Entry(value, version, expires) of a key, None if it has no value."""
+        """Return Entry(value, version, expires) for `key`, or None if the key does not exist."""
         cdef fc_read r
         cdef fc_value v
-        if self.look(self.full(key), &r, &v) == 0:
+        if self.lookup(self.full_key(key), &r, &v) == 0:
             return None
         try:
             return Entry(PyBytes_FromStringAndSize(v.value.p, v.value.n), v.version,
@@ -137,29 +141,29 @@ cdef class Reader:
     def __contains__(self, key):
         cdef fc_read r
         cdef fc_value v
-        if self.look(self.full(key), &r, &v) == 0:
+        if self.lookup(self.full_key(key), &r, &v) == 0:
             return False
         fc_value_release(&v)
         fc_read_end(&r)
         return True
 
     def multi_get(self, keys, default=None):
-        """A list with the value of each key, default where there is none, all of one moment."""
+        """Return a list of the values of `keys`, read from one consistent view, with `default` for missing keys."""
         cdef fc_store *s = self.core.use()
         cdef fc_snapshot *snapshot = NULL
         cdef Job job = Job.__new__(Job)
         cdef Work *w = &job.work
-        cdef list full = [self.full(key) for key in keys]
+        cdef list full = [self.full_key(key) for key in keys]
         cdef list values
         cdef size_t i
         cdef bint on_disk = False
         cdef int error
-        if self.held is not None:
-            snapshot = self.held.use()
-        job.keep = full
-        w.what = LOOK_UP
-        w.wanted = <Wanted *>calloc(len(full) + 1, sizeof(Wanted))
-        if w.wanted == NULL:
+        if self.snapshot_handle is not None:
+            snapshot = self.snapshot_handle.use()
+        job.keepalive = full
+        w.kind = LOOK_UP
+        w.lookups = <Lookup *>calloc(len(full) + 1, sizeof(Lookup))
+        if w.lookups == NULL:
             raise MemoryError
         w.n = len(full)
         error = fc_read_begin(s, self.id, snapshot, &w.read)
@@ -167,41 +171,50 @@ cdef class Reader:
             self.core.fail(error)
         w.reading = True
         for i in range(w.n):
-            w.wanted[i].key = slice_of(<bytes>full[i])
-            w.wanted[i].found = fc_read_get(&w.read, w.wanted[i].key, True, &w.wanted[i].value)
-            on_disk |= w.wanted[i].found == FC_EWOULDREAD
+            w.lookups[i].key = slice_of(<bytes>full[i])
+            w.lookups[i].found = fc_read_get(&w.read, w.lookups[i].key, True, &w.lookups[i].value)
+            on_disk |= w.lookups[i].found == FC_EWOULDREAD
         if on_disk:
-            self.waits.run(job)
+            self.scheduler.run(job)
         values = []
         for i in range(w.n):
-            if w.wanted[i].found < 0:
-                self.core.fail(w.wanted[i].found)
-            values.append(PyBytes_FromStringAndSize(w.wanted[i].value.value.p, w.wanted[i].value.value.n)
-                          if w.wanted[i].found else default)
+            if w.lookups[i].found < 0:
+                self.core.fail(w.lookups[i].found)
+            values.append(PyBytes_FromStringAndSize(w.lookups[i].value.value.p, w.lookups[i].value.value.n)
+                          if w.lookups[i].found else default)
         return values
 
     # --- ranges
 
     def iterator(self, *, bint reverse=False, start=None, stop=None, bint include_start=True, bint include_stop=False,
                  prefix=None, bint include_key=True, bint include_value=True, bint fill_cache=True):
-        """An Iterator over the keys from start to before stop, or over those with a prefix, as they are now.
+        """Return an Iterator of (key, value) pairs in key order. It does not see later writes.
 
-        It gives (key, value), or with include_value=False keys, with include_key=False values. include_start, include_stop:
-        whether the bounds are inside. reverse: the last first. fill_cache: whether what it reads from the disk is kept in
-        memory."""
+        Args:
+            reverse: Iterate in descending order.
+            start, stop: Lower and upper bounds. None means unbounded.
+            include_start, include_stop: Whether each bound is inclusive.
+            prefix: Select the keys with this prefix. Cannot be combined with `start` or `stop`.
+            include_key: If False, yield only values.
+            include_value: If False, yield only keys.
+            fill_cache: Add blocks read from disk to the block cache. Disable this for bulk scans.
+        """
         return new_iterator(self, start, stop, prefix, include_start, include_stop, reverse, include_key, include_value,
                             fill_cache, None)
 
     def scan(self, start=None, stop=None, *, prefix=None, bint reverse=False, limit=None, bint include_key=True,
              bint include_value=True, bint fill_cache=True):
-        """The same in short: from start to before stop, limit of them at most."""
+        """Return an Iterator of (key, value) pairs in [start, stop) that yields at most `limit` entries.
+
+        None means unbounded. See `iterator` for the other arguments.
+        """
         return new_iterator(self, start, stop, prefix, True, False, reverse, include_key, include_value, fill_cache, limit)
 
     def __iter__(self):
         return self.iterator()
 
     def approximate_size(self, start=None, stop=None):
-        """About how many bytes on the disk the keys from start to before stop take. What is still in memory is not counted."""
+        """Estimate the disk space in bytes used by the keys in [start, stop), excluding unflushed memtables."""
         cdef fc_store *s = self.core.use()
         cdef bytes lower, upper
         lower, upper = self.full_bounds(start, stop, None, True, False)
@@ -210,56 +223,64 @@ cdef class Reader:
         return fc_store_bytes_between(s, self.id, slice_of(lower or b""), slice_of(upper or b""))
 
     def approximate_sizes(self, *ranges):
-        """A list of them, for (start, stop) each."""
+        """Return a list with the `approximate_size` in bytes of each (start, stop) range."""
         return [self.approximate_size(start, stop) for start, stop in ranges]
 
     @property
     def closed(self):
+        """Whether the store is closed."""
         return self.core.s == NULL or self.core.closed
 
     def __repr__(self):
-        return f"<fastcore.lsm.{type(self).__name__} {'closed' if self.closed else f'{self.name} of {self.core.place}'}>"
+        return f"<fastcore.lsm.{type(self).__name__} {'closed' if self.closed else f'{self.name} of {self.core.display_path}'}>"
 
 
 @cython.final
 @cython.no_gc_clear
 cdef class Snapshot(Reader):
-    """All keyspaces as they were at one moment; made by snapshot(). Its calls read the keyspace that it was made from, with
-    its prefix; `keyspace` gives another one of the same moment. What it keeps from being given back it keeps until it is
-    closed: use it as a context manager."""
+    """A read-only, point-in-time view of a store, returned by `snapshot()`.
+
+    It reads the keyspace and prefix that it was created from; use `keyspace()` to read others. An open snapshot
+    prevents compaction from reclaiming old versions, so close it promptly or use it as a context manager.
+    """
 
     def __init__(self, *args, **kwargs):
-        raise TypeError("snapshots are made by snapshot()")
+        raise TypeError("Snapshot cannot be instantiated directly; use snapshot()")
 
     def keyspace(self, other):
-        """The same moment of another keyspace of the store, as keyspace() or prefixed() gave it."""
-        cdef Snapshot made = Snapshot.__new__(Snapshot)
+        """Return a Snapshot of another keyspace at the same point in time.
+
+        Args:
+            other: The store itself, or a Keyspace from its `keyspace()` or `prefixed()` method.
+        """
+        cdef Snapshot snapshot = Snapshot.__new__(Snapshot)
         if not isinstance(other, Reader):
-            raise TypeError(f"keyspace takes what Store.keyspace() gives, not {type(other).__name__}")
+            raise TypeError(f"other must be a Keyspace from Store.keyspace(), not {type(other).__name__}")
         if (<Reader>other).core is not self.core:
-            raise ValueError("the keyspace is another store's")
-        (<Reader>other).copy_to(made)
-        made.held = self.held
-        return made
+            raise ValueError("the keyspace belongs to another store")
+        (<Reader>other).copy_to(snapshot)
+        snapshot.snapshot_handle = self.snapshot_handle
+        return snapshot
 
     @property
     def sequence(self):
-        """The number of the last operation it sees."""
+        """The sequence number of the last operation visible in this snapshot."""
         self.core.use()
-        return fc_snapshot_seq(self.held.use())
+        return fc_snapshot_seq(self.snapshot_handle.use())
 
     @property
     def closed(self):
-        return self.held is None or self.held.p == NULL or self.core.closed
+        """Whether the snapshot or its store is closed."""
+        return self.snapshot_handle is None or self.snapshot_handle.p == NULL or self.core.closed
 
     def close(self):
-        """Let go of it. Its iterators go on."""
-        self.held = NO_SNAPSHOT
+        """Release the snapshot. Iterators created from it remain usable."""
+        self.snapshot_handle = NO_SNAPSHOT
 
     release = close
 
     def __enter__(self):
-        self.held.use()
+        self.snapshot_handle.use()
         return self
 
     def __exit__(self, *exc):

@@ -1,29 +1,41 @@
-# What a store tells of itself.
+# Store statistics.
 
 LevelStats = namedtuple("LevelStats", ["tables", "bytes", "entries", "deletes"])
-LevelStats.__doc__ = "The tables of one level; entries are versions of keys, of which so many are deletions."
+LevelStats.__doc__ = (
+    "Totals for the tables of one level. `entries` counts key versions, of which `deletes` are tombstones."
+)
 
 KeyspaceStats = namedtuple("KeyspaceStats", [
     "levels", "memtables", "memtable_bytes", "memtable_entries", "table_memory", "debt_bytes", "flushes", "flushed_bytes",
     "compactions", "compacted_read_bytes", "compacted_written_bytes", "moved_tables"])
-KeyspaceStats.__doc__ = """One keyspace.
+KeyspaceStats.__doc__ = """Statistics for one keyspace. Counters start at 0 when the store is opened.
 
-levels: LevelStats of each. memtables, memtable_bytes, memtable_entries: what is not in tables yet. table_memory: indexes and
-filters of open tables. debt_bytes: what compaction has still to write. The others count since the store was opened;
-moved_tables went down a level without being written anew."""
+Attributes:
+    levels: A LevelStats for each level.
+    memtables, memtable_bytes, memtable_entries: Data that has not been flushed to tables.
+    table_memory: Bytes used by the indexes and filters of open tables.
+    debt_bytes: Bytes of pending compaction work.
+    moved_tables: Tables moved to the next level without being rewritten.
+"""
 
 CacheStats = namedtuple("CacheStats", ["bytes", "blocks", "hits", "misses", "inserted", "evicted", "returned"])
-CacheStats.__doc__ = "The block cache. returned: blocks that were evicted and soon wanted again."
+CacheStats.__doc__ = "Block cache statistics. `returned` counts blocks that were requested again soon after eviction."
 
 StoreStats = namedtuple("StoreStats", [
     "sequence", "snapshots", "oldest_snapshot", "writes", "operations", "written_bytes", "gets", "delayed_seconds", "busy",
     "manifest_bytes", "log", "cache", "keyspaces"])
-StoreStats.__doc__ = """A store, since it was opened.
+StoreStats.__doc__ = """Statistics for a store. Counters start at 0 when the store is opened.
 
-sequence: the number of the last operation. snapshots: that are open, and the sequence of the oldest. writes: batches of all
-kinds, with so many operations and bytes of keys and values. delayed_seconds: by which writers were slowed to pay for
-compaction. busy: how often one had to wait for room. log: fastcore.wal.LogReport; log.syncs / writes is what a durable
-write cost. cache: CacheStats. keyspaces: KeyspaceStats of each, by name."""
+Attributes:
+    sequence: The sequence number of the last operation.
+    snapshots, oldest_snapshot: The number of open snapshots and the sequence number of the oldest.
+    writes, operations, written_bytes: Write calls, the operations in them, and their key and value bytes.
+    delayed_seconds: Total time by which writers were throttled to let compaction catch up.
+    busy: The number of write stalls.
+    log: A `fastcore.wal.LogReport`. `log.syncs / writes` is the average number of syncs per write.
+    cache: A CacheStats for the block cache.
+    keyspaces: A dict from keyspace name to KeyspaceStats.
+"""
 
 
 cdef object keyspace_stats(Core core, uint32_t id):
@@ -38,7 +50,7 @@ cdef object keyspace_stats(Core core, uint32_t id):
                          k.flushed_bytes, k.compactions, k.compacted_read_bytes, k.compacted_written_bytes, k.moved_tables)
 
 
-cdef void note_keyspace(void *ctx, uint32_t id, fc_slice name) noexcept:
+cdef void collect_keyspace(void *ctx, uint32_t id, fc_slice name) noexcept:
     try:
         (<list>ctx).append((PyBytes_FromStringAndSize(name.p, name.n).decode(errors="backslashreplace"), id))
     except MemoryError:
@@ -46,9 +58,9 @@ cdef void note_keyspace(void *ctx, uint32_t id, fc_slice name) noexcept:
 
 
 cdef list keyspaces_of(Core core):
-    """(name, id) of each, by name."""
+    """Return (name, id) for each keyspace, sorted by name."""
     cdef list found = []
-    fc_store_keyspaces(core.use(), note_keyspace, <void *>found)
+    fc_store_keyspaces(core.use(), collect_keyspace, <void *>found)
     found.sort()
     return found
 

@@ -1,4 +1,4 @@
-# The store as a whole: opening, keyspaces, checkpoints, closing.
+# The Store class: opening and closing, keyspace management and checkpoints.
 
 cdef extern from "fc/storage/codec.h" nogil:
     ctypedef struct fc_codecs:
@@ -12,15 +12,15 @@ CODEC_NAMES = ", ".join(repr(name) for name in CODECS)
 KEYSPACE_OPTIONS = ("memtable_bytes", "memtables_max", "table_bytes", "level0_tables", "level_bytes", "level_factor",
                     "block_bytes", "restart_interval", "filter_bits", "compression")
 
-# A checkpoint is made in the store's own directory, where links to its tables can be, and then moved out. What a crash left
-# there goes when the store is opened.
-LEAVING = "checkpoint.leaving-"
-leaving = itertools.count()
+# A checkpoint is staged inside the store's directory, where tables can be hard-linked, and then moved to its target.
+# Opening the store removes staging directories left by a crash.
+STAGING_PREFIX = "checkpoint.leaving-"
+staging_ids = itertools.count()
 
 
-cdef uint64_t natural(object value, str what, uint64_t bound) except? 0:
+cdef uint64_t checked_uint(object value, str name, uint64_t bound) except? 0:
     if not 0 <= value <= bound:
-        raise ValueError(f"{what} is {value}; it is 0 to {bound}")
+        raise ValueError(f"{name} must be from 0 to {bound}, not {value}")
     return value
 
 
@@ -28,7 +28,7 @@ cdef int require_codec(object name) except -1:
     """Raise ValueError unless `name` is a codec whose library can be loaded."""
     cdef fc_codecs codecs
     if name not in CODECS:
-        raise ValueError(f"compression is {name!r}; it is one of {CODEC_NAMES}")
+        raise ValueError(f"compression must be one of {CODEC_NAMES}, not {name!r}")
     cdef fc_codec codec = CODECS[name]
     fc_codecs_open(&codecs)
     available = fc_codecs_have(&codecs, codec)
@@ -40,72 +40,80 @@ cdef int require_codec(object name) except -1:
 
 
 cdef int keyspace_options(fc_store_keyspace_options *o, dict given) except -1:
-    """Those that are given, into o."""
+    """Validate the keyspace options in `given` and copy them into `o`."""
     for name, value in given.items():
         if name == "memtable_bytes":
-            o.memtable_bytes = natural(value, name, 1 << 40)
+            o.memtable_bytes = checked_uint(value, name, 1 << 40)
         elif name == "memtables_max":
-            o.memtables_max = natural(value, name, 1 << 16)
+            o.memtables_max = checked_uint(value, name, 1 << 16)
         elif name == "table_bytes":
-            o.table_bytes = natural(value, name, 1 << 40)
+            o.table_bytes = checked_uint(value, name, 1 << 40)
         elif name == "level0_tables":
-            o.level0_tables = natural(value, name, 1 << 16)
+            o.level0_tables = checked_uint(value, name, 1 << 16)
         elif name == "level_bytes":
-            o.level_bytes = natural(value, name, 1 << 50)
+            o.level_bytes = checked_uint(value, name, 1 << 50)
         elif name == "level_factor":
-            o.level_factor = natural(value, name, 1 << 16)
+            o.level_factor = checked_uint(value, name, 1 << 16)
         elif name == "block_bytes":
-            o.block_bytes = natural(value, name, 1 << 30)
+            o.block_bytes = checked_uint(value, name, 1 << 30)
         elif name == "restart_interval":
-            o.restart_interval = natural(value, name, 1 << 16)
+            o.restart_interval = checked_uint(value, name, 1 << 16)
         elif name == "filter_bits":
-            o.filter_bits = natural(value, name, 1 << 16)
+            o.filter_bits = checked_uint(value, name, 1 << 16)
         elif name == "compression":
             require_codec(value)
             o.codec = CODECS[value]
         else:
-            raise TypeError(f"{name!r} is no option of a keyspace; those are {', '.join(KEYSPACE_OPTIONS)}")
+            raise TypeError(f"unknown keyspace option {name!r}; valid options are {', '.join(KEYSPACE_OPTIONS)}")
     return 0
 
 
 cdef bytes keyspace_name(object name):
     if not isinstance(name, str):
-        raise TypeError(f"the name of a keyspace is a str, not {type(name).__name__}")
+        raise TypeError(f"keyspace name must be a str, not {type(name).__name__}")
     cdef bytes encoded = name.encode()
     if not 1 <= len(encoded) <= FC_KEYSPACE_NAME_MAX:
-        raise ValueError(f"the name of a keyspace has 1 to {FC_KEYSPACE_NAME_MAX} bytes in UTF-8, not {len(encoded)}")
+        raise ValueError(f"keyspace name must be 1 to {FC_KEYSPACE_NAME_MAX} bytes in UTF-8, not {len(encoded)}")
     return encoded
 
 
 @cython.final
 @cython.no_gc_clear
 cdef class Store(Writer):
-    """An ordered key-value store in the directory `where`, or on a Disk.
+    """A persistent, ordered key-value store. Its read and write methods use the keyspace "default".
 
-    create_if_missing, error_if_exists: whether to make one; whether it must be new.
-    cache_bytes: of blocks of tables in memory, for all keyspaces.
-    log_bytes_max: of log that is kept; beyond it tables are written so that it can be given up.
-    segment_bytes, buffer_bytes_max, ballast: the log's, see fastcore.wal.Log.
-    threaded: None is True but for a SimDisk. Without threads whoever waits does the work, and step() does.
-    clock: seconds since 1970, as time.time, for what expires; a test's.
-    Others are options of the keyspace "default", whose calls are the store's own, and of keyspaces made without options:
-    memtable_bytes, memtables_max, table_bytes, level0_tables, level_bytes, level_factor, block_bytes, restart_interval,
-    filter_bits, compression (None, "lz4", "zstd").
+    A store is safe to share between threads and greenlets. Using it in a forked child raises ForkedError. After a
+    crash, opening it truncates incomplete records at the end of the log, logs a warning and reports them in
+    `stats().log`.
 
-    The directory must be a store, empty or absent. Anything else raises FormatError and is left untouched. After a crash,
-    incomplete records at the end of the log are cut off; this is logged as a warning and shown by stats().log.
+    Args:
+        location: A directory path or a `fastcore.disk.Disk`. The directory must be a store, empty or absent.
+        create_if_missing: Create the store if it does not exist.
+        error_if_exists: Fail if the store already exists.
+        cache_bytes: Size of the block cache, which all keyspaces share.
+        log_bytes_max: Write-ahead log size at which memtables are flushed so that the log can be truncated.
+        segment_bytes, buffer_bytes_max, ballast: Write-ahead log options; see `fastcore.wal.Log`.
+        threaded: Use background threads. Defaults to True except on a SimDisk. If False, background work runs in
+            `step()` and in calls that wait for it.
+        clock: A replacement for `time.time` that controls key expiry, for tests.
+        **options: Options for the default keyspace and for keyspaces created without any; see `keyspace`.
 
-    Raises LockedError, MissingError, ExistsError, FormatError, CorruptionError, DiskFullError, StoreError.
-
-    Any thread and greenlet may call anything. A forked child must not use it: every call raises ForkedError."""
+    Raises:
+        LockedError: The store is already open.
+        MissingError: The store does not exist and `create_if_missing` is False.
+        ExistsError: The store exists and `error_if_exists` is True.
+        FormatError: The directory contains something else. It is left untouched.
+        CorruptionError: The store is damaged.
+        StoreError: Another I/O error occurred, such as DiskFullError.
+    """
 
     def __cinit__(self):
         self.core = Core.__new__(Core)
-        self.waits = Waits.__new__(Waits)
-        self.waits.core = self.core
+        self.scheduler = Scheduler.__new__(Scheduler)
+        self.scheduler.core = self.core
         self.name = "default"
 
-    def __init__(self, where, *, bint create_if_missing=True, bint error_if_exists=False, cache_bytes=64 << 20,
+    def __init__(self, location, *, bint create_if_missing=True, bint error_if_exists=False, cache_bytes=64 << 20,
                  log_bytes_max=1 << 30, segment_bytes=64 << 20, buffer_bytes_max=None, bint ballast=True, threaded=None,
                  clock=None, **options):
         cdef fc_store_options o = FC_STORE_OPTIONS
@@ -113,66 +121,84 @@ cdef class Store(Writer):
         cdef Core core = self.core
         cdef int error
         if core.s != NULL:
-            raise RuntimeError("the store is open already")
+            raise RuntimeError("the store is already open")
         for name, value in (("segment_bytes", segment_bytes), ("buffer_bytes_max", buffer_bytes_max)):
             if value is not None and not 0 < value <= 1 << 30:
-                raise ValueError(f"{name} is {value}; it is 1 to 2**30")
+                raise ValueError(f"{name} must be from 1 to 2**30, not {value}")
         o.create = create_if_missing
         o.must_create = error_if_exists
-        o.cache_bytes = natural(cache_bytes, "cache_bytes", 1 << 50)
-        o.log_bytes_max = natural(log_bytes_max, "log_bytes_max", 1 << 50)
+        o.cache_bytes = checked_uint(cache_bytes, "cache_bytes", 1 << 50)
+        o.log_bytes_max = checked_uint(log_bytes_max, "log_bytes_max", 1 << 50)
         o.log.segment_bytes = segment_bytes
         o.log.record_bytes_max = min(16 << 20, segment_bytes // 4)
         o.log.buffer_bytes_max = min(32 << 20, segment_bytes // 2) if buffer_bytes_max is None else buffer_bytes_max
         o.log.ballast = ballast
         keyspace_options(&o.defaults, options)
-        self.own_disk = not isinstance(where, Disk)
-        if self.own_disk:
-            directories.require(where, directories.Format.STORE, FormatError)
-        core.disk = Disk(where, create=create_if_missing) if self.own_disk else where
-        core.threaded = o.threaded = not isinstance(where, SimDisk) if threaded is None else threaded
-        if isinstance(where, SimDisk) and not o.threaded:
-            o.seed = (<SimDisk>where).stream()
-            o.log.salt_seed = (<SimDisk>where).stream()
+        self.owns_disk = not isinstance(location, Disk)
+        if self.owns_disk:
+            directories.require(location, directories.Format.STORE, FormatError)
+        core.disk = Disk(location, create=create_if_missing) if self.owns_disk else location
+        core.threaded = o.threaded = not isinstance(location, SimDisk) if threaded is None else threaded
+        if isinstance(location, SimDisk) and not o.threaded:
+            o.seed = (<SimDisk>location).stream()
+            o.log.salt_seed = (<SimDisk>location).stream()
         if clock is not None:
             core.clock = clock
             core.clock_ms = <uint64_t>(clock() * 1000)
             o.now_ms = read_clock
             o.now_ctx = &core.clock_ms
         core.generation = generation
-        core.place = "a simulated disk" if core.disk.path is None else os.fsdecode(core.disk.path)
+        core.display_path = "a simulated disk" if core.disk.path is None else os.fsdecode(core.disk.path)
         damage.name[0] = 0
         damage.offset = 0
         damage.what = NULL
         cdef fc_disk *d = core.disk.handle()
-        error = off_the_hub(core.threaded, lambda: open_swept(core, d, &o, &damage))
+        error = run_blocking(core.threaded, lambda: open_and_clean_up(core, d, &o, &damage))
         if error < 0:
-            if self.own_disk:
+            if self.owns_disk:
                 core.disk.close()
             if error == -errno.EINVAL:
-                raise ValueError("the options do not fit each other or their bounds, see fc/storage/store.h; segment_bytes is 4 KiB to "
-                                 "1 GiB and a multiple of 8")
+                raise ValueError(
+                    "store options are out of range or inconsistent (see fc/storage/store.h); segment_bytes "
+                    "must be a multiple of 8 from 4 KiB to 1 GiB"
+                )
             if error == FC_STORE_ECORRUPT and damage.name[0] != 0:
-                raise damage_error(&damage, core.place)
-            raise error_of(error, core.place)
-        warn_of_torn_tail(fc_store_log(core.s), core.place)
-        self.waits.log = Log.__new__(Log)
-        self.waits.log.core.w = fc_store_log(core.s)
-        self.waits.log.core.owner = core
-        self.waits.log.core.generation = core.generation
-        self.waits.log.core.threaded = core.threaded
-        self.waits.log.core.place = core.place
+                raise damage_error(&damage, core.display_path)
+            raise error_of(error, core.display_path)
+        warn_if_torn_tail(fc_store_log(core.s), core.display_path)
+        self.scheduler.log = Log.__new__(Log)
+        self.scheduler.log.core.w = fc_store_log(core.s)
+        self.scheduler.log.core.owner = core
+        self.scheduler.log.core.generation = core.generation
+        self.scheduler.log.core.threaded = core.threaded
+        self.scheduler.log.core.display_path = core.display_path
         hub = current_hub() if core.threaded else None
-        if hub is not None:  # Each needs a file descriptor, and none may be free at the first wait.
-            self.waits.station_of(hub)
-            self.waits.log.station_of(hub)
+        if hub is not None:  # Create the eventfds now, because no descriptor may be free at the first wait.
+            self.scheduler.notifier_for(hub)
+            self.scheduler.log.notifier_for(hub)
 
     # --- keyspaces
 
     def keyspace(self, name, *, bint create=True, **options):
-        """The Keyspace of that name: keys of their own under the same log, so that a batch may write to several. Made if it is
-        not there, unless create is False (KeyspaceError). Options that are given become the keyspace's, for new tables."""
-        cdef Keyspace made = Keyspace.__new__(Keyspace)
+        """Open or create a named Keyspace, similar to a RocksDB column family.
+
+        Keyspaces share one write-ahead log, so a batch can write to several atomically. If any options are given, they
+        replace the keyspace's options and apply to new tables.
+
+        Args:
+            create: Create the keyspace if it does not exist. If False, raise KeyspaceError instead.
+            memtable_bytes: Size at which a memtable is flushed (default 64 MiB).
+            memtables_max: Limit on active plus immutable memtables (default 4).
+            table_bytes: Target table size below level 0 (default 32 MiB).
+            level0_tables: Number of level 0 tables that triggers compaction (default 4).
+            level_bytes: Approximate size of the base level (default 256 MiB).
+            level_factor: Size ratio between adjacent levels (default 10).
+            block_bytes: Uncompressed data block size (default 8 KiB).
+            restart_interval: Keys between restart points in a block (default 16).
+            filter_bits: Bloom filter bits per key, or 0 for no filter (default 10).
+            compression: None (default), "lz4" or "zstd".
+        """
+        cdef Keyspace keyspace = Keyspace.__new__(Keyspace)
         cdef fc_store_keyspace_options o = FC_STORE_KEYSPACE_OPTIONS
         cdef bytes encoded = keyspace_name(name)
         cdef Core core = self.core
@@ -180,88 +206,104 @@ cdef class Store(Writer):
         cdef int error
         core.use()
         keyspace_options(&o, options)
-        error = off_the_hub(core.threaded, lambda: find_keyspace(core, encoded, &o if options else NULL, create, &id))
+        error = run_blocking(core.threaded, lambda: find_keyspace(core, encoded, &o if options else NULL, create, &id))
         if error == -errno.EINVAL:
-            raise ValueError("the options do not fit each other or their bounds, see fc/storage/store.h")
+            raise ValueError("keyspace options are out of range or inconsistent (see fc/storage/store.h)")
         if error == FC_STORE_ENOKEYSPACE:
-            raise KeyspaceError(errno.ENOENT, f"there is no keyspace {name!r}; there are {', '.join(self.keyspaces())}", core.place)
+            raise KeyspaceError(errno.ENOENT, 
+                f"keyspace {name!r} does not exist; available keyspaces are {', '.join(self.keyspaces())}",
+                core.display_path)
         if error < 0:
             core.fail(error)
-        self.copy_to(made)
-        made.id = id
-        made.name = name
-        return made
+        self.copy_to(keyspace)
+        keyspace.id = id
+        keyspace.name = name
+        return keyspace
 
     def keyspaces(self):
-        """Their names, sorted."""
+        """Return the sorted names of all keyspaces."""
         return [name for name, _ in keyspaces_of(self.core)]
 
     def drop_keyspace(self, name):
-        """It and all that is in it is gone when this returns, for good. Its objects raise KeyspaceError from then on."""
+        """Permanently delete a keyspace and its data. Using its Keyspace objects afterwards raises KeyspaceError."""
         cdef Core core = self.core
         cdef Keyspace found = self.keyspace(name, create=False)
         cdef int error
         if found.id == 0:
             raise ValueError("the keyspace 'default' cannot be dropped; delete_range() empties it")
-        error = off_the_hub(core.threaded, lambda: drop(core, found.id))
+        error = run_blocking(core.threaded, lambda: drop(core, found.id))
         if error < 0:
             core.fail(error)
 
-    # --- upkeep
+    # --- maintenance
 
     def hold(self):
-        """What is written until `release` goes to the disk together: one sync for several writes. Who waits for one of them does not
-        wait for `release`. Holds nest."""
+        """Defer log syncs until `release()`, so that several writes share one sync (group commit).
+
+        Calls can be nested. A caller that waits for durability does not have to wait for `release()`.
+        """
         fc_wal_hold(fc_store_log(self.core.use()))
 
     def release(self):
-        """Ends a `hold`."""
+        """End the matching `hold()`. Log syncs resume when no hold remains."""
         fc_wal_release(fc_store_log(self.core.use()))
 
     def sync(self, timeout=None):
-        """Until everything that has been written is durable. timeout: seconds, then TimeoutError."""
+        """Block until all previous writes are durable. Raises TimeoutError after `timeout` seconds, if given."""
         cdef fc_store *s = self.core.use()
-        self.waits.durable(fc_wal_end(fc_store_log(s)), timeout)
+        self.scheduler.wait_durable(fc_wal_end(fc_store_log(s)), timeout)
 
     def checkpoint(self, path):
-        """A store of its own at path, with everything that has been written: links to the tables, so that it costs little and
-        takes hardly any room until the tables here are merged away. Whole and durable when this returns.
+        """Create an independent copy of the store, containing all writes so far. It is durable on return.
 
-        path: on the filesystem of the store, where nothing is yet. Of a store on a simulated disk it is a folder of that."""
+        Tables are hard-linked, so a checkpoint is fast and uses little extra space until the store compacts them.
+
+        Args:
+            path: A path that does not exist yet, on the store's filesystem. On a simulated disk, a subdirectory name.
+
+        Raises:
+            ExistsError: `path` already exists.
+        """
         cdef Core core = self.core
         core.use()
         if core.disk.path is None:
-            folder = os.fsencode(path)
-            if b"/" in folder or not folder:
-                raise ValueError(f"{path!r}: on a simulated disk a checkpoint is a folder's name")
-            error = off_the_hub(core.threaded, lambda: make_checkpoint(core, folder))
+            directory = os.fsencode(path)
+            if b"/" in directory or not directory:
+                raise ValueError(f"checkpoint path on a simulated disk must be a plain directory name, not {path!r}")
+            error = run_blocking(core.threaded, lambda: make_checkpoint(core, directory))
         else:
-            error = off_the_hub(core.threaded, lambda: checkpoint_outside(core, os.path.abspath(os.fsdecode(path))))
+            error = run_blocking(core.threaded, lambda: checkpoint_to_path(core, os.path.abspath(os.fsdecode(path))))
         if isinstance(error, BaseException):
             raise error
         if error < 0:
             core.fail(error)
 
     def backup(self, path, *, progress=None):
-        """Back up everything that has been written so far into the folder path, which is this store's alone and may be on any
-        filesystem; tables that are there from earlier ones are not copied again. A fastcore.lsm.backup.Backup.
+        """Back up all writes so far and return a `fastcore.lsm.backup.Backup`. Only new tables are copied.
 
-        progress: called with bytes copied and bytes to copy, from gevent's pool of threads where that runs a hub."""
+        Args:
+            path: The backup directory, on any filesystem. It must not be shared with other stores.
+            progress: Called with the bytes copied so far and the total. Under gevent, it runs in the hub's thread pool.
+        """
         from fastcore.lsm import backup
         self.core.use()
-        return off_the_hub(self.core.threaded, lambda: backup.backup(self, path, progress=progress))
+        return run_blocking(self.core.threaded, lambda: backup.backup(self, path, progress=progress))
 
     def verify(self, *, progress=None):
-        """Look at every block of the tables there are now, while the store works on: a fastcore.lsm.integrity.CheckReport."""
+        """Check every block of the current tables and return a CheckReport. The store remains usable meanwhile.
+
+        Args:
+            progress: Called several times a second with the bytes checked so far and the total.
+        """
         from fastcore.lsm import integrity
         return integrity.verify(self, progress=progress)
 
     def step(self):
-        """Of a store without threads: the background's next piece of work. False when there is none."""
+        """Run one unit of background work, or return False if none is pending. Requires `threaded=False`."""
         cdef fc_store *s = self.core.use()
         cdef int error
         if self.core.threaded:
-            raise RuntimeError("the store has threads that do its work")
+            raise RuntimeError("step() requires a store opened with threaded=False")
         with nogil:
             error = fc_store_step(s)
         if error < 0:
@@ -269,18 +311,18 @@ cdef class Store(Writer):
         return error > 0
 
     def stats(self):
-        """StoreStats."""
+        """Return a StoreStats with counters for the store, its log, its block cache and each keyspace."""
         return store_stats(self.core)
 
     @property
     def error(self):
-        """The ReadOnlyError that the store answers to writes since one has failed; None while all is well."""
+        """The ReadOnlyError that writes raise after a write or sync failure, or None if the store is healthy."""
         cdef int error = fc_store_error(self.core.use())
         return None if error == 0 else self.core.exception(error)
 
     @property
     def path(self):
-        """Where it is; None on a simulated disk."""
+        """The store's directory, or None on a simulated disk."""
         return None if self.core.disk is None else self.core.disk.path
 
     def close(self):
@@ -292,14 +334,15 @@ cdef class Store(Writer):
         if core.closed or core.s == NULL:
             return
         core.closed = True
-        self.waits.log.core.closed = True
+        self.scheduler.log.core.closed = True
         if core.generation != generation:
             return
-        if self.own_disk:
-            core.disk.close()  # Takes effect when `stop` unpins it.
-        error = off_the_hub(core.threaded, lambda: stop(core))
-        # Each station has an eventfd, which is closed when its last waiter has left.
-        self.waits.station = self.waits.stations = self.waits.log.station = self.waits.log.stations = None
+        if self.owns_disk:
+            core.disk.close()  # The disk closes when `stop` unpins it.
+        error = run_blocking(core.threaded, lambda: stop(core))
+        # Each notifier has an eventfd, which is closed when its last waiter returns.
+        self.scheduler.notifier = self.scheduler.notifiers = None
+        self.scheduler.log.notifier = self.scheduler.log.notifiers = None
         if error < 0:
             core.fail(error)
 
@@ -311,17 +354,17 @@ cdef class Store(Writer):
         self.close()
 
     def __repr__(self):
-        return f"<fastcore.lsm.Store {'closed' if self.closed else self.core.place}>"
+        return f"<fastcore.lsm.Store {'closed' if self.closed else self.core.display_path}>"
 
 
-# What may wait for the disk, for a thread of gevent's pool. Errors are answered.
+# The following functions block on disk I/O and may run in gevent's thread pool. They return errors instead of raising.
 
-cdef int open_swept(Core core, fc_disk *d, fc_store_options *options, fc_damage *damage):
+cdef int open_and_clean_up(Core core, fc_disk *d, fc_store_options *options, fc_damage *damage):
     cdef int error = core.open(d, options, damage)
     if error == 0 and core.disk.path is not None:
-        for name in os.listdir(core.place):
-            if name.startswith(LEAVING):
-                shutil.rmtree(os.path.join(core.place, name), ignore_errors=True)
+        for name in os.listdir(core.display_path):
+            if name.startswith(STAGING_PREFIX):
+                shutil.rmtree(os.path.join(core.display_path, name), ignore_errors=True)
     return error
 
 
@@ -348,36 +391,37 @@ cdef int drop(Core core, uint32_t id):
     return error
 
 
-cdef int make_checkpoint(Core core, bytes folder):
-    cdef const char *name = folder
+cdef int make_checkpoint(Core core, bytes directory):
+    cdef const char *name = directory
     cdef int error
     with nogil:
         error = fc_store_checkpoint(core.s, name)
     return error
 
 
-cdef object checkpoint_outside(Core core, str path):
-    """0, an error of the store, or an exception."""
-    cdef str folder = f"{LEAVING}{next(leaving)}"
-    cdef str inside = os.path.join(os.path.abspath(core.place), folder)
+cdef object checkpoint_to_path(Core core, str path):
+    """Stage a checkpoint and move it to `path`. Returns 0, a C error code or an exception."""
+    cdef str directory = f"{STAGING_PREFIX}{next(staging_ids)}"
+    cdef str staging = os.path.join(os.path.abspath(core.display_path), directory)
     cdef str parent = os.path.dirname(path)
     cdef int error
     try:
         if os.path.lexists(path):
-            return ExistsError(errno.EEXIST, "there is something already; a checkpoint is made where nothing is", path)
-        if os.stat(parent).st_dev != os.stat(core.place).st_dev:
-            return StoreError(errno.EXDEV, "the checkpoint would be on another filesystem than the store, where links cannot go; "
-                              "make it beside the store, or use backup()", path)
-        error = make_checkpoint(core, folder.encode())
+            return ExistsError(errno.EEXIST, "the checkpoint path already exists", path)
+        if os.stat(parent).st_dev != os.stat(core.display_path).st_dev:
+            return StoreError(errno.EXDEV, 
+                "a checkpoint cannot be on another filesystem, because it uses hard links; choose a path on "
+                "the store's filesystem, or use backup()", path)
+        error = make_checkpoint(core, directory.encode())
         if error < 0:
             return error
         try:
-            durable.rename(inside, path)
+            durable.rename(staging, path)
         except BaseException:
-            shutil.rmtree(inside, ignore_errors=True)
+            shutil.rmtree(staging, ignore_errors=True)
             raise
     except OSError as failure:
-        return StoreError(failure.errno, f"no checkpoint was made: {failure.strerror}", path)
+        return StoreError(failure.errno, f"cannot create the checkpoint: {failure.strerror}", path)
     except BaseException as failure:
         return failure
     return 0

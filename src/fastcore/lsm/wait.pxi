@@ -1,4 +1,4 @@
-# The C store, and how its users wait: for the disk, for room, for durability.
+# The C store handle, and how threads and greenlets wait for disk reads, write stalls and durability.
 
 cdef extern from "<pthread.h>" nogil:
     int pthread_atfork(void (*prepare)() noexcept, void (*parent)() noexcept, void (*child)() noexcept)
@@ -19,7 +19,7 @@ cdef extern from *:
     """
     static inline uint64_t word_load(const uint64_t *p) { return __atomic_load_n(p, __ATOMIC_RELAXED); }
     static inline void word_store(uint64_t *p, uint64_t value) { __atomic_store_n(p, value, __ATOMIC_RELAXED); }
-    static inline void rest_ns(uint64_t ns)
+    static inline void sleep_ns(uint64_t ns)
     {
         struct timespec t = {(time_t)(ns / 1000000000u), (long)(ns % 1000000000u)};
         nanosleep(&t, NULL);
@@ -27,18 +27,19 @@ cdef extern from *:
     """
     uint64_t word_load(const uint64_t *p) nogil
     void word_store(uint64_t *p, uint64_t value) nogil
-    void rest_ns(uint64_t ns) nogil
+    void sleep_ns(uint64_t ns) nogil
 
 cdef enum:
-    READ_THREADS = 4             # what the pool may have; a disk's queue is deeper, but each core is wanted elsewhere
-    SIGNALS_EVERY_NS = 50000000  # how long Ctrl-C may have to wait for a thread that waits
-    PAY_FROM_NS = 200000         # delays are gathered up to this, for a sleep costs more than a write
-    CREDIT_NS = 2000000          # sleeps are longer than asked for, loops' by a millisecond: what is too much counts later
+    # Maximum I/O pool threads. Disks have deeper queues, but more threads would compete for CPU.
+    READ_THREADS = 4
+    SIGNAL_CHECK_NS = 50000000  # How often a blocked thread checks for signals such as Ctrl-C.
+    MIN_SLEEP_NS = 200000         # Write delays accumulate up to this value, because a sleep costs more than a write.
+    CREDIT_NS = 2000000          # Maximum oversleep credited against later delays. Event loops oversleep by about 1 ms.
 
 cdef int again = errno.EAGAIN
 cdef int timed_out = errno.ETIMEDOUT
 
-# How many forks lie between this process and the one that loaded the module.
+# Fork generation: the number of forks between the process that loaded this module and the current one.
 cdef uint32_t generation = 0
 
 
@@ -54,27 +55,27 @@ cdef uint64_t read_clock(void *ctx) noexcept nogil:
     return word_load(<const uint64_t *>ctx)
 
 
-# no_gc_clear, here and below: what the collector finds in a circle still needs its store when it goes.
+# These classes use no_gc_clear because __dealloc__ needs the store even when a reference cycle is collected.
 
 @cython.final
 @cython.no_gc_clear
 cdef class Core:
-    """Freed when the store, its keyspaces, snapshots and iterators, and everybody who waits have let go of it."""
+    """Owns the C store, which is freed once no Store, keyspace, snapshot, iterator or waiter references it."""
 
     cdef inline fc_store *use(self) except NULL:
         if self.s != NULL and not self.closed and self.generation == generation and self.clock is None:
             return self.s
-        return self.use_slowly()
+        return self.use_slow_path()
 
-    cdef fc_store *use_slowly(self) except NULL:
+    cdef fc_store *use_slow_path(self) except NULL:
         if self.s == NULL:
             raise ValueError("the store has not been opened")
         if self.generation != generation:
             raise ForkedError(errno.EPERM, "the store was opened before this process was forked; close it in the parent "
-                              "process and then open it again", self.place)
+                              "process and then open it again", self.display_path)
         if self.closed:
-            raise ClosedError(errno.EBADF, "the store is closed; open it again", self.place)
-        # The C threads read the time as well, and may hold what this thread will wait for: they never call Python.
+            raise ClosedError(errno.EBADF, "the store is closed; open it again", self.display_path)
+        # Cache the time for the C threads. Calling Python from them could deadlock on a lock that this thread needs.
         if self.clock is not None:
             word_store(&self.clock_ms, <uint64_t>(self.clock() * 1000))
         return self.s
@@ -82,16 +83,16 @@ cdef class Core:
     cdef object exception(self, int error):
         cdef fc_damage damage
         if self.closed and error == -errno.EBADF:  # Another thread closed the store during a read.
-            return ClosedError(errno.EBADF, "the store is closed; open it again", self.place)
-        if error == FC_TABLE_ECORRUPT:   # as iterators answer it
+            return ClosedError(errno.EBADF, "the store is closed; open it again", self.display_path)
+        if error == FC_TABLE_ECORRUPT:   # Iterators report corruption with the table-level code.
             error = FC_STORE_ECORRUPT
         if error == FC_STORE_ECORRUPT and self.s != NULL and fc_store_damage(self.s, &damage):
-            return damage_error(&damage, self.place)
-        made = error_of(error, self.place)
+            return damage_error(&damage, self.display_path)
+        exc = error_of(error, self.display_path)
         if self.s != NULL and error == fc_store_error(self.s):
-            made = ReadOnlyError(made.errno or errno.EIO, f"the store is read-only because a write failed ({made.strerror}); "
-                                 "close it, fix the disk and reopen it. No durable write is lost", self.place)
-        return made
+            exc = ReadOnlyError(exc.errno or errno.EIO, f"the store is read-only because a write failed ({exc.strerror}); "
+                                 "close it, fix the disk and reopen it. No durable write is lost", self.display_path)
+        return exc
 
     cdef int fail(self, int error) except? -1:
         raise self.exception(error)
@@ -109,17 +110,17 @@ cdef class Core:
         return error
 
     cdef uint64_t expiry(self, object ttl) except? 0:
-        """When something that lives so many seconds ends."""
+        """Convert a TTL in seconds to an expiry time in Unix milliseconds."""
         cdef double seconds = ttl
         if not 0 < seconds < 1e12:
-            raise ValueError(f"ttl is {ttl}; it is more than 0 seconds, or None")
-        self.use()   # asks the clock
+            raise ValueError(f"ttl must be None or a positive number of seconds below 1e12, not {ttl}")
+        self.use()   # Refreshes clock_ms.
         return (fc_wall_ns() // 1000000 if self.clock is None else self.clock_ms) + <uint64_t>ceil(seconds * 1000)
 
     def __dealloc__(self):
         fc_batch_free(&self.scratch)
         if self.s == NULL or self.generation != generation:
-            return   # a child has no threads to wait for, and perhaps a lock that is held for ever
+            return   # A forked child has no threads to join and may have inherited a held lock.
         with nogil:
             fc_pool_close(self.pool)
             fc_store_close(self.s)
@@ -127,7 +128,7 @@ cdef class Core:
             self.disk.unpin()
 
 
-cdef Core NOWHERE = Core.__new__(Core)
+cdef Core UNOPENED_CORE = Core.__new__(Core)
 
 
 cdef inline fc_slice slice_of(bytes data) noexcept:
@@ -136,22 +137,22 @@ cdef inline fc_slice slice_of(bytes data) noexcept:
 
 # --- work for the pool -----------------------------------------------------------------------------------------------
 
-cdef enum What:
+cdef enum WorkKind:
     LOOK_UP
     STEP
     WRITE
-    ROOM
+    WAIT_WRITABLE
 
 
 cdef void run_work(fc_pool_job *job) noexcept nogil:
     cdef Work *w = <Work *>job
     cdef fc_view *view
     cdef size_t i
-    if w.what == LOOK_UP:
+    if w.kind == LOOK_UP:
         for i in range(w.n):
-            if w.wanted[i].found == FC_EWOULDREAD:
-                w.wanted[i].found = fc_read_get(&w.read, w.wanted[i].key, False, &w.wanted[i].value)
-    elif w.what == STEP:
+            if w.lookups[i].found == FC_EWOULDREAD:
+                w.lookups[i].found = fc_read_get(&w.read, w.lookups[i].key, False, &w.lookups[i].value)
+    elif w.kind == STEP:
         view = fc_scan_view(w.scan)
         fc_scan_memory_only(w.scan, False)
         while True:
@@ -162,30 +163,30 @@ cdef void run_work(fc_pool_job *job) noexcept nogil:
             if view.error != FC_VIEW_ESKIPPED:
                 break
         fc_scan_memory_only(w.scan, True)
-    elif w.what == WRITE:
+    elif w.kind == WRITE:
         w.error = fc_store_write(w.store, w.batch, w.flags, &w.result)
     else:
-        w.error = fc_store_wait_writable(w.store, SIGNALS_EVERY_NS)
+        w.error = fc_store_wait_writable(w.store, SIGNAL_CHECK_NS)
 
 
-cdef class Single:
-    """One user at a time: other greenlets and threads are told so."""
+cdef class Exclusive:
+    """Base class for objects that raise ValueError on concurrent use by several threads or greenlets."""
 
-    cdef int take(self) except -1:
+    cdef int acquire(self) except -1:
         if self.busy:
             raise ValueError(f"the {type(self).__name__} is being used by another thread or greenlet")
         self.busy = True
         return 0
 
-    cdef void give(self) noexcept:
-        if not self.left_behind:
+    cdef void release_if_idle(self) noexcept:
+        if not self.held_by_job:
             self.busy = False
 
 
 @cython.final
 @cython.no_gc_clear
 cdef class Job:
-    """Work, and all it points to: a greenlet that is killed meanwhile does not take that away."""
+    """A thread pool job. It keeps its buffers alive even if the waiting greenlet is killed."""
 
     def __cinit__(self):
         self.work.job.run = run_work
@@ -195,31 +196,31 @@ cdef class Job:
     def __dealloc__(self):
         cdef size_t i
         if self.generation != generation:
-            return   # a thread of the parent was at it when this process was forked
-        if self.work.wanted != NULL:
+            return   # A thread of the parent process was running the job at the time of the fork.
+        if self.work.lookups != NULL:
             for i in range(self.work.n):
-                if self.work.wanted[i].found == FC_FOUND:
-                    fc_value_release(&self.work.wanted[i].value)
-            free(self.work.wanted)
+                if self.work.lookups[i].found == FC_FOUND:
+                    fc_value_release(&self.work.lookups[i].value)
+            free(self.work.lookups)
         if self.work.reading:
             fc_read_end(&self.work.read)
 
     cdef void finish(self) noexcept:
         self.done = True
-        if self.subject is not None:
-            self.subject.left_behind = self.subject.busy = False
+        if self.resource is not None:
+            self.resource.held_by_job = self.resource.busy = False
 
 
 @cython.final
 @cython.no_gc_clear
-cdef class Station:
-    """Where the pool gives a hub's jobs back. The hub watches the descriptor only while there are some."""
+cdef class HubNotifier:
+    """Delivers completed pool jobs to one gevent hub, which watches the eventfd only while jobs are pending."""
 
     def __cinit__(self, Core core not None, object hub):
         self.c.event_fd = -1
         cdef int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC)
         if fd < 0:
-            raise OSError(errno.EMFILE, "no descriptor for waiting")
+            raise OSError(errno.EMFILE, "cannot create an eventfd to wait for the store")
         self.core = core
         self.c.event_fd = fd
         self.hub = weakref.ref(hub)
@@ -234,7 +235,7 @@ cdef class Station:
         close_fd(self.c.event_fd)
 
     def ready(self):
-        """Jobs are done: called by the hub."""
+        """Wake the greenlets whose jobs have completed. The hub calls this when the eventfd is readable."""
         cdef uint64_t count
         cdef fc_pool_job *c
         cdef Job job
@@ -247,12 +248,12 @@ cdef class Station:
                 job = <Job>(<Work *>c).object
                 c = c.next
                 job.finish()
-                job.station = None
+                job.notifier = None
                 done.append(job)
-                if job is self.room:
-                    self.room = None
+                if job is self.stall_job:
+                    self.stall_job = None
             self.jobs.difference_update(done)
-        else:   # in a forked child nothing comes back any more: all are woken, to be told so
+        else:   # Jobs never complete in a forked child, so wake all waiters to raise ForkedError.
             done.extend(self.jobs)
             self.jobs.clear()
         if not self.jobs:
@@ -266,11 +267,11 @@ cdef class Station:
             self.core.pool = fc_pool_new(READ_THREADS)
             if self.core.pool == NULL:
                 raise MemoryError
-        job.station = self
+        job.notifier = self
         job.waiters = []
         job.work.job.completions = &self.c
         if fc_pool_submit(self.core.pool, &job.work.job) < 0:
-            raise OSError(errno.EAGAIN, "no thread could be started")
+            raise OSError(errno.EAGAIN, "cannot start an I/O thread for the store")
         if not self.jobs:
             self.io.start(self.ready)
         self.jobs.add(job)
@@ -287,43 +288,43 @@ cdef class Station:
 
 @cython.final
 @cython.no_gc_clear
-cdef class Waits:
+cdef class Scheduler:
 
-    cdef Station station_of(self, object hub):
-        cdef Station station = self.station
-        if station is None or station.hub() is not hub:
-            if self.stations is None:
-                self.stations = weakref.WeakKeyDictionary()
-            station = self.stations.get(hub)
-            if station is None:
-                station = self.stations[hub] = Station(self.core, hub)
-            self.station = station
-        return station
+    cdef HubNotifier notifier_for(self, object hub):
+        cdef HubNotifier notifier = self.notifier
+        if notifier is None or notifier.hub() is not hub:
+            if self.notifiers is None:
+                self.notifiers = weakref.WeakKeyDictionary()
+            notifier = self.notifiers.get(hub)
+            if notifier is None:
+                notifier = self.notifiers[hub] = HubNotifier(self.core, hub)
+            self.notifier = notifier
+        return notifier
 
     cdef int run(self, Job job) except -1:
-        """Until the job is done: in the pool if this is a greenlet, here if not."""
+        """Run the job to completion, in the thread pool under gevent and otherwise in the calling thread."""
         hub = current_hub() if self.core.threaded else None
         if hub is not None and getcurrent() is not hub:
-            station = self.station_of(hub)
-            station.submit(job)
-            station.wait(hub, job)
+            notifier = self.notifier_for(hub)
+            notifier.submit(job)
+            notifier.wait(hub, job)
             return 0
         with nogil:
             run_work(&job.work.job)
         job.finish()
         return 0
 
-    cdef int run_for(self, Job job, Single subject) except -1:
-        """The same with what the caller has taken: if he is killed meanwhile, it stays taken until the job is done."""
+    cdef int run_for(self, Job job, Exclusive resource) except -1:
+        """Run a job that uses `resource`. If the caller is killed, `resource` stays busy until the job completes."""
         try:
             return self.run(job)
         except BaseException:
             if not job.done:
-                subject.left_behind = True
-                job.subject = subject
+                resource.held_by_job = True
+                job.resource = resource
             raise
 
-    cdef int written(self, fc_wal_pos pos) except -1:
+    cdef int wait_written(self, fc_wal_pos pos) except -1:
         """Hand the log up to `pos` to the operating system."""
         cdef fc_wal *log = fc_store_log(self.core.s)
         cdef int error
@@ -336,7 +337,7 @@ cdef class Waits:
             self.core.fail(error)
         return 0
 
-    cdef int durable(self, fc_wal_pos pos, object timeout) except -1:
+    cdef int wait_durable(self, fc_wal_pos pos, object timeout) except -1:
         try:
             self.log.wait_for(pos, timeout)
         except LogError as error:
@@ -344,54 +345,54 @@ cdef class Waits:
             sticky = fc_store_error(self.core.s)
             if sticky != 0:
                 raise self.core.exception(sticky) from None
-            raise StoreError(error.errno, error.strerror, self.core.place) from None
+            raise StoreError(error.errno, error.strerror, self.core.display_path) from None
         return 0
 
-    cdef int room(self) except -1:
-        """Until a write may go on, or for a while."""
+    cdef int wait_writable(self) except -1:
+        """Wait until a write stall ends or a short timeout expires. The caller must then retry the write."""
         cdef fc_store *s = self.core.use()
-        cdef Station station
+        cdef HubNotifier notifier
         cdef Job job
         cdef int error
         hub = current_hub() if self.core.threaded else None
         if hub is not None:
             if getcurrent() is hub:
-                raise RuntimeError("a callback of the hub cannot wait for room: spawn a greenlet")
-            station = self.station_of(hub)
-            job = station.room
+                raise RuntimeError("a gevent hub callback cannot wait for a write stall to end; spawn a greenlet")
+            notifier = self.notifier_for(hub)
+            job = notifier.stall_job
             if job is None:
                 job = Job.__new__(Job)
-                job.work.what = ROOM
+                job.work.kind = WAIT_WRITABLE
                 job.work.store = s
-                station.submit(job)
-                station.room = job
-            station.wait(hub, job)
+                notifier.submit(job)
+                notifier.stall_job = job
+            notifier.wait(hub, job)
             error = job.work.error
         else:
             with nogil:
-                error = fc_store_wait_writable(s, SIGNALS_EVERY_NS)
+                error = fc_store_wait_writable(s, SIGNAL_CHECK_NS)
             PyErr_CheckSignals()
         if error < 0 and error != -timed_out:
             self.core.fail(error)
         return 0
 
-    cdef int pay(self) except -1:
-        """Spends the delays that writes were given. All writers together keep to them: each waits behind those before it."""
+    cdef int throttle(self) except -1:
+        """Sleep for the accumulated write delay. Delays add up across writers, which limits their combined rate."""
         cdef Core core = self.core
-        cdef uint64_t now = fc_monotonic_ns(), rest
+        cdef uint64_t now = fc_monotonic_ns(), delay_ns
         if core.resume_ns + CREDIT_NS < now:
             core.resume_ns = now - CREDIT_NS
-        core.resume_ns += core.owed_ns
-        core.owed_ns = 0
-        if core.resume_ns < now + PAY_FROM_NS or not core.threaded:
+        core.resume_ns += core.pending_delay_ns
+        core.pending_delay_ns = 0
+        if core.resume_ns < now + MIN_SLEEP_NS or not core.threaded:
             return 0
-        rest = core.resume_ns - now
+        delay_ns = core.resume_ns - now
         hub = current_hub()
         if hub is None:
             with nogil:
-                rest_ns(rest)
+                sleep_ns(delay_ns)
         elif getcurrent() is not hub:
-            hub_sleep(rest / 1e9)
+            hub_sleep(delay_ns / 1e9)
         return 0
 
 
@@ -403,7 +404,7 @@ cdef int await_written(Core core, fc_wal_pos pos) except? -1:
             error = fc_wal_write(fc_store_log(core.s), pos, True)
         return error
 
-    return off_the_hub(core.threaded, wait)
+    return run_blocking(core.threaded, wait)
 
 
 cdef object hub_sleep(double seconds):

@@ -1,10 +1,10 @@
-# Writing: what keyspaces and the store have in common.
+# The write methods shared by Store and Keyspace.
 
 cdef enum:
-    COPIED_AT_ONCE = 8192     # bytes that are written without releasing the GIL: it costs more than to copy them
+    GIL_COPY_MAX = 8192     # Writes up to this size keep the GIL, because releasing it costs more than the copy.
 
 
-cdef tuple LEVEL_NAMES = ("memory", "written", "flushed")   # By Durability.
+cdef tuple LEVEL_NAMES = ("memory", "written", "flushed")   # Indexed by Durability.
 
 
 cdef Durability level_of(object durability, bint sync) except? MEMORY:
@@ -25,29 +25,31 @@ cdef inline unsigned int flags_of(Durability level, bint urgent) noexcept:
 cdef class Writer(Reader):
     """The write methods that Store and Keyspace share.
 
-    Each takes `durability`, which says what the write survives once the method has returned:
+    Each takes `durability`, which sets what the write survives once the method has returned:
 
-    "written" (the default): the death of the process, including kill -9 and an exit without close(). The operating system has
-        the write, as after an unsynced LevelDB write. A background thread syncs it within about a second.
-    "flushed": also a power loss or a kernel crash. The write-ahead log is synced first. sync=True is the same, as in plyvel.
-    "memory": nothing. Readers see the write, and a background thread writes and syncs it soon. This is the fastest level; call
-        Store.sync() before you rely on the writes.
+    - "written" (default): a process crash, including kill -9 and an exit without close(). The write has reached the
+      operating system, like an unsynced LevelDB write. A background thread syncs it within about a second.
+    - "flushed": also a power loss or kernel crash, because the write-ahead log is synced first. `sync=True` is
+      equivalent, as in plyvel.
+    - "memory": no crash. Readers see the write, and a background thread writes and syncs it soon. This is the fastest
+      level; call `Store.sync()` before relying on the writes.
 
-    A crash loses only the most recent writes, never an earlier one while keeping a later one. A write is not undone if its
-    greenlet is killed while it waits."""
+    A crash loses only the most recent writes, never an earlier one while keeping a later one. A write is not undone if
+    its greenlet is killed while it waits.
+    """
 
-    cdef int after(self, fc_write_result *result, Durability level) except -1:
+    cdef int finish_write(self, fc_write_result *result, Durability level) except -1:
         cdef Core core = self.core
         if level == WRITTEN:
-            self.waits.written(result.pos)
-        core.owed_ns += result.delay_ns
-        if core.owed_ns >= PAY_FROM_NS:
-            self.waits.pay()
+            self.scheduler.wait_written(result.pos)
+        core.pending_delay_ns += result.delay_ns
+        if core.pending_delay_ns >= MIN_SLEEP_NS:
+            self.scheduler.throttle()
         if level == FLUSHED:
-            self.waits.durable(result.pos, None)
+            self.scheduler.wait_durable(result.pos, None)
         return 0
 
-    cdef int single(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, Durability level) except -1:
+    cdef int write_one(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, Durability level) except -1:
         cdef unsigned int flags = flags_of(level, type != FC_KEY_VALUE)
         cdef Core core = self.core
         cdef fc_batch *b = &core.scratch
@@ -55,7 +57,7 @@ cdef class Writer(Reader):
         cdef fc_store *s
         cdef WriteBatch large
         cdef int error
-        if PyBytes_GET_SIZE(key) + PyBytes_GET_SIZE(value) > COPIED_AT_ONCE:
+        if PyBytes_GET_SIZE(key) + PyBytes_GET_SIZE(value) > GIL_COPY_MAX:
             large = new_batch(self, True, MEMORY)
             b = &large.c
         while True:
@@ -75,45 +77,45 @@ cdef class Writer(Reader):
                 break
             if error != FC_STORE_EBUSY:
                 core.fail(error)
-            self.waits.room()
-        return self.after(&result, level)
+            self.scheduler.wait_writable()
+        return self.finish_write(&result, level)
 
     cdef int commit(self, WriteBatch batch, unsigned int flags, fc_write_result *result) except? -1:
-        """What fc_store_write answers; the batch is taken meanwhile."""
+        """Write the batch, retrying on stalls, and return fc_store_write's result. The batch is busy meanwhile."""
         cdef fc_store *s = self.core.use()
         cdef fc_batch *b = &batch.c
         cdef Job job
         cdef int error
-        batch.take()
+        batch.acquire()
         try:
             while True:
-                if b.expectations == 0 and b.data_bytes <= COPIED_AT_ONCE:
+                if b.expectations == 0 and b.data_bytes <= GIL_COPY_MAX:
                     error = fc_store_write(s, b, flags, result)
                 else:
                     with nogil:
                         error = fc_store_write(s, b, flags | FC_WRITE_MEMORY_ONLY, result)
-                if error == FC_EWOULDREAD:   # an expectation of a key that is not in memory
+                if error == FC_EWOULDREAD:   # Checking one of the batch's conditions requires a disk read.
                     job = Job.__new__(Job)
-                    job.keep = batch
-                    job.work.what = WRITE
+                    job.keepalive = batch
+                    job.work.kind = WRITE
                     job.work.store = s
                     job.work.batch = b
                     job.work.flags = flags
-                    self.waits.run_for(job, batch)
+                    self.scheduler.run_for(job, batch)
                     result[0] = job.work.result
                     error = job.work.error
                 if error != FC_STORE_EBUSY:
                     return error
-                self.waits.room()
+                self.scheduler.wait_writable()
         finally:
-            batch.give()
+            batch.release_if_idle()
 
     def put(self, key, value, *, ttl=None, durability="written", bint sync=False):
         """Set `key` to `value`, replacing any existing value.
 
         Args:
             ttl: Seconds until the key expires. None means never.
-            durability: "written" survives the death of the process. "flushed" also survives a power loss. "memory" is the
+            durability: "written" survives a process crash. "flushed" also survives a power loss. "memory" is the
                 fastest, and any crash may lose it.
             sync: True is the same as durability="flushed" (plyvel compatibility).
 
@@ -124,54 +126,70 @@ cdef class Writer(Reader):
         """
         cdef Durability level = level_of(durability, sync)
         if type(key) is not bytes or self.prefix is not None:
-            key = self.full(key)
+            key = self.full_key(key)
         if type(value) is not bytes:
             value = bytes_of(value, "value")
-        self.single(FC_KEY_VALUE, <bytes>key, <bytes>value, 0 if ttl is None else self.core.expiry(ttl), level)
+        self.write_one(FC_KEY_VALUE, <bytes>key, <bytes>value, 0 if ttl is None else self.core.expiry(ttl), level)
 
     def delete(self, key, *, durability="written", bint sync=False):
-        """Delete `key` if it exists. By default the deletion survives the death of the process; see Writer."""
-        self.single(FC_KEY_DELETE, self.full(key), b"", 0, level_of(durability, sync))
+        """Delete `key` if it exists. See `put` for `durability` and `sync`."""
+        self.write_one(FC_KEY_DELETE, self.full_key(key), b"", 0, level_of(durability, sync))
 
     def delete_range(self, begin=None, end=None, *, durability="written", bint sync=False):
-        """All keys from begin to before end are gone, however many, at once. None: from the first, to the last."""
+        """Atomically delete all keys in [begin, end). None means unbounded. See `put` for `durability` and `sync`."""
         cdef Durability level = level_of(durability, sync)
         cdef bytes lower, upper
         lower, upper = self.full_bounds(begin, end, None, True, False)
         self.core.use()
         if not is_empty(lower, upper):
-            self.single(FC_KEY_RANGE_DELETE, lower or b"", upper or b"", 0, level)
+            self.write_one(FC_KEY_RANGE_DELETE, lower or b"", upper or b"", 0, level)
 
     def write_batch(self, *, bint transaction=True, durability="written", bint sync=False):
-        """A WriteBatch. As a context manager it is written at the end of the block; when the block raises it is discarded,
-        unless transaction is False."""
+        """Return an empty WriteBatch. Used as a context manager, it is written when the block ends.
+
+        Args:
+            transaction: Discard the batch if the block raises. If False, it is written anyway.
+            durability, sync: See `put`.
+        """
         self.core.use()
         return new_batch(self, transaction, level_of(durability, sync))
 
     def write(self, WriteBatch batch not None, *, durability="written", bint sync=False, bint urgent=False):
-        """All of the batch at once. ConflictError, and nothing is written, if one of its expectations does not hold.
-        urgent: on a full disk it may use the room that is kept for deletions, for it leads to some."""
+        """Apply all operations in `batch` atomically.
+
+        Args:
+            durability, sync: See `put`.
+            urgent: On a full disk, allow use of the space reserved for deletions. Intended for writes that free space.
+
+        Raises:
+            ConflictError: A condition added with `WriteBatch.expect` failed. Nothing was written.
+        """
         cdef Durability level = level_of(durability, sync)
         cdef fc_write_result result
         cdef int error
         if batch.writer.core is not self.core:
-            raise ValueError("the batch is another store's")
+            raise ValueError("the batch belongs to another store")
         batch.use()
         batch.check()
         if batch.c.operations == 0 and batch.c.expectations == 0:
             return
         error = self.commit(batch, flags_of(level, urgent), &result)
         if error == FC_STORE_ECONFLICT:
-            made = self.core.exception(error)
-            made.key = batch.expected[result.conflict]
-            raise made
+            exc = self.core.exception(error)
+            exc.key = batch.expected[result.conflict]
+            raise exc
         if error < 0:
             self.core.fail(error)
-        self.after(&result, level)
+        self.finish_write(&result, level)
 
     def compare_and_set(self, key, version, value, *, ttl=None, durability="written", bint sync=False):
-        """key has this value from now on, if its version is the given one (get_entry), or None or 0 and it is not there. value
-        None: it is deleted. False, and nothing changes, if another has been faster."""
+        """Atomically set `key` to `value` if its current version is `version`, and return whether it was.
+
+        Args:
+            version: A version from `get_entry`, or 0 or None to require that the key does not exist.
+            value: The new value, or None to delete the key.
+            ttl, durability, sync: See `put`.
+        """
         cdef Durability level = level_of(durability, sync)
         cdef WriteBatch batch = new_batch(self, True, MEMORY)
         cdef fc_write_result result
@@ -186,57 +204,59 @@ cdef class Writer(Reader):
             return False
         if error < 0:
             self.core.fail(error)
-        self.after(&result, level)
+        self.finish_write(&result, level)
         return True
 
     def snapshot(self):
-        """A Snapshot: everything as it is now, for as long as it is open."""
+        """Return a read-only Snapshot of the current state. Close it so that old versions can be reclaimed."""
         cdef fc_store *s = self.core.use()
-        cdef Snapshot made = Snapshot.__new__(Snapshot)
-        cdef Held held = Held.__new__(Held)
-        held.core = self.core
-        held.p = fc_store_snapshot(s)
-        if held.p == NULL:
+        cdef Snapshot snapshot = Snapshot.__new__(Snapshot)
+        cdef SnapshotHandle snapshot_handle = SnapshotHandle.__new__(SnapshotHandle)
+        snapshot_handle.core = self.core
+        snapshot_handle.p = fc_store_snapshot(s)
+        if snapshot_handle.p == NULL:
             raise MemoryError
-        self.copy_to(made)
-        made.held = held
-        return made
+        self.copy_to(snapshot)
+        snapshot.snapshot_handle = snapshot_handle
+        return snapshot
 
     def prefixed(self, prefix):
-        """The same, of keys that begin with this: they are given and taken without it."""
-        cdef Keyspace made = Keyspace.__new__(Keyspace)
+        """Return a view of the keys that start with `prefix`. The view accepts and returns keys without the prefix."""
+        cdef Keyspace view = Keyspace.__new__(Keyspace)
         self.core.use()
-        self.copy_to(made)
-        made.prefix = self.full(prefix)
-        return made
+        self.copy_to(view)
+        view.prefix = self.full_key(prefix)
+        return view
 
     def flush(self):
-        """Everything written so far is in tables, which are on the disk, when this returns."""
-        cdef int error = self.upkeep(True, b"", b"")
+        """Flush this keyspace's memtables to table files, and block until they are on disk."""
+        cdef int error = self.run_maintenance(True, b"", b"")
         if error < 0:
             self.core.fail(error)
 
     def compact_range(self, start=None, stop=None):
-        """Merge all tables with keys from start to before stop into the last level: what is deleted or expired is given back,
-        and reading there is fastest. Takes as long as it takes to write them."""
+        """Compact all tables that overlap [start, stop) into the last level, and block until done.
+
+        This reclaims the space of deleted and expired keys and speeds up reads in the range. None means unbounded.
+        """
         cdef bytes lower, upper
         cdef int error
         lower, upper = self.full_bounds(start, stop, None, True, False)
         if is_empty(lower, upper):
             return
-        error = self.upkeep(False, lower or b"", upper or b"")
+        error = self.run_maintenance(False, lower or b"", upper or b"")
         if error < 0:
             self.core.fail(error)
 
     def compact(self):
-        """The same for all keys."""
+        """Compact this keyspace's entire key range. Equivalent to `compact_range()` without bounds."""
         self.compact_range()
 
-    cdef int upkeep(self, bint flush, bytes lower, bytes upper) except? -1:
+    cdef int run_maintenance(self, bint flush, bytes lower, bytes upper) except? -1:
         cdef Core core = self.core
         cdef uint32_t id = self.id
         core.use()
-        return off_the_hub(core.threaded, lambda: maintain(core, id, flush, lower, upper))
+        return run_blocking(core.threaded, lambda: maintain(core, id, flush, lower, upper))
 
 
 cdef int maintain(Core core, uint32_t id, bint flush, bytes lower, bytes upper):
@@ -248,22 +268,22 @@ cdef int maintain(Core core, uint32_t id, bint flush, bytes lower, bytes upper):
 
 
 cdef WriteBatch new_batch(Writer writer, bint transaction, Durability level):
-    cdef WriteBatch made = WriteBatch.__new__(WriteBatch)
-    made.writer = writer
-    made.transaction = transaction
-    made.level = level
-    made.expected = []
-    return made
+    cdef WriteBatch batch = WriteBatch.__new__(WriteBatch)
+    batch.writer = writer
+    batch.transaction = transaction
+    batch.level = level
+    batch.expected = []
+    return batch
 
 
 @cython.final
 @cython.no_gc_clear
 cdef class Keyspace(Writer):
-    """Keys of their own, with options of their own; made by Store.keyspace(), and by prefixed()."""
+    """A separate namespace of keys within a store, returned by `Store.keyspace()` and `prefixed()`."""
 
     def __init__(self, *args, **kwargs):
-        raise TypeError("keyspaces are made by Store.keyspace()")
+        raise TypeError("Keyspace cannot be instantiated directly; use Store.keyspace()")
 
     def stats(self):
-        """KeyspaceStats."""
+        """Return a KeyspaceStats with level sizes, memtable usage and compaction counters."""
         return keyspace_stats(self.core, self.id)

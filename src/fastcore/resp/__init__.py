@@ -1,8 +1,7 @@
-"""The Redis serialization protocol, versions 2 and 3, for clients and servers, without sockets.
+"""Sans-I/O parsers and encoders for the Redis serialization protocol (RESP2 and RESP3).
 
-Clients: `Reader` (a drop-in for hiredis.Reader) and `pack`, `pack_many`. Servers: `RequestReader` and `encode`. The
-rules and their sources are those of cext/include/fc/proto/resp.h; `fastcore.resp.redis` plugs both client halves into
-redis-py.
+Clients use `Reader` (a drop-in replacement for hiredis.Reader), `pack` and `pack_many`. Servers use `RequestReader` and
+`encode`. `fastcore.resp.redis` integrates with redis-py. See cext/include/fc/proto/resp.h for the parsing rules.
 """
 
 from fastcore.resp._resp import (

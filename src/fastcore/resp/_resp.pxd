@@ -70,7 +70,7 @@ cdef extern from "fc/proto/resp.h" nogil:
     void fc_resp_free(fc_resp_parser *r)
     bint fc_resp_in_progress(const fc_resp_parser *r)
     fc_resp_status fc_resp_read(fc_resp_parser *r, const char *p, size_t n, size_t *used, fc_resp_token *tokens,
-                                size_t room, size_t *count)
+                                size_t capacity, size_t *count)
 
     ctypedef struct fc_resp_request_limits:
         uint32_t args_max
@@ -125,11 +125,11 @@ cdef extern from "fc/proto/resp.h" nogil:
     size_t fc_resp_format_integer(char *out, int64_t v)
 
 
-# Bytes received and not parsed yet: in memory of its own, or in a bytes object that was fed and is kept.
+# Unparsed input, stored either in an owned buffer or in a referenced bytes object that was passed to feed().
 cdef struct Input:
     char *own
-    size_t room
-    const char *data     # own, or the contents of held
+    size_t capacity
+    const char *data     # Points to `own` or to the contents of `held`.
     size_t pos
     size_t end
     PyObject *held
@@ -138,7 +138,7 @@ cdef struct Input:
 # An aggregate that is being read.
 cdef struct Frame:
     PyObject *container
-    PyObject *key        # of a map, waiting for its value
+    PyObject *key        # Map key whose value has not been parsed yet.
     uint8_t type
 
 
@@ -147,17 +147,17 @@ cdef class Reader:
     cdef Input input
     cdef Frame *frames
     cdef uint32_t depth
-    cdef uint32_t room
+    cdef uint32_t capacity
     cdef PyObject *result          # the complete reply
     cdef PyObject *blob            # a bytes object that is being filled
     cdef size_t blob_used
     cdef uint8_t blob_type
     cdef uint8_t codec
-    cdef bint decode               # for the reply in progress
+    cdef bint decode               # Whether to decode the current reply's strings.
     cdef bint busy
     cdef bint sets_to_lists
     cdef size_t maxbuf
-    cdef object error              # the first that came up in the reply in progress
+    cdef object error              # First exception raised while building the current reply.
     cdef object protocol_error
     cdef object reply_error
     cdef object not_enough
@@ -168,11 +168,11 @@ cdef class Reader:
 
     # Feed without a Python object: p[0..n) is copied.
     cdef int push(self, const char *p, size_t n) except -1
-    # What gets() returns.
+    # C-level equivalent of gets().
     cdef object reply(self, bint decode)
 
-    cdef int refuse(self) except -1
-    cdef int choose(self, encoding, errors) except -1
+    cdef int raise_protocol_error(self) except -1
+    cdef int set_codec(self, encoding, errors) except -1
     cdef int check_idle(self) except -1
 
 
@@ -180,9 +180,9 @@ cdef class RequestReader:
     cdef fc_resp_request request
     cdef Input input
 
-    # One look at p[0..n), which begins with the first byte of a request. Its length, and its arguments in self.request
-    # until the next look; 0: more is needed. Raises ProtocolError. For who keeps the bytes, instead of feed().
-    cdef int64_t look(self, const char *p, size_t n) except -1
+    # Parse one request at the start of p[0..n), for callers that manage their own buffer. Returns its length, or 0 if
+    # it is incomplete. The arguments remain in self.request until the next call. Raises ProtocolError.
+    cdef int64_t parse_one(self, const char *p, size_t n) except -1
 
     cdef Py_ssize_t split(self, const char *p, size_t n, list commands) except -1
     cdef object failure(self, list commands)

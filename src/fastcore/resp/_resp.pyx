@@ -34,17 +34,17 @@ cdef extern from *:
     """
     static inline PyObject *new_ref(PyObject *o) { Py_INCREF(o); return o; }
 
-    /* The list's own growth by hand: PyList_Append would count references up and down, and PyList_New(n) with
-       PyList_SET_ITEM would show a list with holes to whoever asks the collector for it. */
-    static inline PyObject *list_new(size_t room)
+    /* Create an empty, preallocated list. PyList_Append would add reference count updates, and PyList_New(n) with
+       PyList_SET_ITEM would expose NULL items through the gc module. */
+    static inline PyObject *list_new(size_t capacity)
     {
-        PyObject *list = PyList_New((Py_ssize_t)room);
+        PyObject *list = PyList_New((Py_ssize_t)capacity);
         if (list)
             Py_SET_SIZE((PyVarObject *)list, 0);
         return list;
     }
 
-    /* Takes the reference to item. */
+    /* Steals the reference to item. */
     static inline int list_append(PyObject *list, PyObject *item)
     {
         Py_ssize_t n = PyList_GET_SIZE(list);
@@ -58,7 +58,7 @@ cdef extern from *:
         return status;
     }
 
-    /* What list.__new__ does for a subclass: an empty list. Calling the class took a quarter of a push of three. */
+    /* Allocate an empty list subclass. Calling the class took a quarter of the time to parse a 3-element push. */
     static inline PyObject *push_new(PyObject *type) { return PyType_GenericAlloc((PyTypeObject *)type, 0); }
 
     static PyObject *take_exception(void)
@@ -74,7 +74,7 @@ cdef extern from *:
     }
     """
     PyObject *new_ref(PyObject *o)
-    PyObject *list_new(size_t room)
+    PyObject *list_new(size_t capacity)
     int list_append(PyObject *list, PyObject *item)
     PyObject *push_new(PyObject *type)
     object take_exception()
@@ -112,11 +112,11 @@ cdef extern from "Python.h":
 
 
 class RespError(Exception):
-    """Base of what this module raises for others' mistakes."""
+    """Base class of ProtocolError and ReplyError."""
 
 
 class ProtocolError(RespError):
-    """The peer broke the protocol. `commands`: from a RequestReader, those that were complete before."""
+    """The peer sent invalid RESP. For a RequestReader, `commands` holds the commands parsed before the error."""
 
     def __init__(self, *args):
         super().__init__(*args)
@@ -124,24 +124,24 @@ class ProtocolError(RespError):
 
 
 class ReplyError(RespError):
-    """An error reply: part of a reply, not raised. `encode` writes it as one."""
+    """An error reply from the server. `Reader.gets` returns it instead of raising it, and `encode` accepts it."""
 
 
 class PushNotification(list):
-    """What the server sent unasked (RESP3's push type)."""
+    """An out-of-band RESP3 push message, such as a pub/sub message or a key invalidation."""
 
 
 cdef size_t MAXBUF = 16384  # hiredis' REDIS_READER_MAX_BUF
 
 
-cdef object in_range(str name, value, least, most):
-    if not least <= value <= most:
-        raise ValueError(f"{name} must be from {least} to {most}, not {value!r}")
+cdef object in_range(str name, value, minimum, maximum):
+    if not minimum <= value <= maximum:
+        raise ValueError(f"{name} must be from {minimum} to {maximum}, not {value!r}")
     return value
 
 
 cdef int check_range(Py_ssize_t size, Py_ssize_t offset, Py_ssize_t *length) except -1:
-    """hiredis' rules for feed(data, offset, length)."""
+    """Validate the offset and length arguments of feed() as hiredis does."""
     if length[0] == -1:
         length[0] = size - offset
     if offset < 0 or length[0] < 0:

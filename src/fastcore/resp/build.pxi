@@ -1,8 +1,7 @@
-# From tokens to Python objects.
+# Builds Python objects from parser tokens.
 #
-# Values are raw pointers here, each a reference that its holder owns: a reply of a thousand strings makes a thousand
-# objects and touches no reference count besides. None of this raises: the first exception waits in reader.error until
-# the reply is complete, so that the stream stays in step.
+# Values are raw pointers to owned references, which avoids redundant reference counting. These functions never raise:
+# the first exception is stored in reader.error until the reply is complete, so that the parser stays in sync.
 
 
 cdef inline int take_token(Reader reader, fc_resp_token *t) noexcept:
@@ -42,14 +41,14 @@ cdef inline int take_token(Reader reader, fc_resp_token *t) noexcept:
     else:  # FC_RESP_END
         close_aggregates(reader, t.closes)
         return 0
-    put_value(reader, value if value != NULL else keep_error(reader))
+    put_value(reader, value if value != NULL else store_error(reader))
     if t.closes:
         close_aggregates(reader, t.closes)
     return 0
 
 
 cdef inline void put_value(Reader reader, PyObject *value) noexcept:
-    """Value, whose reference is given away, is the next element of what is open, or the reply."""
+    """Add `value` to the innermost open aggregate, or make it the reply. Steals the reference."""
     cdef Frame *frame
     cdef int status = 0
     if reader.depth == 0:
@@ -70,12 +69,14 @@ cdef inline void put_value(Reader reader, PyObject *value) noexcept:
         Py_CLEAR(frame.key)
         Py_DECREF_raw(value)
     if status < 0:
-        Py_DECREF_raw(keep_error(reader))
+        Py_DECREF_raw(store_error(reader))
 
 
 cdef inline size_t take_strings(Reader reader, fc_resp_token *t, size_t n) noexcept:
-    """How many of the tokens, from the first, are strings that go into the list that is open; they are in it. Most of
-    what is read is such a run, and it needs to look for its list once."""
+    """Append the leading bulk string tokens to the open list and return their count.
+
+    This is a fast path for the most common reply shape, an array of strings.
+    """
     cdef PyObject *values
     cdef PyObject *value
     cdef size_t i = 0
@@ -86,8 +87,8 @@ cdef inline size_t take_strings(Reader reader, fc_resp_token *t, size_t n) noexc
         return 0
     while i < n and t[i].type == FC_RESP_BLOB and not t[i].streamed and t[i].closes == 0:
         value = make_text(reader, t[i].text.p, t[i].text.n)
-        if list_append(values, value if value != NULL else keep_error(reader)) < 0:
-            Py_DECREF_raw(keep_error(reader))
+        if list_append(values, value if value != NULL else store_error(reader)) < 0:
+            Py_DECREF_raw(store_error(reader))
         i += 1
     return i
 
@@ -96,7 +97,8 @@ cdef int open_aggregate(Reader reader, fc_resp_token *t) noexcept:
     cdef PyObject *container
     cdef Frame *frames
     cdef uint8_t type = t.type
-    cdef size_t here = (reader.input.end - reader.input.pos) // 3 + 1  # elements the bytes here can have at most
+    # Upper bound on the elements in the buffered input.
+    cdef size_t max_buffered = (reader.input.end - reader.input.pos) // 3 + 1
     if type == FC_RESP_MAP or type == FC_RESP_ATTRIBUTE:
         container = PyDict_New()
     elif type == FC_RESP_PUSH:
@@ -106,16 +108,16 @@ cdef int open_aggregate(Reader reader, fc_resp_token *t) noexcept:
         container = PySet_New(NULL)
     else:
         type = FC_RESP_ARRAY
-        container = list_new(min(t.count, here, <size_t>LIST_ROOM_MAX))
+        container = list_new(min(t.count, max_buffered, <size_t>LIST_PREALLOC_MAX))
     if container == NULL:
-        Py_DECREF_raw(keep_error(reader))
-    if reader.depth == reader.room:
-        frames = <Frame *>realloc(reader.frames, (reader.room * 2 or 8) * sizeof(Frame))
+        Py_DECREF_raw(store_error(reader))
+    if reader.depth == reader.capacity:
+        frames = <Frame *>realloc(reader.frames, (reader.capacity * 2 or 8) * sizeof(Frame))
         if frames == NULL:
             Py_CLEAR(container)
             return -1
         reader.frames = frames
-        reader.room = reader.room * 2 or 8
+        reader.capacity = reader.capacity * 2 or 8
     reader.frames[reader.depth] = Frame(container, NULL, type)
     reader.depth += 1
     return 0
@@ -152,14 +154,14 @@ cdef PyObject *make_error(Reader reader, const char *p, size_t n) noexcept:
     Py_DECREF_raw(message)
     return error
 
-# A string in parts is copied once, to where it stays: 500 MB in pieces of 64 KB cost 500 MB.
+# Each part of a large string is copied directly into the final bytes object, so every byte is copied only once.
 
 cdef int begin_blob(Reader reader, fc_resp_token *t) noexcept:
     reader.blob_type = t.type
     reader.blob_used = 0
     reader.blob = PyBytes_FromStringAndSize(NULL, t.count - t.text.n if t.count else 64)
     if reader.blob == NULL:
-        Py_DECREF_raw(keep_error(reader))
+        Py_DECREF_raw(store_error(reader))
     return 0
 
 
@@ -170,7 +172,7 @@ cdef void add_part(Reader reader, const char *p, size_t n) noexcept:
     size = PyBytes_GET_SIZE(<object>reader.blob)
     if size - reader.blob_used < n:
         if _PyBytes_Resize(&reader.blob, max(2 * size, reader.blob_used + n)) < 0:
-            Py_DECREF_raw(keep_error(reader))
+            Py_DECREF_raw(store_error(reader))
             return
     memcpy(PyBytes_AS_STRING(<object>reader.blob) + reader.blob_used, p, n)
     reader.blob_used += n
@@ -181,7 +183,7 @@ cdef PyObject *end_blob(Reader reader) noexcept:
     cdef PyObject *value
     reader.blob = NULL
     if blob == NULL:
-        return new_ref(Py_None)  # the exception is there already
+        return new_ref(Py_None)  # The exception is already stored in reader.error.
     if reader.blob_type == FC_RESP_BLOB_ERROR:
         value = make_error(reader, PyBytes_AS_STRING(<object>blob), reader.blob_used)
     elif reader.decode:
@@ -194,8 +196,8 @@ cdef PyObject *end_blob(Reader reader) noexcept:
     return value
 
 
-cdef PyObject *keep_error(Reader reader) noexcept:
-    """An exception is set: keep it if it is the first. None in place of the value."""
+cdef PyObject *store_error(Reader reader) noexcept:
+    """Clear the current exception, storing it if it is the reply's first. Returns None as a placeholder value."""
     cdef object error = take_exception()
     if reader.error is None:
         reader.error = error
@@ -203,7 +205,7 @@ cdef PyObject *keep_error(Reader reader) noexcept:
 
 
 cdef void drop_reply(Reader reader) noexcept:
-    """Forget the reply in progress."""
+    """Discard the partially built reply."""
     while reader.depth:
         reader.depth -= 1
         Py_CLEAR(reader.frames[reader.depth].key)

@@ -1,27 +1,30 @@
-# What a server answers.
+# Reply encoding, for servers.
 
 
 class SimpleString(bytes):
-    """Encoded as a simple string ("+OK"): no CR or LF inside (ValueError from `encode`)."""
+    """Bytes that `encode` writes as a RESP simple string, such as "+OK". They must not contain CR or LF."""
 
 
 class Verbatim(bytes):
-    """Encoded as a verbatim string, in protocol 2 as a string; `format` is three ASCII characters ("txt", "mkd")."""
+    """Bytes that `encode` writes as a RESP3 verbatim string, or as a bulk string in RESP2.
+
+    `format` must be three ASCII characters, such as "txt" or "mkd".
+    """
 
     def __new__(cls, data, format="txt"):
         self = super().__new__(cls, data)
         if len(format) != 3 or not format.isascii():
-            raise ValueError(f"a verbatim string's format is three ASCII characters, not {format!r}")
+            raise ValueError(f"format must be three ASCII characters, not {format!r}")
         self.format = format
         return self
 
 
 class BigNumber(int):
-    """Encoded as a big number, whatever its size. (An int beyond 64 bits is one anyway.) A string in protocol 2."""
+    """An int that `encode` writes as a RESP3 big number even if it fits in 64 bits, or as a bulk string in RESP2."""
 
 
 class WithAttributes:
-    """A value with a map of attributes in front (RESP3); in protocol 2 the value alone."""
+    """A value that `encode` precedes with a RESP3 attribute map. In RESP2, the attributes are omitted."""
 
     __slots__ = ("attributes", "value")
 
@@ -31,7 +34,7 @@ class WithAttributes:
 
 
 cdef class Encoding:
-    """One call of encode."""
+    """The output buffer and settings of one `encode` call."""
 
     cdef fc_resp_out out
     cdef int max_depth
@@ -70,7 +73,7 @@ cdef class Encoding:
     cdef int put_other(self, value, int depth) except -1:
         if isinstance(value, SimpleString):
             if b"\r" in value or b"\n" in value:
-                raise ValueError("a simple string has no line end inside")
+                raise ValueError("a simple string must not contain CR or LF")
             fc_resp_put_simple(&self.out, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
         elif isinstance(value, Verbatim):
             text = value.format.encode()
@@ -84,7 +87,7 @@ cdef class Encoding:
         elif isinstance(value, WithAttributes):
             if self.out.protocol >= 3:
                 self.put_pairs(FC_RESP_ATTRIBUTE, value.attributes, depth)
-            self.put(value.value, self.deeper(depth))
+            self.put(value.value, self.next_depth(depth))
         elif isinstance(value, (set, frozenset)):
             self.put_elements(FC_RESP_SET, value, depth)
         elif isinstance(value, (list, tuple)):
@@ -100,7 +103,7 @@ cdef class Encoding:
         elif isinstance(value, (bytes, bytearray, memoryview)):
             self.put(bytes(value), depth)
         else:
-            raise TypeError(f"RESP has no type for a {type(value).__name__}")
+            raise TypeError(f"cannot encode type {type(value).__name__} as RESP")
         return 0
 
     cdef int put_int(self, value) except -1:
@@ -123,51 +126,55 @@ cdef class Encoding:
             fc_resp_put_error(&self.out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
         return 0
 
-    cdef int deeper(self, int depth) except -1:
+    cdef int next_depth(self, int depth) except -1:
         if depth == self.max_depth:
             raise ValueError(f"a value is nested deeper than {self.max_depth}")
         return depth + 1
 
     cdef int put_elements(self, char kind, values, int depth) except -1:
         cdef Py_ssize_t n = len(values), written = 0
-        depth = self.deeper(depth)
+        depth = self.next_depth(depth)
         fc_resp_put_aggregate(&self.out, kind, n)
         for value in values:
             self.put(value, depth)
             written += 1
-        return self.same(n, written)
+        return self.check_count(n, written)
 
     cdef int put_pairs(self, char kind, values, int depth) except -1:
         cdef Py_ssize_t n = len(values), written = 0
-        depth = self.deeper(depth)
+        depth = self.next_depth(depth)
         fc_resp_put_aggregate(&self.out, kind, n)
         for key, value in values.items():
             self.put(key, depth)
             self.put(value, depth)
             written += 1
-        return self.same(n, written)
+        return self.check_count(n, written)
 
-    cdef int same(self, Py_ssize_t announced, Py_ssize_t written) except -1:
-        if announced != written:  # a list that grew, or a len() that lies: the stream would be out of step for good
+    cdef int check_count(self, Py_ssize_t announced, Py_ssize_t written) except -1:
+        if announced != written:  # A wrong element count would desynchronize the stream permanently.
             raise RuntimeError("an aggregate changed its size while it was encoded")
         return 0
 
 
 def encode(value, protocol=2, *, max_depth=128):
-    """A value as bytes of a reply, in protocol 2 or 3.
+    """Encode a Python value as a RESP reply and return the bytes.
 
-    None, bool, int, float, bytes-like and str (both strings), list and tuple (arrays), dict, set and frozenset have
-    types of their own; an exception becomes an error with its text ("ERR unknown command"), a PushNotification a push,
-    and `SimpleString`, `Verbatim`, `BigNumber` and `WithAttributes` say what Python cannot. Protocol 2 gets what Redis
-    sends there: maps, sets and pushes as flat arrays, doubles, big numbers and verbatim text as strings, booleans as 0
-    and 1.
+    None, bool, int, float, bytes-like objects, str, list, tuple, dict, set and frozenset map to the matching RESP
+    types. An exception becomes an error reply with its message. Use PushNotification, SimpleString, Verbatim, BigNumber
+    and WithAttributes for RESP types that have no Python equivalent.
 
-    Raises TypeError for another type; ValueError for another protocol and for nesting beyond max_depth (a list inside
-    itself).
+    Args:
+        protocol: 2 or 3. As in Redis, RESP2 encodes maps, sets and pushes as flat arrays; doubles, big numbers and
+            verbatim strings as bulk strings; and booleans as 0 or 1.
+        max_depth: Maximum nesting depth, from 1 to 1000.
+
+    Raises:
+        TypeError: The value contains an unsupported type.
+        ValueError: `protocol` is invalid, or the value is nested too deeply or is circular.
     """
     cdef Encoding encoding = Encoding.__new__(Encoding)
     if protocol != 2 and protocol != 3:
-        raise ValueError(f"the protocol is 2 or 3, not {protocol!r}")
+        raise ValueError(f"protocol must be 2 or 3, not {protocol!r}")
     encoding.out.protocol = protocol
     encoding.max_depth = in_range("max_depth", max_depth, 1, 1000)
     encoding.put(value, 0)

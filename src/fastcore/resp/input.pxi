@@ -1,12 +1,12 @@
-# Bytes received and not parsed yet (struct Input).
+# The buffer of received but unparsed bytes (struct Input).
 
-# From here on a bytes object is kept instead of copied: below it copying is cheaper than what keeping costs later.
+# A bytes object of at least this size is referenced instead of copied. Smaller ones are cheaper to copy.
 cdef size_t KEEP_MIN = 2048
-cdef size_t ROOM_MIN = 256
+cdef size_t MIN_CAPACITY = 256
 
 
-cdef void input_forget(Input *input) noexcept:
-    """Everything is parsed."""
+cdef void input_clear(Input *input) noexcept:
+    """Empty the buffer but keep its allocation."""
     Py_CLEAR(input.held)
     input.data = input.own
     input.pos = input.end = 0
@@ -17,30 +17,30 @@ cdef void input_free(Input *input) noexcept:
     free(input.own)
     input.own = NULL
     input.data = NULL
-    input.room = input.pos = input.end = 0
+    input.capacity = input.pos = input.end = 0
 
 
 cdef int input_append(Input *input, const char *p, size_t n, size_t spare) except -1:
-    """Copy p[0..n) behind what is there. Memory above `spare` is not kept once everything is parsed; 0: it is."""
-    cdef size_t live = input.end - input.pos, room
+    """Append p[0..n). An empty buffer larger than `spare` bytes is shrunk first, unless `spare` is 0."""
+    cdef size_t live = input.end - input.pos, capacity
     cdef char *fresh
     if live == 0:
-        input_forget(input)
-        if spare and input.room > spare and n <= spare:
+        input_clear(input)
+        if spare and input.capacity > spare and n <= spare:
             free(input.own)
             input.own = NULL
             input.data = NULL
-            input.room = 0
-    if input.held != NULL or input.room - input.end < n:
-        # What is left moves to the front when at least as much has been parsed (a byte moves for each that was parsed),
-        # else to where as much again fits (a byte moves for each that comes): linear either way.
-        if input.held == NULL and input.pos >= live and input.room - live >= n:
+            input.capacity = 0
+    if input.held != NULL or input.capacity - input.end < n:
+        # Compact in place only if at least as many bytes were parsed as remain. Otherwise reallocate with space for
+        # twice the remainder. Both cases keep the total copying cost linear.
+        if input.held == NULL and input.pos >= live and input.capacity - live >= n:
             memmove(input.own, input.own + input.pos, live)
         else:
-            room = max(input.room, ROOM_MIN)
-            while room < live + max(n, live):
-                room *= 2
-            fresh = <char *>malloc(room)
+            capacity = max(input.capacity, MIN_CAPACITY)
+            while capacity < live + max(n, live):
+                capacity *= 2
+            fresh = <char *>malloc(capacity)
             if fresh == NULL:
                 raise MemoryError
             if live:
@@ -48,7 +48,7 @@ cdef int input_append(Input *input, const char *p, size_t n, size_t spare) excep
             free(input.own)
             Py_CLEAR(input.held)
             input.own = fresh
-            input.room = room
+            input.capacity = capacity
         input.data = input.own
         input.pos = 0
         input.end = live

@@ -1,16 +1,16 @@
-# What a client sends.
+# Command serialization, for clients.
 
 cdef enum:
-    ARGS_INLINE = 16  # arguments whose descriptions fit the stack (40 bytes each)
+    ARGS_INLINE = 16  # Argument descriptors kept on the stack (40 bytes each).
 
 
-cdef object refused(value):
+cdef object invalid_type_error(value):
     return TypeError(
         f"Invalid input of type: '{type(value).__name__}'. Convert to a bytes, string, int or float first."
     )
 
 
-cdef int describe_number(fc_resp_arg *arg, value, list kept) except -1:
+cdef int describe_number(fc_resp_arg *arg, value, list keepalive) except -1:
     cdef int overflow = 0
     cdef long long number
     cdef char *text
@@ -26,17 +26,17 @@ cdef int describe_number(fc_resp_arg *arg, value, list kept) except -1:
             arg.n = fc_resp_format_integer(arg.digits, number)
             return 0
         digits = int.__repr__(value).encode()
-    kept.append(digits)
+    keepalive.append(digits)
     arg.p = PyBytes_AS_STRING(digits)
     arg.n = PyBytes_GET_SIZE(digits)
     return 0
 
 
-cdef int describe_buffer(fc_resp_arg *arg, value, list kept) except -1:
+cdef int describe_buffer(fc_resp_arg *arg, value, list keepalive) except -1:
     cdef Py_buffer view
     if isinstance(value, memoryview) and not value.c_contiguous:
         value = value.tobytes()
-        kept.append(value)
+        keepalive.append(value)
     PyObject_GetBuffer(value, &view, PyBUF_SIMPLE)
     arg.p = <const char *>view.buf
     arg.n = view.len
@@ -44,8 +44,8 @@ cdef int describe_buffer(fc_resp_arg *arg, value, list kept) except -1:
     return 0
 
 
-cdef int describe(fc_resp_arg *arg, value, list kept) except -1:
-    """Where the bytes of one argument are. Objects made for it go to kept."""
+cdef int describe(fc_resp_arg *arg, value, list keepalive) except -1:
+    """Point `arg` at the bytes of `value`. Temporary objects are appended to `keepalive`."""
     cdef Py_ssize_t n
     if PyBytes_Check(value):
         arg.p = PyBytes_AS_STRING(value)
@@ -54,21 +54,21 @@ cdef int describe(fc_resp_arg *arg, value, list kept) except -1:
         arg.p = PyUnicode_AsUTF8AndSize(value, &n)
         arg.n = n
     elif isinstance(value, bool):
-        raise refused(value)
+        raise invalid_type_error(value)
     elif PyLong_Check(value) or PyFloat_Check(value):
-        describe_number(arg, value, kept)
+        describe_number(arg, value, keepalive)
     elif isinstance(value, (bytearray, memoryview)):
-        describe_buffer(arg, value, kept)
+        describe_buffer(arg, value, keepalive)
     else:
-        raise refused(value)
+        raise invalid_type_error(value)
     return 0
 
 
 cdef bytes pack_args(tuple args):
-    cdef fc_resp_arg[ARGS_INLINE] few
-    cdef fc_resp_arg *described = few
+    cdef fc_resp_arg[ARGS_INLINE] stack_args
+    cdef fc_resp_arg *described = stack_args
     cdef Py_ssize_t n = len(args), i
-    cdef list kept = []
+    cdef list keepalive = []
     cdef bytes out
     if n > ARGS_INLINE:
         described = <fc_resp_arg *>PyMem_Malloc(n * sizeof(fc_resp_arg))
@@ -76,31 +76,30 @@ cdef bytes pack_args(tuple args):
             raise MemoryError
     try:
         for i in range(n):
-            describe(&described[i], args[i], kept)
+            describe(&described[i], args[i], keepalive)
         out = <bytes>new_bytes(NULL, fc_resp_command_size(described, n))
         fc_resp_command_write(PyBytes_AS_STRING(out), described, n)
     finally:
-        if described != few:
+        if described != stack_args:
             PyMem_Free(described)
     return out
 
 
 def pack(*args):
-    """One command as bytes: pack("SET", key, 1.5).
+    """Serialize one command to RESP bytes, for example `pack("SET", key, 1.5)`.
 
-    Arguments are bytes-like, str (UTF-8), int (bool excepted) or float (as repr). TypeError for anything else, with
-    redis-py's DataError text.
+    Arguments can be bytes-like, str (encoded as UTF-8), int or float. Other types, including bool, raise TypeError.
     """
     return pack_args(args)
 
 
 def pack_command(command, /):
-    """The same for a tuple or list of arguments, as hiredis.pack_command."""
+    """Serialize a command given as a tuple or list to RESP bytes, like `hiredis.pack_command`. See `pack`."""
     if not isinstance(command, (tuple, list)):
-        raise TypeError("a command is a tuple or list of str, int, float or bytes")
+        raise TypeError("command must be a tuple or list of str, int, float or bytes")
     return pack_args(tuple(command))
 
 
 def pack_many(commands, /):
-    """A pipeline: the commands of an iterable of tuples or lists, one behind the other, as bytes."""
+    """Serialize an iterable of commands, each a tuple or list, into one bytes object for pipelining."""
     return b"".join([pack_command(command) for command in commands])

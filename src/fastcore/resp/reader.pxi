@@ -1,8 +1,8 @@
-# What a client reads.
+# Reply parsing, for clients.
 
 cdef enum:
-    TOKENS = 64         # for each look of the parser: 3 KB on the stack
-    LIST_ROOM_MAX = 4096
+    TOKENS = 64         # Tokens per parser call (3 KB of stack).
+    LIST_PREALLOC_MAX = 4096
 
 cdef enum Codec:
     NONE = 0
@@ -11,18 +11,25 @@ cdef enum Codec:
 
 
 cdef class Reader:
-    """Parses replies of both versions of the protocol; a drop-in for hiredis.Reader.
+    """An incremental RESP2 and RESP3 reply parser, and a drop-in replacement for hiredis.Reader.
 
-    protocolError: called with a message, returns the exception `gets` raises when the peer breaks the protocol.
-    replyError: called with the text of an error reply, returns the object that stands for it in the reply.
-    encoding, errors: how strings become str (`errors` as for bytes.decode); without an encoding they stay bytes.
-    notEnoughData: what `gets` returns while no complete reply is there.
-    convertSetsToLists: sets as lists, like hiredis since 3.2. With False they are sets, and a set with an unhashable
-    element (a map, another set) raises TypeError.
+    Input that exceeds one of the `max_*` limits is a protocol error.
 
-    max_string, max_line (bytes), max_elements (of an aggregate, pairs of a map), max_depth: limits; beyond them the
-    peer breaks the protocol. TypeError if one of the callables is none, LookupError for an unknown encoding, ValueError
-    for a limit out of range.
+    Args:
+        protocolError: Called with a message to create the exception that `gets` raises for invalid input.
+        replyError: Called with the text of an error reply to create the object that represents it.
+        encoding, errors: Decode strings as `bytes.decode` does. Without an encoding, strings remain bytes.
+        notEnoughData: The value that `gets` returns when no complete reply is available.
+        convertSetsToLists: Return RESP3 sets as lists, like hiredis 3.2 and later. If False, return sets; an unhashable
+            element then raises TypeError.
+        max_string, max_line: Maximum length in bytes of a bulk string and of a line.
+        max_elements: Maximum number of elements in an aggregate, or of pairs in a map.
+        max_depth: Maximum nesting depth.
+
+    Raises:
+        TypeError: `protocolError` or `replyError` is not callable.
+        LookupError: The encoding is unknown.
+        ValueError: A limit is out of range.
     """
 
     def __cinit__(self):
@@ -47,21 +54,21 @@ cdef class Reader:
         self.check_idle()
         if not callable(protocolError) or not callable(replyError):
             raise TypeError("protocolError and replyError must be callable")
-        for name, value, least, most in (
+        for name, value, minimum, maximum in (
             ("max_string", max_string, 0, 2**62),
             ("max_line", max_line, 1, 2**31),
             ("max_elements", max_elements, 0, 2**60),
             ("max_depth", max_depth, 0, 2**20),
         ):
-            if not least <= value <= most:
-                raise ValueError(f"{name} must be from {least} to {most}, not {value!r}")
-        self.choose(encoding, errors)
+            if not minimum <= value <= maximum:
+                raise ValueError(f"{name} must be from {minimum} to {maximum}, not {value!r}")
+        self.set_codec(encoding, errors)
         limits.blob_max = max_string
         limits.line_max = max_line
         limits.elements_max = max_elements
         limits.depth_max = max_depth
         drop_reply(self)
-        input_forget(&self.input)
+        input_clear(&self.input)
         fc_resp_free(&self.parser)
         fc_resp_init(&self.parser, &limits)
         self.protocol_error = protocolError
@@ -77,14 +84,16 @@ cdef class Reader:
 
     cdef int check_idle(self) except -1:
         if self.busy:
-            raise RuntimeError("the reader is in use by the callable it called, or by another thread")
+            raise RuntimeError(
+                "the reader is in use; it must not be called from its own callbacks or from another thread"
+            )
         return 0
 
-    # --- in ---------------------------------------------------------------------------------------------------------
+    # --- input ------------------------------------------------------------------------------------------------------
     def feed(self, data, Py_ssize_t offset=0, Py_ssize_t length=-1, /):
-        """Add data[offset:offset + length] (bytes-like or str); up to the end without a length.
+        """Add `data[offset:offset + length]` (bytes-like or str) to the input buffer, by default up to its end.
 
-        After a protocol error nothing is taken any more. ValueError when that is not inside the data.
+        Input is ignored after a protocol error. Raises ValueError if the range lies outside `data`.
         """
         cdef Py_buffer view
         if PyBytes_CheckExact(data):
@@ -92,7 +101,7 @@ cdef class Reader:
             self.check_idle()
             if (<size_t>length >= KEEP_MIN and self.input.pos == self.input.end
                     and not self.parser.error):
-                input_forget(&self.input)
+                input_clear(&self.input)
                 Py_INCREF(data)
                 self.input.held = <PyObject *>data
                 self.input.data = PyBytes_AS_STRING(data)
@@ -120,13 +129,18 @@ cdef class Reader:
             input_append(&self.input, p, n, self.maxbuf)
         return 0
 
-    # --- out --------------------------------------------------------------------------------------------------------
+    # --- output -----------------------------------------------------------------------------------------------------
     def gets(self, bint should_decode=True, /):
-        """The next reply, or `notEnoughData`. With should_decode=False strings of this reply stay bytes.
+        """Return the next reply, or the `notEnoughData` value if it is incomplete.
 
-        Raises what protocolError made, again and again once the peer has broken the protocol. An exception of
-        replyError, of decoding, or a TypeError for an unhashable key of a map comes when the reply is complete, which
-        is then consumed: the next call gets the next reply.
+        An exception from `replyError`, from decoding or from an unhashable map key is raised once the reply is
+        complete. That reply is consumed, and the reader remains usable.
+
+        Args:
+            should_decode: If False, return this reply's strings as bytes even if an encoding is set.
+
+        Raises:
+            ProtocolError: The input is invalid; all later calls raise too. `protocolError` sets the exception type.
         """
         return self.reply(should_decode)
 
@@ -153,7 +167,7 @@ cdef class Reader:
                 i += take_strings(self, tokens + i, count - i)
             self.input.pos += used
         if self.input.pos == self.input.end:
-            input_forget(&self.input)
+            input_clear(&self.input)
         self.busy = False
         if status == FC_RESP_DONE:
             result = <object>self.result
@@ -163,11 +177,11 @@ cdef class Reader:
                 raise error
             return result
         if status == FC_RESP_FAILED:
-            self.refuse()
+            self.raise_protocol_error()
         return self.not_enough
 
-    cdef int refuse(self) except -1:
-        """Raise what the protocol error becomes, and forget everything."""
+    cdef int raise_protocol_error(self) except -1:
+        """Discard all buffered state and raise the exception for the parser's error."""
         drop_reply(self)
         input_free(&self.input)
         if self.parser.error == FC_RESP_NO_MEMORY:
@@ -176,16 +190,16 @@ cdef class Reader:
         raise self.protocol_error(f"Protocol error: {message} (byte {self.parser.error_at})")
 
     def has_data(self):
-        """Is there anything that gets() has not returned: bytes, or the beginning of a reply."""
+        """Return whether the reader holds unparsed bytes or a partially parsed reply."""
         return self.input.end > self.input.pos or fc_resp_in_progress(&self.parser)
 
     def len(self):
-        """Bytes that are not parsed yet."""
+        """Return the number of buffered bytes that have not been parsed."""
         return self.input.end - self.input.pos
 
     # --- settings ---------------------------------------------------------------------------------------------------
     def setmaxbuf(self, maxbuf, /):
-        """How many bytes of buffer to keep while it is empty; 0: all, None: the default of 16,384."""
+        """Set the maximum size in bytes that an empty buffer retains. 0 means unlimited, and None restores 16,384."""
         if maxbuf is None:
             maxbuf = MAXBUF
         if not 0 <= maxbuf < 2**63:
@@ -193,14 +207,15 @@ cdef class Reader:
         self.maxbuf = maxbuf
 
     def getmaxbuf(self):
+        """Return the maximum size in bytes that an empty buffer retains. 0 means unlimited."""
         return self.maxbuf
 
     def set_encoding(self, encoding=None, errors=None):
-        """As the arguments of the constructor, from the next string on."""
+        """Set the encoding and error handler for subsequent strings. With `encoding=None`, strings remain bytes."""
         self.check_idle()
-        self.choose(encoding, errors)
+        self.set_codec(encoding, errors)
 
-    cdef int choose(self, encoding, errors) except -1:
+    cdef int set_codec(self, encoding, errors) except -1:
         cdef str name
         if errors is not None:
             codecs.lookup_error(errors)

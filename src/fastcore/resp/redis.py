@@ -1,14 +1,13 @@
-"""Our reader and packer inside redis-py.
+"""Adapters that make redis-py use fastcore's reply parser and command packer.
 
     from fastcore.resp.redis import Connection
     pool = redis.ConnectionPool(connection_class=Connection, host=..., protocol=3)
 
-or with any connection class of redis-py, `parser_class=Parser, command_packer=Packer()`. Both protocols, pub/sub and
-client tracking included.
+With any other redis-py connection class, pass `parser_class=Parser, command_packer=Packer()`. RESP2, RESP3, pub/sub and
+client tracking are supported.
 
-redis-py asks in several places whether a parser is its hiredis parser (maintenance notifications, time-outs), so ours
-is a subclass of it: the socket is still read and pushes are still handled by redis-py's own code, and what is replaced
-is the parsing. hiredis itself need not be installed.
+Parser subclasses redis-py's hiredis parser, because redis-py checks for that type when handling maintenance
+notifications and timeouts. redis-py still reads the socket and handles pushes. hiredis need not be installed.
 """
 
 from typing import Any
@@ -23,7 +22,7 @@ __all__ = ["Connection", "Packer", "Parser"]
 
 
 class Parser(_HiredisParser):
-    """redis-py's parser with our Reader in it; for `parser_class`."""
+    """A redis-py `parser_class` backed by `fastcore.resp.Reader`."""
 
     def __init__(self, socket_read_size: int) -> None:
         self.socket_read_size = socket_read_size
@@ -38,7 +37,7 @@ class Parser(_HiredisParser):
         self._hiredis_PushNotificationType = PushNotification
 
     def on_connect(self, connection: Any, **kwargs: Any) -> None:
-        """Begin afresh for a connection that was just made."""
+        """Reset the parser for a newly established connection."""
         encoder = connection.encoder
         self._sock = connection._sock
         self._socket_timeout = connection.socket_timeout
@@ -52,10 +51,10 @@ class Parser(_HiredisParser):
 
 
 class Packer:
-    """For `command_packer`: commands to bytes, strings as UTF-8 (redis-py's default `encoding`)."""
+    """A redis-py `command_packer` that serializes commands to RESP. Strings are always encoded as UTF-8."""
 
     def pack(self, *args: Any) -> list[bytes]:
-        """One command in one piece. DataError for an argument of a type Redis has no bytes for."""
+        """Serialize a command into a list of one bytes object. Raises DataError for an unsupported argument type."""
         name = args[0]
         if isinstance(name, str):
             name = name.encode()
@@ -68,7 +67,7 @@ class Packer:
 
 
 class Connection(redis.Connection):
-    """redis.Connection with both."""
+    """A `redis.Connection` that uses fastcore's Parser and Packer by default."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         kwargs.setdefault("parser_class", Parser)

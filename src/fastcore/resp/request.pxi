@@ -1,12 +1,17 @@
-# What a server reads.
+# Command parsing, for servers.
 
 
 cdef class RequestReader:
-    """Splits what clients send into commands: arrays of bulk strings, and inline commands (a line of words).
+    """An incremental parser for Redis commands, sent as arrays of bulk strings or as inline commands.
 
-    max_arguments, max_argument_bytes, max_request_bytes, max_inline_bytes (0: no inline commands) are limits, the
-    defaults those of Redis; beyond them the client breaks the protocol. `limit()` changes them later: Redis allows 10
-    arguments of 16,384 bytes until a client has authenticated. ValueError for values out of range.
+    Input that exceeds a limit is a protocol error. The defaults match Redis. Use `limit()` to change limits later; for
+    example, Redis allows only 10 arguments of 16,384 bytes before authentication.
+
+    Args:
+        max_arguments: Maximum number of arguments in a command.
+        max_argument_bytes: Maximum size of one argument.
+        max_request_bytes: Maximum size of one command.
+        max_inline_bytes: Maximum size of an inline command. 0 disables inline commands.
     """
 
     def __cinit__(self):
@@ -28,7 +33,7 @@ cdef class RequestReader:
         input_free(&self.input)
 
     def limit(self, *, max_arguments=None, max_argument_bytes=None, max_request_bytes=None, max_inline_bytes=None):
-        """Change these limits for what is not parsed yet."""
+        """Change the size limits for input that has not been parsed yet. None leaves a limit unchanged."""
         cdef fc_resp_request_limits limits = self.request.limits
         if max_arguments is not None:
             limits.args_max = in_range("max_arguments", max_arguments, 1, 2**30)
@@ -41,10 +46,11 @@ cdef class RequestReader:
         self.request.limits = limits
 
     def feed(self, data, /):
-        """The commands that data (bytes-like) completes, each a list of bytes; empty ones are left out.
+        """Parse `data` and return the completed commands, each a list of bytes. Empty commands are skipped.
 
-        Raises ProtocolError, whose text is what Redis would answer behind "ERR ", and whose `commands` are those that
-        were complete before; again and again once the client has broken the protocol.
+        Raises:
+            ProtocolError: The input is invalid; all later calls raise too. The message is Redis's error text without
+                "ERR ", and `commands` holds the commands parsed before the error.
         """
         cdef Py_buffer view
         cdef list commands = []
@@ -53,7 +59,7 @@ cdef class RequestReader:
             raise self.failure(commands)
         PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
         try:
-            if self.input.pos == self.input.end:  # nothing is waiting: parse where the bytes are
+            if self.input.pos == self.input.end:  # Nothing is buffered, so parse the caller's data without copying.
                 used = self.split(<const char *>view.buf, view.len, commands)
                 if used < <size_t>view.len:
                     input_append(&self.input, <const char *>view.buf + used, view.len - used, MAXBUF)
@@ -62,22 +68,22 @@ cdef class RequestReader:
                 if self.input.end - self.input.pos >= self.request.need:
                     self.input.pos += self.split(self.input.data + self.input.pos, self.input.end - self.input.pos,
                                                  commands)
-                    if self.input.pos == self.input.end and self.input.room > MAXBUF:
+                    if self.input.pos == self.input.end and self.input.capacity > MAXBUF:
                         input_free(&self.input)
         finally:
             PyBuffer_Release(&view)
         return commands
 
     def has_data(self):
-        """Is part of a command waiting for the rest."""
+        """Return whether an incomplete command is buffered."""
         return self.input.end > self.input.pos
 
     def len(self):
-        """Bytes that are waiting."""
+        """Return the number of buffered bytes."""
         return self.input.end - self.input.pos
 
     cdef Py_ssize_t split(self, const char *p, size_t n, list commands) except -1:
-        """Bytes of the commands that are complete in p[0..n)."""
+        """Append the complete commands in p[0..n) to `commands`, and return the bytes consumed."""
         cdef size_t at = 0
         cdef int64_t used
         cdef uint32_t i
@@ -101,7 +107,7 @@ cdef class RequestReader:
             commands.append(command)
         return at
 
-    cdef int64_t look(self, const char *p, size_t n) except -1:
+    cdef int64_t parse_one(self, const char *p, size_t n) except -1:
         cdef int64_t used = fc_resp_request_parse(&self.request, p, n)
         if used < 0:
             raise self.failure([])

@@ -1,11 +1,11 @@
-"""WebSocket without sockets: bytes in, events out; messages in, bytes out (RFC 6455, RFC 7692).
+"""A sans-I/O WebSocket implementation (RFC 6455) with permessage-deflate compression (RFC 7692).
 
-`FrameParser.feed` follows one direction of a connection, `Encoder` makes the other, `build_frame` makes a single frame.
-`server_handshake` and `client_handshake` open a connection, and say what both go on with. The rules are those of
-cext/include/fc/proto/websocket.h: every one of the two RFCs that can be seen in the bytes.
+`server_handshake` and `client_handshake` negotiate a connection. `FrameParser` turns received bytes into events,
+`Encoder` turns outgoing messages into frames, and `build_frame` builds a single frame. See
+cext/include/fc/proto/websocket.h for the validation rules.
 
-What came from the peer and broke a rule is a RemoteProtocolError with the close code to send; what this side may not
-send is a LocalProtocolError.
+Invalid input from the peer raises RemoteProtocolError, which carries the close code to send. An attempt to send an
+invalid frame raises LocalProtocolError.
 """
 
 from fastcore.websocket._websocket import (

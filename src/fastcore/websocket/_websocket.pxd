@@ -1,7 +1,7 @@
-# WebSocket frames for other compiled modules: the C parser, and classes to subclass.
+# Cython API of the WebSocket frame parser and encoder.
 #
-# A Cython subclass of FrameParser overrides on_message and on_control and calls feed_in_place with its own buffer: no
-# Python object is made, payloads are unmasked where they lie.
+# A Cython subclass of FrameParser can override on_message and on_control and call feed_in_place with its own buffer.
+# This unmasks payloads in place and creates no Python objects.
 cimport cython
 from libc.stddef cimport size_t
 from libc.stdint cimport int8_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -128,7 +128,7 @@ cdef extern from "fc/proto/ws_reader.h" nogil:
 
 @cython.freelist(64)
 cdef class Message:
-    cdef object payload             # str or bytes, as the parser was asked for
+    cdef object payload             # str or bytes, depending on the opcode and decode_text.
     cdef readonly bint first, last, frame_last
 
 
@@ -145,14 +145,14 @@ cdef class Binary(Message):
 cdef class FrameParser:
     cdef fc_ws_reader reader
     cdef bint assemble, decode, busy
-    cdef bytes carry                # the beginning of a character whose rest is in the next piece
+    cdef bytes carry                # Incomplete UTF-8 character from the previous part.
 
-    # Events in p[0..n), which is not written to.
+    # Parse p[0..n) without modifying it and return the events.
     cdef list feed_bytes(self, const char *p, size_t n)
-    # Call the hooks for what is in p[0..n); payloads are unmasked there. Returns 0.
+    # Parse p[0..n), unmasking payloads in place, and call on_message or on_control for each event. Returns 0.
     cdef int feed_in_place(self, char *p, size_t n) except -1
-    # To override. p[0..n) is valid during the call. A message is FC_WS_TEXT or FC_WS_BINARY; unless it is assembled, it
-    # comes in pieces. code is that of a Close frame.
+    # Hooks for subclasses. p[0..n) is valid only during the call. A message's opcode is FC_WS_TEXT or FC_WS_BINARY, and
+    # it arrives in parts if `assemble` is false. `code` is the status code of a Close frame.
     cdef int on_message(self, int opcode, bint first, bint last, const char *p, size_t n) except -1
     cdef int on_control(self, int opcode, int code, const char *p, size_t n) except -1
 
@@ -172,19 +172,19 @@ cdef struct Outgoing:
 
 
 cdef class Encoder:
-    cdef fc_deflater *deflater      # NULL: not negotiated
-    cdef fc_grow packed             # scratch: one compressed payload
+    cdef fc_deflater *deflater      # NULL if compression was not negotiated.
+    cdef fc_grow compressed             # Scratch buffer for one compressed payload.
     cdef Negotiated deflate
     cdef size_t compress_min
     cdef bint client, closed
-    cdef int open                   # opcode of the message whose fragments are being sent, or 0
-    cdef bint open_packed           # it is compressed
+    cdef int open                   # Opcode of the unfinished fragmented message, or 0.
+    cdef bint open_compressed           # Whether the unfinished message is compressed.
 
-    # Append a frame to out; data is str or bytes-like. Raises as the methods below do.
+    # Append a frame to `out`. `data` is a str or bytes-like. Raises the same errors as text() and binary().
     cdef int add_frame(self, fc_grow *out, int opcode, object data, bint first, bint last, bint compress) except -1
 
     cdef int check_send(self, bint first) except -1
-    cdef int pack(self, Outgoing *o, bint last) except -1
+    cdef int compress_fragment(self, Outgoing *o, bint last) except -1
     cdef object prepare(self, Outgoing *o, int opcode, object data, bint first, bint last, bint compress)
     cdef bytes make_frame(self, int opcode, object data, bint first, bint last, bint compress)
     cdef bytes control(self, int opcode, object data)

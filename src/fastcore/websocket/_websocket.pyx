@@ -60,26 +60,30 @@ cdef tuple ROLES = ("server", "client", "either")
 
 
 cdef class FrameParser:
-    """Events from the bytes of one direction of a connection.
+    """An incremental parser for the incoming frames of one WebSocket connection.
 
-    role: the side this parser is on: "server" (frames must be masked), "client" (must not), or "either".
-    max_message_bytes bounds a message, expanded if it was compressed, and the memory of this parser; max_frame_bytes a
-    frame as sent (None: the same). Over them is 1009.
-    deflate: what was negotiated. assemble: whole messages; else pieces as they arrive, with memory for none of them.
-    decode_text: Text holds str, else bytes; either way it was checked. keep_bytes: memory kept between messages.
+    Args:
+        role: The local side: "server" (frames must be masked), "client" (frames must not be masked) or "either".
+        max_message_bytes: Maximum message size after decompression, which also bounds the parser's memory. Exceeding a
+            size limit is an error with close code 1009.
+        max_frame_bytes: Maximum frame size as received. Defaults to `max_message_bytes`.
+        deflate: The negotiated compression parameters from the Handshake, or None.
+        assemble: Emit complete messages. If False, emit parts as they arrive, without buffering.
+        decode_text: Store Text payloads as str instead of bytes. UTF-8 is validated in both cases.
+        keep_bytes: Buffer capacity to retain between messages.
     """
 
     def __init__(self, str role not None="server", *, max_message_bytes=1048576, max_frame_bytes=None,
                  Negotiated deflate=None, bint assemble=True, bint decode_text=True, keep_bytes=4096):
         cdef fc_ws_options options
         if role not in ROLES:
-            raise ValueError(f"role is {role!r}; it is server, client or either")
+            raise ValueError(f"role must be server, client or either, not {role!r}")
         if max_frame_bytes is None:
             max_frame_bytes = max_message_bytes
-        for name, value, most in (("max_message_bytes", max_message_bytes, 2**62), ("keep_bytes", keep_bytes, 2**30),
+        for name, value, maximum in (("max_message_bytes", max_message_bytes, 2**62), ("keep_bytes", keep_bytes, 2**30),
                                   ("max_frame_bytes", max_frame_bytes, 2**62)):
-            if not 0 <= value <= most:
-                raise ValueError(f"{name} is {value!r}; it is 0 to {most}")
+            if not 0 <= value <= maximum:
+                raise ValueError(f"{name} must be from 0 to {maximum}, not {value!r}")
         self.check_idle()
         options.masking = <fc_ws_masking><int>ROLES.index(role)
         options.message_max = max_message_bytes
@@ -95,14 +99,18 @@ cdef class FrameParser:
 
     cdef int check_idle(self) except -1:
         if self.busy:
-            raise RuntimeError("the parser is fed from inside one of its own hooks")
+            raise RuntimeError("the parser must not be used from inside one of its own hooks")
         return 0
 
     def feed(self, data):
-        """Events in `data` (bytes-like, not changed), after what came before.
+        """Parse the next bytes of the connection and return a list of events.
 
-        Raises RemoteProtocolError, with the events before the error in its `events`, and again each time it is fed
-        after that. What follows a Close frame is dropped.
+        `data` is not modified. Data after a Close frame is ignored.
+
+        Raises:
+            RemoteProtocolError: The input is invalid; all later calls raise too. The exception's `events` holds the
+                events
+                parsed before the error.
         """
         cdef Py_buffer view
         self.check_idle()
@@ -117,33 +125,33 @@ cdef class FrameParser:
     cdef list feed_bytes(self, const char *p, size_t n):
         cdef list events = []
         cdef fc_ws_parser *parser = &self.reader.parser
-        cdef fc_ws_result answer
+        cdef fc_ws_result result
         cdef fc_ws_event ev
         cdef size_t used
         cdef object payload
         while True:
-            answer = fc_ws_next(parser, p, n, &used, &ev)
+            result = fc_ws_next(parser, p, n, &used, &ev)
             p += used
             n -= used
-            if answer == FC_WS_DATA:
+            if result == FC_WS_DATA:
                 try:
                     payload = self.payload_of(&ev)
                 except MemoryError:
                     fc_ws_fail(parser, FC_WS_NO_MEMORY, ev.at)
                     raise
-                # Inflating may have nothing to show yet.
+                # Decompression may not have produced any output yet.
                 if payload is not None and (payload or ev.first or ev.frame_last):
                     ev.first |= self.assemble
                     events.append(message_event(&ev, payload))
-            elif answer == FC_WS_CONTROL:
+            elif result == FC_WS_CONTROL:
                 events.append(control_event(&ev))
-            elif answer == FC_WS_MORE:
+            elif result == FC_WS_MORE:
                 return events
             if parser.error:
                 raise self.failure(events)
 
     cdef object payload_of(self, const fc_ws_event *ev):
-        """str or bytes for the piece, or None: it is not to be told yet, or the parser has failed."""
+        """Return the event's payload as str or bytes, or None if the message is incomplete or parsing failed."""
         cdef bint whole = ev.first and ev.last
         cdef object payload
         if not ev.compressed and (whole or not self.assemble):
@@ -161,7 +169,7 @@ cdef class FrameParser:
         return payload
 
     cdef object take_str(self, const fc_ws_event *ev):
-        """Text is mostly ASCII, which is a str as it stands: unmasked into a new str, decoded only if it was not."""
+        """Unmask text directly into a new ASCII str, and fall back to UTF-8 decoding only if it is not ASCII."""
         if ev.n == 0:
             return ""
         cdef object text = PyUnicode_New(ev.n, 127)
@@ -177,7 +185,7 @@ cdef class FrameParser:
         return self.decoded(PyBytes_AS_STRING(part), ev.n, ev.first, ev.last)
 
     cdef str decoded(self, const char *p, size_t n, bint first, bint last):
-        """A checked piece of text, with the character begun by the piece before, without one that is not complete."""
+        """Decode part of a validated text message, carrying an incomplete final character over to the next part."""
         cdef bytes joined
         cdef size_t cut
         if not first and self.carry:
@@ -198,29 +206,35 @@ cdef class FrameParser:
         return failed
 
     def feed_eof(self):
-        """The peer has closed the connection. RemoteProtocolError inside a frame or a message; without a Close frame
-        before it the connection ended with 1006, whatever was said (RFC 6455 7.1.5): see `closed`."""
+        """Signal that the peer closed the connection.
+
+        If `closed` is still False, no Close frame was received and the close code is 1006 (RFC 6455 7.1.5).
+
+        Raises:
+            RemoteProtocolError: A frame or message is incomplete.
+        """
         self.check_idle()
         if self.reader.parser.error:
             raise self.failure([])
         if not self.closed and not fc_ws_at_boundary(&self.reader.parser):
-            raise RemoteProtocolError("the peer closed inside a message", name="incomplete", code=1002,
+            raise RemoteProtocolError(
+                "the peer closed the connection before the message was complete", name="incomplete", code=1002,
                                       offset=self.reader.parser.at)
 
     @property
     def closed(self):
-        """A Close frame has come."""
+        """Whether a Close frame has been received."""
         return fc_ws_closed(&self.reader.parser)
 
     @property
     def offset(self):
-        """Bytes used so far."""
+        """The total number of bytes consumed so far."""
         return self.reader.parser.at
 
     # --- for Cython -------------------------------------------------------------------------------------------------
     cdef int feed_in_place(self, char *p, size_t n) except -1:
         cdef fc_ws_parser *parser = &self.reader.parser
-        cdef fc_ws_result answer
+        cdef fc_ws_result result
         cdef fc_ws_event ev
         cdef size_t used
         self.check_idle()
@@ -228,20 +242,20 @@ cdef class FrameParser:
         try:
             while True:
                 if self.assemble:
-                    answer = fc_ws_read(&self.reader, p, n, &used, &ev)
+                    result = fc_ws_read(&self.reader, p, n, &used, &ev)
                 else:
-                    answer = fc_ws_next(parser, p, n, &used, &ev)
-                    if answer == FC_WS_DATA and not ev.compressed:
+                    result = fc_ws_next(parser, p, n, &used, &ev)
+                    if result == FC_WS_DATA and not ev.compressed:
                         fc_ws_unmask(parser, &ev, <char *>ev.p)
-                    elif answer == FC_WS_DATA and fc_ws_gather(&self.reader, &ev):
+                    elif result == FC_WS_DATA and fc_ws_gather(&self.reader, &ev):
                         ev.p, ev.n = self.reader.text.p, self.reader.text.len
-                if answer == FC_WS_ERROR or parser.error:
+                if result == FC_WS_ERROR or parser.error:
                     raise self.failure([])
                 p += used
                 n -= used
-                if answer == FC_WS_MORE:
+                if result == FC_WS_MORE:
                     return 0
-                if answer == FC_WS_CONTROL:
+                if result == FC_WS_CONTROL:
                     self.on_control(ev.opcode, ev.code, ev.p, ev.n)
                 else:
                     self.on_message(ev.opcode, ev.first or self.assemble, ev.last, ev.p, ev.n)

@@ -1,20 +1,20 @@
-# What fastcore.websocket sends: single frames, the encoder of a connection, messages prepared for many.
+# Outgoing frames: frame builders, the per-connection Encoder and prepared broadcast messages.
 
-# Room for a whole Python object is the only bound on what we build.
+# Effectively unlimited: only available memory bounds an outgoing frame.
 cdef size_t FRAME_MAX = <size_t>1 << 48
-# Scratch for compressed payloads that an encoder keeps; more goes back after each message.
-cdef size_t PACKED_KEPT = 4096
+# An encoder frees its compression buffer after a message if the buffer has grown beyond this size.
+cdef size_t SCRATCH_RETAIN_BYTES = 4096
 cdef fc_mask_level LEVEL = fc_mask_best()
 cdef fc_ws_keys KEYS
 KEYS.left = 0
 
 
-def _forget_keys():
-    """The child of a fork draws keys of its own."""
+def _discard_mask_keys():
+    """Discard buffered masking keys so that a forked child does not reuse its parent's."""
     KEYS.left = 0
 
 
-os.register_at_fork(after_in_child=_forget_keys)
+os.register_at_fork(after_in_child=_discard_mask_keys)
 
 
 @cython.final
@@ -43,7 +43,7 @@ cdef class Payload:
         PyBuffer_Release(&self.view)
 
 
-cdef int draw_key(uint32_t *key) except -1:
+cdef int next_mask_key(uint32_t *key) except -1:
     cdef int rc = fc_ws_key_next(&KEYS, key)
     if rc < 0:
         raise OSError(-rc, os.strerror(-rc))
@@ -58,18 +58,24 @@ cdef bytes frame(int byte0, const char *p, size_t n, const uint32_t *key):
 
 cdef int check_control(int opcode, size_t n, bint fin) except -1:
     if n > FC_WS_CONTROL_MAX:
-        raise misuse(f"a control frame of {n} bytes; there can be {FC_WS_CONTROL_MAX}", "control_too_long")
+        raise local_error(f"control frame payload must be at most {FC_WS_CONTROL_MAX} bytes, not {n}",
+                          "control_too_long")
     if not fin:
-        raise misuse("a control frame cannot be fragmented", "control_fragmented")
+        raise local_error("a control frame cannot be fragmented", "control_fragmented")
     return 0
 
 
 def build_frame(int opcode, payload=b"", *, mask=None, bint fin=True, bint rsv1=False):
-    """One frame as bytes. payload: str or bytes-like. mask: None or False for none (a server's), True for a random key
-    (a client's), or the key, 4 bytes.
+    """Build a single frame and return its bytes.
 
-    LocalProtocolError (a ValueError): a reserved opcode, a control frame that is fragmented, compressed or over 125
-    bytes.
+    Args:
+        payload: A str or bytes-like object.
+        mask: None or False for no masking (servers), True for a random key (clients), or a 4-byte key.
+        fin: Mark the frame as the last of its message.
+        rsv1: Mark the message as compressed. This function does not compress the payload.
+
+    Raises:
+        LocalProtocolError: The opcode is reserved, or a control frame is fragmented, compressed or over 125 bytes.
     """
     cdef Payload data = None
     cdef const char *p
@@ -82,13 +88,13 @@ def build_frame(int opcode, payload=b"", *, mask=None, bint fin=True, bint rsv1=
         data = Payload(payload)
         p, n = data.p, data.n
     if not 0 <= opcode <= FC_WS_PONG or FC_WS_BINARY < opcode < FC_WS_CLOSE:
-        raise misuse(f"{opcode} is not an opcode", "bad_opcode")
+        raise local_error(f"{opcode} is not a valid WebSocket opcode", "bad_opcode")
     if opcode >= FC_WS_CLOSE:
         check_control(opcode, n, fin)
     if rsv1 and not FC_WS_TEXT <= opcode <= FC_WS_BINARY:
-        raise misuse("RSV1 is for the first frame of a message", "bad_rsv")
+        raise local_error("RSV1 must be set only on the first frame of a text or binary message", "bad_rsv")
     if mask is True:
-        draw_key(&key)
+        next_mask_key(&key)
     elif masked:
         key = key_of(mask)
     return frame(opcode | (FC_WS_FIN if fin else 0) | (FC_WS_RSV1 if rsv1 else 0), p, n, &key if masked else NULL)
@@ -96,40 +102,45 @@ def build_frame(int opcode, payload=b"", *, mask=None, bint fin=True, bint rsv1=
 
 cdef uint32_t key_of(object mask) except? 0:
     cdef uint32_t key
-    cdef bytes four = bytes(mask) if isinstance(mask, (bytes, bytearray, memoryview)) else None
-    if four is None:
-        raise TypeError(f"a mask is True, None or 4 bytes, not {type(mask).__name__}")
-    if len(four) != 4:
-        raise ValueError(f"a mask has 4 bytes, not {len(four)}")
-    (<char *>&key)[0], (<char *>&key)[1], (<char *>&key)[2], (<char *>&key)[3] = four[0], four[1], four[2], four[3]
+    cdef bytes raw = bytes(mask) if isinstance(mask, (bytes, bytearray, memoryview)) else None
+    if raw is None:
+        raise TypeError(f"mask must be a bool, None or 4 bytes, not {type(mask).__name__}")
+    if len(raw) != 4:
+        raise ValueError(f"mask must be 4 bytes, not {len(raw)}")
+    (<char *>&key)[0], (<char *>&key)[1], (<char *>&key)[2], (<char *>&key)[3] = raw[0], raw[1], raw[2], raw[3]
     return key
 
 
 cdef bytes close_payload(object code, object reason):
-    """The payload of a Close frame. code None: empty."""
+    """Build the payload of a Close frame, which is empty if `code` is None."""
     cdef bytes text = reason.encode()
     if code is None:
         if text:
-            raise misuse("a reason without a close code", "bad_close_code")
+            raise local_error("a close reason requires a close code", "bad_close_code")
         return b""
     if not 0 <= code <= 65535 or not fc_ws_code_valid(code):
-        raise misuse(f"{code!r} may not be sent as a close code", "bad_close_code")
+        raise local_error(f"close code must be in 1000-1003, 1007-1014 or 3000-4999, not {code!r}", "bad_close_code")
     if len(text) > FC_WS_REASON_MAX:
-        raise misuse(f"a reason of {len(text)} bytes; there can be {FC_WS_REASON_MAX}", "control_too_long")
+        raise local_error(f"close reason must be at most {FC_WS_REASON_MAX} bytes, not {len(text)}", "control_too_long")
     return (<int>code).to_bytes(2, "big") + text
 
 
 def build_close(code=None, str reason not None="", *, mask=None):
-    """A Close frame; without a code its payload is empty. mask as for build_frame.
+    """Build a Close frame and return its bytes.
 
-    LocalProtocolError: a code that may not be on the wire (it is 1000-1003, 1007-1014 or 3000-4999), a reason over 123
-    bytes of UTF-8, or a reason without a code.
+    Args:
+        code: A close code in 1000-1003, 1007-1014 or 3000-4999, or None for an empty payload.
+        reason: Text of at most 123 bytes in UTF-8. Requires `code`.
+        mask: See `build_frame`.
+
+    Raises:
+        LocalProtocolError: `code` or `reason` is invalid.
     """
     return build_frame(FC_WS_CLOSE, close_payload(code, reason), mask=mask)
 
 
 def apply_mask(data, mask, *, uint64_t offset=0):
-    """`data` (bytes-like) masked or unmasked with the 4 bytes of `mask`, as bytes. offset: of data in its payload."""
+    """Return `data` XORed with the 4-byte `mask` (RFC 6455 5.3). `offset` is its position in the frame payload."""
     cdef Payload source = Payload(memoryview(data))
     cdef bytes out = PyBytes_FromStringAndSize(NULL, source.n)
     fc_mask(PyBytes_AS_STRING(out), source.p, source.n, fc_mask_rotate(key_of(mask), offset), LEVEL)
@@ -138,43 +149,46 @@ def apply_mask(data, mask, *, uint64_t offset=0):
 
 cdef int check_levels(level, mem_level) except -1:
     if not 0 <= level <= 9:
-        raise ValueError(f"level is {level!r}; it is 0 to 9")
+        raise ValueError(f"level must be from 0 to 9, not {level!r}")
     if not 1 <= mem_level <= 9:
-        raise ValueError(f"mem_level is {mem_level!r}; it is 1 to 9")
+        raise ValueError(f"mem_level must be from 1 to 9, not {mem_level!r}")
     return 0
 
 
 cdef fc_deflater *new_deflater(int bits, bint takeover, bint keep_memory, level, mem_level) except NULL:
     cdef fc_deflate_options options
-    cdef fc_deflater *made
+    cdef fc_deflater *result
     check_levels(level, mem_level)
     options.bits, options.takeover, options.keep_memory = bits, takeover, keep_memory
     options.level, options.mem_level = level, mem_level
-    made = fc_deflater_new(&options)
-    if made == NULL:
+    result = fc_deflater_new(&options)
+    if result == NULL:
         raise MemoryError
-    return made
+    return result
 
 
 cdef class Encoder:
-    """The frames of one direction of a connection.
+    """Encodes the outgoing frames of one WebSocket connection. Each method returns the bytes to send.
 
-    role: the side that sends: "server" or "client" (whose frames are masked, each with a new random key).
-    deflate: what was negotiated; messages under compress_min_bytes are sent as they are, since zlib seldom makes them
-    smaller. level 0-9 and mem_level 1-9 are zlib's (memory: see cext/include/fc/proto/deflate.h). keep_memory: do not give
-    zlib's memory back between messages when there is no context takeover.
+    The encoder remains usable after any exception except MemoryError, which closes it because the compression state may
+    no longer match the peer's.
 
-    Whatever raises leaves the encoder as it was, except MemoryError, which closes it: what the peer's window holds is
-    then unknown.
+    Args:
+        role: The local side, "server" or "client". A client masks each frame with a new random key.
+        deflate: The negotiated compression parameters from the Handshake, or None.
+        compress_min_bytes: Send shorter messages uncompressed, since zlib rarely shrinks them.
+        level: The zlib compression level, from 0 to 9.
+        mem_level: The zlib memory level, from 1 to 9. See cext/include/fc/proto/deflate.h for memory use.
+        keep_memory: Keep zlib's state allocated between messages even without context takeover.
     """
 
     def __init__(self, str role not None="server", *, Negotiated deflate=None, compress_min_bytes=64, level=6,
                  mem_level=8, bint keep_memory=False):
         cdef fc_deflater *deflater = NULL
         if role not in ROLES[:2]:
-            raise ValueError(f"role is {role!r}; it is server or client")
+            raise ValueError(f"role must be server or client, not {role!r}")
         if not 0 <= compress_min_bytes <= 2**62:
-            raise ValueError(f"compress_min_bytes is {compress_min_bytes!r}")
+            raise ValueError(f"compress_min_bytes must be from 0 to 2**62, not {compress_min_bytes!r}")
         self.client = role == "client"
         if deflate is not None:
             deflater = new_deflater(
@@ -187,33 +201,33 @@ cdef class Encoder:
         self.compress_min = compress_min_bytes
         self.open = 0
         self.closed = False
-        fc_grow_reset(&self.packed, 0)
-        fc_grow_init(&self.packed, FRAME_MAX)
+        fc_grow_reset(&self.compressed, 0)
+        fc_grow_init(&self.compressed, FRAME_MAX)
 
     def __dealloc__(self):
         fc_deflater_free(self.deflater)
-        fc_grow_reset(&self.packed, 0)
+        fc_grow_reset(&self.compressed, 0)
 
     cdef int check_send(self, bint first) except -1:
         if self.closed:
-            raise misuse("nothing is sent after a Close frame", "closed")
+            raise local_error("cannot send after a Close frame", "closed")
         if first and self.open:
-            raise misuse("the fragmented message before is not finished", "no_end")
+            raise local_error("cannot start a message while a fragmented message is not finished", "no_end")
         return 0
 
-    cdef int pack(self, Outgoing *o, bint last) except -1:
-        """Replace a fragment by its compressed form, in self.packed."""
-        self.packed.len = 0
-        if fc_deflater_run(self.deflater, o.p, o.n, last, &self.packed) != FC_DEFLATE_OK:
+    cdef int compress_fragment(self, Outgoing *o, bint last) except -1:
+        """Compress the fragment into self.compressed and point `o` at the result."""
+        self.compressed.len = 0
+        if fc_deflater_run(self.deflater, o.p, o.n, last, &self.compressed) != FC_DEFLATE_OK:
             self.closed = True
             raise MemoryError
-        o.p, o.n = self.packed.p, self.packed.len
+        o.p, o.n = self.compressed.p, self.compressed.len
         return 0
 
     cdef object prepare(self, Outgoing *o, int opcode, object data, bint first, bint last, bint compress):
-        """What o needs for a frame. Its pointer is good while the object that is returned lives."""
+        """Fill `o` with a frame's first byte, masking key and payload. The returned object keeps the payload alive."""
         cdef Payload payload = None
-        cdef bint packed = self.open_packed
+        cdef bint compressed = self.open_compressed
         cdef fc_utf8 state = 0
         self.check_send(first)
         if type(data) is bytes:
@@ -223,35 +237,35 @@ cdef class Encoder:
             o.p, o.n = payload.p, payload.n
         if opcode == FC_WS_TEXT and first and last and not isinstance(data, str):
             if fc_utf8_check(&state, o.p, o.n) < o.n or not fc_utf8_complete(state):
-                raise misuse("text is not UTF-8", "bad_text")
+                raise local_error("a text message must be valid UTF-8", "bad_text")
         if self.client:
-            draw_key(&o.key)
+            next_mask_key(&o.key)
         if first:
-            packed = self.deflater != NULL and compress and (o.n >= self.compress_min or not last)
+            compressed = self.deflater != NULL and compress and (o.n >= self.compress_min or not last)
         o.byte0 = (opcode if first else FC_WS_CONTINUATION) | (FC_WS_FIN if last else 0)
-        if packed:
+        if compressed:
             o.byte0 |= FC_WS_RSV1 if first else 0
-            self.pack(o, last)
+            self.compress_fragment(o, last)
         self.open = 0 if last else opcode
-        self.open_packed = packed and not last
+        self.open_compressed = compressed and not last
         return data if payload is None else payload
 
     cdef bytes make_frame(self, int opcode, object data, bint first, bint last, bint compress):
         cdef Outgoing o
-        cdef bytes made
-        held = self.prepare(&o, opcode, data, first, last, compress)
+        cdef bytes result
+        keepalive = self.prepare(&o, opcode, data, first, last, compress)
         try:
-            made = frame(o.byte0, o.p, o.n, &o.key if self.client else NULL)
+            result = frame(o.byte0, o.p, o.n, &o.key if self.client else NULL)
         except MemoryError:
             self.closed = True
             raise
-        if self.packed.cap > PACKED_KEPT:
-            fc_grow_reset(&self.packed, 0)
-        return made
+        if self.compressed.cap > SCRATCH_RETAIN_BYTES:
+            fc_grow_reset(&self.compressed, 0)
+        return result
 
     cdef int add_frame(self, fc_grow *out, int opcode, object data, bint first, bint last, bint compress) except -1:
         cdef Outgoing o
-        held = self.prepare(&o, opcode, data, first, last, compress)
+        keepalive = self.prepare(&o, opcode, data, first, last, compress)
         if not fc_grow_reserve(out, fc_ws_head_size(o.n, self.client) + o.n):
             self.closed = True
             raise MemoryError
@@ -259,27 +273,30 @@ cdef class Encoder:
         return 0
 
     def text(self, data, *, bint compress=True):
-        """A text message as one frame. data: str, or bytes-like holding UTF-8. compress False: not this one."""
+        """Encode a str or UTF-8 bytes as a single-frame text message. `compress=False` skips compression."""
         return self.make_frame(FC_WS_TEXT, data, True, True, compress)
 
     def binary(self, data, *, bint compress=True):
-        """A binary message as one frame. data: bytes-like."""
+        """Encode bytes-like `data` as a single-frame binary message. `compress=False` skips compression."""
         if isinstance(data, str):
-            raise TypeError("a binary message is bytes-like, not str")
+            raise TypeError("a binary message must be bytes-like, not str")
         return self.make_frame(FC_WS_BINARY, data, True, True, compress)
 
     def fragment(self, data, *, bint last, bint compress=True):
-        """The next fragment of a message: of text when the first one is a str, else binary. What is sent first and goes
-        on as bytes-like is not checked for UTF-8. Control frames may come between fragments, other messages not."""
+        """Encode the next fragment of a message. Pass `last=True` for the final fragment.
+
+        The message is text if its first fragment is a str, and binary otherwise. Later bytes-like fragments of a text
+        message are not validated as UTF-8. Only control frames may be sent between fragments.
+        """
         cdef bint first = self.open == 0
         if first:
             return self.make_frame(FC_WS_TEXT if isinstance(data, str) else FC_WS_BINARY, data, True, last, compress)
         return self.make_frame(self.open, data, False, last, compress)
 
     def batch(self, messages, *, bint compress=True):
-        """Several messages one after the other as one bytes object: str as text, bytes-like as binary.
+        """Encode several messages into one bytes object: str as text, and bytes-like objects as binary.
 
-        If one of them raises, none was sent: the encoder forgets the context that the others had made.
+        If any message raises, the whole batch is discarded and the compression context is reset.
         """
         cdef fc_grow out
         fc_grow_init(&out, FRAME_MAX)
@@ -295,18 +312,18 @@ cdef class Encoder:
             fc_grow_reset(&out, 0)
 
     def prepared(self, PreparedMessage message not None, *, bint compress=True):
-        """A message that many connections get. At a server all with equal parameters share one bytes object.
+        """Return the frame for a PreparedMessage. Server encoders with equal parameters share one bytes object.
 
-        What was compressed elsewhere is not in this encoder's window, so its own next message starts afresh.
+        Sending a shared compressed frame resets this encoder's compression context, which does not include that frame.
         """
-        cdef bytes made
+        cdef bytes result
         if self.client:
             return self.make_frame(message.opcode, message.payload, True, True, compress)
         self.check_send(True)
-        made = message.frame(self.deflate if compress else None)
-        if self.deflater != NULL and PyBytes_AS_STRING(made)[0] & FC_WS_RSV1:
+        result = message.frame(self.deflate if compress else None)
+        if self.deflater != NULL and PyBytes_AS_STRING(result)[0] & FC_WS_RSV1:
             fc_deflater_reset(self.deflater)
-        return made
+        return result
 
     cdef bytes control(self, int opcode, object data):
         cdef uint32_t key = 0
@@ -314,22 +331,22 @@ cdef class Encoder:
         self.check_send(False)
         check_control(opcode, payload.n, True)
         if self.client:
-            draw_key(&key)
+            next_mask_key(&key)
         return frame(opcode | FC_WS_FIN, payload.p, payload.n, &key if self.client else NULL)
 
     def ping(self, data=b""):
-        """A Ping frame of at most 125 bytes."""
+        """Encode a Ping frame. `data` must be at most 125 bytes."""
         return self.control(FC_WS_PING, data)
 
     def pong(self, data=b""):
-        """A Pong frame: the answer to a Ping, with its data."""
+        """Encode a Pong frame. To reply to a Ping, pass that Ping's data."""
         return self.control(FC_WS_PONG, data)
 
     def close(self, code=None, str reason not None=""):
-        """A Close frame, after which nothing is sent. Code and reason as for build_close."""
-        made = self.control(FC_WS_CLOSE, close_payload(code, reason))
+        """Encode a Close frame, after which the encoder rejects further frames. See `build_close` for the arguments."""
+        result = self.control(FC_WS_CLOSE, close_payload(code, reason))
         self.closed = True
-        return made
+        return result
 
 
 @cython.final
@@ -345,9 +362,9 @@ cdef class Compressor:
         fc_deflater_free(self.deflater)
 
 
-# Some 270 KB each, kept because setting one up may cost ten times what a small message does (when malloc returns the
-# memory to the kernel each time; 103 us against 10 were seen). A service uses one or two sets of parameters; who goes
-# through many pays for setting up.
+# Compressors (about 270 KB each) are cached because creating one can cost ten times as much as compressing a small
+# message: 103 us versus 10 us when malloc returns the memory to the kernel. Services typically use one or two parameter
+# sets, so the cache is simply cleared when full.
 cdef dict COMPRESSORS = {}
 cdef Py_ssize_t COMPRESSORS_MAX = 8
 
@@ -364,14 +381,14 @@ cdef Compressor shared_compressor(int bits, int level, int mem_level):
 
 @cython.final
 cdef class PreparedMessage:
-    """A message for many connections: each form that is asked for is made once.
+    """A message for broadcasting, which is framed and compressed only once per compression window size.
 
-    data: str (text) or bytes-like (binary). The rest is as for Encoder.
+    `data` is a str (text) or bytes-like (binary). See Encoder for the other arguments. Send it with `Encoder.prepared`.
     """
 
     cdef readonly bytes payload
     cdef readonly int opcode
-    cdef dict frames            # window bits, or 0 for plain: frame
+    cdef dict frames            # Cached frames by window bits; 0 means uncompressed.
     cdef size_t compress_min
     cdef int level, mem_level
 
@@ -386,20 +403,23 @@ cdef class PreparedMessage:
         self.mem_level = mem_level
 
     cpdef bytes frame(self, Negotiated deflate=None):
-        """A server's frame with this message; compressed if `deflate` was negotiated, it is long enough, and that makes
-        it smaller. It refers to no message before it, whatever was negotiated."""
+        """Return the message as a cached, unmasked server frame.
+
+        It is compressed if `deflate` is given, the payload reaches `compress_min_bytes` and compression shrinks it.
+        Compression never refers to earlier messages.
+        """
         cdef int bits = 0
-        cdef bytes made
+        cdef bytes result
         if deflate is not None and <size_t>PyBytes_GET_SIZE(self.payload) >= self.compress_min:
             bits = deflate.params.server_max_window_bits
-        made = self.frames.get(bits)
-        if made is None:
+        result = self.frames.get(bits)
+        if result is None:
             if bits:
-                made = self.compressed(bits)
+                result = self.compressed(bits)
             else:
-                made = frame(self.opcode | FC_WS_FIN, self.payload, len(self.payload), NULL)
-            self.frames[bits] = made
-        return made
+                result = frame(self.opcode | FC_WS_FIN, self.payload, len(self.payload), NULL)
+            self.frames[bits] = result
+        return result
 
     cdef bytes compressed(self, int bits):
         cdef fc_grow out
@@ -408,7 +428,7 @@ cdef class PreparedMessage:
         fc_grow_init(&out, FRAME_MAX)
         try:
             if fc_deflater_run(shared.deflater, self.payload, n, True, &out) != FC_DEFLATE_OK:
-                COMPRESSORS.clear()  # its stream may be cut off
+                COMPRESSORS.clear()  # The failed compressor may be in the middle of a stream.
                 raise MemoryError
             if out.len >= n:
                 return self.frame()

@@ -1,7 +1,7 @@
 # Opcodes, errors and events of fastcore.websocket.
 
 class Opcode(enum.IntEnum):
-    """RFC 6455 5.2."""
+    """WebSocket frame opcodes (RFC 6455 5.2)."""
 
     CONTINUATION = FC_WS_CONTINUATION
     TEXT = FC_WS_TEXT
@@ -12,10 +12,13 @@ class Opcode(enum.IntEnum):
 
 
 class ProtocolError(Exception):
-    """A rule was broken. `name` is short (bad_rsv ...), `code` the close code to send (1002, 1007, 1009, 1011).
+    """Base class of WebSocket protocol errors.
 
-    `offset` counts from the first byte ever fed; for compressed data it is where the frame began. `events` are those
-    that `feed` had found before the error.
+    Attributes:
+        name: A short identifier, such as "bad_rsv".
+        code: The close code to send: 1002, 1007, 1009 or 1011.
+        offset: The error's byte offset in the stream. For compressed data, the offset of the frame.
+        events: The events that `feed` parsed before the error.
     """
 
     def __init__(self, message, *, name, code, offset=0):
@@ -27,29 +30,30 @@ class ProtocolError(Exception):
 
 
 class RemoteProtocolError(ProtocolError):
-    """The peer broke the protocol or a limit: send Close with `code`, then close the connection."""
+    """The peer violated the protocol or exceeded a limit. Send a Close frame with `code`, then disconnect."""
 
 
 class LocalProtocolError(ProtocolError, ValueError):
-    """This side was about to break it. Nothing was sent; `code` is 1011."""
+    """The caller tried to send a frame that violates the protocol. No frame was produced, and `code` is 1011."""
 
 
-cdef object misuse(str message, str name):
+cdef object local_error(str message, str name):
     return LocalProtocolError(message, name=name, code=1011)
 
 
 cdef class Message:
-    """A message, or with `assemble=False` a piece of one.
+    """Base class of Text and Binary: a complete message, or part of one if the parser has `assemble=False`.
 
-    `first` and `last` tell where the message begins and ends (both true for a whole one), `frame_last` where a frame
-    does.
+    Attributes:
+        first, last: Whether this event starts or ends the message. Both are true for a complete message.
+        frame_last: Whether this event ends a frame.
     """
 
     def __init__(self, data, *, bint first=True, bint last=True, bint frame_last=True):
         if type(self) is Message:
-            raise TypeError("a message is Text or Binary")
+            raise TypeError("Message cannot be instantiated directly; use Text or Binary")
         if not isinstance(data, bytes) and not (isinstance(data, str) and type(self) is Text):
-            raise TypeError(f"{type(self).__name__} of {type(data).__name__}")
+            raise TypeError(f"{type(self).__name__} data must be bytes (or str for Text), not {type(data).__name__}")
         self.payload = data
         self.first = first
         self.last = last
@@ -75,8 +79,11 @@ cdef class Message:
 
 @cython.final
 cdef class Text(Message):
-    """Text. The parser has made a str or bytes of it, as `decode_text` says; `text` and `data` convert if need be. A
-    piece that was not decoded may begin or end inside a character, and has no `text` then (UnicodeDecodeError)."""
+    """A text message, available as a str in `text` and as UTF-8 bytes in `data`.
+
+    With `assemble=False` and `decode_text=False`, a part may split a character, and `text` then raises
+    UnicodeDecodeError.
+    """
 
     __match_args__ = ("text",)
 
@@ -88,7 +95,7 @@ cdef class Text(Message):
 
 @cython.final
 cdef class Binary(Message):
-    """Binary data."""
+    """A binary message, whose payload is `data`."""
 
     __match_args__ = ("data",)
 
@@ -96,7 +103,7 @@ cdef class Binary(Message):
 @cython.final
 @cython.freelist(16)
 cdef class Ping:
-    """A Ping frame; it is answered by a Pong with the same `data`."""
+    """A Ping frame. The receiver should reply with a Pong that has the same `data`."""
 
     cdef readonly bytes data
     __match_args__ = ("data",)
@@ -116,7 +123,7 @@ cdef class Ping:
 @cython.final
 @cython.freelist(16)
 cdef class Pong:
-    """A Pong frame, asked for or not."""
+    """A Pong frame, either in reply to a Ping or unsolicited."""
 
     cdef readonly bytes data
     __match_args__ = ("data",)
@@ -135,7 +142,7 @@ cdef class Pong:
 
 @cython.final
 cdef class Close:
-    """A Close frame: the last event there is. `code` is 1005 when the frame had none (RFC 6455 7.1.5)."""
+    """A Close frame, which is always the last event. `code` is 1005 if the frame had none (RFC 6455 7.1.5)."""
 
     cdef readonly int code
     cdef readonly str reason

@@ -1,4 +1,4 @@
-# The opening handshake of WebSocket for other compiled modules (cext/include/fc/proto/ws_handshake.h).
+# Cython API of the WebSocket opening handshake (fc/proto/ws_handshake.h).
 from libc.stddef cimport size_t
 from libc.stdint cimport uint8_t, uint16_t
 
@@ -36,9 +36,9 @@ cdef extern from "fc/proto/ws_handshake.h" nogil:
         fc_slice protocol
         fc_deflate_params deflate
         bint has_deflate
-    const char *fc_ws_handshake_error_name(fc_ws_handshake_error why)
-    const char *fc_ws_handshake_error_text(fc_ws_handshake_error why)
-    uint16_t fc_ws_handshake_error_status(fc_ws_handshake_error why)
+    const char *fc_ws_handshake_error_name(fc_ws_handshake_error code)
+    const char *fc_ws_handshake_error_text(fc_ws_handshake_error code)
+    uint16_t fc_ws_handshake_error_status(fc_ws_handshake_error code)
     void fc_ws_handshake_init(fc_ws_handshake *h, const fc_ws_handshake_options *options)
     void fc_ws_handshake_field(fc_ws_handshake *h, const char *name, size_t name_len, const char *value, size_t n)
     fc_ws_handshake_error fc_ws_validate_request(const fc_ws_handshake *h, bint is_get, unsigned int minor)

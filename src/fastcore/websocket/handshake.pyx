@@ -1,7 +1,7 @@
-"""The opening handshake of WebSocket as pure functions: header fields in, header fields out (RFC 6455 section 4).
+"""Sans-I/O functions for the WebSocket opening handshake (RFC 6455 section 4), re-exported by `fastcore.websocket`.
 
-Everything here is also in `fastcore.websocket`. Fields are pairs of bytes or str, in order, as `fastcore.http.Headers`
-gives them; those that come out are pairs of bytes. Origin and Host are the caller's policy and not looked at.
+Input headers are (name, value) pairs of bytes or str, such as `fastcore.http.Headers`. Output headers are pairs of
+bytes. The caller is responsible for checking Origin and Host.
 """
 
 import os
@@ -23,17 +23,17 @@ __all__ = [
 
 @cython.final
 cdef class Deflate:
-    """Parameters of permessage-deflate (RFC 7692 7.1); immutable. Window bits are 8 to 15.
+    """Immutable permessage-deflate parameters (RFC 7692 7.1). Window bits must be from 8 to 15.
 
-    Given to `server_handshake` it says how far a server goes, to `client_headers` what a client offers; what comes back
-    in a `Handshake` is what both agreed on, and goes into FrameParser and Encoder of either side.
+    Pass an instance to `server_handshake` as the server's limits, or to `client_headers` as the client's offer.
+    `Handshake.deflate` holds the negotiated parameters, which FrameParser and Encoder need.
     """
 
     def __cinit__(self, *, bint server_no_context_takeover=False, bint client_no_context_takeover=False,
                   server_max_window_bits=15, client_max_window_bits=15):
         for name, bits in (("server", server_max_window_bits), ("client", client_max_window_bits)):
             if not 8 <= bits <= 15:
-                raise ValueError(f"{name}_max_window_bits is {bits!r}; it is 8 to 15")
+                raise ValueError(f"{name}_max_window_bits must be from 8 to 15, not {bits!r}")
         self.params.server_no_context_takeover = server_no_context_takeover
         self.params.client_no_context_takeover = client_no_context_takeover
         self.params.server_max_window_bits = server_max_window_bits
@@ -41,22 +41,22 @@ cdef class Deflate:
 
     @property
     def server_no_context_takeover(self):
-        """Each message of the server is compressed by itself."""
+        """Whether the server compresses each message independently of earlier ones."""
         return self.params.server_no_context_takeover
 
     @property
     def client_no_context_takeover(self):
-        """Each message of the client is compressed by itself."""
+        """Whether the client compresses each message independently of earlier ones."""
         return self.params.client_no_context_takeover
 
     @property
     def server_max_window_bits(self):
-        """The server's matches reach back 2 to the power of this, bytes."""
+        """The base-2 logarithm of the server's compression window size in bytes."""
         return self.params.server_max_window_bits
 
     @property
     def client_max_window_bits(self):
-        """The client's matches reach back 2 to the power of this, bytes."""
+        """The base-2 logarithm of the client's compression window size in bytes."""
         return self.params.client_max_window_bits
 
     def _values(self):
@@ -74,7 +74,7 @@ cdef class Deflate:
                 "client_max_window_bits={})".format(*self._values()))
 
 
-cdef Deflate agreed(const fc_ws_handshake *h):
+cdef Deflate negotiated_deflate(const fc_ws_handshake *h):
     if not h.has_deflate:
         return None
     cdef Deflate deflate = Deflate.__new__(Deflate)
@@ -84,22 +84,32 @@ cdef Deflate agreed(const fc_ws_handshake *h):
 
 @cython.final
 cdef class Handshake:
-    """What was agreed: `protocol` (str or None), `deflate` (Deflate or None), `headers` (a server's answer, with status
-    101; empty at a client)."""
+    """The result of a successful opening handshake.
+
+    Attributes:
+        protocol: The selected subprotocol, or None.
+        deflate: The negotiated compression parameters, or None.
+        headers: The headers for the server's 101 response. Empty on the client side.
+    """
 
     cdef readonly list headers
     cdef readonly str protocol
     cdef readonly Deflate deflate
 
     def __init__(self):
-        raise TypeError("a handshake comes from server_handshake or client_handshake")
+        raise TypeError("Handshake cannot be instantiated directly; use server_handshake or client_handshake")
 
     def __repr__(self):
         return f"<Handshake protocol={self.protocol!r} deflate={self.deflate!r}>"
 
 
 class HandshakeError(Exception):
-    """The handshake failed. `name` is short (bad_key ...); a server answers `status` with `headers`."""
+    """The opening handshake failed.
+
+    Attributes:
+        name: A short identifier, such as "bad_key".
+        status, headers: The HTTP status and headers that a server should respond with.
+    """
 
     def __init__(self, message, *, name, status, headers):
         super().__init__(message)
@@ -108,28 +118,28 @@ class HandshakeError(Exception):
         self.headers = headers
 
 
-cdef object refused(fc_ws_handshake_error why):
+cdef object handshake_error(fc_ws_handshake_error code):
     headers = []
-    if why == FC_WS_NOT_GET:
+    if code == FC_WS_NOT_GET:
         headers.append((b"Allow", b"GET"))
-    elif why == FC_WS_NO_UPGRADE or why == FC_WS_BAD_VERSION:  # RFC 9110 15.5.22: 426 names what to upgrade to
+    elif code == FC_WS_NO_UPGRADE or code == FC_WS_BAD_VERSION:  # Status 426 requires Upgrade (RFC 9110 15.5.22).
         headers += [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"), (b"Sec-WebSocket-Version", b"13")]
-    return HandshakeError(fc_ws_handshake_error_text(why).decode(), name=fc_ws_handshake_error_name(why).decode(),
-                          status=fc_ws_handshake_error_status(why), headers=headers)
+    return HandshakeError(fc_ws_handshake_error_text(code).decode(), name=fc_ws_handshake_error_name(code).decode(),
+                          status=fc_ws_handshake_error_status(code), headers=headers)
 
 
-cdef bytes octets(object text):
-    """A field's name or value as bytes. Nothing outside Latin-1 can be in one (RFC 9110 5.5)."""
+cdef bytes header_bytes(object text):
+    """Convert a header name or value to bytes. Only Latin-1 is allowed (RFC 9110 5.5)."""
     if isinstance(text, str):
         return (<str>text).encode("latin-1")
     if isinstance(text, bytes):
         return text
-    raise TypeError(f"names and values of fields are bytes or str, not {type(text).__name__}")
+    raise TypeError(f"header names and values must be bytes or str, not {type(text).__name__}")
 
 
 @cython.final
-cdef class Slices:
-    """Names of protocols as C sees them."""
+cdef class ProtocolNames:
+    """Validated subprotocol names as a C array of fc_slice."""
 
     cdef list names
     cdef fc_slice *items
@@ -137,11 +147,11 @@ cdef class Slices:
 
     def __cinit__(self, names):
         if isinstance(names, (str, bytes)):
-            raise TypeError("protocols is a sequence of names, not one name")
-        self.names = [octets(name) for name in names]
+            raise TypeError("protocols must be a sequence of names, not a single string")
+        self.names = [header_bytes(name) for name in names]
         for name in self.names:
             if not fc_ws_token(<bytes>name, len(name)):
-                raise ValueError(f"{name.decode('latin-1')!r} cannot be the name of a protocol")
+                raise ValueError(f"subprotocol name must be an HTTP token, not {name.decode('latin-1')!r}")
         self.length = len(self.names)
         self.items = <fc_slice *>malloc((self.length or 1) * sizeof(fc_slice))
         if self.items == NULL:
@@ -154,44 +164,49 @@ cdef class Slices:
         free(self.items)
 
 
-cdef list show(fc_ws_handshake *h, const fc_ws_handshake_options *options, object headers):
-    """Show every field to h. What is returned keeps the bytes that h points into."""
+cdef list parse_headers(fc_ws_handshake *h, const fc_ws_handshake_options *options, object headers):
+    """Initialize `h` and pass it every header. The returned list keeps the bytes that `h` points into alive."""
     cdef bytes name, value
-    kept = []
+    keepalive = []
     fc_ws_handshake_init(h, options)
     for pair in headers:
-        name, value = octets(pair[0]), octets(pair[1])
-        kept.append((name, value))
+        name, value = header_bytes(pair[0]), header_bytes(pair[1])
+        keepalive.append((name, value))
         fc_ws_handshake_field(h, name, len(name), value, len(value))
-    return kept
+    return keepalive
 
 
-cdef Handshake finished(const fc_ws_handshake *h, list headers):
-    cdef Handshake done = Handshake.__new__(Handshake)
-    done.headers = headers
-    done.protocol = h.protocol.p[:h.protocol.n].decode("ascii") if h.protocol.p != NULL else None
-    done.deflate = agreed(h)
-    return done
+cdef Handshake new_handshake(const fc_ws_handshake *h, list headers):
+    cdef Handshake handshake = Handshake.__new__(Handshake)
+    handshake.headers = headers
+    handshake.protocol = h.protocol.p[:h.protocol.n].decode("ascii") if h.protocol.p != NULL else None
+    handshake.deflate = negotiated_deflate(h)
+    return handshake
 
 
 def accept_key(key):
-    """Sec-WebSocket-Accept for a Sec-WebSocket-Key (bytes or str). ValueError when it is not 16 bytes in base64."""
-    cdef bytes text = octets(key)
+    """Return the Sec-WebSocket-Accept value for `key`. Raises ValueError unless it is 16 bytes in base64."""
+    cdef bytes text = header_bytes(key)
     cdef char[28] out  # FC_WS_ACCEPT_SIZE
     if not fc_ws_key_valid(text, len(text)):
-        raise ValueError("the key is not 16 bytes in base64")
+        raise ValueError("Sec-WebSocket-Key must be 16 bytes in base64")
     fc_ws_accept(text, out)
     return out[:FC_WS_ACCEPT_SIZE]
 
 
 def server_handshake(str method not None, headers, *, str http_version not None="1.1", protocols=(),
                      Deflate deflate=None):
-    """Answer a client's request: a Handshake whose `headers` go out with status 101.
+    """Validate a client's upgrade request and return a Handshake. Send its `headers` with status 101.
 
-    protocols: names this server speaks; the first of the client's that is among them is chosen, none is no error.
-    deflate: how far this server goes, None for no compression. Raises HandshakeError with what to answer instead.
+    Args:
+        headers: The request headers, as (name, value) pairs of bytes or str.
+        protocols: Supported subprotocols. The client's first supported choice is selected; no match is not an error.
+        deflate: The server's compression limits, or None to disable compression.
+
+    Raises:
+        HandshakeError: The request is invalid. The exception holds the status and headers to respond with.
     """
-    cdef Slices names = Slices(protocols)
+    cdef ProtocolNames names = ProtocolNames(protocols)
     cdef fc_ws_handshake_options options
     cdef fc_ws_handshake h
     cdef char[28] accept
@@ -200,24 +215,24 @@ def server_handshake(str method not None, headers, *, str http_version not None=
     options.deflate = &deflate.params if deflate is not None else NULL
     options.accept = NULL
     options.any_client_bits = False
-    kept = show(&h, &options, headers)
+    keepalive = parse_headers(&h, &options, headers)
     if http_version not in ("1.0", "1.1"):
-        raise ValueError(f"http_version is {http_version!r}; it is 1.0 or 1.1")
-    cdef fc_ws_handshake_error why = fc_ws_validate_request(&h, method == "GET", http_version == "1.1")
-    if why != FC_WS_HANDSHAKE_OK:
-        raise refused(why)
+        raise ValueError(f"http_version must be '1.0' or '1.1', not {http_version!r}")
+    cdef fc_ws_handshake_error code = fc_ws_validate_request(&h, method == "GET", http_version == "1.1")
+    if code != FC_WS_HANDSHAKE_OK:
+        raise handshake_error(code)
     fc_ws_accept(h.key.p, accept)
-    answer = [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"),
+    response = [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"),
               (b"Sec-WebSocket-Accept", accept[:FC_WS_ACCEPT_SIZE])]
     if h.protocol.p != NULL:
-        answer.append((b"Sec-WebSocket-Protocol", h.protocol.p[:h.protocol.n]))
+        response.append((b"Sec-WebSocket-Protocol", h.protocol.p[:h.protocol.n]))
     if h.has_deflate:
-        answer.append((b"Sec-WebSocket-Extensions", text[:fc_ws_deflate_response(&h, text)]))
-    return finished(&h, answer)
+        response.append((b"Sec-WebSocket-Extensions", text[:fc_ws_deflate_response(&h, text)]))
+    return new_handshake(&h, response)
 
 
 def client_key():
-    """A new Sec-WebSocket-Key: 16 random bytes in base64."""
+    """Return a new Sec-WebSocket-Key: 16 random bytes in base64."""
     cdef bytes nonce = os.urandom(16)
     cdef char[24] out  # FC_WS_KEY_SIZE
     fc_ws_key_write(<const uint8_t *><const char *>nonce, out)
@@ -225,16 +240,21 @@ def client_key():
 
 
 cdef bytes checked_key(object key):
-    cdef bytes text = octets(key)
+    cdef bytes text = header_bytes(key)
     if not fc_ws_key_valid(text, len(text)):
-        raise ValueError("the key is not 16 bytes in base64")
+        raise ValueError("Sec-WebSocket-Key must be 16 bytes in base64")
     return text
 
 
 def client_headers(key, *, protocols=(), Deflate deflate=None):
-    """The fields of a client's request besides Host: for `key` from `client_key`, offering `protocols` in order of
-    preference and `deflate` (the server may always bound the client's window)."""
-    cdef Slices names = Slices(protocols)
+    """Return the headers of a client's upgrade request, except Host, as pairs of bytes.
+
+    Args:
+        key: A key from `client_key`.
+        protocols: Subprotocols to offer, in order of preference.
+        deflate: Compression parameters to offer, or None. The offer always lets the server limit the client's window.
+    """
+    cdef ProtocolNames names = ProtocolNames(protocols)
     cdef fc_ws_handshake_options options
     cdef char[160] text
     fields = [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"), (b"Sec-WebSocket-Key", checked_key(key)),
@@ -248,11 +268,14 @@ def client_headers(key, *, protocols=(), Deflate deflate=None):
 
 
 def client_handshake(key, int status, headers, *, protocols=(), Deflate deflate=None):
-    """What the server's answer agrees to, as a Handshake. The other arguments are those the request was made with.
+    """Validate the server's response to an upgrade request and return a Handshake.
 
-    Raises HandshakeError: the answer is not 101, not for this key, or holds what was not offered.
+    `key`, `protocols` and `deflate` must be the values that were passed to `client_headers`.
+
+    Raises:
+        HandshakeError: The status is not 101, the accept key is wrong, or the server selected an option not offered.
     """
-    cdef Slices names = Slices(protocols)
+    cdef ProtocolNames names = ProtocolNames(protocols)
     cdef fc_ws_handshake_options options
     cdef fc_ws_handshake h
     cdef char[28] accept
@@ -262,10 +285,10 @@ def client_handshake(key, int status, headers, *, protocols=(), Deflate deflate=
     options.deflate = &deflate.params if deflate is not None else NULL
     options.accept = accept
     options.any_client_bits = True
-    kept = show(&h, &options, headers)
-    cdef fc_ws_handshake_error why = fc_ws_validate_response(&h, status if 0 <= status <= 999 else 0)
-    if why != FC_WS_HANDSHAKE_OK:
-        error = refused(why)
+    keepalive = parse_headers(&h, &options, headers)
+    cdef fc_ws_handshake_error code = fc_ws_validate_response(&h, status if 0 <= status <= 999 else 0)
+    if code != FC_WS_HANDSHAKE_OK:
+        error = handshake_error(code)
         error.headers = []
         raise error
-    return finished(&h, [])
+    return new_handshake(&h, [])

@@ -76,7 +76,7 @@ def test_verify_accepts_an_intact_store(store_dir, run):
     assert out.splitlines()[-1].startswith(f"{store_dir}: ok (2 keyspaces, ") and "3,002 entries" in out
     status, out, _ = run("verify", store_dir, "--json")
     report = json.loads(out)
-    assert status == 0 and report["sound"] and report["entries"] == 3002 and report["problems"] == []
+    assert status == 0 and report["ok"] and report["entries"] == 3002 and report["problems"] == []
 
 
 def test_verify_reports_damage_and_next_steps(store_dir, run):
@@ -203,7 +203,7 @@ def test_checkpoint_backup_and_restore_preserve_the_contents(store_dir, run, tmp
     assert status == 0 and "copy: created a checkpoint" in out
     assert run("dump", tmp_path / "copy")[1] == run("dump", store_dir)[1]
     status, _, err = run("checkpoint", store_dir, tmp_path / "copy")
-    assert status == 2 and "there is something already" in err
+    assert status == 2 and "the checkpoint path already exists" in err
     backups = tmp_path / "backups"
     for number in (1, 2, 3):
         status, out, _ = run("backup", store_dir, backups, "--keep", 2)
@@ -216,7 +216,7 @@ def test_checkpoint_backup_and_restore_preserve_the_contents(store_dir, run, tmp
     assert status == 0 and "restored from backup 2" in out
     assert run("dump", tmp_path / "new")[1] == run("dump", store_dir)[1]
     status, _, err = run("restore", backups, tmp_path / "newer", "--number", 1)
-    assert status == 2 and "there are 2, 3" in err
+    assert status == 2 and "available backups are 2, 3" in err
     damage(min((backups / "tables").iterdir()), 300)
     status, _, err = run("restore", backups, tmp_path / "newer")
     assert status == 1 and "the backup is damaged" in err

@@ -1,5 +1,4 @@
-"""A store as one would write it in a minute: a dict for each keyspace, sorted() wherever order matters, a copy for each
-snapshot. Time is a number that the test moves."""
+"""A reference model of the store, with a dict per keyspace, a deep copy per snapshot and a manual clock."""
 
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -38,7 +37,7 @@ class StoreModel:
 
 
 class CursorModel:
-    """plyvel's iterator over a list: a gap between two entries, which next and prev go over."""
+    """A model of plyvel's iterator, whose cursor lies between two entries of a list."""
 
     def __init__(self, items: list[tuple[bytes, bytes]], reverse: bool = False) -> None:
         self.items, self.reverse = items, reverse

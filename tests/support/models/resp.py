@@ -1,8 +1,7 @@
-"""RESP2 and RESP3 as simply as they can be written: one function over a complete string, recursive, nothing
-incremental.
+"""A simple recursive, non-incremental RESP2 and RESP3 parser, used as a reference model.
 
-`replies` reads what a client reads, `requests` what a server reads. Both are as strict as cext/include/fc/proto/resp.h
-promises and say where a mistake is noticed only by raising `Bad`.
+`replies` parses server output and `requests` parses client input. Both follow the rules of cext/include/fc/proto/resp.h
+but do not report error offsets.
 """
 
 import math
@@ -17,16 +16,16 @@ INTEGER = re.compile(rb"(0|-?[1-9][0-9]*)\Z")
 DOUBLE = re.compile(rb"-?[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]+)?\Z")
 
 
-class Bad(Exception):
-    """The peer broke the protocol."""
+class ProtocolError(Exception):
+    """The input violates the protocol."""
 
 
-class Incomplete(Exception):
-    """The text ends inside a value. (It may be bad as well: a model needs not notice that early.)"""
+class IncompleteError(Exception):
+    """The input ends inside a value, which may or may not turn out to be valid."""
 
 
 class Push(list):
-    """A push."""
+    """A RESP3 push message."""
 
 
 @dataclass(frozen=True)
@@ -37,7 +36,7 @@ class Error:
 
 
 class _End(Exception):
-    """The end of a streamed aggregate, where a value was looked for."""
+    """Signals the end marker of a streamed aggregate."""
 
     def __init__(self, at: int) -> None:
         self.at = at
@@ -47,7 +46,7 @@ def _match(pattern: re.Pattern[bytes], data: bytes, at: int) -> re.Match[bytes]:
     found = pattern.match(data, at)
     if found:
         return found
-    raise Bad if b"\n" in data[at:] else Incomplete
+    raise ProtocolError if b"\n" in data[at:] else IncompleteError
 
 
 def _line(data: bytes, at: int) -> tuple[bytes, int]:
@@ -59,11 +58,11 @@ def _blob(data: bytes, at: int) -> tuple[bytes, int]:
     found = _match(LENGTH, data, at)
     begin, n = found.end(), int(found[1])
     if n > 512 << 20:
-        raise Bad
+        raise ProtocolError
     if len(data) < begin + n + 2:
-        raise Incomplete
+        raise IncompleteError
     if data[begin + n : begin + n + 2] != b"\r\n":
-        raise Bad
+        raise ProtocolError
     return data[begin : begin + n], begin + n + 2
 
 
@@ -71,9 +70,9 @@ def _streamed_string(data: bytes, at: int) -> tuple[bytes, int]:
     parts = []
     while True:
         if at >= len(data):
-            raise Incomplete
+            raise IncompleteError
         if data[at : at + 1] != b";":
-            raise Bad
+            raise ProtocolError
         if data[at : at + 4] == b";0\r\n":
             return b"".join(parts), at + 4
         part, at = _blob(data, at + 1)
@@ -94,7 +93,7 @@ def _elements(data: bytes, at: int, pairs: bool, streamable: bool) -> tuple[list
     at = found.end()
     count = int(found[1])
     if count > 2**32 - 1:
-        raise Bad
+        raise ProtocolError
     for _ in range(count * (1 + pairs)):
         value, at = _value(data, at)
         values.append(value)
@@ -103,7 +102,7 @@ def _elements(data: bytes, at: int, pairs: bool, streamable: bool) -> tuple[list
 
 def _value(data: bytes, at: int, end_allowed: bool = False) -> tuple[Any, int]:
     if at >= len(data):
-        raise Incomplete
+        raise IncompleteError
     kind, at = data[at : at + 1], at + 1
     if kind in b"$*" and data[at : at + 4] == b"-1\r\n":
         return None, at + 4
@@ -117,18 +116,18 @@ def _value(data: bytes, at: int, end_allowed: bool = False) -> tuple[Any, int]:
     if kind == b"=":
         text, at = _blob(data, at)
         if text[3:4] != b":":
-            raise Bad
+            raise ProtocolError
         return text[4:], at
     if kind in b"*~>%|":
         values, at = _elements(data, at, pairs=kind in b"%|", streamable=kind in b"*~%")
         if kind == b"|":
-            return _value(data, at)  # what attributes are about counts; a '.' may not follow
+            return _value(data, at)  # Skip the attributes. A value, not an end marker, must follow.
         if kind == b"%":
             return dict(zip(values[::2], values[1::2], strict=True)), at
         return (Push(values) if kind == b">" else values), at
     if kind == b".":
         if not end_allowed or data[at : at + 2] != b"\r\n":
-            raise Bad if len(data) >= at + 2 or not end_allowed else Incomplete
+            raise ProtocolError if len(data) >= at + 2 or not end_allowed else IncompleteError
         raise _End(at + 2)
     return _line_value(kind, *_line(data, at))
 
@@ -151,49 +150,49 @@ def _line_value(kind: bytes, text: bytes, at: int) -> tuple[Any, int]:
             return float(text), at
         if DOUBLE.match(text) and math.isfinite(float(text)):
             return float(text), at
-    raise Bad
+    raise ProtocolError
 
 
 def replies(data: bytes) -> tuple[list[Any], bool]:
-    """All complete replies at the front, and whether a bad one follows them."""
+    """Return the leading complete replies, and whether invalid input follows them."""
     found: list[Any] = []
     at = 0
     while True:
         try:
             value, at = _value(data, at)
-        except Incomplete:
+        except IncompleteError:
             return found, False
-        except Bad:
+        except ProtocolError:
             return found, True
         found.append(value)
 
 
 def requests(data: bytes) -> tuple[list[list[bytes]], bool]:
-    """All complete commands at the front that are arrays of bulk strings, and whether something bad follows."""
+    """Return the leading complete multibulk commands, and whether invalid input follows them."""
     found: list[list[bytes]] = []
     at = 0
     while at < len(data):
         try:
             if data[at : at + 1] != b"*":
-                raise Bad
+                raise ProtocolError
             if data[at : at + 5] == b"*-1\r\n":
                 at += 5
                 continue
             head = _match(LENGTH, data, at + 1)
-            place = head.end()
+            offset = head.end()
             command = []
             for _ in range(int(head[1])):
-                if place < len(data) and data[place : place + 1] != b"$":
-                    raise Bad
-                if place >= len(data):
-                    raise Incomplete
-                argument, place = _blob(data, place + 1)
+                if offset < len(data) and data[offset : offset + 1] != b"$":
+                    raise ProtocolError
+                if offset >= len(data):
+                    raise IncompleteError
+                argument, offset = _blob(data, offset + 1)
                 command.append(argument)
-        except Incomplete:
+        except IncompleteError:
             return found, False
-        except Bad:
+        except ProtocolError:
             return found, True
-        at = place
+        at = offset
         if command:
             found.append(command)
     return found, False

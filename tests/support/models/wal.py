@@ -1,6 +1,6 @@
-"""What a log holds, as a list: the oracle of the property tests.
+"""A list-based reference model of the write-ahead log.
 
-After a crash the records that were durable are there, those that were not may be, from the first one on without a gap.
+After a crash, the log must contain all durable records, followed by any prefix of the remaining ones.
 """
 
 from dataclasses import dataclass, field
@@ -10,16 +10,16 @@ from fastcore.wal import Record
 
 @dataclass
 class LogModel:
-    records: list[Record] = field(default_factory=list)  #: appended, oldest first
-    durable: int = 0  #: position
-    truncated: int = 0  #: position before which records may be gone
+    records: list[Record] = field(default_factory=list)  # All appended records, oldest first.
+    durable: int = 0  # Highest durable position.
+    truncated: int = 0  # Records up to this position may have been removed.
 
     def appended(self, position: int, type: int, data: bytes) -> None:
         assert not self.records or position > self.records[-1].position
         self.records.append(Record(position, type, data))
 
     def check(self, found: list[Record], reopened: bool) -> None:
-        """Does the log hold what it should? After reopening, what it holds is all there ever was."""
+        """Assert that `found` is a valid log state. If `reopened`, drop the lost records from the model."""
         if found and self.records:
             first = next((i for i, record in enumerate(self.records) if record.position == found[0].position), None)
             assert first is not None, "a record that was never appended"
@@ -31,6 +31,6 @@ class LogModel:
             expected = [record for record in self.records if record.position > self.truncated]
         assert found == expected[: len(found)]
         missing = expected[len(found) :]
-        assert all(record.position > self.durable for record in missing), "what was durable is gone"
+        assert all(record.position > self.durable for record in missing), "a durable record was lost"
         if reopened:
             self.records = self.records[: len(self.records) - len(missing)]

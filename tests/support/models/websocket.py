@@ -1,6 +1,6 @@
-"""What a stream of WebSocket bytes amounts to, the slow and obvious way: the whole stream at once, uncompressed.
+"""A simple non-incremental WebSocket parser without compression, used as a reference model (RFC 6455 section 5).
 
-`read` follows RFC 6455 section 5 in the order of the bytes and answers events, then what was wrong and where.
+`Reader.read` returns the events, and the name and offset of the first error, if any.
 """
 
 import codecs
@@ -8,8 +8,8 @@ import codecs
 Event = tuple[str, bytes] | tuple[str, int, bytes]
 
 
-class Wrong(Exception):
-    """A rule is broken at a byte of the stream."""
+class ProtocolError(Exception):
+    """A protocol violation called `name` at stream offset `at`."""
 
     def __init__(self, name: str, at: int) -> None:
         super().__init__(name, at)
@@ -18,7 +18,7 @@ class Wrong(Exception):
 
 
 def first_bad_utf8(data: bytes, final: bool) -> int | None:
-    """The first byte after which no text can follow; len(data) when only the end comes too early."""
+    """Return the offset of the first invalid UTF-8 byte, len(data) if `final` and truncated, or None if valid."""
     decoder = codecs.getincrementaldecoder("utf-8")()
     for at in range(len(data)):
         try:
@@ -41,7 +41,7 @@ class Reader:
         self.role, self.frame_max, self.message_max = role, frame_max, message_max
         self.opcode = 0
         self.message = b""
-        self.places: list[int] = []  # of each byte of the message in the stream
+        self.offsets: list[int] = []  # Stream offset of each byte of the message.
         self.declared = 0
 
     def read(self, stream: bytes) -> tuple[list[Event], tuple[str, int] | None]:
@@ -56,44 +56,44 @@ class Reader:
                     break
         except IndexError:
             pass  # the stream ends inside a frame
-        except Wrong as wrong:
-            return events, (wrong.name, wrong.at)
+        except ProtocolError as error:
+            return events, (error.name, error.at)
         return events, None
 
     def frame(self, stream: bytes, begin: int) -> tuple[int, Event | None]:
         byte = stream[begin]
         fin, opcode = byte >> 7, byte & 15
         if byte & 0x70:
-            raise Wrong("bad_rsv", begin)
+            raise ProtocolError("bad_rsv", begin)
         if opcode not in (0, 1, 2, 8, 9, 10):
-            raise Wrong("bad_opcode", begin)
+            raise ProtocolError("bad_opcode", begin)
         if opcode >= 8 and not fin:
-            raise Wrong("control_fragmented", begin)
+            raise ProtocolError("control_fragmented", begin)
         if opcode == 0 and not self.opcode:
-            raise Wrong("no_start", begin)
+            raise ProtocolError("no_start", begin)
         if opcode in (1, 2) and self.opcode:
-            raise Wrong("no_end", begin)
+            raise ProtocolError("no_end", begin)
         masked, length = stream[begin + 1] >> 7, stream[begin + 1] & 127
         if self.role == "server" and not masked:
-            raise Wrong("not_masked", begin + 1)
+            raise ProtocolError("not_masked", begin + 1)
         if self.role == "client" and masked:
-            raise Wrong("masked", begin + 1)
+            raise ProtocolError("masked", begin + 1)
         if opcode >= 8 and length > 125:
-            raise Wrong("control_too_long", begin + 1)
+            raise ProtocolError("control_too_long", begin + 1)
         if opcode == 8 and length == 1:
-            raise Wrong("bad_close_length", begin + 1)
+            raise ProtocolError("bad_close_length", begin + 1)
         at = begin + 2
         if length >= 126:
             size = 2 if length == 126 else 8
             length = int.from_bytes(stream[at : at + size], "big")
             _ = stream[at + size - 1]
             if length < (126 if size == 2 else 65536) or length >> 63:
-                raise Wrong("bad_length", at)
+                raise ProtocolError("bad_length", at)
             at += size
         if opcode < 8 and length > self.frame_max:
-            raise Wrong("frame_too_big", begin + 1)
+            raise ProtocolError("frame_too_big", begin + 1)
         if opcode < 8 and length + (self.declared if opcode == 0 else 0) > self.message_max:
-            raise Wrong("message_too_big", begin + 1)
+            raise ProtocolError("message_too_big", begin + 1)
         key = bytes(4)
         if masked:
             key = stream[at : at + 4]
@@ -112,21 +112,21 @@ class Reader:
             return "close", 1005, b""
         code = int.from_bytes(payload[:2], "big")
         if not code_is_valid(code):
-            raise Wrong("bad_close_code", at)
+            raise ProtocolError("bad_close_code", at)
         bad = first_bad_utf8(payload[2:], True)
         if bad is not None:
-            raise Wrong("bad_reason", at + 2 + bad)
+            raise ProtocolError("bad_reason", at + 2 + bad)
         return "close", code, payload[2:]
 
     def data(self, opcode: int, payload: bytes, at: int, length: int, ends: bool) -> Event | None:
         if opcode:
-            self.opcode, self.message, self.places, self.declared = opcode, b"", [], 0
+            self.opcode, self.message, self.offsets, self.declared = opcode, b"", [], 0
         self.declared += length
         self.message += payload
-        self.places += range(at, at + len(payload))
+        self.offsets += range(at, at + len(payload))
         bad = first_bad_utf8(self.message, ends) if self.opcode == 1 else None
         if bad is not None:
-            raise Wrong("bad_text", self.places[bad] if bad < len(self.places) else at + length)
+            raise ProtocolError("bad_text", self.offsets[bad] if bad < len(self.offsets) else at + length)
         if not ends:
             return None
         kind, self.opcode = ("text" if self.opcode == 1 else "binary"), 0

@@ -1,4 +1,4 @@
-"""Small stores that tests meet tables, levels and full memtables in."""
+"""Tiny store options and a fill helper, so that tests trigger flushes and compactions with little data."""
 
 from typing import Any
 

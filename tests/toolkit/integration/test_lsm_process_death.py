@@ -72,7 +72,7 @@ def test_default_write_survives_process_death(
     if pid == 0:
         try:
             store = Store(tmp_path, **OPTIONS)
-            store.hold()  # The log thread must not win the race by chance.
+            store.hold()  # Keep the log thread from writing the records first and masking a failure.
             write(store)
             if killed:
                 os.kill(os.getpid(), signal.SIGKILL)

@@ -21,7 +21,7 @@ Connect = Callable[..., redis.Redis]
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    """The port of a redis-server of our own."""
+    """Start a private redis-server and yield its port."""
     running = RedisServer(tmp_path_factory.mktemp("redis"), {"enable-debug-command": "yes"})
     yield running.port
     running.close()
@@ -46,7 +46,7 @@ def connect(server: int, request: pytest.FixtureRequest) -> Iterator[Connect]:
         client.connection_pool.disconnect()
 
 
-def test_it_is_our_reader_that_reads(connect: Connect) -> None:
+def test_connection_uses_fastcore_parser_and_packer(connect: Connect) -> None:
     client = connect()
     connection = client.connection_pool.get_connection()
     assert type(connection._parser) is Parser
@@ -55,7 +55,7 @@ def test_it_is_our_reader_that_reads(connect: Connect) -> None:
     client.connection_pool.release(connection)
 
 
-def test_commands_of_every_kind(connect: Connect) -> None:
+def test_commands_on_all_data_types_return_expected_replies(connect: Connect) -> None:
     client = connect()
     assert client.ping() is True
     assert client.set("a", b"\x00\xff") is True
@@ -103,20 +103,20 @@ DEBUG = ["string", "integer", "double", "null", "array", "set", "map", "bignum",
 
 
 @pytest.mark.parametrize("kind", [*DEBUG, "attrib"])
-def test_every_type_of_the_protocol(connect: Connect, kind: str) -> None:
-    """DEBUG PROTOCOL sends one value of each type. What hiredis makes of it, we make of it."""
-    three = connect.protocol == 3  # type: ignore[attr-defined]
+def test_every_resp_type_parses_like_hiredis(connect: Connect, kind: str) -> None:
+    """DEBUG PROTOCOL makes the server send a sample value of the given type."""
+    is_resp3 = connect.protocol == 3  # type: ignore[attr-defined]
     expected: Any = {
         "string": b"Hello World",
         "integer": 12345,
-        "double": 3.141 if three else b"3.141",
+        "double": 3.141 if is_resp3 else b"3.141",
         "null": None,
         "array": [0, 1, 2],
         "set": [0, 1, 2],
-        "map": {0: False, 1: True, 2: False} if three else [0, 0, 1, 1, 2, 0],
+        "map": {0: False, 1: True, 2: False} if is_resp3 else [0, 0, 1, 1, 2, 0],
         "bignum": b"1234567999999999999999999999999999999",
-        "true": True if three else 1,
-        "false": False if three else 0,
+        "true": True if is_resp3 else 1,
+        "false": False if is_resp3 else 0,
         "verbatim": b"This is a verbatim\nstring",
         "attrib": b"Some real reply following the attribute",
     }[kind]
@@ -124,23 +124,23 @@ def test_every_type_of_the_protocol(connect: Connect, kind: str) -> None:
     reply = client.execute_command("DEBUG PROTOCOL", kind)
     assert reply == expected
     assert type(reply) is type(expected)
-    if kind != "attrib":  # hiredis takes attributes for the reply
-        theirs = connect(parser_class=_HiredisParser).execute_command("DEBUG PROTOCOL", kind)
-        assert theirs == reply
+    if kind != "attrib":  # hiredis mistakes attributes for the reply.
+        reference = connect(parser_class=_HiredisParser).execute_command("DEBUG PROTOCOL", kind)
+        assert reference == reply
     assert client.ping() is True
 
 
-def test_attributes_of_a_real_server(connect: Connect) -> None:
+def test_server_attributes_are_exposed_only_in_resp3(connect: Connect) -> None:
     client = connect()
     connection = client.connection_pool.get_connection()
     connection.send_command("DEBUG PROTOCOL", "attrib")
     connection.read_response()
-    three = connect.protocol == 3  # type: ignore[attr-defined]
-    assert connection._parser._reader.attributes == ({b"key-popularity": [b"key:123", 90]} if three else None)
+    is_resp3 = connect.protocol == 3  # type: ignore[attr-defined]
+    assert connection._parser._reader.attributes == ({b"key-popularity": [b"key:123", 90]} if is_resp3 else None)
     client.connection_pool.release(connection)
 
 
-def test_decoded_responses(connect: Connect) -> None:
+def test_decode_responses_returns_str_except_for_dump(connect: Connect) -> None:
     client = connect(decode_responses=True)
     client.set("k", "ä☃")
     assert client.get("k") == "ä☃"
@@ -151,7 +151,7 @@ def test_decoded_responses(connect: Connect) -> None:
     assert client.get("k2") == "ä☃"
 
 
-def test_pipelines_and_transactions(connect: Connect) -> None:
+def test_pipelines_and_transactions_return_replies_in_order(connect: Connect) -> None:
     client = connect()
     with client.pipeline(transaction=False) as pipe:
         for i in range(5000):
@@ -167,7 +167,7 @@ def test_pipelines_and_transactions(connect: Connect) -> None:
     assert replies[3] == b"2"
 
 
-def test_large_values(connect: Connect) -> None:
+def test_large_values_round_trip(connect: Connect) -> None:
     client = connect()
     for size in (16_383, 16_384, 65_536, 1_000_003, 20_000_000):
         value = b"0123456789" * (size // 10)
@@ -185,7 +185,7 @@ def wait_message(pubsub: Any) -> Any:
     pytest.fail("no message")
 
 
-def test_pubsub(connect: Connect) -> None:
+def test_subscriber_receives_published_messages(connect: Connect) -> None:
     client = connect()
     with client.pubsub() as pubsub:
         pubsub.subscribe("news")
@@ -200,7 +200,7 @@ def test_pubsub(connect: Connect) -> None:
         assert wait_message(pubsub)["type"] == "unsubscribe"
 
 
-def test_pushes_between_replies(server: int) -> None:
+def test_invalidation_push_between_replies_reaches_handler(server: int) -> None:
     """Client tracking: an invalidation comes on the connection that is used for commands."""
     pool = redis.ConnectionPool(connection_class=Connection, host="127.0.0.1", port=server, protocol=3)
     other = redis.Redis(host="127.0.0.1", port=server)
@@ -224,7 +224,7 @@ def test_pushes_between_replies(server: int) -> None:
     other.close()
 
 
-def test_a_push_inside_a_transaction(server: int) -> None:
+def test_push_nested_in_exec_reply_is_parsed(server: int) -> None:
     """Redis answers SUBSCRIBE in MULTI with a push inside EXEC's array."""
     with socket.create_connection(("127.0.0.1", server)) as raw:
         raw.sendall(resp.pack_many([("HELLO", 3), ("MULTI",), ("SUBSCRIBE", "c"), ("EXEC",), ("PING",)]))
@@ -239,7 +239,7 @@ def test_a_push_inside_a_transaction(server: int) -> None:
     assert type(executed[0]) is resp.PushNotification
 
 
-def test_a_closed_connection_is_made_again(connect: Connect) -> None:
+def test_client_reconnects_after_connection_is_killed(connect: Connect) -> None:
     client = connect(client_name="victim")
     client.ping()
     connect().client_kill_filter(_type="normal", skipme=True)
@@ -247,21 +247,20 @@ def test_a_closed_connection_is_made_again(connect: Connect) -> None:
     assert client.get("again") == b"1"
 
 
-def test_the_packer_stands_for_redis_py_s(server: int) -> None:
+def test_packer_matches_redis_py_serializer(server: int) -> None:
     for command in (
         ("GET", "k"),
         ("CONFIG GET", "x"),
         (b"DEBUG SLEEP", 0),
         ("SET", "k", 1.5, bytearray(b"x"), memoryview(b"y")),
     ):
-        theirs = redis.connection.HiredisRespSerializer().pack(*command)
-        assert b"".join(Packer().pack(*command)) == b"".join(theirs)
+        reference = redis.connection.HiredisRespSerializer().pack(*command)
+        assert b"".join(Packer().pack(*command)) == b"".join(reference)
     with pytest.raises(redis.DataError):
         Packer().pack("SET", object())
 
 
-def test_requests_as_the_server_reads_them(server: int) -> None:
-    """Inline commands: our RequestReader splits a line as redis-server does."""
+def test_inline_commands_are_split_like_redis_server(server: int) -> None:
     reader = resp.RequestReader()
     lines = [b"ECHO a", b'ECHO "a b\\x41\\n"', b"ECHO 'it\\'s \\n'", b' echo\t"\\q" ', b'ECHO ""']
     with socket.create_connection(("127.0.0.1", server)) as raw:
@@ -274,8 +273,7 @@ def test_requests_as_the_server_reads_them(server: int) -> None:
             assert command[1:] == [reply]
 
 
-def test_everything_hiredis_reads_of_a_long_conversation(server: int, tmp_path: Path) -> None:
-    """The same bytes of a real server to both readers, in both protocols, cut in odd places."""
+def test_real_server_replies_match_hiredis_at_any_read_size(server: int, tmp_path: Path) -> None:
     commands = [("DEBUG", "PROTOCOL", kind) for kind in DEBUG] + [
         ("COMMAND",),
         ("INFO",),
@@ -289,10 +287,10 @@ def test_everything_hiredis_reads_of_a_long_conversation(server: int, tmp_path: 
             while not data.endswith(b"finished\r\n"):
                 data += raw.recv(65536)
         for step in (1, 7, 1000, 100_000):
-            ours, theirs = resp.Reader(notEnoughData=...), hiredis.Reader(notEnoughData=...)
+            reader, reference = resp.Reader(notEnoughData=...), hiredis.Reader(notEnoughData=...)
             for begin in range(0, len(data), step):
-                ours.feed(data[begin : begin + step])
-                theirs.feed(data[begin : begin + step])
-                while (reply := ours.gets()) is not ...:
-                    assert reply == theirs.gets()
-                assert theirs.gets() is ...
+                reader.feed(data[begin : begin + step])
+                reference.feed(data[begin : begin + step])
+                while (reply := reader.gets()) is not ...:
+                    assert reply == reference.gets()
+                assert reference.gets() is ...

@@ -50,7 +50,7 @@ def test_flushed_writes_survive_power_cuts(tmp_path: Path, file_system: str) -> 
         path, count = disk.path / "store", 0
         for cut, seed in enumerate(seeds(4)):
             durable = write_until_cut(disk, path, count, Random(seed).randrange(150, 400) if cut else 1)
-            assert verify(path).sound
+            assert verify(path).ok
             with Store(path, create_if_missing=False) as store:
                 count = 0
                 for key, value in store.scan():

@@ -1,6 +1,6 @@
-"""Processes that append and are killed: every record that was acknowledged is there when the log is opened again.
+"""Tests that acknowledged log records survive SIGKILL of the appending process.
 
-Runs: FASTCORE_SOAK_RUNS (default 8), all over one directory, so that each one begins with what the last left.
+FASTCORE_SOAK_RUNS (default 8) sets the number of runs. They share one directory, so each recovers from the last crash.
 """
 
 import os
@@ -28,11 +28,11 @@ log = Log(path, **{OPTIONS!r})
 ack = struct.Struct("<QQ")
 
 def work(number):
-    chance = random.Random(seed * 1000 + number)
+    rng = random.Random(seed * 1000 + number)
     while True:
-        value = chance.getrandbits(63)
-        data = value.to_bytes(8, "little") * chance.choice([1, 2, 10, 100, 800])
-        if chance.random() < 0.3:
+        value = rng.getrandbits(63)
+        data = value.to_bytes(8, "little") * rng.choice([1, 2, 10, 100, 800])
+        if rng.random() < 0.3:
             position = log.append_many([data[:8], data])[1]
             log.wait(position)
         else:
@@ -48,18 +48,18 @@ else:
 """
 
 
-def acknowledged(path: Path, kind: str, seed: int, chance: random.Random) -> dict[int, int]:
-    """Position -> number of what one process says is durable before it is killed."""
+def append_until_killed(path: Path, kind: str, seed: int, rng: random.Random) -> dict[int, int]:
+    """Run an appender, kill it, and return its acknowledged records as {position: number}."""
     acks: dict[int, int] = {}
     with subprocess.Popen(
         [sys.executable, "-c", APPENDER, str(path), kind, str(seed)], stdout=subprocess.PIPE
     ) as process:
         assert process.stdout is not None
-        enough = chance.randrange(1, 120)
-        while len(acks) < enough:
-            answer = process.stdout.read(ACK.size)
-            assert len(answer) == ACK.size, "the process ended by itself"
-            position, value = ACK.unpack(answer)
+        target_count = rng.randrange(1, 120)
+        while len(acks) < target_count:
+            ack = process.stdout.read(ACK.size)
+            assert len(ack) == ACK.size, "the appender exited before it was killed"
+            position, value = ACK.unpack(ack)
             acks[position] = value
         process.send_signal(signal.SIGKILL)
         for at in range(0, len(rest := process.stdout.read()) - ACK.size + 1, ACK.size):
@@ -69,19 +69,19 @@ def acknowledged(path: Path, kind: str, seed: int, chance: random.Random) -> dic
     return acks
 
 
-def test_what_was_acknowledged_survives(tmp_path: Path) -> None:
+def test_acknowledged_records_survive_sigkill(tmp_path: Path) -> None:
     seed = int.from_bytes(os.urandom(4), "little")
     print("seed", seed)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     acks: dict[int, int] = {}
     truncated = 0
     for run in range(RUNS):
-        acks |= acknowledged(tmp_path, ("greenlets", "threads")[run % 2], chance.getrandbits(32), chance)
+        acks |= append_until_killed(tmp_path, ("greenlets", "threads")[run % 2], rng.getrandbits(32), rng)
         with Log(tmp_path, **OPTIONS) as log:
             found = {record.position: record.data for record in log.read_from()}
             assert list(found) == sorted(found)
             for data in found.values():
-                assert data == data[:8] * (len(data) // 8), "a record that nobody appended"
+                assert data == data[:8] * (len(data) // 8), "found a record that was never appended"
             for position, value in acks.items():
                 if position > truncated:
                     assert found[position][:8] == value.to_bytes(8, "little")
@@ -91,6 +91,6 @@ def test_what_was_acknowledged_survives(tmp_path: Path) -> None:
     assert len(acks) >= RUNS
 
 
-def test_the_dead_hold_no_lock(tmp_path: Path) -> None:
-    acknowledged(tmp_path, "threads", 1, random.Random(1))
+def test_killed_process_releases_log_lock(tmp_path: Path) -> None:
+    append_until_killed(tmp_path, "threads", 1, random.Random(1))
     Log(tmp_path, **OPTIONS).close()

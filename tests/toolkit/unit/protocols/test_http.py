@@ -1,4 +1,4 @@
-"""fastcore.http: events, heads, headers, limits, leniencies, and every refused message of http_cases."""
+"""Tests for the HTTP/1.1 parsers, including limits, leniency options and the invalid messages in http_cases."""
 
 import gc
 
@@ -25,8 +25,8 @@ CHUNKED = (
 LENGTH = b"PUT /p HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nworld"
 
 
-def plain(events: list[Event]) -> list[tuple[object, ...]]:
-    """Events as comparable tuples, pieces of body joined."""
+def as_tuples(events: list[Event]) -> list[tuple[object, ...]]:
+    """Convert events to comparable tuples, merging adjacent body data."""
     out: list[tuple[object, ...]] = []
     for event in events:
         if isinstance(event, Data):
@@ -44,19 +44,19 @@ def plain(events: list[Event]) -> list[tuple[object, ...]]:
     return out
 
 
-def cut(data: bytes, size: int) -> list[bytes]:
+def split(data: bytes, size: int) -> list[bytes]:
     return [data[i : i + size] for i in range(0, len(data), size)]
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 16, 61, 1000])
 @pytest.mark.parametrize("wrap", [bytes, bytearray, memoryview])
-def test_pieces_make_no_difference(size: int, wrap: type) -> None:
+def test_events_do_not_depend_on_how_input_is_split(size: int, wrap: type) -> None:
     stream = (GET + CHUNKED + LENGTH) * 3
     parser = RequestParser()
     events: list[Event] = []
-    for piece in cut(stream, size):
+    for piece in split(stream, size):
         events += parser.feed(wrap(piece))
-    assert plain(events) == 3 * [
+    assert as_tuples(events) == 3 * [
         ("request", "GET", b"/a?b", [(b"Host", b"x"), (b"Accept", b"*/*"), (b"accept", b"text/html")]),
         ("end", []),
         ("request", "POST", b"/", [(b"Host", b"x"), (b"Transfer-Encoding", b"chunked")]),
@@ -70,7 +70,7 @@ def test_pieces_make_no_difference(size: int, wrap: type) -> None:
     assert parser.closed
 
 
-def test_a_request_says_what_it_is() -> None:
+def test_request_exposes_parsed_attributes() -> None:
     request = RequestParser().parse_head(bytearray(GET) + b"rest")
     assert request is not None
     assert (request.method, request.target, request.path, request.query) == ("GET", b"/a?b", b"/a", b"b")
@@ -88,7 +88,7 @@ def test_a_request_says_what_it_is() -> None:
     assert other.upgrade and other.expect_continue and other.te_trailers and other.connection_names
 
 
-def test_headers_are_found_in_any_case() -> None:
+def test_header_lookup_is_case_insensitive() -> None:
     parsed = RequestParser().parse_head(GET)
     assert parsed is not None
     headers = parsed.headers
@@ -107,7 +107,7 @@ def test_headers_are_found_in_any_case() -> None:
 
 
 @pytest.mark.parametrize("kind", [http.Headers, http.Request, http.Response, http.Message])
-def test_only_parsers_make_messages(kind: type) -> None:
+def test_message_types_cannot_be_instantiated_directly(kind: type) -> None:
     with pytest.raises(TypeError):
         kind()
     if kind in (http.Request, http.Response):
@@ -115,20 +115,20 @@ def test_only_parsers_make_messages(kind: type) -> None:
             _ = kind.__new__(kind).target if kind is http.Request else kind.__new__(kind).reason
 
 
-def test_an_unfinished_head_is_none() -> None:
+def test_parse_head_returns_none_for_incomplete_input() -> None:
     for n in range(len(GET)):
         assert RequestParser().parse_head(GET[:n]) is None
     with pytest.raises(TypeError):
         RequestParser().parse_head(5)  # type: ignore[arg-type]
 
 
-def test_errors_keep_the_events_before_them() -> None:
+def test_protocol_error_carries_preceding_events() -> None:
     parser = RequestParser()
     with pytest.raises(RemoteProtocolError) as caught:
         parser.feed(GET + b"GET /\x00 HTTP/1.1\r\n")
     error = caught.value
     assert (error.code, error.status, error.offset) == ("bad_target", 400, 5)
-    assert [kind for kind, *_ in plain(error.events)] == ["request", "end"]
+    assert [kind for kind, *_ in as_tuples(error.events)] == ["request", "end"]
     with pytest.raises(LocalProtocolError) as again:
         parser.feed(GET)
     assert again.value.status == 500
@@ -137,11 +137,11 @@ def test_errors_keep_the_events_before_them() -> None:
 
 @pytest.mark.parametrize("size", [1, 5, 10**6])
 @pytest.mark.parametrize("case", REQUESTS, ids=lambda case: case.name)
-def test_refused_requests(case: Case, size: int) -> None:
+def test_invalid_request_is_rejected_with_expected_status(case: Case, size: int) -> None:
     parser = RequestParser()
     seen: list[Event] = []
     with pytest.raises(RemoteProtocolError) as caught:
-        for piece in cut(case.data, size):
+        for piece in split(case.data, size):
             seen += parser.feed(piece)
     seen += caught.value.events
     assert caught.value.status == case.status, caught.value.code
@@ -151,12 +151,12 @@ def test_refused_requests(case: Case, size: int) -> None:
 
 @pytest.mark.parametrize("size", [1, 5, 10**6])
 @pytest.mark.parametrize("case", RESPONSES, ids=lambda case: case.name)
-def test_refused_responses(case: Case, size: int) -> None:
+def test_invalid_response_is_rejected_with_502(case: Case, size: int) -> None:
     parser = ResponseParser()
     parser.expect("GET")
     seen: list[Event] = []
     with pytest.raises(RemoteProtocolError) as caught:
-        for piece in cut(case.data, size):
+        for piece in split(case.data, size):
             seen += parser.feed(piece)
         parser.feed_eof()
     seen += caught.value.events
@@ -164,7 +164,7 @@ def test_refused_responses(case: Case, size: int) -> None:
     assert (case.where == "body") == bool(seen)
 
 
-def test_the_corpus_is_large_and_named() -> None:
+def test_invalid_message_corpus_has_at_least_200_unique_cases() -> None:
     assert len(REQUESTS) + len(RESPONSES) >= 200
     for cases in (REQUESTS, RESPONSES):
         assert len({case.name for case in cases}) == len({case.data for case in cases}) == len(cases)
@@ -173,10 +173,10 @@ def test_the_corpus_is_large_and_named() -> None:
 
 def respond(parser: ResponseParser, method: str, data: bytes) -> list[tuple[object, ...]]:
     parser.expect(method)
-    return plain(parser.feed(data))
+    return as_tuples(parser.feed(data))
 
 
-def test_interim_responses_do_not_answer() -> None:
+def test_final_response_is_parsed_after_interim_response() -> None:
     parser = ResponseParser()
     data = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
     assert respond(parser, "GET", data) == [
@@ -187,7 +187,7 @@ def test_interim_responses_do_not_answer() -> None:
     ]
 
 
-def test_bodies_depend_on_method_and_status() -> None:
+def test_head_204_and_304_responses_have_no_body() -> None:
     parser = ResponseParser()
     head = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
     assert [kind for kind, *_ in respond(parser, "HEAD", head)] == ["response", "end"]
@@ -200,21 +200,21 @@ def test_bodies_depend_on_method_and_status() -> None:
     assert parser.parse_head(head[:-1]) is None
 
 
-def test_responses_until_close() -> None:
+def test_close_delimited_body_ends_at_eof() -> None:
     parser = ResponseParser()
     assert [k for k, *_ in respond(parser, "GET", b"HTTP/1.1 200 OK\r\n\r\nabc")] == ["response", "data"]
-    assert plain(parser.feed(b"def")) == [("data", b"def")]
+    assert as_tuples(parser.feed(b"def")) == [("data", b"def")]
     assert not parser.closed
-    assert plain(parser.feed_eof()) == [("end", [])]
+    assert as_tuples(parser.feed_eof()) == [("end", [])]
     assert parser.closed and parser.feed(b"more") == []
 
 
-def test_pipelined_responses_meet_their_methods() -> None:
+def test_pipelined_responses_are_framed_by_their_request_methods() -> None:
     parser = ResponseParser()
     for method in ("HEAD", "GET", "HEAD"):
         parser.expect(method)
     head = b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n"
-    kinds = [kind for kind, *_ in plain(parser.feed(head + head + b"x" + head))]
+    kinds = [kind for kind, *_ in as_tuples(parser.feed(head + head + b"x" + head))]
     assert kinds == ["response", "end", "response", "data", "end", "response", "end"]
     with pytest.raises(RemoteProtocolError) as caught:
         parser.feed(b"HTTP/1.1 408 \r\n\r\n")
@@ -222,7 +222,7 @@ def test_pipelined_responses_meet_their_methods() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"HTTP/1.1 2", CHUNKED[-30:]])
-def test_a_close_inside_a_response(data: bytes) -> None:
+def test_eof_during_response_raises_incomplete(data: bytes) -> None:
     parser = ResponseParser()
     parser.expect("GET")
     if data == CHUNKED[-30:]:
@@ -234,7 +234,7 @@ def test_a_close_inside_a_response(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("cut_at", [5, len(CHUNKED) - 50, len(CHUNKED) - 1])
-def test_a_close_inside_a_request(cut_at: int) -> None:
+def test_eof_during_request_raises_incomplete(cut_at: int) -> None:
     parser = RequestParser()
     parser.feed(CHUNKED[:cut_at])
     with pytest.raises(RemoteProtocolError) as caught:
@@ -242,28 +242,28 @@ def test_a_close_inside_a_request(cut_at: int) -> None:
     assert (caught.value.code, caught.value.status) == ("incomplete", 400)
 
 
-def test_nothing_is_read_behind_connection_close() -> None:
+def test_data_after_connection_close_is_ignored() -> None:
     parser = RequestParser()
     events = parser.feed(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n" + GET)
-    assert [kind for kind, *_ in plain(events)] == ["request", "end"]
+    assert [kind for kind, *_ in as_tuples(events)] == ["request", "end"]
     assert parser.closed and parser.feed(GET) == []
 
 
-def test_an_upgrade_pauses() -> None:
+def test_upgrade_pauses_parser_until_resume() -> None:
     head = b"GET /ws HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 2\r\n\r\n"
     parser = RequestParser()
     events = parser.feed(head + b"ok" + GET)
-    assert [kind for kind, *_ in plain(events)] == ["request", "data", "end"]
+    assert [kind for kind, *_ in as_tuples(events)] == ["request", "data", "end"]
     assert parser.paused and parser.unparsed == GET
     with pytest.raises(LocalProtocolError):
         parser.feed(b"x")
-    assert [kind for kind, *_ in plain(parser.resume())] == ["request", "end"]
+    assert [kind for kind, *_ in as_tuples(parser.resume())] == ["request", "end"]
     assert not parser.paused and parser.unparsed == b""
     with pytest.raises(LocalProtocolError):
         parser.resume()
 
 
-def test_tunnels_pause() -> None:
+def test_connect_and_101_pause_parser() -> None:
     parser = RequestParser()
     parser.feed(b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\n\r\n\x00\x01")
     assert parser.paused and parser.unparsed == b"\x00\x01" and parser.feed_eof() == []
@@ -279,7 +279,7 @@ def test_tunnels_pause() -> None:
     assert client.paused and client.unparsed == b"\x81"
 
 
-def test_limits_are_settings() -> None:
+def test_configured_size_limits_are_enforced() -> None:
     with pytest.raises(RemoteProtocolError, match="header section exceeds the size limit") as caught:
         RequestParser(max_head_bytes=len(GET) - 1).feed(GET)
     assert caught.value.status == 431
@@ -304,7 +304,7 @@ def test_limits_are_settings() -> None:
 @pytest.mark.parametrize(
     "setting", [{"max_head_bytes": 0}, {"max_target_bytes": 2**31}, {"max_fields": -1}, {"max_chunk_ext_bytes": 2**20}]
 )
-def test_limits_have_limits(setting: dict[str, int]) -> None:
+def test_out_of_range_limits_are_rejected(setting: dict[str, int]) -> None:
     with pytest.raises(ValueError, match=next(iter(setting))):
         RequestParser(**setting)  # type: ignore[arg-type]
 
@@ -319,20 +319,20 @@ def test_limits_have_limits(setting: dict[str, int]) -> None:
         ("allow_missing_host", b"GET / HTTP/1.1\r\n\r\n"),
     ],
 )
-def test_request_leniencies(name: str, data: bytes) -> None:
+def test_nonconforming_request_is_accepted_only_with_allow_option(name: str, data: bytes) -> None:
     with pytest.raises(RemoteProtocolError):
         RequestParser().feed(data)
     for size in (1, 1000):
         parser = RequestParser(**{name: True})  # type: ignore[arg-type]
         events: list[Event] = []
-        for piece in cut(data, size):
+        for piece in split(data, size):
             events += parser.feed(piece)
-        assert [kind for kind, *_ in plain(events)] == ["request", "end"]
+        assert [kind for kind, *_ in as_tuples(events)] == ["request", "end"]
         assert isinstance(events[0], Request)
         assert events[0].headers.get(b"x", b"b   c") == b"b   c"
-    kept = bytes(bytearray(data))  # another object: nobody may write into the caller's bytes
+    original = bytes(bytearray(data))  # Keep a copy to check that the parser does not modify its input.
     assert RequestParser(**{name: True}).parse_head(data) is not None  # type: ignore[arg-type]
-    assert data == kept
+    assert data == original
 
 
 @pytest.mark.parametrize(
@@ -343,25 +343,25 @@ def test_request_leniencies(name: str, data: bytes) -> None:
         ("allow_obs_fold", b"HTTP/1.1 200 OK\r\nContent-Length:\r\n 0\r\n\r\n"),
     ],
 )
-def test_response_leniencies(name: str, data: bytes) -> None:
+def test_nonconforming_response_is_accepted_with_allow_option(name: str, data: bytes) -> None:
     parser = ResponseParser(**{name: True})  # type: ignore[arg-type]
     assert [k for k, *_ in respond(parser, "GET", data)] == ["response", "end"]
     assert isinstance(parser.parse_head(data), Response)
 
 
-def test_a_dripped_head_costs_no_more_than_its_limit() -> None:
+def test_slowly_sent_headers_are_rejected_at_size_limit() -> None:
     parser = RequestParser(max_head_bytes=1000)
     sent = 0
     with pytest.raises(RemoteProtocolError) as caught:
-        for piece in cut(b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"y" * 5000, 3):
+        for piece in split(b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"y" * 5000, 3):
             sent += len(piece)
             parser.feed(piece)
     assert caught.value.status == 431 and sent < 1010
 
 
-def test_chunks_decode_again() -> None:
+def test_chunked_encoding_round_trips() -> None:
     body = http.chunk(b"hello") + http.chunk(memoryview(b"x" * 4096)) + b"0\r\n\r\n"
     head = b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
-    assert plain(RequestParser().feed(head + body))[1] == ("data", b"hello" + b"x" * 4096)
+    assert as_tuples(RequestParser().feed(head + body))[1] == ("data", b"hello" + b"x" * 4096)
     with pytest.raises(ValueError, match="empty"):
         http.chunk(b"")

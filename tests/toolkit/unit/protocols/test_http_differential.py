@@ -1,7 +1,7 @@
-"""fastcore.http against h11 and httptools (llhttp): where we accept a request, they must read the same thing.
+"""Differential tests against h11 and httptools (llhttp): all must agree on any request that fastcore accepts.
 
-Requests are generated valid, then damaged. Each may be refused by us and accepted by another only for a reason in
-STRICTER, and accepted by us and refused by h11 or llhttp only for one in LOOSER.
+Requests are generated and then mutated. The parsers may disagree on validity only for the reasons listed in STRICTER,
+LOOSER_H11 and LOOSER_LLHTTP.
 """
 
 import re
@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 
 from fastcore.http import Data, EndOfMessage, RemoteProtocolError, Request, RequestParser
 
-# What we refuse and h11 or llhttp accepts, by our error code, with the rule.
+# Error codes for input that fastcore rejects but h11 or llhttp accepts, with the justification.
 STRICTER = {
-    "bad_line_end": "RFC 9112 2.2 lets a recipient accept a bare LF; errata 7633 and smuggling say why we do not",
+    "bad_line_end": "RFC 9112 2.2 allows accepting a bare LF, but that enables smuggling (errata 7633)",
     "bad_method": "RFC 9112 2.2: one empty line before a request line may be ignored; h11 and llhttp skip any number",
     "bad_target": "RFC 9112 3.2: the form must fit the method; RFC 3986: no '#', quotes, backslash, non-ASCII bytes",
-    "bad_version": "RFC 9112 2.3: HTTP-version is required, one space before it and none behind it",
-    "unsupported_version": "RFC 9110 15.6.6: only 1.0 and 1.1 are spoken here",
+    "bad_version": "RFC 9112 2.3: HTTP-version is required, with one space before it and none after",
+    "unsupported_version": "RFC 9110 15.6.6: only 1.0 and 1.1 are supported",
     "bad_field_name": "RFC 9112 2.2 and 5.1: no blanks before a name or its colon",
     "bad_field_value": "RFC 9110 5.5: control characters are invalid",
     "obs_fold": "RFC 9112 5.2: a server must refuse or unfold; we refuse",
@@ -33,7 +33,7 @@ STRICTER = {
     "bad_expect": "RFC 9110 10.1.1: 417 for an expectation we do not know",
 }
 
-# What we accept and the others refuse: a pattern in their message, with the rule that lets us.
+# The other parsers' error patterns for input that fastcore accepts, with the justification.
 LOOSER_H11 = {
     r"no request line received": "RFC 9112 2.2: a server should ignore one empty line before a request line",
     r"illegal chunk header": "RFC 9112 7.1.1: blanks before the ';' of a chunk extension are to be parsed and dropped",
@@ -46,8 +46,8 @@ LOOSER_LLHTTP = {
 
 
 @dataclass
-class Reading:
-    """One request as one implementation read it; `complete` if its end was seen."""
+class ParsedRequest:
+    """A request as parsed by one implementation. `complete` is true if the message ended."""
 
     method: bytes = b""
     target: bytes = b""
@@ -56,9 +56,9 @@ class Reading:
     complete: bool = False
 
 
-def ours(data: bytes) -> Reading | str | None:
-    """A reading of the first request, our error code, or None if its head is not complete."""
-    reading: Reading | None = None
+def parse_with_fastcore(data: bytes) -> ParsedRequest | str | None:
+    """Return the first parsed request, an error code, or None if the headers are incomplete."""
+    parsed: ParsedRequest | None = None
     error = ""
     try:
         events = RequestParser().feed(data)
@@ -66,39 +66,39 @@ def ours(data: bytes) -> Reading | str | None:
         events, error = caught.events, caught.code
     for event in events:
         if isinstance(event, Request):
-            if reading is not None:
+            if parsed is not None:
                 break
             headers = [(name.lower(), value) for name, value in event.headers]
-            reading = Reading(event.method.encode(), event.target, headers)
-        elif isinstance(event, Data) and reading is not None:
-            reading.body += event.data
-        elif isinstance(event, EndOfMessage) and reading is not None:
-            reading.complete = True
-            return reading
-    return error or reading
+            parsed = ParsedRequest(event.method.encode(), event.target, headers)
+        elif isinstance(event, Data) and parsed is not None:
+            parsed.body += event.data
+        elif isinstance(event, EndOfMessage) and parsed is not None:
+            parsed.complete = True
+            return parsed
+    return error or parsed
 
 
 def as_h11(headers: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-    """Our fields as h11 gives them: the coding in lower case."""
+    """Lowercase the Transfer-Encoding value, as h11 does."""
     return [(name, value.lower() if name == b"transfer-encoding" else value) for name, value in headers]
 
 
-def by_h11(data: bytes) -> Reading | str | None:
+def parse_with_h11(data: bytes) -> ParsedRequest | str | None:
     connection = h11.Connection(h11.SERVER, max_incomplete_event_size=100_000)
-    reading: Reading | None = None
+    parsed: ParsedRequest | None = None
     try:
         connection.receive_data(data)
         while True:
             event = connection.next_event()
             if isinstance(event, h11.Request):
-                reading = Reading(event.method, event.target, list(event.headers))
-            elif isinstance(event, h11.Data) and reading is not None:
-                reading.body += bytes(event.data)
-            elif isinstance(event, h11.EndOfMessage) and reading is not None:
-                reading.complete = True
-                return reading
+                parsed = ParsedRequest(event.method, event.target, list(event.headers))
+            elif isinstance(event, h11.Data) and parsed is not None:
+                parsed.body += bytes(event.data)
+            elif isinstance(event, h11.EndOfMessage) and parsed is not None:
+                parsed.complete = True
+                return parsed
             else:
-                return reading
+                return parsed
     except h11.RemoteProtocolError as error:
         return str(error)
 
@@ -107,39 +107,39 @@ class Llhttp:
     """Callbacks of httptools, for the first request only."""
 
     def __init__(self) -> None:
-        self.reading = Reading()
-        self.begun = False
+        self.parsed = ParsedRequest()
+        self.headers_complete = False
 
     def on_url(self, url: bytes) -> None:
-        if not self.reading.complete:
-            self.reading.target += url
+        if not self.parsed.complete:
+            self.parsed.target += url
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        if not self.begun:
-            self.reading.headers.append((name.lower(), value))
+        if not self.headers_complete:
+            self.parsed.headers.append((name.lower(), value))
 
     def on_headers_complete(self) -> None:
-        if not self.begun:
-            self.begun = True
-            self.reading.method = self.parser.get_method()
+        if not self.headers_complete:
+            self.headers_complete = True
+            self.parsed.method = self.parser.get_method()
 
     def on_body(self, body: bytes) -> None:
-        if not self.reading.complete:
-            self.reading.body += body
+        if not self.parsed.complete:
+            self.parsed.body += body
 
     def on_message_complete(self) -> None:
-        self.reading.complete = True
+        self.parsed.complete = True
 
-    def read(self, data: bytes) -> Reading | str | None:
+    def read(self, data: bytes) -> ParsedRequest | str | None:
         self.parser = httptools.HttpRequestParser(self)
         try:
             self.parser.feed_data(data)
         except httptools.HttpParserUpgrade:
             pass
         except (httptools.HttpParserError, AttributeError) as error:
-            if not self.reading.complete:
+            if not self.parsed.complete:
                 return str(error)
-        return self.reading if self.begun else None
+        return self.parsed if self.headers_complete else None
 
 
 TOKEN = st.text("ABCXYZabcxyz019-_.!#~", min_size=1, max_size=12).map(str.encode)
@@ -173,7 +173,7 @@ def chunked_body(draw: st.DrawFn) -> bytes:
 
 @st.composite
 def valid_request(draw: st.DrawFn) -> bytes:
-    """Nothing but what the grammar allows and no rule forbids."""
+    """Generate a request that fully conforms to the RFCs."""
     lines = [b"Host: " + draw(st.sampled_from([b"h", b"example.org:80", b"[::1]", b"1.2.3.4:", b"a-b_c.d~"]))]
     text = st.binary(max_size=20).map(lambda raw: bytes(c for c in raw if c == 9 or 32 <= c != 127))
     for name, value in draw(st.lists(st.tuples(TOKEN, text), max_size=5)):
@@ -206,7 +206,7 @@ def valid_request(draw: st.DrawFn) -> bytes:
 
 @st.composite
 def request(draw: st.DrawFn) -> bytes:
-    """Mostly valid; each deviation is rare, so that the rest of the request still matters."""
+    """Generate a mostly valid request. Violations are rare so that they do not mask each other."""
     version = draw(st.sampled_from([b"HTTP/1.1"] * 8 + [b"HTTP/1.0", b"HTTP/1.2", b"HTTP/2.0"]))
     lines = [b"Host: " + draw(HOST)] if draw(st.integers(0, 9)) else []
     names = st.one_of(
@@ -233,7 +233,7 @@ def request(draw: st.DrawFn) -> bytes:
 
 
 @st.composite
-def damaged(draw: st.DrawFn) -> bytes:
+def mutated_request(draw: st.DrawFn) -> bytes:
     """A request with a few bytes replaced, inserted or left out."""
     data = bytearray(draw(request()))
     for _ in range(draw(st.integers(0, 3))):
@@ -245,9 +245,9 @@ def damaged(draw: st.DrawFn) -> bytes:
     return bytes(data)
 
 
-def compare(mine: Reading, other: Reading, whose: str) -> None:
-    assert (mine.method, mine.target) == (other.method, other.target), whose
-    assert mine.complete == other.complete and mine.body == other.body, whose
+def compare(actual: ParsedRequest, other: ParsedRequest, parser_name: str) -> None:
+    assert (actual.method, actual.target) == (other.method, other.target), parser_name
+    assert actual.complete == other.complete and actual.body == other.body, parser_name
 
 
 def known(message: str, reasons: dict[str, str]) -> bool:
@@ -255,51 +255,51 @@ def known(message: str, reasons: dict[str, str]) -> bool:
 
 
 def check(data: bytes) -> None:
-    mine = ours(data)
-    theirs = by_h11(data)
-    if isinstance(mine, str):
-        assert mine in STRICTER or isinstance(theirs, str), (mine, theirs)
+    actual = parse_with_fastcore(data)
+    reference = parse_with_h11(data)
+    if isinstance(actual, str):
+        assert actual in STRICTER or isinstance(reference, str), (actual, reference)
         return
-    if mine is None:
+    if actual is None:
         return
-    if isinstance(theirs, str):
-        assert known(theirs, LOOSER_H11), theirs
+    if isinstance(reference, str):
+        assert known(reference, LOOSER_H11), reference
     else:
-        assert theirs is not None
-        compare(mine, theirs, "h11")
-        assert as_h11(mine.headers) == theirs.headers
+        assert reference is not None
+        compare(actual, reference, "h11")
+        assert as_h11(actual.headers) == reference.headers
     llhttp = Llhttp().read(data)
     if isinstance(llhttp, str):
         assert known(llhttp, LOOSER_LLHTTP), llhttp
     elif llhttp is not None:
-        compare(mine, llhttp, "llhttp")
+        compare(actual, llhttp, "llhttp")
         stripped = [(name, value.strip(b" \t")) for name, value in llhttp.headers]
-        assert mine.headers == stripped[: len(mine.headers)]
+        assert actual.headers == stripped[: len(actual.headers)]
 
 
 @settings(max_examples=500, deadline=None)
 @given(valid_request())
 def test_valid_requests_are_accepted(data: bytes) -> None:
-    mine = ours(data)
-    assert isinstance(mine, Reading) and mine.complete, mine
+    actual = parse_with_fastcore(data)
+    assert isinstance(actual, ParsedRequest) and actual.complete, actual
     check(data)
 
 
 @settings(max_examples=500, deadline=None)
 @given(request())
-def test_generated_requests(data: bytes) -> None:
+def test_generated_requests_parse_like_h11_and_llhttp(data: bytes) -> None:
     check(data)
 
 
 @settings(max_examples=500, deadline=None)
-@given(damaged())
-def test_damaged_requests(data: bytes) -> None:
+@given(mutated_request())
+def test_mutated_requests_parse_like_h11_and_llhttp(data: bytes) -> None:
     check(data)
 
 
 @settings(max_examples=300, deadline=None)
-@given(damaged(), st.data())
-def test_cuts_make_no_difference(data: bytes, draws: st.DataObject) -> None:
+@given(mutated_request(), st.data())
+def test_mutated_requests_parse_identically_when_split(data: bytes, draws: st.DataObject) -> None:
     cuts = sorted(draws.draw(st.lists(st.integers(0, len(data)), max_size=6)))
     parser = RequestParser()
     pieces = [data[a:b] for a, b in zip([0, *cuts], [*cuts, len(data)], strict=True)]
@@ -327,5 +327,5 @@ def test_cuts_make_no_difference(data: bytes, draws: st.DataObject) -> None:
 
     whole = run([data], RequestParser())
     if not whole[1] and run(pieces, parser)[1]:
-        raise AssertionError("an error that the whole does not have")
+        raise AssertionError("parsing failed only when the input was split")
     assert run(pieces, RequestParser())[0] == whole[0]

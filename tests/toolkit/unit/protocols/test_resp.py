@@ -1,4 +1,4 @@
-"""Reader as hiredis' users know it, RequestReader, pack and encode: what properties do not show (test_resp_model.py)."""
+"""Example-based tests for Reader, RequestReader, pack and encode. See test_resp_model.py for property tests."""
 
 import gc
 import math
@@ -54,30 +54,30 @@ def read(data: bytes, **options: Any) -> Any:
         (b"*?\r\n:1\r\n%?\r\n+a\r\n:2\r\n.\r\n.\r\n", [1, {b"a": 2}]),
     ],
 )
-def test_values(wire: bytes, value: Any) -> None:
+def test_resp_types_parse_to_python_values(wire: bytes, value: Any) -> None:
     for reply in (read(wire), read(b"*1\r\n" + wire)[0]):
         assert reply == value
         assert type(reply) is type(value)
 
 
-def test_nan() -> None:
+def test_nan_double_is_parsed() -> None:
     assert math.isnan(read(b",nan\r\n"))
 
 
-def test_sets_may_be_sets() -> None:
+def test_reader_returns_sets_when_list_conversion_is_disabled() -> None:
     assert read(b"~2\r\n+a\r\n+a\r\n", convertSetsToLists=False) == {b"a"}
     with pytest.raises(TypeError, match="unhashable"):
         read(b"~1\r\n*0\r\n", convertSetsToLists=False)
 
 
-def test_pushes() -> None:
+def test_push_parses_to_push_notification() -> None:
     reply = read(b">2\r\n+message\r\n>1\r\n:1\r\n")
     assert reply == [b"message", [1]]
     assert type(reply) is PushNotification
     assert type(reply[1]) is PushNotification
 
 
-def test_attributes_stand_beside_the_reply() -> None:
+def test_attributes_are_exposed_separately_from_reply() -> None:
     reader = Reader()
     reader.feed(b"|1\r\n+ttl\r\n:5\r\n*1\r\n|1\r\n+x\r\n:1\r\n:7\r\n:8\r\n")
     assert reader.gets() == [7]
@@ -86,7 +86,7 @@ def test_attributes_stand_beside_the_reply() -> None:
     assert reader.attributes is None
 
 
-def test_attributes_come_in_pieces() -> None:
+def test_attributes_parse_when_fed_byte_by_byte() -> None:
     reader = Reader()
     for byte in b"|1\r\n+ttl\r\n:5\r\n":
         reader.feed(bytes([byte]))
@@ -101,18 +101,18 @@ def test_attributes_come_in_pieces() -> None:
 
 
 @pytest.mark.parametrize("wire", [b"-ERR no\xff\r\n", b"!7\r\nERR no\xff\r\n"])
-def test_error_replies_are_objects(wire: bytes) -> None:
+def test_error_reply_is_returned_not_raised(wire: bytes) -> None:
     for error in (read(wire), read(b"*1\r\n" + wire)[0]):
         assert type(error) is resp.ReplyError
         assert error.args == ("ERR no�",)
 
 
-def test_error_replies_are_what_the_callable_returns() -> None:
+def test_reply_error_callback_builds_error_replies() -> None:
     assert type(read(b"-no\r\n", replyError=RuntimeError)) is RuntimeError
     assert read(b"-no\r\n", replyError=lambda text: text.upper()) == "NO"
 
 
-def test_a_raising_reply_error_costs_one_reply() -> None:
+def test_exception_in_reply_error_callback_discards_only_that_reply() -> None:
     def fail(text: str) -> Exception:
         raise ZeroDivisionError(text)
 
@@ -123,7 +123,7 @@ def test_a_raising_reply_error_costs_one_reply() -> None:
     assert reader.gets() == 1
 
 
-def test_an_unhashable_key_costs_one_reply() -> None:
+def test_unhashable_map_key_discards_only_that_reply() -> None:
     reader = Reader()
     reader.feed(b"%2\r\n%1\r\n+a\r\n:1\r\n:9\r\n+b\r\n*1\r\n*0\r\n:1\r\n")
     with pytest.raises(TypeError, match="unhashable"):
@@ -131,7 +131,7 @@ def test_an_unhashable_key_costs_one_reply() -> None:
     assert reader.gets() == 1
 
 
-def test_protocol_errors_stay() -> None:
+def test_protocol_error_is_permanent() -> None:
     reader = Reader()
     reader.feed(b"+OK\r\n*2\r\n:1\r\nx")
     assert reader.gets() == b"OK"
@@ -142,7 +142,7 @@ def test_protocol_errors_stay() -> None:
         assert reader.len() == 0
 
 
-def test_protocol_errors_are_what_the_callable_returns() -> None:
+def test_protocol_error_callback_builds_raised_exception() -> None:
     with pytest.raises(RuntimeError):
         read(b"x", protocolError=RuntimeError)
     with pytest.raises(LookupError):
@@ -154,7 +154,7 @@ def test_protocol_errors_are_what_the_callable_returns() -> None:
 
 
 @pytest.mark.parametrize("name", ["protocolError", "replyError"])
-def test_callables_are_callable(name: str) -> None:
+def test_non_callable_error_factory_is_rejected(name: str) -> None:
     with pytest.raises(TypeError):
         Reader(**{name: "no"})
 
@@ -168,31 +168,31 @@ def test_callables_are_callable(name: str) -> None:
         (b"*1\r\n*1\r\n*1\r\n", {"max_depth": 2}),
     ],
 )
-def test_limits(wire: bytes, limit: dict[str, int]) -> None:
+def test_reply_over_limit_raises_protocol_error(wire: bytes, limit: dict[str, int]) -> None:
     assert read(wire) is False
     with pytest.raises(resp.ProtocolError):
         read(wire, **limit)
 
 
 @pytest.mark.parametrize("limit", ["max_string", "max_line", "max_elements", "max_depth"])
-def test_limits_are_numbers_in_range(limit: str) -> None:
+def test_reader_rejects_negative_or_non_numeric_limits(limit: str) -> None:
     with pytest.raises(ValueError, match=limit):
         Reader(**{limit: -1})
     with pytest.raises(TypeError):
         Reader(**{limit: "many"})
 
 
-def test_a_callable_may_not_use_the_reader() -> None:
+def test_reentrant_use_from_callback_raises_runtime_error() -> None:
     caught = []
 
-    def nosy(text: str) -> str:
+    def reenter(text: str) -> str:
         for use in (reader.gets, lambda: reader.feed(b":1\r\n"), reader.set_encoding, reader.__init__):
             with pytest.raises(RuntimeError):
                 use()
             caught.append(text)
         return text
 
-    reader = Reader(replyError=nosy)
+    reader = Reader(replyError=reenter)
     reader.feed(b"*2\r\n-a\r\n:1\r\n")
     assert reader.gets() == ["a", 1]
     assert len(caught) == 4
@@ -201,7 +201,7 @@ def test_a_callable_may_not_use_the_reader() -> None:
 # --- Reader: bytes in ------------------------------------------------------------------------------------------------
 
 
-def test_what_can_be_fed() -> None:
+def test_feed_accepts_only_str_and_contiguous_buffers() -> None:
     reader = Reader()
     for data in (b":1\r\n", bytearray(b":2\r\n"), memoryview(b":3\r\n"), ":4\r\n", b":5\r\n" + b":6\r\n" * 1000):
         reader.feed(data)
@@ -214,7 +214,7 @@ def test_what_can_be_fed() -> None:
 
 
 @pytest.mark.parametrize("data", [b"blah+ok\r\n", bytearray(b"blah+ok\r\n"), "blah+ok\r\n"])
-def test_feeding_a_part(data: Any) -> None:
+def test_feed_honors_offset_and_length(data: Any) -> None:
     reader = Reader()
     reader.feed(data, 4)
     reader.feed(data, 4, 5)
@@ -224,7 +224,7 @@ def test_feeding_a_part(data: Any) -> None:
             reader.feed(data, *range_)
 
 
-def test_len_and_has_data() -> None:
+def test_len_and_has_data_track_buffered_input() -> None:
     reader = Reader()
     assert (reader.len(), reader.has_data()) == (0, False)
     reader.feed(b"+ok\r\n*2\r\n:1")
@@ -235,18 +235,18 @@ def test_len_and_has_data() -> None:
     assert (reader.len(), reader.has_data()) == (2, True)
     reader.feed(b"\r\n")
     reader.gets()
-    assert (reader.len(), reader.has_data()) == (0, True)  # half a reply was taken: the connection is not at rest
+    assert (reader.len(), reader.has_data()) == (0, True)  # A partially parsed reply counts as data.
     reader.feed(b":2\r\n")
     assert reader.gets() == [1, 2]
     assert (reader.len(), reader.has_data()) == (0, False)
 
 
-def test_not_enough_data() -> None:
+def test_gets_returns_sentinel_without_complete_reply() -> None:
     assert Reader().gets() is False
     assert Reader(notEnoughData=...).gets() is ...
 
 
-def test_maxbuf() -> None:
+def test_setmaxbuf_sets_resets_and_validates_limit() -> None:
     reader = Reader()
     default = reader.getmaxbuf()
     reader.setmaxbuf(0)
@@ -258,7 +258,7 @@ def test_maxbuf() -> None:
 
 
 @pytest.mark.parametrize("kind", [bytes, bytearray])
-def test_bytes_fed_are_not_shared(kind: type) -> None:
+def test_mutating_fed_buffer_does_not_affect_replies(kind: type) -> None:
     data = kind(b"*600\r\n" + b"$3\r\nabc\r\n" * 600)
     reader = Reader()
     reader.feed(data)
@@ -270,7 +270,7 @@ def test_bytes_fed_are_not_shared(kind: type) -> None:
     assert reader.gets() == b"tail"
 
 
-def test_keeping_bytes_ends_with_them() -> None:
+def test_fed_bytes_are_released_after_parsing() -> None:
     data = b"*600\r\n" + b"$3\r\nabc\r\n" * 600
     before = gc.get_referrers(data)
     reader = Reader()
@@ -279,11 +279,11 @@ def test_keeping_bytes_ends_with_them() -> None:
     assert len(gc.get_referrers(data)) == len(before)
 
 
-def test_subclasses_and_starting_again() -> None:
-    class Mine(Reader):
+def test_reinitializing_reader_subclass_resets_state() -> None:
+    class ReaderSubclass(Reader):
         pass
 
-    reader = Mine()
+    reader = ReaderSubclass()
     reader.feed(b"*2\r\n:1\r\n")
     assert reader.gets() is False
     reader.__init__(encoding="utf-8")  # type: ignore[misc]
@@ -296,7 +296,7 @@ def test_subclasses_and_starting_again() -> None:
 SNOWMAN = b"\xe2\x98\x83"
 
 
-def test_decoding() -> None:
+def test_strings_are_decoded_with_configured_encoding() -> None:
     wire = b"*3\r\n$3\r\n" + SNOWMAN + b"\r\n+" + SNOWMAN + b"\r\n=7\r\ntxt:" + SNOWMAN + b"\r\n"
     assert read(wire, encoding="utf-8") == ["☃"] * 3
     assert read(wire) == [SNOWMAN] * 3
@@ -304,7 +304,7 @@ def test_decoding() -> None:
     assert read(b"$4\r\n\xff\xfe\x03&\r\n", encoding="utf-16") == "☃"
 
 
-def test_decoding_errors() -> None:
+def test_undecodable_string_follows_errors_option() -> None:
     reader = Reader(encoding="utf-8")
     reader.feed(b"*2\r\n+\x80\r\n:1\r\n:7\r\n")
     with pytest.raises(UnicodeDecodeError):
@@ -314,7 +314,7 @@ def test_decoding_errors() -> None:
     assert read(b"+\x80value\r\n", encoding="utf-8", errors="surrogateescape") == "\udc80value"
 
 
-def test_decoding_can_be_left_out_and_changed() -> None:
+def test_decoding_can_be_skipped_or_changed_between_replies() -> None:
     reader = Reader(encoding="utf-8")
     reader.feed((b"$3\r\n" + SNOWMAN + b"\r\n") * 3 + b"$1\r\n\xe4\r\n")
     assert (reader.gets(False), reader.gets(True)) == (SNOWMAN, "☃")
@@ -324,7 +324,7 @@ def test_decoding_can_be_left_out_and_changed() -> None:
     assert reader.gets() == "ä"
 
 
-def test_unknown_encodings() -> None:
+def test_unknown_encoding_raises_lookup_error() -> None:
     with pytest.raises(LookupError):
         Reader(encoding="unknown")
     reader = Reader(encoding="utf-8")
@@ -338,8 +338,8 @@ def test_unknown_encodings() -> None:
 # --- Reader: size, time, memory --------------------------------------------------------------------------------------
 
 
-def fill(size: int, piece: int, **options: Any) -> tuple[float, Any]:
-    """Seconds of processor time to read a string of this size in such pieces, and the string."""
+def feed_large_string(size: int, piece: int, **options: Any) -> tuple[float, Any]:
+    """Feed a string of `size` bytes in `piece`-byte parts. Returns the CPU seconds used and the string."""
     reader = Reader(max_string=2**40, **options)
     block = bytearray(b"x" * piece)
     begin = time.process_time()
@@ -351,21 +351,20 @@ def fill(size: int, piece: int, **options: Any) -> tuple[float, Any]:
     return time.process_time() - begin, reader.gets()
 
 
-def test_a_large_string_costs_its_size() -> None:
-    """500 MB in pieces of 64 KB: linear, and held once."""
-    assert len(fill(1 << 20, 1 << 16)[1]) == 1 << 20
+def test_large_string_parses_in_linear_time_without_second_copy() -> None:
+    assert len(feed_large_string(1 << 20, 1 << 16)[1]) == 1 << 20
     filled: list[tuple[float, Any]] = []
-    grown = peak_memory_growth(lambda: filled.append(fill(500_000_000, 65536)))
+    grown = peak_memory_growth(lambda: filled.append(feed_large_string(500_000_000, 65536)))
     ((large, value),) = filled
     assert len(value) == 500_000_000
-    assert large < 10  # seconds; it takes one. Copied anew for each piece, it would be 1.9 PB
+    assert large < 10  # This normally takes 1 s. Recopying for every part would move 1.9 PB.
     assert grown < 600_000_000
 
 
 @pytest.mark.parametrize("encoding", [None, "utf-8"])
-def test_strings_in_parts(encoding: str | None) -> None:
+def test_large_strings_are_reassembled_from_parts(encoding: str | None) -> None:
     for size in (16383, 16384, 16385, 50000):
-        value = fill(size, 999, encoding=encoding)[1]
+        value = feed_large_string(size, 999, encoding=encoding)[1]
         assert value == ("x" if encoding else b"x") * size
     wire = b"!20000\r\n" + b"e" * 20000 + b"\r\n=20004\r\ntxt:" + b"v" * 20000 + b"\r\n"
     for step in (7, 1000, 19000):
@@ -379,7 +378,7 @@ def test_strings_in_parts(encoding: str | None) -> None:
         assert found[1] == ("v" if encoding else b"v") * 20000
 
 
-def test_single_bytes_cost_their_number() -> None:
+def test_byte_by_byte_feed_takes_linear_time() -> None:
     def line(n: int) -> float:
         reader = Reader(max_line=10**7)
         reader.feed(b"+")
@@ -393,8 +392,8 @@ def test_single_bytes_cost_their_number() -> None:
     assert line(200_000) < 20 * 5 * max(line(10_000), 0.001)
 
 
-def test_a_backlog_costs_its_size() -> None:
-    """Replies that are fed faster than they are taken: one in, one out, with 20 MB between."""
+def test_large_backlog_does_not_slow_down_feed() -> None:
+    """Alternate feed() and gets() while 20 MB of replies remain buffered."""
 
     def seconds(n: int) -> float:
         reader = Reader()
@@ -408,7 +407,7 @@ def test_a_backlog_costs_its_size() -> None:
     assert seconds(20_000) < 2
 
 
-def test_what_is_announced_takes_no_memory() -> None:
+def test_huge_declared_lengths_do_not_consume_memory() -> None:
     before = resident_bytes()
     readers = []
     for _ in range(20):
@@ -418,7 +417,7 @@ def test_what_is_announced_takes_no_memory() -> None:
     assert resident_bytes() - before < 50_000_000
 
 
-LEAKY = (
+LEAK_CHECK_INPUT = (
     b"%3\r\n+a\r\n*2\r\n$300\r\n"
     + b"x" * 300
     + b"\r\n,1.5\r\n+b\r\n%1\r\n+key\r\n~2\r\n+e\r\n(123456789012345678901\r\n:3\r\n-ERR x\r\n"
@@ -429,12 +428,12 @@ LEAKY = (
 def leak_round(kind: str) -> None:
     if kind == "whole":
         reader = Reader(encoding="utf-8")
-        reader.feed(LEAKY)
+        reader.feed(LEAK_CHECK_INPUT)
         assert reader.gets()["b"] == {"key": ["e", "123456789012345678901"]}
         assert reader.gets() == ["m", "abc"]
-    elif kind == "left":  # dropped in the middle
+    elif kind == "abandoned":  # The reader is dropped in the middle of a reply.
         reader = Reader()
-        reader.feed(LEAKY, 0, 340)
+        reader.feed(LEAK_CHECK_INPUT, 0, 340)
         assert reader.gets() is False
         reader.feed(b"$99999\r\nabc")
         reader.gets()
@@ -459,9 +458,9 @@ def leak_round(kind: str) -> None:
         pack_many([("a", 1.5, 2**70, memoryview(b"abcd")[::2])] * 20)
 
 
-@pytest.mark.parametrize("kind", ["whole", "left", "bad", "server"])
+@pytest.mark.parametrize("kind", ["whole", "abandoned", "bad", "server"])
 @NOT_SANITIZED
-def test_nothing_leaks(kind: str) -> None:
+def test_parsing_and_encoding_do_not_leak_memory(kind: str) -> None:
     rounds = LEAK_OPERATIONS // 20
     for _ in range(rounds // 4):
         leak_round(kind)
@@ -469,11 +468,11 @@ def test_nothing_leaks(kind: str) -> None:
     for _ in range(rounds):
         leak_round(kind)
     grown = resident_bytes() - before
-    assert sys.getallocatedblocks() - blocks < min(rounds, 500)  # Python's own memory, exactly
-    assert grown < 1_500_000  # malloc's: the least that is ours are 192 bytes
+    assert sys.getallocatedblocks() - blocks < min(rounds, 500)  # Detects leaked Python objects.
+    assert grown < 1_500_000  # Detects malloc leaks; the module's smallest allocation is 192 bytes.
 
 
-def test_readers_are_collected() -> None:
+def test_reader_in_reference_cycle_is_collected() -> None:
     class Parser:
         def __init__(self) -> None:
             self.reader = Reader(replyError=self.parse_error)
@@ -482,13 +481,13 @@ def test_readers_are_collected() -> None:
             return ValueError(text)
 
     parser = Parser()
-    gone = weakref.ref(parser)
+    reference = weakref.ref(parser)
     del parser
     gc.collect()
-    assert gone() is None
+    assert reference() is None
 
 
-def test_two_threads_get_an_error_not_a_crash() -> None:
+def test_concurrent_use_of_reader_raises_runtime_error() -> None:
     inside, go = threading.Event(), threading.Event()
 
     def slow(text: str) -> str:
@@ -512,7 +511,7 @@ def test_two_threads_get_an_error_not_a_crash() -> None:
 # --- RequestReader ---------------------------------------------------------------------------------------------------
 
 
-def test_commands() -> None:
+def test_request_reader_parses_multibulk_and_inline_commands() -> None:
     server = RequestReader()
     assert server.feed(b'*2\r\n$3\r\nGET\r\n$1\r\nk\r\nset k "a b"\r\n*0\r\n\r\n*1\r\n$4\r\nPI') == [
         [b"GET", b"k"],
@@ -536,7 +535,7 @@ def test_commands() -> None:
         (b"x" * 65536, "Protocol error: too big inline request"),
     ],
 )
-def test_bad_requests(wire: bytes, text: str) -> None:
+def test_invalid_request_raises_redis_error_text(wire: bytes, text: str) -> None:
     server = RequestReader()
     with pytest.raises(resp.ProtocolError) as caught:
         server.feed(b"PING\r\n*1\r\n$1\r\na\r\n" + wire)
@@ -549,7 +548,7 @@ def test_bad_requests(wire: bytes, text: str) -> None:
     assert not server.has_data()
 
 
-def test_limits_of_requests() -> None:
+def test_request_limits_are_enforced_and_adjustable() -> None:
     server = RequestReader(max_arguments=2, max_argument_bytes=3, max_request_bytes=40, max_inline_bytes=0)
     assert server.feed(pack("GET", "key")) == [[b"GET", b"key"]]
     server.limit(max_arguments=3)
@@ -564,12 +563,12 @@ def test_limits_of_requests() -> None:
         server.limit(max_request_bytes=2**32)
 
 
-def test_a_large_request_costs_its_size() -> None:
+def test_large_request_parses_in_linear_time() -> None:
     server = RequestReader()
     data = memoryview(pack("SET", "k", b"x" * 50_000_000))
     begin = time.process_time()
     found = [command for at in range(0, len(data), 10_000) for command in server.feed(data[at : at + 10_000])]
-    assert time.process_time() - begin < 3  # quadratic: 125 GB copied
+    assert time.process_time() - begin < 3  # Quadratic behavior would copy 125 GB.
     assert len(found[0][2]) == 50_000_000
 
 
@@ -602,12 +601,12 @@ class Real(float):
         (Real(1.5), b"1.5"),
     ],
 )
-def test_pack(argument: Any, wire: bytes) -> None:
+def test_pack_encodes_arguments_as_bulk_strings(argument: Any, wire: bytes) -> None:
     expected = b"*2\r\n$3\r\nSET\r\n$%d\r\n%b\r\n" % (len(wire), wire)
     assert pack("SET", argument) == pack_command(("SET", argument)) == pack_many([["SET", argument]]) == expected
 
 
-def test_pack_many_arguments() -> None:
+def test_pack_handles_any_number_of_arguments() -> None:
     for count in (0, 1, 15, 16, 17, 5000):
         assert pack(*range(count)) == b"*%d\r\n" % count + b"".join(
             b"$%d\r\n%d\r\n" % (len(str(i)), i) for i in range(count)
@@ -617,7 +616,7 @@ def test_pack_many_arguments() -> None:
 
 
 @pytest.mark.parametrize("argument", [True, None, [], {}, object(), 1j])
-def test_pack_refuses(argument: Any) -> None:
+def test_pack_rejects_unsupported_types(argument: Any) -> None:
     name = type(argument).__name__
     with pytest.raises(
         TypeError, match=rf"Invalid input of type: '{name}'. Convert to a bytes, string, int or float first"
@@ -625,7 +624,7 @@ def test_pack_refuses(argument: Any) -> None:
         pack("SET", argument)
 
 
-def test_pack_errors() -> None:
+def test_pack_rejects_surrogates_bare_strings_and_released_views() -> None:
     with pytest.raises(UnicodeEncodeError):
         pack("\ud800")
     with pytest.raises(TypeError):
@@ -664,25 +663,25 @@ ENCODED = [
 ]
 
 
-@pytest.mark.parametrize(("value", "two", "three"), ENCODED, ids=[repr(case[0])[:20] for case in ENCODED])
-def test_encode(value: Any, two: bytes, three: bytes) -> None:
-    assert encode(value) == encode(value, 2) == two
-    assert encode(value, protocol=3) == three
-    assert encode([value], 2) == b"*1\r\n" + two
+@pytest.mark.parametrize(("value", "resp2", "resp3"), ENCODED, ids=[repr(case[0])[:20] for case in ENCODED])
+def test_encode_produces_expected_resp2_and_resp3(value: Any, resp2: bytes, resp3: bytes) -> None:
+    assert encode(value) == encode(value, 2) == resp2
+    assert encode(value, protocol=3) == resp3
+    assert encode([value], 2) == b"*1\r\n" + resp2
 
 
-def test_encode_refuses() -> None:
-    endless: list[Any] = []
-    endless.append(endless)
+def test_encode_rejects_invalid_values() -> None:
+    circular: list[Any] = []
+    circular.append(circular)
     with pytest.raises(ValueError, match="nested deeper than 128"):
-        encode(endless)
+        encode(circular)
     with pytest.raises(ValueError, match="nested deeper than 2"):
         encode([[[1]]], max_depth=2)
     with pytest.raises(TypeError, match="object"):
         encode(object())
     with pytest.raises(ValueError, match="protocol"):
         encode(1, 4)  # type: ignore[arg-type]
-    with pytest.raises(ValueError, match="line end"):
+    with pytest.raises(ValueError, match="CR or LF"):
         encode(resp.SimpleString(b"a\r\n+b"))
     with pytest.raises(ValueError, match="format"):
         resp.Verbatim(b"a", "text")
@@ -690,10 +689,10 @@ def test_encode_refuses() -> None:
         encode("\ud800")
 
 
-def test_encode_notices_a_size_that_changes() -> None:
-    class Liar(list):
+def test_encode_rejects_list_with_inconsistent_length() -> None:
+    class WrongLengthList(list):
         def __len__(self) -> int:
             return 3
 
     with pytest.raises(RuntimeError, match="size"):
-        encode(Liar([1]))
+        encode(WrongLengthList([1]))

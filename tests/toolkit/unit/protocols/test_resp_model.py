@@ -1,4 +1,4 @@
-"""Reader, RequestReader, pack and encode against tests/support/models/resp.py, and against hiredis where both mean the same."""
+"""Property tests that compare fastcore.resp with a reference model (tests/support/models/resp.py) and hiredis."""
 
 import math
 from collections.abc import Callable
@@ -22,7 +22,7 @@ def blob(kind: bytes, text: bytes) -> bytes:
     return b"%b%d\r\n%b\r\n" % (kind, len(text), text)
 
 
-# What hiredis knows, in its spelling; what it does not.
+# `plain` generates the scalars that hiredis supports, and `modern` those that it does not.
 plain = st.one_of(
     lines.map(lambda text: b"+%b\r\n" % text),
     lines.map(lambda text: b"-%b\r\n" % text),
@@ -33,7 +33,7 @@ plain = st.one_of(
     doubles.map(lambda value: b",%b\r\n" % repr(value).encode()),
     st.sampled_from([b"_\r\n", b"$-1\r\n", b"*-1\r\n", b"#t\r\n", b"#f\r\n"]),
 )
-scalars = st.one_of(plain.filter(lambda text: text[:1] in b"+:$#"), plain)  # mostly what may be a key
+scalars = st.one_of(plain.filter(lambda text: text[:1] in b"+:$#"), plain)  # Biased toward typical map keys.
 modern = st.one_of(
     binary.map(lambda text: blob(b"!", text)),
     st.lists(binary.filter(bool), max_size=3).map(
@@ -44,14 +44,14 @@ modern = st.one_of(
 
 def aggregates(children: st.SearchStrategy[bytes]) -> st.SearchStrategy[bytes]:
     elements = st.lists(children, max_size=4)
-    # Each key once: hiredis 3.5 mistakes which key a value belongs to when one comes again. (`streamed` has such.)
+    # Keys are unique because hiredis 3.5 mishandles duplicates. The `streamed` strategy covers them.
     keyed = st.dictionaries(integers.map(lambda value: b":%d\r\n" % value), children, max_size=3)
-    pairs = keyed.map(lambda made: [key + value for key, value in made.items()])
+    pairs = keyed.map(lambda drawn: [key + value for key, value in drawn.items()])
     return st.one_of(
         st.tuples(st.sampled_from([b"*", b"~", b">"]), elements).map(
-            lambda made: b"%b%d\r\n" % (made[0], len(made[1])) + b"".join(made[1])
+            lambda drawn: b"%b%d\r\n" % (drawn[0], len(drawn[1])) + b"".join(drawn[1])
         ),
-        pairs.map(lambda made: b"%%%d\r\n" % len(made) + b"".join(made)),
+        pairs.map(lambda drawn: b"%%%d\r\n" % len(drawn) + b"".join(drawn)),
     )
 
 
@@ -60,9 +60,9 @@ def streamed(children: st.SearchStrategy[bytes]) -> st.SearchStrategy[bytes]:
     pairs = st.lists(st.tuples(scalars, children).map(b"".join), max_size=3)
     return st.one_of(
         aggregates(children),
-        elements.map(lambda made: b"*?\r\n" + made + b".\r\n"),
-        pairs.map(lambda made: b"%?\r\n" + b"".join(made) + b".\r\n"),
-        st.tuples(pairs, children).map(lambda made: b"|%d\r\n" % len(made[0]) + b"".join(made[0]) + made[1]),
+        elements.map(lambda drawn: b"*?\r\n" + drawn + b".\r\n"),
+        pairs.map(lambda drawn: b"%?\r\n" + b"".join(drawn) + b".\r\n"),
+        st.tuples(pairs, children).map(lambda drawn: b"|%d\r\n" % len(drawn[0]) + b"".join(drawn[0]) + drawn[1]),
     )
 
 
@@ -70,8 +70,8 @@ common = st.recursive(plain, aggregates, max_leaves=12)
 everything = st.recursive(st.one_of(plain, modern), streamed, max_leaves=12)
 
 
-def cut(data: bytes, places: list[int]) -> list[bytes]:
-    edges = sorted({0, len(data), *(place % (len(data) + 1) for place in places)})
+def split(data: bytes, offsets: list[int]) -> list[bytes]:
+    edges = sorted({0, len(data), *(offset % (len(data) + 1) for offset in offsets)})
     return [data[begin:end] for begin, end in pairwise(edges)]
 
 
@@ -79,8 +79,8 @@ cuts = st.lists(st.integers(0, 2000), max_size=8)
 NOTHING = object()
 
 
-def all_of(reader: Any, pieces: list[bytes]) -> tuple[list[Any], bool]:
-    """What comes out, and whether the end was a protocol error."""
+def read_all(reader: Any, pieces: list[bytes]) -> tuple[list[Any], bool]:
+    """Feed all pieces. Returns the replies and whether a protocol error occurred."""
     found = []
     for piece in pieces:
         reader.feed(piece)
@@ -95,18 +95,18 @@ def all_of(reader: Any, pieces: list[bytes]) -> tuple[list[Any], bool]:
     return found, False
 
 
-def ours(**options: Any) -> resp.Reader:
+def make_reader(**options: Any) -> resp.Reader:
     return resp.Reader(notEnoughData=NOTHING, replyError=model.Error, **options)
 
 
-def alike(a: Any, b: Any) -> bool:
-    """Equal, types and NaN included, whichever module's push it is."""
+def strictly_equal(a: Any, b: Any) -> bool:
+    """Compare values and types recursively, treating NaNs as equal and all push classes as one type."""
     if isinstance(a, list) and isinstance(b, list):
         pushes = (resp.PushNotification, hiredis.PushNotification, model.Push)
         same_kind = isinstance(a, pushes) == isinstance(b, pushes)
-        return same_kind and len(a) == len(b) and all(map(alike, a, b))
+        return same_kind and len(a) == len(b) and all(map(strictly_equal, a, b))
     if isinstance(a, dict) and isinstance(b, dict):
-        return len(a) == len(b) and all(map(alike, a, b)) and all(map(alike, a.values(), b.values()))
+        return len(a) == len(b) and all(map(strictly_equal, a, b)) and all(map(strictly_equal, a.values(), b.values()))
     if isinstance(a, float) and isinstance(b, float):
         return (math.isnan(a) and math.isnan(b)) or (a == b and math.copysign(1, a) == math.copysign(1, b))
     return type(a) is type(b) and a == b
@@ -114,31 +114,31 @@ def alike(a: Any, b: Any) -> bool:
 
 @given(st.lists(everything, max_size=4).map(b"".join), cuts)
 @example(b"|1\r\n+a\r\n:1\r\n$?\r\n;1\r\nx\r\n;0\r\n", [1, 5, 9, 20])
-def test_what_is_right_is_read_as_the_model_reads_it(data: bytes, places: list[int]) -> None:
+def test_valid_replies_match_model(data: bytes, offsets: list[int]) -> None:
     expected, broken = model.replies(data)
     assert not broken
-    found, failed = all_of(ours(), cut(data, places))
+    found, failed = read_all(make_reader(), split(data, offsets))
     assert not failed
-    assert alike(found, expected)
+    assert strictly_equal(found, expected)
 
 
 @given(st.lists(common, max_size=4).map(b"".join), cuts)
-def test_what_hiredis_knows_is_read_alike(data: bytes, places: list[int]) -> None:
-    pieces = cut(data, places)
-    theirs = hiredis.Reader(notEnoughData=NOTHING, replyError=model.Error)
-    (found, failed), (expected, broken) = all_of(ours(), pieces), all_of(theirs, pieces)
+def test_valid_replies_match_hiredis(data: bytes, offsets: list[int]) -> None:
+    pieces = split(data, offsets)
+    reference = hiredis.Reader(notEnoughData=NOTHING, replyError=model.Error)
+    (found, failed), (expected, broken) = read_all(make_reader(), pieces), read_all(reference, pieces)
     assert not failed
     assert not broken
-    assert alike(found, expected)
+    assert strictly_equal(found, expected)
 
 
 @given(st.lists(common, max_size=3).map(b"".join), cuts, st.sampled_from(["utf-8", "latin-1", "utf-16"]))
-def test_decoding_is_hiredis(data: bytes, places: list[int], encoding: str) -> None:
+def test_string_decoding_matches_hiredis(data: bytes, offsets: list[int], encoding: str) -> None:
     def read(make: Callable[..., Any]) -> list[Any]:
         reader = make(notEnoughData=NOTHING, replyError=model.Error, encoding=encoding, errors="replace")
-        return all_of(reader, cut(data, places))[0]
+        return read_all(reader, split(data, offsets))[0]
 
-    assert alike(read(resp.Reader), read(hiredis.Reader))
+    assert strictly_equal(read(resp.Reader), read(hiredis.Reader))
 
 
 ALPHABET = [
@@ -162,49 +162,56 @@ ALPHABET = [
     b".",
     b"?",
 ]
-soup = st.lists(st.sampled_from([*ALPHABET, b"0", b"1", b"2", b"3", b"a", b"txt:", b"inf", b"\r", b"\n"]), max_size=24)
+random_tokens = st.lists(
+    st.sampled_from([*ALPHABET, b"0", b"1", b"2", b"3", b"a", b"txt:", b"inf", b"\r", b"\n"]), max_size=24
+)
 
 
-@given(st.one_of(soup.map(b"".join), st.tuples(everything, soup.map(b"".join), everything).map(b"".join)), cuts)
-def test_what_is_wrong_is_refused_where_the_model_refuses_it(data: bytes, places: list[int]) -> None:
+@given(
+    st.one_of(
+        random_tokens.map(b"".join), st.tuples(everything, random_tokens.map(b"".join), everything).map(b"".join)
+    ),
+    cuts,
+)
+def test_invalid_replies_are_rejected_like_model(data: bytes, offsets: list[int]) -> None:
     try:
         expected, broken = model.replies(data)
-    except (TypeError, RecursionError):  # a list as a key, which is no mistake of the peer
+    except (TypeError, RecursionError):  # An unhashable map key is not a protocol error.
         return
-    whole, pieces = ours(), ours()
+    whole, pieces = make_reader(), make_reader()
     try:
-        first = all_of(whole, [data])
+        first = read_all(whole, [data])
     except TypeError:
         return
-    assert alike(first[0], all_of(pieces, cut(data, places))[0])
-    assert alike(first[0], expected)
-    assert first[1] or not broken  # a model that looks at complete lines may notice later, never earlier
+    assert strictly_equal(first[0], read_all(pieces, split(data, offsets))[0])
+    assert strictly_equal(first[0], expected)
+    assert first[1] or not broken  # The line-based model may detect an error later than the reader, but never earlier.
 
 
 @given(st.lists(st.lists(binary, min_size=1, max_size=4), max_size=4), cuts)
-def test_commands_come_back(commands: list[list[bytes]], places: list[int]) -> None:
+def test_packed_commands_round_trip(commands: list[list[bytes]], offsets: list[int]) -> None:
     data = resp.pack_many(commands)
     assert data == b"".join(hiredis.pack_command(tuple(command)) for command in commands)
     reader = resp.RequestReader()
-    assert [command for piece in cut(data, places) for command in reader.feed(piece)] == commands
+    assert [command for piece in split(data, offsets) for command in reader.feed(piece)] == commands
     assert not reader.has_data()
 
 
 @given(
     st.one_of(
-        soup.map(b"".join),
-        st.tuples(st.lists(st.lists(binary, max_size=3)), soup).map(
-            lambda made: resp.pack_many(made[0]) + b"".join(made[1])
+        random_tokens.map(b"".join),
+        st.tuples(st.lists(st.lists(binary, max_size=3)), random_tokens).map(
+            lambda drawn: resp.pack_many(drawn[0]) + b"".join(drawn[1])
         ),
     ),
     cuts,
 )
-def test_bad_commands_are_refused(data: bytes, places: list[int]) -> None:
+def test_invalid_commands_are_rejected_like_model(data: bytes, offsets: list[int]) -> None:
     expected, broken = model.requests(data)
     found = []
     reader = resp.RequestReader(max_inline_bytes=0)
     failed = False
-    for piece in cut(data, places):
+    for piece in split(data, offsets):
         try:
             found += reader.feed(piece)
         except resp.ProtocolError as error:
@@ -216,7 +223,7 @@ def test_bad_commands_are_refused(data: bytes, places: list[int]) -> None:
 
 
 @given(st.lists(st.one_of(binary, st.text(max_size=20), st.integers(), doubles), min_size=1))
-def test_packing_is_hiredis(command: list[Any]) -> None:
+def test_pack_matches_hiredis(command: list[Any]) -> None:
     try:
         expected = hiredis.pack_command(tuple(command))
     except UnicodeEncodeError:
@@ -239,7 +246,7 @@ def python_values() -> st.SearchStrategy[Any]:
 
 
 def as_read(value: Any) -> Any:
-    """What a client gets in protocol 3 for what a server encodes: big integers as their digits."""
+    """Return the value that Reader produces from `value` encoded as RESP3. Big integers become digit strings."""
     if type(value) is int and not -(2**63) <= value < 2**63:
         return b"%d" % value
     if isinstance(value, resp.SimpleString):
@@ -254,17 +261,17 @@ def as_read(value: Any) -> Any:
 
 
 @given(python_values(), cuts)
-def test_what_is_encoded_is_read_back(value: Any, places: list[int]) -> None:
-    found, failed = all_of(ours(), cut(resp.encode(value, 3), places))
+def test_encoded_values_round_trip_in_resp3(value: Any, offsets: list[int]) -> None:
+    found, failed = read_all(make_reader(), split(resp.encode(value, 3), offsets))
     assert not failed
     assert len(found) == 1
-    assert alike(found[0], as_read(value))
+    assert strictly_equal(found[0], as_read(value))
 
 
 @given(python_values())
-def test_protocol_2_has_only_its_own_types(value: Any) -> None:
+def test_resp2_encoding_uses_no_resp3_types(value: Any) -> None:
     data = resp.encode(value, 2)
-    found, failed = all_of(ours(), [data])
+    found, failed = read_all(make_reader(), [data])
     assert not failed
     assert len(found) == 1
 

@@ -27,22 +27,22 @@ def request(*more, without=None, **options):
     return [field for field in fields if field[0] != without]
 
 
-def answered(done):
-    return dict(done.headers)
+def response_headers(handshake):
+    return dict(handshake.headers)
 
 
-def test_the_example_of_the_rfc():
+def test_handshake_matches_rfc_example():
     assert accept_key(KEY) == accept_key(KEY.decode()) == ACCEPT
-    done = server_handshake("GET", request())
-    assert done.headers == [
+    handshake = server_handshake("GET", request())
+    assert handshake.headers == [
         (b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"), (b"Sec-WebSocket-Accept", ACCEPT),
     ]  # fmt: skip
-    assert (done.protocol, done.deflate) == (None, None)
-    agreed = client_handshake(KEY, 101, done.headers)
-    assert (agreed.protocol, agreed.deflate, agreed.headers) == (None, None, [])
+    assert (handshake.protocol, handshake.deflate) == (None, None)
+    negotiated = client_handshake(KEY, 101, handshake.headers)
+    assert (negotiated.protocol, negotiated.deflate, negotiated.headers) == (None, None, [])
 
 
-def test_keys():
+def test_client_keys_are_unique_and_malformed_keys_are_rejected():
     keys = {client_key() for _ in range(100)}
     assert len(keys) == 100 and all(len(key) == 24 and accept_key(key) for key in keys)
     for bad in (b"", b"x" * 24, KEY[:-1], KEY + b"="):
@@ -71,7 +71,7 @@ def test_keys():
         ("GET", "1.1", request((EXTENSIONS, b"a; b=")), "bad_extensions", 400),
     ],
 )
-def test_requests_that_are_refused(method, version, fields, name, status):
+def test_invalid_upgrade_request_fails_with_expected_status(method, version, fields, name, status):
     with pytest.raises(HandshakeError) as caught:
         server_handshake(method, fields, http_version=version)
     assert (caught.value.name, caught.value.status) == (name, status)
@@ -80,13 +80,17 @@ def test_requests_that_are_refused(method, version, fields, name, status):
     assert (headers.get(b"Allow") == b"GET") == (status == 405)
 
 
-def test_fields_are_bytes_or_str_in_any_case():
+def test_headers_may_be_bytes_or_str_and_are_case_insensitive():
     fields = [(name.decode().upper(), value.decode()) for name, value in request()]
-    assert answered(server_handshake("GET", fields))[b"Sec-WebSocket-Accept"] == ACCEPT
+    assert response_headers(server_handshake("GET", fields))[b"Sec-WebSocket-Accept"] == ACCEPT
     text = b"GET / HTTP/1.1\r\n" + b"".join(b"%s: %s\r\n" % field for field in request()) + b"\r\n"
     head = RequestParser().parse_head(text)
-    done = server_handshake(head.method, head.headers, http_version=head.http_version)
-    text = b"HTTP/1.1 101 Switching Protocols\r\n" + b"".join(b"%s: %s\r\n" % field for field in done.headers) + b"\r\n"
+    handshake = server_handshake(head.method, head.headers, http_version=head.http_version)
+    text = (
+        b"HTTP/1.1 101 Switching Protocols\r\n"
+        + b"".join(b"%s: %s\r\n" % field for field in handshake.headers)
+        + b"\r\n"
+    )
     response = ResponseParser().parse_head(text)
     assert isinstance(client_handshake(KEY, response.status, response.headers), Handshake)
     for fields in ([(1, b"x")], [(b"Host", None)], [b"x"], None):
@@ -94,15 +98,15 @@ def test_fields_are_bytes_or_str_in_any_case():
             server_handshake("GET", fields)
 
 
-def test_protocols():
+def test_server_selects_first_supported_client_subprotocol():
     fields = request(protocols=["mqtt", "v2.chat", "v1.chat"])
-    done = server_handshake("GET", fields, protocols=["v1.chat", "v2.chat"])
-    assert done.protocol == "v2.chat" and answered(done)[b"Sec-WebSocket-Protocol"] == b"v2.chat"
-    assert client_handshake(KEY, 101, done.headers, protocols=["mqtt", "v2.chat"]).protocol == "v2.chat"
+    handshake = server_handshake("GET", fields, protocols=["v1.chat", "v2.chat"])
+    assert handshake.protocol == "v2.chat" and response_headers(handshake)[b"Sec-WebSocket-Protocol"] == b"v2.chat"
+    assert client_handshake(KEY, 101, handshake.headers, protocols=["mqtt", "v2.chat"]).protocol == "v2.chat"
     with pytest.raises(HandshakeError, match="Protocol"):
-        client_handshake(KEY, 101, done.headers, protocols=["V2.chat"])
+        client_handshake(KEY, 101, handshake.headers, protocols=["V2.chat"])
     none = server_handshake("GET", fields, protocols=["other"])
-    assert none.protocol is None and b"Sec-WebSocket-Protocol" not in answered(none)
+    assert none.protocol is None and b"Sec-WebSocket-Protocol" not in response_headers(none)
     several = request((b"Sec-WebSocket-Protocol", b"a"), (b"Sec-WebSocket-Protocol", b"b, c"))
     assert server_handshake("GET", several, protocols=["c", "b"]).protocol == "b"
     with pytest.raises(TypeError):
@@ -124,8 +128,8 @@ def test_protocols():
         (101, {b"Sec-WebSocket-Protocol": b"chat"}, "bad_protocols"),
     ],
 )
-def test_answers_that_fail_the_connection(status, change, name):
-    headers = {**answered(server_handshake("GET", request())), **change}
+def test_client_rejects_invalid_upgrade_response(status, change, name):
+    headers = {**response_headers(server_handshake("GET", request())), **change}
     with pytest.raises(HandshakeError) as caught:
         client_handshake(KEY, status, headers.items())
     assert caught.value.name == name and caught.value.headers == []
@@ -143,11 +147,11 @@ GRID = [
 
 
 @pytest.mark.parametrize("offered", GRID, ids=repr)
-def test_both_sides_agree(offered):
+def test_client_and_server_negotiate_same_deflate_parameters(offered):
     for policy in GRID:
-        done = server_handshake("GET", request(deflate=offered), deflate=policy)
-        agreed = client_handshake(KEY, 101, done.headers, deflate=offered).deflate
-        assert agreed == done.deflate == Deflate(
+        handshake = server_handshake("GET", request(deflate=offered), deflate=policy)
+        negotiated = client_handshake(KEY, 101, handshake.headers, deflate=offered).deflate
+        assert negotiated == handshake.deflate == Deflate(
             server_no_context_takeover=offered.server_no_context_takeover or policy.server_no_context_takeover,
             client_no_context_takeover=offered.client_no_context_takeover or policy.client_no_context_takeover,
             server_max_window_bits=min(offered.server_max_window_bits, policy.server_max_window_bits),
@@ -155,13 +159,13 @@ def test_both_sides_agree(offered):
         )  # fmt: skip
 
 
-def test_no_compression():
+def test_compression_is_off_unless_both_sides_enable_it():
     assert server_handshake("GET", request(deflate=Deflate())).deflate is None
     assert server_handshake("GET", request(), deflate=Deflate()).deflate is None
     assert client_handshake(KEY, 101, server_handshake("GET", request()).headers, deflate=Deflate()).deflate is None
 
 
-def test_parameters_are_values():
+def test_deflate_parameters_are_validated_immutable_and_hashable():
     assert Deflate() == Deflate() and hash(Deflate()) == hash(Deflate()) and Deflate() != "x"
     assert Deflate(server_max_window_bits=9) != Deflate()
     assert eval(repr(GRID[5])) == GRID[5]  # noqa: S307
@@ -177,22 +181,24 @@ def test_parameters_are_values():
         Handshake()
 
 
-# --- an outsider ------------------------------------------------------------------------------------------------------
-def test_wsproto_takes_our_answer():
+# --- interoperability -------------------------------------------------------------------------------------------------
+def test_wsproto_client_accepts_server_handshake():
     peer = WSConnection(ConnectionType.CLIENT)
     text = peer.send(Request(host="x", target="/", subprotocols=["a", "b"], extensions=[PerMessageDeflate()]))
     head = RequestParser().parse_head(text)
-    done = server_handshake(head.method, head.headers, protocols=["b"], deflate=Deflate(server_max_window_bits=10))
-    answer = (
-        b"HTTP/1.1 101 Switching Protocols\r\n" + b"".join(b"%s: %s\r\n" % field for field in done.headers) + b"\r\n"
+    handshake = server_handshake(head.method, head.headers, protocols=["b"], deflate=Deflate(server_max_window_bits=10))
+    response = (
+        b"HTTP/1.1 101 Switching Protocols\r\n"
+        + b"".join(b"%s: %s\r\n" % field for field in handshake.headers)
+        + b"\r\n"
     )
-    peer.receive_data(answer)
+    peer.receive_data(response)
     (event,) = peer.events()
     assert isinstance(event, AcceptConnection) and event.subprotocol == "b"
     assert event.extensions[0].server_max_window_bits == 10
 
 
-def test_we_take_the_answer_of_wsproto():
+def test_client_handshake_accepts_wsproto_response():
     key = client_key()
     fields = [(b"Host", b"x"), *client_headers(key, protocols=["a", "b"], deflate=Deflate())]
     peer = WSConnection(ConnectionType.SERVER)
@@ -202,5 +208,5 @@ def test_we_take_the_answer_of_wsproto():
     parser = ResponseParser()
     parser.expect("GET")
     response = parser.feed(text)[0]
-    agreed = client_handshake(key, response.status, response.headers, protocols=["a", "b"], deflate=Deflate())
-    assert agreed.protocol == "a" and agreed.deflate is not None
+    negotiated = client_handshake(key, response.status, response.headers, protocols=["a", "b"], deflate=Deflate())
+    assert negotiated.protocol == "a" and negotiated.deflate is not None

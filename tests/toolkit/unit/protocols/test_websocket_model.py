@@ -39,7 +39,7 @@ KEYS = st.binary(min_size=4, max_size=4)
 
 @st.composite
 def streams(draw: st.DrawFn) -> bytes:
-    """Frames that mostly make sense, some of them damaged."""
+    """Generate a stream of mostly valid frames, sometimes corrupted or truncated."""
     out, inside = [], False
     for _ in range(draw(st.integers(1, 8))):
         opcode = draw(st.sampled_from([0, 0, 9] if inside else [1, 1, 2, 9, 10, 8]))
@@ -67,7 +67,7 @@ def streams(draw: st.DrawFn) -> bytes:
     return stream[: draw(st.integers(0, len(stream)))] if draw(st.integers(0, 3)) == 0 else stream
 
 
-def plain(event: Event) -> tuple:
+def as_tuple(event: Event) -> tuple:
     match event:
         case Text():
             return "text", event.data
@@ -80,18 +80,18 @@ def plain(event: Event) -> tuple:
     return "close", event.code, event.reason.encode()
 
 
-def cut(stream: bytes, places: list[int]) -> Iterator[bytes]:
-    marks = [0, *sorted(place % (len(stream) + 1) for place in places), len(stream)]
+def split(stream: bytes, offsets: list[int]) -> Iterator[bytes]:
+    marks = [0, *sorted(offset % (len(stream) + 1) for offset in offsets), len(stream)]
     return (stream[a:b] for a, b in itertools.pairwise(marks))
 
 
-def ours(pieces, **options) -> tuple[list[tuple], tuple[str, int] | None]:
+def parse_with_fastcore(pieces, **options) -> tuple[list[tuple], tuple[str, int] | None]:
     parser, events = FrameParser(**options), []
     try:
         for piece in pieces:
-            events += map(plain, parser.feed(piece))
+            events += map(as_tuple, parser.feed(piece))
     except RemoteProtocolError as error:
-        return events + list(map(plain, error.events)), (error.name, error.offset)
+        return events + list(map(as_tuple, error.events)), (error.name, error.offset)
     return events, None
 
 
@@ -101,21 +101,21 @@ def ours(pieces, **options) -> tuple[list[tuple], tuple[str, int] | None]:
     st.sampled_from(["server", "client", "either"]),
     st.booleans(),
 )
-def test_events_errors_and_places_are_the_models(stream, places, role, decode):
+def test_events_errors_and_offsets_match_model(stream, offsets, role, decode):
     options = {"role": role, "max_frame_bytes": 130, "max_message_bytes": 200, "decode_text": decode}
     want = Reader(role, 130, 200).read(stream)
-    assert ours([stream], **options) == want
-    assert ours(cut(stream, places), **options) == want
-    assert ours([stream[i : i + 1] for i in range(len(stream))], **options) == want
+    assert parse_with_fastcore([stream], **options) == want
+    assert parse_with_fastcore(split(stream, offsets), **options) == want
+    assert parse_with_fastcore([stream[i : i + 1] for i in range(len(stream))], **options) == want
 
 
 @given(streams(), st.lists(st.integers(0, 4000), max_size=8))
-def test_pieces_joined_are_the_messages(stream, places):
-    want, _ = ours([stream], role="either")
+def test_streamed_parts_concatenate_to_assembled_messages(stream, offsets):
+    want, _ = parse_with_fastcore([stream], role="either")
     for decode in (False, True):
         parser, joined, message = FrameParser("either", assemble=False, decode_text=decode), [], b""
         try:
-            for piece in cut(stream, places):
+            for piece in split(stream, offsets):
                 for event in parser.feed(piece):
                     if isinstance(event, (Text, Binary)):
                         assert event.first == (message == b"" and event.first)
@@ -124,7 +124,7 @@ def test_pieces_joined_are_the_messages(stream, places):
                             joined.append(("text" if isinstance(event, Text) else "binary", message))
                             message = b""
                     else:
-                        joined.append(plain(event))
+                        joined.append(as_tuple(event))
         except RemoteProtocolError as error:
             parts = error.events
             for event in parts:
@@ -134,13 +134,13 @@ def test_pieces_joined_are_the_messages(stream, places):
                         joined.append(("text" if isinstance(event, Text) else "binary", message))
                         message = b""
                 else:
-                    joined.append(plain(event))
+                    joined.append(as_tuple(event))
         assert joined == want
 
 
 # --- wsproto ----------------------------------------------------------------------------------------------------------
-def wsproto_reads(stream: bytes, side: ConnectionType, extensions=()) -> tuple[list[tuple], str | None]:
-    """Events as ours; the error is wsproto's own text."""
+def parse_with_wsproto(stream: bytes, side: ConnectionType, extensions=()) -> tuple[list[tuple], str | None]:
+    """Parse the stream with wsproto. Returns event tuples and wsproto's error message, if any."""
     protocol = FrameProtocol(client=side is ConnectionType.CLIENT, extensions=list(extensions))
     events: list[tuple] = []
     message: list = []
@@ -164,28 +164,30 @@ def wsproto_reads(stream: bytes, side: ConnectionType, extensions=()) -> tuple[l
     return events, None
 
 
-# What we refuse and wsproto does not, by our name for it.
+# Error names for input that fastcore rejects but wsproto accepts.
 STRICTER_THAN_WSPROTO = {
     "bad_length": "RFC 6455 5.2: the highest bit of a 64-bit length is 0",
-    "bad_text": "seen while the frame is arriving; wsproto decodes what is complete",
-    "frame_too_big": "a bound of ours; wsproto waits for as many bytes as the header announces",
+    "bad_text": "fastcore validates partial frames; wsproto decodes only complete data",
+    "frame_too_big": "fastcore limits the frame size; wsproto waits for the declared length",
 }
 
 
 @given(streams())
 @example(b"\x82\xff\x01" + bytes(11))  # a frame of 2 ** 56 bytes
-def test_wsproto_reads_the_same(stream):
-    events, error = ours([stream], role="server", max_message_bytes=1 << 20)
-    theirs, their_error = wsproto_reads(stream, ConnectionType.SERVER)
-    if error is not None and their_error is None:  # wsproto looks at a frame's first byte when its header is there
-        theirs, their_error = wsproto_reads(stream + bytes(14), ConnectionType.SERVER)
-    if error is None and their_error is None:
-        assert events == theirs
+def test_parsed_events_match_wsproto(stream):
+    events, error = parse_with_fastcore([stream], role="server", max_message_bytes=1 << 20)
+    reference, reference_error = parse_with_wsproto(stream, ConnectionType.SERVER)
+    if (
+        error is not None and reference_error is None
+    ):  # wsproto validates only complete frame headers, so pad the stream.
+        reference, reference_error = parse_with_wsproto(stream + bytes(14), ConnectionType.SERVER)
+    if error is None and reference_error is None:
+        assert events == reference
     elif error is None:
-        raise AssertionError(f"wsproto refuses: {their_error}")
+        raise AssertionError(f"wsproto refuses: {reference_error}")
     else:
-        assert their_error is not None or error[0] in STRICTER_THAN_WSPROTO
-        assert theirs[: len(events)] == events or events[: len(theirs)] == theirs
+        assert reference_error is not None or error[0] in STRICTER_THAN_WSPROTO
+        assert reference[: len(events)] == events or events[: len(reference)] == reference
 
 
 PARAMS = st.builds(
@@ -214,7 +216,7 @@ def as_events(messages) -> list[tuple]:
 
 
 def encoded(encoder: Encoder, messages, fragment: int) -> bytes:
-    """Messages as frames, those longer than `fragment` in several."""
+    """Encode messages as frames, fragmenting those longer than `fragment`."""
     out = []
     for message in messages:
         if len(message) <= fragment:
@@ -226,10 +228,10 @@ def encoded(encoder: Encoder, messages, fragment: int) -> bytes:
 
 
 @given(PARAMS, MESSAGES, st.integers(1, 60), st.sampled_from(["client", "server"]))
-def test_wsproto_expands_what_we_compress(deflate, messages, fragment, role):
+def test_wsproto_decompresses_encoder_output(deflate, messages, fragment, role):
     stream = encoded(Encoder(role, deflate=deflate, compress_min_bytes=0), messages, fragment)
     side = ConnectionType.SERVER if role == "client" else ConnectionType.CLIENT
-    assert wsproto_reads(stream, side, [wsproto_extension(deflate)]) == (as_events(messages), None)
+    assert parse_with_wsproto(stream, side, [wsproto_extension(deflate)]) == (as_events(messages), None)
 
 
 @given(
@@ -239,7 +241,7 @@ def test_wsproto_expands_what_we_compress(deflate, messages, fragment, role):
     st.sampled_from(["client", "server"]),
     st.lists(st.integers(0, 4000), max_size=5),
 )
-def test_we_expand_what_wsproto_compresses(deflate, messages, fragment, role, places):
+def test_parser_decompresses_wsproto_output(deflate, messages, fragment, role, offsets):
     side = ConnectionType.CLIENT if role == "client" else ConnectionType.SERVER
     connection = Connection(side, [wsproto_extension(deflate)])
     stream = b""
@@ -249,12 +251,12 @@ def test_we_expand_what_wsproto_compresses(deflate, messages, fragment, role, pl
         for i, part in enumerate(parts):
             stream += connection.send(kind(data=part, message_finished=i == len(parts) - 1))
     reader = "server" if role == "client" else "client"
-    assert ours(cut(stream, places), role=reader, deflate=deflate) == (as_events(messages), None)
+    assert parse_with_fastcore(split(stream, offsets), role=reader, deflate=deflate) == (as_events(messages), None)
 
 
 # --- websockets -------------------------------------------------------------------------------------------------------
-def websockets_reads(stream: bytes, *, mask: bool, extensions=()) -> tuple[list[tuple], bool]:
-    """Frames joined to messages, as ours; whether there was an error. Text is not checked by this layer."""
+def parse_with_websockets(stream: bytes, *, mask: bool, extensions=()) -> tuple[list[tuple], bool]:
+    """Parse the stream with websockets, without UTF-8 validation. Returns event tuples and whether it failed."""
     reader = StreamReader()
     reader.feed_data(stream)
     events: list[tuple] = []
@@ -283,12 +285,13 @@ def websockets_reads(stream: bytes, *, mask: bool, extensions=()) -> tuple[list[
 
 
 @given(streams())
-def test_websockets_reads_the_same_frames(stream):
-    events, error = ours([stream], role="server", max_message_bytes=1 << 20)
-    theirs, failed = websockets_reads(stream, mask=True)
-    # Its frame layer knows nothing of messages, text, minimal lengths and close codes: it may go on where we stop.
-    assert theirs[: len(events)] == events
-    assert error is not None or (theirs == events and not failed)
+def test_parsed_events_match_websockets_library(stream):
+    events, error = parse_with_fastcore([stream], role="server", max_message_bytes=1 << 20)
+    reference, failed = parse_with_websockets(stream, mask=True)
+    # The websockets frame layer does not validate fragment order, UTF-8, minimal lengths or close codes, so it may
+    # continue after fastcore fails.
+    assert reference[: len(events)] == events
+    assert error is not None or (reference == events and not failed)
 
 
 def websockets_extension(deflate: Deflate, role: str) -> WebsocketsDeflate:
@@ -301,14 +304,14 @@ def websockets_extension(deflate: Deflate, role: str) -> WebsocketsDeflate:
 
 
 @given(PARAMS, MESSAGES, st.integers(1, 60), st.sampled_from(["client", "server"]))
-def test_websockets_expands_what_we_compress(deflate, messages, fragment, role):
+def test_websockets_library_decompresses_encoder_output(deflate, messages, fragment, role):
     stream = encoded(Encoder(role, deflate=deflate, compress_min_bytes=0), messages, fragment)
     peer = websockets_extension(deflate, "server" if role == "client" else "client")
-    assert websockets_reads(stream, mask=role == "client", extensions=[peer]) == (as_events(messages), False)
+    assert parse_with_websockets(stream, mask=role == "client", extensions=[peer]) == (as_events(messages), False)
 
 
 @given(PARAMS, MESSAGES, st.integers(1, 60), st.lists(st.integers(0, 4000), max_size=5))
-def test_we_expand_what_websockets_compresses(deflate, messages, fragment, places):
+def test_parser_decompresses_websockets_library_output(deflate, messages, fragment, offsets):
     uri = __import__("websockets.uri", fromlist=["parse_uri"]).parse_uri("ws://x/")
     client = ClientProtocol(uri)
     client.state = client.state.OPEN
@@ -322,15 +325,15 @@ def test_we_expand_what_websockets_compresses(deflate, messages, fragment, place
             client.send_continuation(part, fin=False)
         client.send_continuation(b"", fin=True)
     stream = b"".join(client.data_to_send())
-    assert ours(cut(stream, places), role="server", deflate=deflate) == (as_events(messages), None)
+    assert parse_with_fastcore(split(stream, offsets), role="server", deflate=deflate) == (as_events(messages), None)
 
 
-# --- what holds for us alone ------------------------------------------------------------------------------------------
+# --- other properties ------ ------------------------------------------------------------------------------------------
 @given(payloads, KEYS, st.sampled_from([0, 1, 2]), st.booleans())
-def test_a_frame_is_what_websockets_makes(payload, key, opcode, fin):
+def test_built_frame_matches_websockets_library(payload, key, opcode, fin):
     frame = Frame(opcode, payload, fin)
-    made = frame.serialize(mask=False)
-    assert build_frame(opcode, payload, fin=fin) == made
+    expected = frame.serialize(mask=False)
+    assert build_frame(opcode, payload, fin=fin) == expected
     masked = build_frame(opcode, payload, fin=fin, mask=key)
     head = len(masked) - len(payload)
     assert masked[head - 4 : head] == key
@@ -338,11 +341,11 @@ def test_a_frame_is_what_websockets_makes(payload, key, opcode, fin):
 
 
 @given(st.binary(max_size=300), st.lists(st.integers(0, 400), max_size=5), st.integers(0, 400))
-def test_any_bytes_expand_alike_however_they_are_cut(payload, places, bound):
+def test_decompression_does_not_depend_on_how_input_is_split(payload, offsets, bound):
     stream = build_frame(2, payload, mask=b"abcd", rsv1=True)
     options = {"deflate": Deflate(), "max_message_bytes": bound, "max_frame_bytes": 1000}
-    whole = ours([stream], **options)
-    assert ours(cut(stream, places), **options) == whole
+    whole = parse_with_fastcore([stream], **options)
+    assert parse_with_fastcore(split(stream, offsets), **options) == whole
     if whole[1] is None:
         inflater = zlib.decompressobj(-15)
         assert bound >= len(whole[0][0][1])
@@ -351,7 +354,7 @@ def test_any_bytes_expand_alike_however_they_are_cut(payload, places, bound):
 
 
 @given(MESSAGES, st.integers(1, 4990))
-def test_close_ends_what_there_is(messages, code):
+def test_close_frame_is_last_event(messages, code):
     encoder = Encoder("client")
     stream = encoder.batch(messages)
     valid = code >= 3000 or code in (1000, 1001, 1002, 1003, *range(1007, 1015))
@@ -362,4 +365,4 @@ def test_close_ends_what_there_is(messages, code):
         return
     events = FrameParser().feed(stream)
     assert valid and events[-1] == Close(code, "bye")
-    assert [plain(event) for event in events[:-1]] == as_events(messages)
+    assert [as_tuple(event) for event in events[:-1]] == as_events(messages)

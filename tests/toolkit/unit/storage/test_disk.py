@@ -1,4 +1,4 @@
-"""The disks from Python: the same calls on a directory and on the simulated one, and what a crash leaves."""
+"""Tests for Disk and SimDisk: file operations on both, and simulated crashes and faults."""
 
 import errno
 import threading
@@ -14,7 +14,7 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Disk:
     return Disk(tmp_path / "disk") if request.param == "real" else SimDisk(1)
 
 
-def test_files(disk: Disk) -> None:
+def test_file_contents_reflect_write_truncate_and_allocate(disk: Disk) -> None:
     with disk.open("a", "x") as file:
         file.write(b"0123456789")
         file.write(bytearray(b"AB"), 2)
@@ -35,7 +35,7 @@ def test_files(disk: Disk) -> None:
     assert (disk.read("a"), disk.read("b")) == (b"new", b"other")
 
 
-def test_names(disk: Disk) -> None:
+def test_listing_reflects_link_rename_and_remove(disk: Disk) -> None:
     disk.make_dir("folder")
     disk.make_dir("folder")
     disk.write("a", b"a")
@@ -49,7 +49,7 @@ def test_names(disk: Disk) -> None:
     assert disk.free_bytes() > 0
 
 
-def test_errors_are_the_kind_they_have(disk: Disk) -> None:
+def test_invalid_operations_raise_specific_exceptions(disk: Disk) -> None:
     disk.write("a", b"")
     for call, kind in [
         (lambda: disk.open("none"), FileNotFoundError),
@@ -79,13 +79,13 @@ def test_errors_are_the_kind_they_have(disk: Disk) -> None:
     assert (caught.value.errno, caught.value.filename) == (errno.ENOENT, "none")
 
 
-def test_locks(disk: Disk) -> None:
+def test_lock_is_exclusive_until_closed(disk: Disk) -> None:
     with disk.lock("lock"), pytest.raises(BlockingIOError):
         disk.lock("lock")
     disk.lock("lock").close()
 
 
-def test_closing_waits_for_the_files(disk: Disk) -> None:
+def test_open_file_stays_usable_after_disk_is_closed(disk: Disk) -> None:
     file = disk.open("a", "x")
     with disk:
         pass
@@ -99,7 +99,7 @@ def test_closing_waits_for_the_files(disk: Disk) -> None:
     disk.close()
 
 
-def test_a_directory_that_is_none(tmp_path: Path) -> None:
+def test_disk_rejects_missing_or_invalid_directory(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         Disk(tmp_path / "none", create=False)
     (tmp_path / "file").write_bytes(b"")
@@ -107,7 +107,7 @@ def test_a_directory_that_is_none(tmp_path: Path) -> None:
         Disk(tmp_path / "file")
     with pytest.raises(TypeError):
         Disk(5)
-    with pytest.raises(ValueError, match="null"):
+    with pytest.raises(ValueError, match="NUL"):
         Disk("a\0b")
     disk = Disk(str(tmp_path / "made"))
     assert disk.path == str(tmp_path / "made")
@@ -115,7 +115,7 @@ def test_a_directory_that_is_none(tmp_path: Path) -> None:
         disk.__init__(tmp_path)
 
 
-def test_a_file_closed_beside_a_reader(disk: Disk) -> None:
+def test_closing_file_during_concurrent_read_is_safe(disk: Disk) -> None:
     disk.write("a", b"x" * 1000)
     for _ in range(50):
         file = disk.open("a")
@@ -136,7 +136,7 @@ def test_a_file_closed_beside_a_reader(disk: Disk) -> None:
 # --- simulated ---
 
 
-def crashed(seed: int) -> tuple[list[str], bytes]:
+def state_after_crash(seed: int) -> tuple[list[str], bytes]:
     disk = SimDisk(seed)
     with disk.open("synced", "x") as file:
         file.write(b"s" * 600)
@@ -148,15 +148,15 @@ def crashed(seed: int) -> tuple[list[str], bytes]:
     return disk.list(), disk.read("synced")
 
 
-def test_a_crash_keeps_what_was_synced() -> None:
-    outcomes = [crashed(seed) for seed in range(60)]
+def test_synced_data_survives_simulated_crash() -> None:
+    outcomes = [state_after_crash(seed) for seed in range(60)]
     assert all("synced" in names and data[:600] == b"s" * 600 for names, data in outcomes)
     assert {"lost" in names for names, _ in outcomes} == {True, False}
     assert len({data for _, data in outcomes}) > 2
-    assert outcomes == [crashed(seed) for seed in range(60)]  # one seed, one history
+    assert outcomes == [state_after_crash(seed) for seed in range(60)]  # The same seed gives the same outcome.
 
 
-def test_power() -> None:
+def test_crash_at_fails_operations_until_restart() -> None:
     disk = SimDisk(1, crash_at=3)
     file = disk.open("a", "x")
     file.write(b"x")
@@ -172,7 +172,7 @@ def test_power() -> None:
     disk.write("b", b"")
 
 
-def test_faults() -> None:
+def test_injected_faults_raise_and_are_counted() -> None:
     disk = SimDisk(1, sync_fail=1)
     with disk.open("a", "x") as file:
         file.write(b"x")
@@ -191,12 +191,12 @@ def test_faults() -> None:
     assert (stats.writes, stats.syncs, stats.faults) == (4, 1, 3)
 
 
-def test_flips() -> None:
+def test_flip_inverts_one_bit() -> None:
     disk = SimDisk()
     disk.write("a", b"abc")
     disk.flip("a", 9)
     assert disk.read("a") == b"a`c"
-    with pytest.raises(ValueError, match="no bit 24"):
+    with pytest.raises(ValueError, match="bit 24 is beyond the end"):
         disk.flip("a", 24)
     with pytest.raises(FileNotFoundError):
         disk.flip("b", 0)
@@ -214,7 +214,7 @@ def test_flips() -> None:
         {"sync_stall": float("inf")},
     ],
 )
-def test_bad_options(options: dict) -> None:
+def test_sim_disk_rejects_out_of_range_options(options: dict) -> None:
     with pytest.raises(ValueError):
         SimDisk(**options)
     with pytest.raises(ValueError):

@@ -7,9 +7,8 @@ from pathlib import Path
 from fastcore.durable import append_line
 
 
-def _append_where_files_end(size: int, path: str) -> None:
-    """As on a disk that is full: the kernel takes what still goes in, and then no more. In a process of its own, for the
-    limit is one of every file it writes."""
+def _append_with_size_limit(size: int, path: str) -> None:
+    """Append under a file size limit to simulate a full disk. Run this in a child, as the limit is process-wide."""
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, size))
     try:
         append_line(path, b'{"a": 1}')
@@ -17,7 +16,7 @@ def _append_where_files_end(size: int, path: str) -> None:
         raise SystemExit(7) from None
 
 
-def test_lines_follow_each_other(tmp_path: Path) -> None:
+def test_append_line_creates_private_file_and_keeps_order(tmp_path: Path) -> None:
     path = tmp_path / "audit"
     append_line(str(path), b'{"a": 1}')
     append_line(str(path), b'{"b": 2}')
@@ -25,9 +24,9 @@ def test_lines_follow_each_other(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_line_that_was_cut_short_is_an_error_and_the_next_one_is_whole(tmp_path: Path) -> None:
+def test_partial_append_raises_and_next_line_is_intact(tmp_path: Path) -> None:
     path = tmp_path / "audit"
-    child = multiprocessing.get_context("fork").Process(target=_append_where_files_end, args=(6, str(path)))
+    child = multiprocessing.get_context("fork").Process(target=_append_with_size_limit, args=(6, str(path)))
     child.start()
     child.join()
     assert child.exitcode == 7

@@ -1,11 +1,11 @@
-"""fastcore.keyspace as Python sees it; what commands do is compared with a real Redis (tests/kv/integration)."""
+"""Tests for the Python API of fastcore.keyspace. tests/kv/integration compares command behavior with Redis."""
 
 import pytest
 
 from fastcore.keyspace import Keyspace
 
 
-def test_words_of_commands() -> None:
+def test_run_encodes_and_validates_arguments() -> None:
     keys = Keyspace()
     assert keys.run(b"set", "k\N{SNOWMAN}", 17) == b"+OK\r\n"
     assert keys.run("get", "k\N{SNOWMAN}".encode()) == b"$2\r\n17\r\n"
@@ -26,7 +26,7 @@ def test_words_of_commands() -> None:
         Keyspace(seed=b"short")
 
 
-def test_time_and_index_are_given() -> None:
+def test_explicit_time_and_index_control_expiry_and_versions() -> None:
     keys = Keyspace()
     keys.run("set", "k", "v", "px", 10, now=1000)
     assert keys.index == keys.version("k") == 1
@@ -37,7 +37,7 @@ def test_time_and_index_are_given() -> None:
     assert keys.index == keys.version("k") == 40
 
 
-def test_full() -> None:
+def test_memory_limit_rejects_set_but_allows_get_and_del() -> None:
     keys = Keyspace(max_bytes=1000)
     replies = [keys.run("set", n, "x" * 100) for n in range(20)]
     assert replies[0] == b"+OK\r\n"
@@ -47,24 +47,24 @@ def test_full() -> None:
     assert keys.run("set", "k", "v") == b"+OK\r\n"
 
 
-def test_a_copy_is_of_the_moment_its_first_piece_is_asked_for() -> None:
+def test_snapshot_ignores_writes_after_first_chunk() -> None:
     keys, other = Keyspace(), Keyspace()
     for n in range(1000):
         keys.run("set", n, "before")
-    pieces = keys.copy(piece_bytes=1000)
-    other.load(next(pieces))
+    chunks = keys.snapshot(chunk_bytes=1000)
+    other.load(next(chunks))
     with pytest.raises(RuntimeError):
-        next(keys.copy())
+        next(keys.snapshot())
     keys.run("flushall")
     keys.run("set", 5, "after")
-    for piece in pieces:
-        other.load(piece)
+    for chunk in chunks:
+        other.load(chunk)
     assert other.stats().keys == 1000
     assert other.run("get", 5) == b"$6\r\nbefore\r\n"
     assert other.index == 1000
-    given_up = keys.copy()
-    next(given_up)
-    given_up.close()
-    damaged = bytearray(b"".join(keys.copy()))
+    abandoned = keys.snapshot()
+    next(abandoned)
+    abandoned.close()
+    damaged = bytearray(b"".join(keys.snapshot()))
     with pytest.raises(ValueError, match="damaged"):
         Keyspace().load(bytes(damaged[:-1]))

@@ -1,4 +1,4 @@
-"""Backups of a store: whole, incremental, restored to what was there, and safe against whatever breaks off half way."""
+"""Tests for incremental store backups, restore and purge, including interruptions and corruption."""
 
 import contextlib
 import json
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fastcore.lsm import CorruptionError, ExistsError, FormatError, LockedError, MissingError, Store, StoreError
-from fastcore.lsm import backup as storebackup
+from fastcore.lsm import backup as backup_module
 from fastcore.lsm.backup import backup, backups, purge, restore
 from fastcore.lsm.integrity import repair, verify
 from tests.support.small_disk import SmallDisk
@@ -33,8 +33,8 @@ def content(path: Path) -> dict[str, list[tuple[bytes, bytes]]]:
         return {name: list(store.keyspace(name)) for name in store.keyspaces()}
 
 
-def names_in(folder: Path) -> list[str]:
-    return sorted(entry.name for entry in folder.iterdir())
+def names_in(directory: Path) -> list[str]:
+    return sorted(entry.name for entry in directory.iterdir())
 
 
 @pytest.fixture
@@ -48,20 +48,20 @@ def store(tmp_path: Path):
         yield store
 
 
-def test_backup_and_restore(store, root, tmp_path):
+def test_restore_reproduces_store_at_backup_time(store, root, tmp_path):
     fill(store, 0, 2000)
     store.put(b"in the log only", b"1")
-    told = []
-    made = backup(store, root, progress=lambda done, total: told.append((done, total)))
-    assert made.number == 1 and made.copied_tables == made.tables > 0 and made.copied_bytes == made.bytes
-    assert told[-1] == (made.bytes, made.bytes)
-    was = {name: list(store.keyspace(name)) for name in store.keyspaces()}
+    progress_calls = []
+    info = backup(store, root, progress=lambda done, total: progress_calls.append((done, total)))
+    assert info.number == 1 and info.copied_tables == info.tables > 0 and info.copied_bytes == info.bytes
+    assert progress_calls[-1] == (info.bytes, info.bytes)
+    expected = {name: list(store.keyspace(name)) for name in store.keyspaces()}
     fill(store, 1000, 3000, b"later")
-    told = []
-    restored = restore(root, tmp_path / "new", progress=lambda done, total: told.append((done, total)))
-    assert restored == made and told[-1] == (made.bytes, made.bytes)
-    assert content(tmp_path / "new") == was
-    assert verify(tmp_path / "new").sound
+    progress_calls = []
+    restored = restore(root, tmp_path / "new", progress=lambda done, total: progress_calls.append((done, total)))
+    assert restored == info and progress_calls[-1] == (info.bytes, info.bytes)
+    assert content(tmp_path / "new") == expected
+    assert verify(tmp_path / "new").ok
     assert names_in(tmp_path) == ["backups", "new", "store"]
 
 
@@ -73,7 +73,7 @@ def test_only_new_tables_are_copied(store, root, tmp_path):
     fill(store, 3000, 3100)
     third = backup(store, root)
     assert 0 < third.copied_tables < third.tables
-    assert [made.number for made in backups(root)] == [1, 2, 3]
+    assert [info.number for info in backups(root)] == [1, 2, 3]
     assert backups(root)[2] == third
     for number, last in ((1, b"3000"), (3, b"3100"), (None, b"3100")):
         target = tmp_path / f"restored{number}"
@@ -82,9 +82,9 @@ def test_only_new_tables_are_copied(store, root, tmp_path):
             assert copy.keyspace("users").get(b"last") == last
 
 
-def test_restored_stores_that_go_different_ways_share_no_wrong_table(store, root, tmp_path, monkeypatch):
-    """Same numbers, same keys, same lengths: only the values differ, and those lie before what is compared."""
-    monkeypatch.setattr(storebackup, "TAIL_BYTES", 64)
+def test_diverged_stores_do_not_share_tables_with_same_number(store, root, tmp_path, monkeypatch):
+    """The tables have equal numbers, keys and sizes. Only their values differ, outside the hashed tail."""
+    monkeypatch.setattr(backup_module, "TAIL_BYTES", 64)
     fill(store, 0, 500)
     backup(store, root)
     expected = {}
@@ -92,7 +92,7 @@ def test_restored_stores_that_go_different_ways_share_no_wrong_table(store, root
         target = tmp_path / mark.decode()
         restore(root, target, 1)
         with open_store(target) as other:
-            assert backup(other, root).copied_tables == 0  # the same tables still
+            assert backup(other, root).copied_tables == 0  # The restored tables are unchanged.
             fill(other, 500, 900, mark)
             number = backup(other, root).number
             expected[number] = list(other)
@@ -105,7 +105,7 @@ def test_restored_stores_that_go_different_ways_share_no_wrong_table(store, root
         shutil.rmtree(tmp_path / "again")
 
 
-def test_purge(store, root, tmp_path):
+def test_purge_removes_old_backups_and_unreferenced_files(store, root, tmp_path):
     for i in range(4):
         fill(store, 0, 500, b"%d" % i)
         store.compact()
@@ -114,11 +114,11 @@ def test_purge(store, root, tmp_path):
     (root / "tables" / "000001-aa.tbl.new").write_bytes(b"half a table")
     before = len(names_in(root / "tables"))
     assert purge(root, keep=2) == [1, 2]
-    assert [made.number for made in backups(root)] == [3, 4]
-    named = {
+    assert [info.number for info in backups(root)] == [3, 4]
+    referenced = {
         table["file"] for n in (3, 4) for table in json.loads((root / str(n) / "backup.json").read_text())["tables"]
     }
-    assert set(names_in(root / "tables")) == named and len(named) < before
+    assert set(names_in(root / "tables")) == referenced and len(referenced) < before
     assert names_in(root) == ["3", "4", "LOCK", "tables"]
     restore(root, tmp_path / "new", 3)
     assert purge(root, keep=5) == []
@@ -127,46 +127,46 @@ def test_purge(store, root, tmp_path):
 
 
 @pytest.mark.parametrize("at", range(1, 14))
-def test_broken_off(store, root, tmp_path, at, monkeypatch):
-    """Whatever step a backup gets to, the one before is whole, and the next one works."""
+def test_interrupted_backup_does_not_affect_earlier_or_later_backups(store, root, tmp_path, at, monkeypatch):
     fill(store, 0, 800)
     backup(store, root)
     fill(store, 800, 1200)
     steps = 0
 
-    class Off(BaseException):
+    class SimulatedCrashError(BaseException):
         pass
 
-    def after_some(function):
+    def crash_at_step(function):
         def step(*args, **kwargs):
             nonlocal steps
             steps += 1
             if steps >= at:
-                raise Off
+                raise SimulatedCrashError
             return function(*args, **kwargs)
 
         return step
 
     with monkeypatch.context() as patched:
-        patched.setattr(os, "fsync", after_some(os.fsync))
-        patched.setattr(storebackup.Path, "rename", after_some(Path.rename))
-        patched.setattr(storebackup.shutil, "rmtree", lambda *args, **kwargs: None)  # who is dead tidies nothing up
-        with contextlib.suppress(Off):
+        patched.setattr(os, "fsync", crash_at_step(os.fsync))
+        patched.setattr(backup_module.Path, "rename", crash_at_step(Path.rename))
+        # A crashed process cannot clean up.
+        patched.setattr(backup_module.shutil, "rmtree", lambda *args, **kwargs: None)
+        with contextlib.suppress(SimulatedCrashError):
             backup(store, root)
-    assert steps >= at  # it was broken off
-    shutil.rmtree(tmp_path / "store" / storebackup.LEAVING, ignore_errors=True)
-    for made in backups(root):
-        restore(root, tmp_path / f"check{made.number}", made.number)
-        assert content(tmp_path / f"check{made.number}")["users"] == [
-            (b"last", b"800" if made.number == 1 else b"1200")
+    assert steps >= at  # The simulated crash occurred.
+    shutil.rmtree(tmp_path / "store" / backup_module.CHECKPOINT, ignore_errors=True)
+    for info in backups(root):
+        restore(root, tmp_path / f"check{info.number}", info.number)
+        assert content(tmp_path / f"check{info.number}")["users"] == [
+            (b"last", b"800" if info.number == 1 else b"1200")
         ]
-    made = backup(store, root)
+    info = backup(store, root)
     purge(root, keep=1)
     restore(root, tmp_path / "new")
     assert content(tmp_path / "new")["users"] == [(b"last", b"1200")]
 
 
-def test_damage(store, root, tmp_path):
+def test_damaged_backup_raises_corruption_error(store, root, tmp_path):
     fill(store, 0, 2000)
     backup(store, root)
     fill(store, 2000, 2100)
@@ -179,12 +179,12 @@ def test_damage(store, root, tmp_path):
         restore(root, tmp_path / "new")
     assert names_in(tmp_path) == ["backups", "store"]
     restore(root, tmp_path / "new", verify=False)
-    assert not verify(tmp_path / "new").sound
+    assert not verify(tmp_path / "new").ok
     table.unlink()
     with pytest.raises(CorruptionError, match="missing"):
         restore(root, tmp_path / "newer")
-    made = root / "2" / "backup.json"
-    made.write_text(made.read_text().replace('"bytes": ', '"bytes": 1'))
+    metadata = root / "2" / "backup.json"
+    metadata.write_text(metadata.read_text().replace('"bytes": ', '"bytes": 1'))
     with pytest.raises(CorruptionError, match="backup 2 is damaged"):
         backups(root)
     with pytest.raises(CorruptionError, match="backup 2 is damaged"):
@@ -192,20 +192,20 @@ def test_damage(store, root, tmp_path):
     assert (root / "1").is_dir()  # nothing was removed
 
 
-def test_refusals(store, root, tmp_path):
+def test_missing_backup_occupied_target_and_held_lock_raise(store, root, tmp_path):
     with pytest.raises(MissingError):
         backups(root)
     with pytest.raises(MissingError):
         restore(root, tmp_path / "new")
     fill(store, 0, 10)
     backup(store, root)
-    with pytest.raises(MissingError, match="there are 1"):
+    with pytest.raises(MissingError, match="available backups are 1"):
         restore(root, tmp_path / "new", 2)
     with pytest.raises(ExistsError):
         restore(root, tmp_path / "store")
     (tmp_path / "empty").mkdir()
     restore(root, tmp_path / "empty")
-    with storebackup._locked(root), pytest.raises(LockedError, match="already"):
+    with backup_module._locked(root), pytest.raises(LockedError, match="another backup or purge is running"):
         backup(store, root)
     backup(store, root)
 
@@ -267,7 +267,7 @@ def test_another_backup_restores_when_one_is_incomplete_or_of_a_later_version(st
     backup(store, root)
     (root / "2" / "CURRENT").unlink()
     with monkeypatch.context() as later_version:
-        later_version.setattr(storebackup, "FORMAT", storebackup.FORMAT + 1)
+        later_version.setattr(backup_module, "FORMAT", backup_module.FORMAT + 1)
         backup(store, root)
         restore(root, tmp_path / "by that version")
     with pytest.raises(StoreError, match="later version of fastcore; use that version, or another backup"):

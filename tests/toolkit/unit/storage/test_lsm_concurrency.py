@@ -1,4 +1,4 @@
-"""Who waits and who does not: greenlets, threads, hubs, and processes that forked."""
+"""Tests for the store's blocking behavior with greenlets, threads, multiple hubs and forks."""
 
 import gc
 import random
@@ -25,9 +25,7 @@ from tests.support.toolkit.lsm_stores import SMALL, fill
 # --- greenlets and threads ---
 
 
-def test_nobody_else_waits_while_a_sync_stalls() -> None:
-    """The hub goes on, and so do reads and writes that need no disk: a thousand of them, while nobody is told that what
-    he wrote is durable."""
+def test_stalled_sync_does_not_block_reads_or_unsynced_writes() -> None:
     disk = SimDisk(1)
     store = Store(disk, threaded=True, segment_bytes=1 << 20)
     fill(store, 1000)
@@ -36,7 +34,7 @@ def test_nobody_else_waits_while_a_sync_stalls() -> None:
     disk.faults(sync_stall=2)
     writers = [gevent.spawn(store.put, b"%d" % i, b"", sync=True) for i in range(20)]
     with gevent.Timeout(10):
-        while disk.stats().syncs == syncs:  # counted when it begins
+        while disk.stats().syncs == syncs:  # A sync is counted when it starts.
             gevent.sleep(0)
     for _ in range(1000):
         assert store.get(b"key000500")
@@ -48,14 +46,14 @@ def test_nobody_else_waits_while_a_sync_stalls() -> None:
     store.close()
 
 
-def test_the_hub_goes_on_while_writers_wait_for_room(request: pytest.FixtureRequest) -> None:
-    """Every sync stalls: the log's, of segments and of tables. Writers fill what there is; flush() and close() wait too."""
+def test_write_stall_does_not_block_gevent_hub(request: pytest.FixtureRequest) -> None:
+    """All syncs are slow, so segment rotation, writes to full memtables, flush() and close() must each wait."""
     disk = SimDisk(1)
     store = Store(disk, threaded=True, **SMALL)
     fill(store, 100)
     store.flush()
     disk.faults(sync_stall=0.5)
-    turns: list[float] = []
+    tick_seconds: list[float] = []
     gc.disable()  # A long collection would look like a blocked hub.
     request.addfinalizer(gc.enable)
 
@@ -63,7 +61,7 @@ def test_the_hub_goes_on_while_writers_wait_for_room(request: pytest.FixtureRequ
         while True:
             begin = unloaded_time()
             gevent.sleep(0.001)
-            turns.append(unloaded_time() - begin)
+            tick_seconds.append(unloaded_time() - begin)
 
     def write() -> None:
         end = time.monotonic() + 1
@@ -83,20 +81,20 @@ def test_the_hub_goes_on_while_writers_wait_for_room(request: pytest.FixtureRequ
         store.close()
 
     helper = gevent.spawn(tick)
-    for works in ([start_segments], [write] * 5, [flush], [close]):
-        turns.clear()
+    for workloads in ([start_segments], [write] * 5, [flush], [close]):
+        tick_seconds.clear()
         begin = time.monotonic()
-        gevent.joinall([gevent.spawn(work) for work in works], raise_error=True)
+        gevent.joinall([gevent.spawn(work) for work in workloads], raise_error=True)
         assert time.monotonic() - begin > 0.4
-        recorded = len(turns)
-        while len(turns) == recorded:  # Include the tick that was in progress.
+        recorded = len(tick_seconds)
+        while len(tick_seconds) == recorded:  # Include the tick that was in progress.
             gevent.sleep(0.001)
-        assert max(turns) < 0.25, "half a stall would show"
-        assert statistics.median_low(turns) < 0.005
+        assert max(tick_seconds) < 0.25, "the hub was blocked for at least half a sync"
+        assert statistics.median_low(tick_seconds) < 0.005
     helper.kill()
 
 
-def test_a_read_from_the_disk_waits_in_the_pool(tmp_path: Path) -> None:
+def test_concurrent_disk_reads_return_correct_values(tmp_path: Path) -> None:
     with Store(tmp_path, **SMALL) as store:
         expected = fill(store, 5000)
         store.flush()
@@ -104,11 +102,11 @@ def test_a_read_from_the_disk_waits_in_the_pool(tmp_path: Path) -> None:
         keys = list(expected)
 
         def read(seed: int) -> None:
-            chance = random.Random(seed)
+            rng = random.Random(seed)
             for _ in range(100):
-                key = chance.choice(keys)
+                key = rng.choice(keys)
                 assert store.get(key) == expected[key]
-            some = chance.sample(keys, 50)
+            some = rng.sample(keys, 50)
             assert store.multi_get(some) == [expected[key] for key in some]
             assert list(store.scan(b"key001000", b"key001500", reverse=seed % 2 == 0)) == sorted(
                 list(expected.items())[1000:1500], reverse=seed % 2 == 0
@@ -126,9 +124,8 @@ def test_a_read_from_the_disk_waits_in_the_pool(tmp_path: Path) -> None:
             assert not thread.is_alive()
 
 
-def test_what_is_in_memory_is_answered_at_once() -> None:
-    """And what is not lets the other greenlets run meanwhile."""
-    disk = SimDisk(1)  # nothing of it is in the kernel's memory
+def test_only_uncached_reads_yield_to_other_greenlets() -> None:
+    disk = SimDisk(1)  # A simulated disk has no page cache.
     with Store(disk, threaded=True, **SMALL) as store:
         fill(store, 100)
         store.flush()
@@ -144,7 +141,7 @@ def test_what_is_in_memory_is_answered_at_once() -> None:
                 b"b", store.get_entry(b"b").version, None
             )
             assert next(store.scan(b"key000099"))[0] == b"key000099"
-        assert ran == [], "a greenlet ran, so this one has waited"
+        assert ran == [], "an in-memory operation yielded to another greenlet"
 
         def conflict() -> None:
             batch = store.write_batch()
@@ -165,7 +162,7 @@ def test_what_is_in_memory_is_answered_at_once() -> None:
             assert ran == [1], "no greenlet ran, so the hub was blocked"
 
 
-def test_what_is_held_takes_one_sync() -> None:
+def test_writes_between_hold_and_release_share_one_sync() -> None:
     with Store(SimDisk(1), threaded=True) as store:
         before = store.stats().log.syncs
         for _ in range(20):
@@ -177,7 +174,7 @@ def test_what_is_held_takes_one_sync() -> None:
         assert store.stats().log.syncs == before + 20
 
 
-def test_who_waits_is_not_held_up() -> None:
+def test_hold_does_not_block_synced_writes() -> None:
     with Store(SimDisk(1), threaded=True) as store, gevent.Timeout(10):
         store.hold()
         store.put(b"a", b"", sync=True)
@@ -187,28 +184,28 @@ def test_who_waits_is_not_held_up() -> None:
         store.release()
 
 
-def test_one_that_is_killed_leaves_the_others() -> None:
+def test_killing_waiting_greenlet_does_not_affect_other_reads() -> None:
     with Store(SimDisk(1), threaded=True, **SMALL) as store:
         expected = fill(store, 5000)
         store.flush()
         store.compact()
         keys = list(expected)
         iterator = iter(store)
-        for turn in range(200):
+        for iteration in range(200):
             batch = store.write_batch()
-            batch.expect(keys[turn * 7], 1)
+            batch.expect(keys[iteration * 7], 1)
             victims = [
-                gevent.spawn(store.get, keys[turn * 3]),
-                gevent.spawn(store.multi_get, keys[turn * 5 :: 100]),
+                gevent.spawn(store.get, keys[iteration * 3]),
+                gevent.spawn(store.multi_get, keys[iteration * 5 :: 100]),
                 gevent.spawn(next, iterator, None),
                 gevent.spawn(store.write, batch),
             ]
-            other = gevent.spawn(store.get, keys[turn * 11])
+            other = gevent.spawn(store.get, keys[iteration * 11])
             gevent.sleep(0)
             gevent.killall(victims)
-            assert other.get(timeout=10) == expected[keys[turn * 11]]
+            assert other.get(timeout=10) == expected[keys[iteration * 11]]
             try:
-                iterator.seek(keys[turn])
+                iterator.seek(keys[iteration])
             except ValueError as error:
                 assert "used by another" in str(error)
         with gevent.Timeout(10):
@@ -221,7 +218,7 @@ def test_one_that_is_killed_leaves_the_others() -> None:
         assert next(iterator) == (keys[7], expected[keys[7]])
 
 
-def test_an_iterator_has_one_user() -> None:
+def test_concurrent_use_of_iterator_raises_without_losing_entries() -> None:
     with Store(SimDisk(1), threaded=True, **SMALL) as store:
         fill(store, 3000)
         store.flush()
@@ -246,8 +243,7 @@ def test_an_iterator_has_one_user() -> None:
         assert seen == 3000 and refused > 0
 
 
-def test_waiting_for_room() -> None:
-    """More is written than memtables take, by greenlets and threads: they wait, and nothing is lost."""
+def test_no_writes_are_lost_when_memtables_fill_up() -> None:
     store = Store(SimDisk(1, sync_stall=0.005), threaded=True, **SMALL)
 
     def work(name: bytes) -> None:
@@ -264,12 +260,12 @@ def test_waiting_for_room() -> None:
 
 
 @pytest.mark.parametrize("greenlets", [0, 100])
-def test_writers_spend_the_delays_they_are_given(greenlets: int) -> None:
-    """All together, not each its own: greenlets are slowed to the same rate as one thread."""
+def test_throttled_writers_sleep_for_total_delay(greenlets: int) -> None:
+    """Delays add up across writers, so many greenlets are throttled to the same rate as one thread."""
     disk = SimDisk(1)
     options = {**SMALL, "segment_bytes": 32 << 20, "memtable_bytes": 1 << 20, "memtables_max": 16}
     store = Store(disk, threaded=True, **options)
-    disk.faults(sync_stall=1)  # so that memtables gather
+    disk.faults(sync_stall=1)  # Slow syncs make unflushed memtables accumulate.
 
     def work(n: int) -> None:
         for i in range(n):
@@ -284,10 +280,10 @@ def test_writers_spend_the_delays_they_are_given(greenlets: int) -> None:
     disk.faults()
     store.close()
     assert stats.busy == 0 and stats.delayed_seconds > 0.05
-    assert seconds > stats.delayed_seconds - 0.003, "2 ms are lent, 0.2 ms gathered"
+    assert seconds > stats.delayed_seconds - 0.003, "shortfall exceeds CREDIT_NS + MIN_SLEEP_NS"
 
 
-def test_threads_and_hubs_write_durably(tmp_path: Path) -> None:
+def test_synced_writes_from_threads_and_hubs_share_syncs(tmp_path: Path) -> None:
     store = Store(tmp_path, **SMALL)
 
     def work(name: bytes) -> None:
@@ -301,8 +297,8 @@ def test_threads_and_hubs_write_durably(tmp_path: Path) -> None:
     threads = [threading.Thread(target=target, args=(b"%d " % i,)) for i, target in enumerate((hub, hub, work, work))]
     for thread in threads:
         thread.start()
-    hub_names = [gevent.spawn(work, b"main%d " % i) for i in range(5)]
-    gevent.joinall(hub_names, raise_error=True)
+    greenlets = [gevent.spawn(work, b"main%d " % i) for i in range(5)]
+    gevent.joinall(greenlets, raise_error=True)
     for thread in threads:
         thread.join(60)
         assert not thread.is_alive()
@@ -312,7 +308,7 @@ def test_threads_and_hubs_write_durably(tmp_path: Path) -> None:
     store.close()
 
 
-def test_closing_while_others_wait() -> None:
+def test_close_wakes_waiting_writers() -> None:
     disk = SimDisk(1)
     store = Store(disk, threaded=True, **SMALL)
     disk.faults(sync_stall=0.2)
@@ -323,8 +319,7 @@ def test_closing_while_others_wait() -> None:
     assert all(greenlet.ready() and not isinstance(greenlet.exception, TimeoutError) for greenlet in waiting)
 
 
-def test_long_calls_leave_the_hub_alone(tmp_path: Path) -> None:
-    """Opening, flushing, compacting, checkpoints and closing are another thread's work."""
+def test_maintenance_calls_do_not_block_gevent_hub(tmp_path: Path) -> None:
     disk = SimDisk(1)
     store = Store(disk, threaded=True, **SMALL)
     fill(store, 500)
@@ -342,28 +337,28 @@ def test_long_calls_leave_the_hub_alone(tmp_path: Path) -> None:
         assert other.ready(), call
 
 
-def test_it_is_freed(tmp_path: Path) -> None:
-    """Whatever is let go of first, and in circles with itself."""
-    for turn in range(6):
-        store = Store(tmp_path / str(turn), **SMALL)
+def test_garbage_collection_releases_store_lock(tmp_path: Path) -> None:
+    """References are dropped in random order and include a reference cycle."""
+    for iteration in range(6):
+        store = Store(tmp_path / str(iteration), **SMALL)
         fill(store, 10)
-        things: list[Any] = [store, store.snapshot(), iter(store), store.keyspace("x"), store.write_batch()]
+        objects: list[Any] = [store, store.snapshot(), iter(store), store.keyspace("x"), store.write_batch()]
         gevent.spawn(store.put, b"a", b"", sync=True).get()
-        circle: list[Any] = [things, store]
-        circle.append(circle)
-        random.Random(turn).shuffle(things)
-        del store, circle
-        while things:
-            things.pop()
+        cycle: list[Any] = [objects, store]
+        cycle.append(cycle)
+        random.Random(iteration).shuffle(objects)
+        del store, cycle
+        while objects:
+            objects.pop()
     gc.collect()
-    for turn in range(6):
-        Store(tmp_path / str(turn), **SMALL).close()
+    for iteration in range(6):
+        Store(tmp_path / str(iteration), **SMALL).close()
 
 
 # --- fork ---
 
 
-def test_a_forked_child_must_not_use_it(tmp_path: Path) -> None:
+def test_store_raises_forked_error_in_child(tmp_path: Path) -> None:
     store = Store(tmp_path, **SMALL)
     fill(store, 1000)
     iterator, snapshot, batch = iter(store), store.snapshot(), store.write_batch()
@@ -379,7 +374,7 @@ def test_a_forked_child_must_not_use_it(tmp_path: Path) -> None:
     ):
         assert expect_error_in_child(call, ForkedError) == 0
 
-    def close_and_go() -> None:
+    def close_in_child() -> None:
         nonlocal store, iterator, snapshot, batch
         snapshot.close()
         iterator.close()
@@ -388,7 +383,7 @@ def test_a_forked_child_must_not_use_it(tmp_path: Path) -> None:
         gc.collect()
         raise ForkedError
 
-    assert expect_error_in_child(close_and_go, ForkedError) == 0
+    assert expect_error_in_child(close_in_child, ForkedError) == 0
     store.put(b"y", b"", sync=True)
     assert store.get(b"y") == b""
     store.close()

@@ -1,4 +1,4 @@
-"""Flushing, compaction, figures, checkpoints, and what a store says when something is wrong."""
+"""Tests for flushing, compaction, statistics, checkpoints and store errors."""
 
 import contextlib
 import errno
@@ -32,10 +32,10 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
         yield store
 
 
-# --- upkeep ---
+# --- maintenance ---
 
 
-def test_flush_compact_and_sizes(store: Store) -> None:
+def test_compaction_drops_deleted_entries_and_updates_size_estimates(store: Store) -> None:
     fill(store, 2000)
     store.delete_range(b"key000500", b"key001500")
     store.flush()
@@ -52,7 +52,7 @@ def test_flush_compact_and_sizes(store: Store) -> None:
     assert 0 < low < high and low + high == pytest.approx(everything, rel=0.2)
 
 
-def test_stats(store: Store) -> None:
+def test_stats_count_reads_writes_and_syncs(store: Store) -> None:
     fill(store, 100)
     with store.write_batch() as batch:
         batch.put(b"a", b"")
@@ -68,7 +68,7 @@ def test_stats(store: Store) -> None:
     assert len(stats.keyspaces["default"].levels) == 7
 
 
-def test_checkpoints(tmp_path: Path) -> None:
+def test_checkpoint_is_independent_of_source_store(tmp_path: Path) -> None:
     Store(tmp_path / "store", **SMALL).close()
     (tmp_path / "store" / "checkpoint.leaving-0").mkdir()
     (tmp_path / "store" / "checkpoint.leaving-0" / "of an earlier crash").touch()
@@ -94,14 +94,14 @@ def test_checkpoints(tmp_path: Path) -> None:
         assert list(second) == []
 
 
-def test_a_checkpoint_on_another_filesystem(tmp_path: Path) -> None:
-    other = next(place for place in (Path("/dev/shm"), ROOT) if place.stat().st_dev != tmp_path.stat().st_dev)
+def test_checkpoint_on_another_filesystem_fails_with_exdev(tmp_path: Path) -> None:
+    other = next(path for path in (Path("/dev/shm"), ROOT) if path.stat().st_dev != tmp_path.stat().st_dev)
     with Store(tmp_path / "store", **SMALL) as store, pytest.raises(StoreError, match="backup") as caught:
         store.checkpoint(other / "fastcore-test-checkpoint")
     assert caught.value.errno == errno.EXDEV
 
 
-def test_a_checkpoint_on_a_simulated_disk() -> None:
+def test_checkpoint_on_simulated_disk_creates_subdirectory() -> None:
     disk = SimDisk(1)
     store = Store(disk, **SMALL)
     fill(store, 100)
@@ -109,14 +109,14 @@ def test_a_checkpoint_on_a_simulated_disk() -> None:
     assert disk.list("copy")
     with pytest.raises(ExistsError):
         store.checkpoint("copy")
-    with pytest.raises(ValueError, match="folder"):
+    with pytest.raises(ValueError, match="plain directory name"):
         store.checkpoint("copy/deeper")
 
 
 # --- errors ---
 
 
-def test_keys_and_values_are_bytes(store: Store) -> None:
+def test_invalid_keys_values_and_durability_are_rejected(store: Store) -> None:
     for call in (
         lambda: store.get("a"),
         lambda: store.put("a", b""),
@@ -141,7 +141,7 @@ def test_keys_and_values_are_bytes(store: Store) -> None:
     assert list(store) == []
 
 
-def test_opening_what_is_not_there(tmp_path: Path) -> None:
+def test_open_honors_create_if_missing_and_error_if_exists(tmp_path: Path) -> None:
     with pytest.raises((MissingError, FileNotFoundError)):
         Store(tmp_path / "none", create_if_missing=False)
     (tmp_path / "empty").mkdir()
@@ -154,7 +154,7 @@ def test_opening_what_is_not_there(tmp_path: Path) -> None:
     Store(tmp_path / "empty", create_if_missing=False, **SMALL).close()
 
 
-def test_one_opener(tmp_path: Path) -> None:
+def test_opening_store_twice_raises_locked_error(tmp_path: Path) -> None:
     with Store(tmp_path / "store", **SMALL) as store:
         with pytest.raises(LockedError, match="close it in the process") as caught:
             Store(tmp_path / "store", **SMALL)
@@ -163,7 +163,7 @@ def test_one_opener(tmp_path: Path) -> None:
     Store(tmp_path / "store", **SMALL).close()
 
 
-def test_bad_options() -> None:
+def test_invalid_store_options_are_rejected() -> None:
     for options, kind in (
         ({"memtable_bytes": 10}, ValueError),
         ({"memtable_bytes": -1}, ValueError),
@@ -192,7 +192,7 @@ def test_bad_options() -> None:
     threaded.close()
 
 
-def test_a_closed_store(tmp_path: Path) -> None:
+def test_closed_store_raises_closed_error(tmp_path: Path) -> None:
     store = Store(tmp_path, **SMALL)
     fill(store, 10)
     batch, snapshot, iterator, users = store.write_batch(), store.snapshot(), iter(store), store.keyspace("users")
@@ -223,7 +223,7 @@ def test_a_closed_store(tmp_path: Path) -> None:
     Store(tmp_path, **SMALL).close()
 
 
-def test_a_store_that_was_never_opened() -> None:
+def test_uninitialized_store_raises_value_error() -> None:
     store = Store.__new__(Store)
     for call in (lambda: store.get(b"x"), store.sync, store.scan, store.__enter__, store.stats, store.write_batch):
         with pytest.raises(ValueError):
@@ -233,7 +233,7 @@ def test_a_store_that_was_never_opened() -> None:
     assert repr(store)
 
 
-def test_a_failed_sync_makes_it_read_only() -> None:
+def test_failed_sync_makes_store_read_only() -> None:
     disk = SimDisk(1)
     store = Store(disk, **SMALL)
     store.put(b"a", b"1", sync=True)
@@ -255,7 +255,7 @@ def test_a_failed_sync_makes_it_read_only() -> None:
         assert store.get(b"a") == b"1"
 
 
-def test_a_full_disk() -> None:
+def test_full_disk_rejects_writes_but_allows_reads() -> None:
     disk = SimDisk(1, capacity=400_000)
     store = Store(disk, **SMALL)
     with pytest.raises(DiskFullError) as caught:
@@ -269,31 +269,31 @@ def test_a_full_disk() -> None:
         Store(SimDisk(capacity=1000), **SMALL)
 
 
-def work(store: Store) -> None:
-    """What threads do with a real disk."""
+def run_background_work(store: Store) -> None:
+    """Run the work that background threads would do in a threaded store."""
     store.sync()
     with contextlib.suppress(DiskFullError):
         while store.step():
             pass
 
 
-def test_urgent_writes_have_a_reserve() -> None:
+def test_urgent_write_succeeds_on_full_disk() -> None:
     store = Store(SimDisk(1, capacity=1_000_000), segment_bytes=64 << 10)
-    work(store)
+    run_background_work(store)
     with pytest.raises(DiskFullError):
         for i in range(1000):
             store.put(b"%d" % i, b"x" * 1000)
-            work(store)
+            run_background_work(store)
     batch = store.write_batch()
     batch.put(b"k", b"x" * 1000)
     with pytest.raises(DiskFullError):
         store.write(batch)
     store.write(batch, urgent=True)
-    work(store)
+    run_background_work(store)
     assert store.get(b"k") == b"x" * 1000
 
 
-def test_a_keyspace_that_is_seldom_written_to_does_not_fill_the_disk_with_log() -> None:
+def test_idle_keyspace_does_not_prevent_log_truncation() -> None:
     store = Store(SimDisk(1, capacity=1_000_000), segment_bytes=64 << 10, memtable_bytes=128 << 10)
     seldom, often = store.keyspace("seldom"), store.keyspace("often")
     seldom.put(b"a", b"1")
@@ -304,11 +304,11 @@ def test_a_keyspace_that_is_seldom_written_to_does_not_fill_the_disk_with_log() 
         except DiskFullError:
             refused += 1
         often.delete(b"%d" % i)
-        work(store)
+        run_background_work(store)
     assert refused < 10
 
 
-def test_corruption() -> None:
+def test_scanning_corrupt_table_raises_corruption_error() -> None:
     disk = SimDisk(1)
     with Store(disk, **SMALL) as store:
         fill(store, 500)
@@ -322,11 +322,11 @@ def test_corruption() -> None:
         with pytest.raises(CorruptionError) as caught:
             list(store)
         assert caught.value.file in damaged and caught.value.errno == errno.EBADMSG
-        assert isinstance(caught.value.offset, int) and caught.value.what
+        assert isinstance(caught.value.offset, int) and caught.value.reason
         assert "repair" in str(caught.value)
 
 
-def test_other_peoples_files(tmp_path: Path) -> None:
+def test_directory_with_unrelated_files_is_rejected_unchanged(tmp_path: Path) -> None:
     (tmp_path / "CURRENT").write_bytes(b"x" * 100)
     (tmp_path / "notes.txt").write_bytes(b"mine")
     with pytest.raises((FormatError, CorruptionError)):

@@ -1,4 +1,4 @@
-"""Memtables by themselves, and a long run of a store against its model."""
+"""Tests for standalone memtables, and a long randomized comparison of a store with its model."""
 
 import random
 from pathlib import Path
@@ -15,7 +15,7 @@ from tests.support.models.lsm import StoreModel
 from tests.support.toolkit.lsm_stores import SMALL
 
 
-def test_a_memtable() -> None:
+def test_memtable_reads_current_and_earlier_versions() -> None:
     table = Memtable(1 << 20)
     assert (len(table), table.last, list(table)) == (0, 0, [])
     assert [table.put(b"a", b"1"), table.put(b"b", b"2"), table.put(b"a", b"3")] == [1, 2, 3]
@@ -36,7 +36,7 @@ def test_a_memtable() -> None:
     assert "keys" in repr(table)
 
 
-def test_a_full_memtable() -> None:
+def test_memtable_rejects_overflow_and_invalid_arguments() -> None:
     table = Memtable(65536)
     with pytest.raises(MemtableFullError):
         for i in range(100_000):
@@ -57,30 +57,29 @@ def test_a_full_memtable() -> None:
             bad()
 
 
-def test_a_model_of_everything(tmp_path: Path) -> None:
-    """A long run of one program on a real disk with threads, against the model."""
-    chance = random.Random(5)
+def test_threaded_store_on_real_disk_matches_model(tmp_path: Path) -> None:
+    rng = random.Random(5)
     model = StoreModel()
     store = Store(tmp_path, clock=lambda: model.now, **SMALL)
     for step in range(6000):
-        key = b"%03d" % chance.randrange(400)
-        kind = chance.random()
+        key = b"%03d" % rng.randrange(400)
+        kind = rng.random()
         if kind < 0.6:
-            value = b"%d " % step + b"v" * chance.randrange(100)
-            ttl = chance.choice((None, None, 50))
+            value = b"%d " % step + b"v" * rng.randrange(100)
+            ttl = rng.choice((None, None, 50))
             store.put(key, value, ttl=ttl)
             model.put("default", key, value, ttl)
         elif kind < 0.8:
             store.delete(key)
             model.delete("default", key)
         elif kind < 0.82:
-            end = b"%03d" % chance.randrange(400)
+            end = b"%03d" % rng.randrange(400)
             store.delete_range(key, end)
             model.delete_range("default", key, end)
         elif kind < 0.95:
             assert store.get(key) == model.get("default", key)
         elif kind < 0.96:
-            model.now += chance.randrange(20)
+            model.now += rng.randrange(20)
         elif kind < 0.98:
             assert list(store.scan(key)) == model.items("default", key)
         elif kind < 0.99:

@@ -1,5 +1,4 @@
-"""The store does what a dict with sorted() does: keyspaces, batches, ranges, expiry, snapshots, cursors, in any order, with
-its background's work in between, reopened and crashed; under different options the same."""
+"""A stateful property test that compares the store with a dict model under random options, operations and crashes."""
 
 from typing import Any
 
@@ -36,7 +35,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.disk = SimDisk(seed)
         self.options = {"segment_bytes": 65536, **options}
         self.model = StoreModel()
-        self.held: list[tuple[Snapshot, StoreModel]] = []
+        self.snapshots: list[tuple[Snapshot, StoreModel]] = []
         self.cursors: list[tuple[Iterator[Any], CursorModel]] = []
         self.open()
 
@@ -85,20 +84,20 @@ class StoreMachine(RuleBasedStateMachine):
                     batch.delete_range(one, two, keyspace=keyspace)
                     self.model.delete_range(name, one, two)
 
-    @rule(name=NAMES, key=KEYS, value=st.none() | VALUES, right=st.booleans())
-    def compare_and_set(self, name: str, key: bytes, value: bytes | None, right: bool) -> None:
+    @rule(name=NAMES, key=KEYS, value=st.none() | VALUES, matches=st.booleans())
+    def compare_and_set(self, name: str, key: bytes, value: bytes | None, matches: bool) -> None:
         keyspace = self.keyspace(name)
         entry = keyspace.get_entry(key)
         assert (entry and entry.value) == self.model.get(name, key)
         version = entry.version if entry else 0
-        assert keyspace.compare_and_set(key, version if right else version + 1, value) == right
-        if right and value is None:
+        assert keyspace.compare_and_set(key, version if matches else version + 1, value) == matches
+        if matches and value is None:
             self.model.delete(name, key)
-        elif right:
+        elif matches:
             self.model.put(name, key, value)
 
     @rule(seconds=st.integers(1, 30))
-    def time_goes_by(self, seconds: int) -> None:
+    def advance_clock(self, seconds: int) -> None:
         self.model.now += seconds
 
     @rule(name=NAMES, key=KEYS, keys=st.lists(KEYS, max_size=10))
@@ -115,16 +114,16 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule()
     def snapshot(self) -> None:
-        if len(self.held) == 3:
-            self.held.pop(0)[0].close()
-        self.held.append((self.store.snapshot(), self.model.copy()))
+        if len(self.snapshots) == 3:
+            self.snapshots.pop(0)[0].close()
+        self.snapshots.append((self.store.snapshot(), self.model.copy()))
 
-    @precondition(lambda self: self.held)
+    @precondition(lambda self: self.snapshots)
     @rule(i=st.integers(0, 2), name=NAMES, key=KEYS, start=BOUNDS, reverse=st.booleans())
-    def look_back(self, i: int, name: str, key: bytes, start: bytes | None, reverse: bool) -> None:
-        snapshot, model = self.held[i % len(self.held)]
+    def read_snapshot(self, i: int, name: str, key: bytes, start: bytes | None, reverse: bool) -> None:
+        snapshot, model = self.snapshots[i % len(self.snapshots)]
         if name in model.keyspaces:
-            model.now = self.model.now  # what has expired is gone there, too
+            model.now = self.model.now  # Keys expire in snapshots too.
             old = snapshot.keyspace(self.store.keyspace(name))
             assert old.get(key) == model.get(name, key)
             assert list(old.scan(start, reverse=reverse)) == model.items(name, start)[:: -1 if reverse else 1]
@@ -139,15 +138,15 @@ class StoreMachine(RuleBasedStateMachine):
         i=st.integers(0, 2),
         moves=st.lists(st.tuples(st.sampled_from(["next", "prev", "seek"]), KEYS, st.integers(1, 20)), max_size=8),
     )
-    def walk(self, i: int, moves: list[tuple[str, bytes, int]]) -> None:
+    def move_cursor(self, i: int, moves: list[tuple[str, bytes, int]]) -> None:
         iterator, model = self.cursors[i % len(self.cursors)]
-        for what, target, times in moves:
-            if what == "seek":
+        for operation, target, times in moves:
+            if operation == "seek":
                 iterator.seek(target)
                 model.seek(target)
                 continue
             for _ in range(times):
-                if what == "next":
+                if operation == "next":
                     assert next(iterator, None) == model.next()
                 else:
                     try:
@@ -157,7 +156,7 @@ class StoreMachine(RuleBasedStateMachine):
                     assert got == model.prev()
 
     @rule(times=st.integers(1, 30))
-    def work(self, times: int) -> None:
+    def run_background_work(self, times: int) -> None:
         for _ in range(times):
             self.store.step()
 
@@ -174,23 +173,23 @@ class StoreMachine(RuleBasedStateMachine):
         if name in self.model.keyspaces:
             self.store.drop_keyspace(name)
             del self.model.keyspaces[name]
-            for _, model in self.held:
+            for _, model in self.snapshots:
                 model.keyspaces.pop(name, None)
 
-    def let_go(self) -> None:
-        self.held.clear()
+    def release_readers(self) -> None:
+        self.snapshots.clear()
         self.cursors.clear()
 
     @rule()
     def reopen(self) -> None:
-        self.let_go()
+        self.release_readers()
         self.store.close()
         self.open()
 
     @rule()
     def crash(self) -> None:
         self.store.sync()
-        self.let_go()
+        self.release_readers()
         self.disk.crash()
         self.open()
 
@@ -202,7 +201,7 @@ class StoreMachine(RuleBasedStateMachine):
         if hasattr(self, "store"):
             for name in self.model.keyspaces:
                 assert list(self.store.keyspace(name)) == self.model.items(name)
-            self.let_go()
+            self.release_readers()
             self.store.close()
 
 

@@ -1,4 +1,4 @@
-"""Scans and iterators: what a plyvel user expects of them."""
+"""Tests for scans, range deletions and plyvel-compatible iterators."""
 
 import random
 from pathlib import Path
@@ -23,13 +23,13 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
         yield store
 
 
-def test_delete_range(store: Store) -> None:
+def test_delete_range_removes_only_half_open_range(store: Store) -> None:
     expected = fill(store, 500)
     store.flush()
     store.delete_range(b"key000100", b"key000200")
     store.delete_range(b"key000300", b"key000300")
     store.delete_range(b"key000400", b"key000300")
-    store.delete_range(end=b"")  # nothing comes before the empty key, whatever fc/storage/store.h means by an empty end
+    store.delete_range(end=b"")  # This range is empty, although the C API treats an empty end as unbounded.
     store.compact_range(stop=b"")
     assert store.approximate_size(stop=b"") == store.approximate_size(b"b", b"a") == 0
     with store.write_batch() as batch:
@@ -44,7 +44,7 @@ def test_delete_range(store: Store) -> None:
     assert list(store) == []
 
 
-def test_scans(store: Store) -> None:
+def test_scan_honors_bounds_prefix_direction_and_limit(store: Store) -> None:
     expected = fill(store, 3000)
     items = list(expected.items())
     for step in range(2):
@@ -72,7 +72,7 @@ def test_scans(store: Store) -> None:
             bad()
 
 
-def test_a_prefix_of_high_bytes(store: Store) -> None:
+def test_prefix_scan_handles_trailing_0xff_bytes(store: Store) -> None:
     for key in (b"\xfe", b"\xff", b"\xff\xff", b"\xff\xff\x01", b"a\xff", b"a\xff\xff", b"b"):
         store.put(key, b"")
     assert list(store.scan(prefix=b"\xff\xff", include_value=False)) == [b"\xff\xff", b"\xff\xff\x01"]
@@ -80,7 +80,7 @@ def test_a_prefix_of_high_bytes(store: Store) -> None:
     assert len(list(store.scan(prefix=b""))) == 7
 
 
-def test_an_iterator_sees_one_moment(store: Store) -> None:
+def test_iterator_does_not_see_later_writes(store: Store) -> None:
     expected = fill(store, 1000)
     iterator = iter(store)
     seen = [next(iterator)]
@@ -95,7 +95,7 @@ def test_an_iterator_sees_one_moment(store: Store) -> None:
 OPERATIONS = ("next", "prev", "seek", "seek_to_start", "seek_to_stop")
 
 
-def answer_of(iterator: Any, operation: str, target: bytes) -> Any:
+def apply_operation(iterator: Any, operation: str, target: bytes) -> Any:
     if operation == "next":
         return next(iterator, None)
     if operation == "prev":
@@ -107,22 +107,22 @@ def answer_of(iterator: Any, operation: str, target: bytes) -> Any:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_iterators_move_as_plyvels_do(seed: int, tmp_path: Path) -> None:
-    """Without bounds, where plyvel keeps to its own rules; with bounds against the model of them."""
-    chance = random.Random(seed)
-    keys = sorted({bytes(chance.choices(b"ab\xff", k=chance.randrange(1, 7))) for _ in range(400)})
-    theirs = plyvel.DB(str(tmp_path / "plyvel"), create_if_missing=True)
-    with Store(SimDisk(seed), **SMALL) as ours:
-        for i, key in enumerate(chance.sample(keys, len(keys))):
-            ours.put(key, b"%d" % i)
-            theirs.put(key, b"%d" % i)
+def test_iterator_movement_matches_plyvel(seed: int, tmp_path: Path) -> None:
+    """Bounded iterators are compared only with the model, because plyvel is inconsistent at bounds."""
+    rng = random.Random(seed)
+    keys = sorted({bytes(rng.choices(b"ab\xff", k=rng.randrange(1, 7))) for _ in range(400)})
+    reference = plyvel.DB(str(tmp_path / "plyvel"), create_if_missing=True)
+    with Store(SimDisk(seed), **SMALL) as store:
+        for i, key in enumerate(rng.sample(keys, len(keys))):
+            store.put(key, b"%d" % i)
+            reference.put(key, b"%d" % i)
             if i == len(keys) // 2:
-                ours.flush()
-        items = list(theirs)
-        for turn in range(20):
-            reverse, bounded = chance.random() < 0.5, turn % 2 == 1
-            start, stop = sorted(chance.choices(keys, k=2)) if bounded else (None, None)
-            inclusive = {"include_start": chance.random() < 0.5, "include_stop": chance.random() < 0.5}
+                store.flush()
+        items = list(reference)
+        for iteration in range(20):
+            reverse, bounded = rng.random() < 0.5, iteration % 2 == 1
+            start, stop = sorted(rng.choices(keys, k=2)) if bounded else (None, None)
+            inclusive = {"include_start": rng.random() < 0.5, "include_stop": rng.random() < 0.5}
             inside = [
                 (key, value)
                 for key, value in items
@@ -131,47 +131,47 @@ def test_iterators_move_as_plyvels_do(seed: int, tmp_path: Path) -> None:
                 or (key == stop and inclusive["include_stop"] and (key != start or inclusive["include_start"]))
             ]  # fmt: skip
             model = CursorModel(inside, reverse)
-            mine = ours.iterator(reverse=reverse, start=start, stop=stop, **inclusive)
-            his = theirs.iterator(reverse=reverse)
+            iterator = store.iterator(reverse=reverse, start=start, stop=stop, **inclusive)
+            reference_iterator = reference.iterator(reverse=reverse)
             for _ in range(300):
-                run = chance.choice((1, 1, 1, 2, 30))
-                operation = chance.choices(OPERATIONS, (10, 8, 3, 1, 1))[0]
-                target = bytes(chance.choices(b"ab\xff", k=chance.randrange(7)))
+                run = rng.choice((1, 1, 1, 2, 30))
+                operation = rng.choices(OPERATIONS, (10, 8, 3, 1, 1))[0]
+                target = bytes(rng.choices(b"ab\xff", k=rng.randrange(7)))
                 for _ in range(run):
-                    got = answer_of(mine, operation, target)
+                    got = apply_operation(iterator, operation, target)
                     expected = getattr(model, operation)(target) if operation == "seek" else getattr(model, operation)()
                     assert got == expected
                     if not bounded:
-                        assert answer_of(his, operation, target) == got
-    theirs.close()
+                        assert apply_operation(reference_iterator, operation, target) == got
+    reference.close()
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_bounds_are_plyvels(seed: int, tmp_path: Path) -> None:
-    chance = random.Random(seed)
-    keys = sorted({bytes(chance.choices(b"ab\xff", k=chance.randrange(1, 5))) for _ in range(60)})
-    theirs = plyvel.DB(str(tmp_path / "plyvel"), create_if_missing=True)
-    with Store(SimDisk(seed), **SMALL) as ours:
+def test_iterator_bounds_match_plyvel(seed: int, tmp_path: Path) -> None:
+    rng = random.Random(seed)
+    keys = sorted({bytes(rng.choices(b"ab\xff", k=rng.randrange(1, 5))) for _ in range(60)})
+    reference = plyvel.DB(str(tmp_path / "plyvel"), create_if_missing=True)
+    with Store(SimDisk(seed), **SMALL) as store:
         for key in keys:
-            ours.put(key, key)
-            theirs.put(key, key)
+            store.put(key, key)
+            reference.put(key, key)
         for _ in range(300):
-            how: dict[str, Any] = {name: chance.random() < 0.5 for name in ("include_key", "include_value")}
-            if chance.random() < 0.3:
-                how["prefix"] = bytes(chance.choices(b"ab\xff", k=chance.randrange(4)))
+            options: dict[str, Any] = {name: rng.random() < 0.5 for name in ("include_key", "include_value")}
+            if rng.random() < 0.3:
+                options["prefix"] = bytes(rng.choices(b"ab\xff", k=rng.randrange(4)))
             else:
-                how |= {name: chance.random() < 0.5 for name in ("include_start", "include_stop")}
-                how["start"], how["stop"] = (
-                    bytes(chance.choices(b"ab\xff", k=chance.randrange(1, 5))) if chance.random() < 0.8 else None
+                options |= {name: rng.random() < 0.5 for name in ("include_start", "include_stop")}
+                options["start"], options["stop"] = (
+                    bytes(rng.choices(b"ab\xff", k=rng.randrange(1, 5))) if rng.random() < 0.8 else None
                     for _ in range(2)
                 )
-            expected = list(theirs.iterator(**how))
-            assert list(ours.iterator(**how)) == expected, how
-            assert list(ours.iterator(reverse=True, **how)) == expected[::-1], how
-    theirs.close()
+            expected = list(reference.iterator(**options))
+            assert list(store.iterator(**options)) == expected, options
+            assert list(store.iterator(reverse=True, **options)) == expected[::-1], options
+    reference.close()
 
 
-def test_closing_an_iterator(store: Store) -> None:
+def test_closed_iterator_raises_closed_error(store: Store) -> None:
     fill(store, 10)
     with store.iterator() as iterator:
         next(iterator)

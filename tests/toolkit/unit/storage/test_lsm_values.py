@@ -30,7 +30,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
 # --- single keys ---
 
 
-def test_put_get_delete(store: Store) -> None:
+def test_get_reflects_put_and_delete(store: Store) -> None:
     assert store.get(b"a") is None
     assert store.get(b"a", b"none") == b"none"
     store.put(b"a", b"1")
@@ -44,21 +44,21 @@ def test_put_get_delete(store: Store) -> None:
     assert store.get(b"a") is None and b"a" not in store
 
 
-@pytest.mark.parametrize("how", [{"sync": True}, {"durability": "flushed"}])
-def test_what_was_flushed_is_there_after_a_crash(how: dict[str, Any]) -> None:
+@pytest.mark.parametrize("options", [{"sync": True}, {"durability": "flushed"}])
+def test_flushed_writes_survive_crash(options: dict[str, Any]) -> None:
     disk = SimDisk(3)
     store = Store(disk, **SMALL)
-    store.put(b"a", b"1", **how)
+    store.put(b"a", b"1", **options)
     store.put(b"b", b"2")
-    store.delete(b"a", **how)
+    store.delete(b"a", **options)
     store.put(b"c", b"3")
     disk.crash()
     store = Store(disk, **SMALL)
     assert [store.get(key) for key in (b"a", b"b")] == [None, b"2"]
-    with store.write_batch(**how) as batch:
+    with store.write_batch(**options) as batch:
         batch.put(b"d", b"4")
-    store.delete_range(b"b", b"c", **how)
-    assert store.compare_and_set(b"e", None, b"5", **how)
+    store.delete_range(b"b", b"c", **options)
+    assert store.compare_and_set(b"e", None, b"5", **options)
     disk.crash()
     assert [key for key, _ in Store(disk, **SMALL)][-2:] == [b"d", b"e"]
 
@@ -72,24 +72,24 @@ def test_sync_makes_everything_durable() -> None:
     assert len(list(Store(disk, **SMALL))) == 20
 
 
-def test_large_values(store: Store) -> None:
+def test_large_values_round_trip(store: Store) -> None:
     for size in (8000, 8192, 8193, 12000):
         store.put(b"large", bytes([size % 251]) * size)
         assert store.get(b"large") == bytes([size % 251]) * size
 
 
-def test_everything_is_there_when_it_is_opened_again(tmp_path: Path) -> None:
-    where = tmp_path / "store"
-    with Store(where, **SMALL) as store:
+def test_data_persists_after_reopen(tmp_path: Path) -> None:
+    directory = tmp_path / "store"
+    with Store(directory, **SMALL) as store:
         expected = fill(store, 3000)
         assert store.closed is False
     assert store.closed
-    for path in (where, str(where), os.fsencode(where)):
+    for path in (directory, str(directory), os.fsencode(directory)):
         with Store(path, **SMALL) as store:
             assert dict(store) == expected
 
 
-def test_time_to_live() -> None:
+def test_keys_expire_after_ttl() -> None:
     now = [1000.0]
     store = Store(SimDisk(1), clock=lambda: now[0], **SMALL)
     store.put(b"a", b"1", ttl=10)
@@ -119,7 +119,7 @@ def test_time_to_live() -> None:
     assert 90 < real.get_entry(b"a").expires - time.time() < 110
 
 
-def test_versions_and_compare_and_set(store: Store) -> None:
+def test_compare_and_set_requires_current_version(store: Store) -> None:
     assert store.get_entry(b"k") is None
     assert store.compare_and_set(b"k", None, b"1")
     assert not store.compare_and_set(b"k", 0, b"2")
@@ -131,7 +131,7 @@ def test_versions_and_compare_and_set(store: Store) -> None:
     assert second.value == b"2" and second.version > first.version
     store.flush()
     assert store.get_entry(b"k") == second
-    fill(store, 2000)  # the key's block leaves the memory
+    fill(store, 2000)  # Evict the key's block from the cache.
     store.flush()
     assert not store.compare_and_set(b"k", first.version, b"3")
     assert store.compare_and_set(b"k", second.version, None)
@@ -141,7 +141,7 @@ def test_versions_and_compare_and_set(store: Store) -> None:
             store.compare_and_set(b"k", bad, b"")
 
 
-def test_multi_get(store: Store) -> None:
+def test_multi_get_returns_values_in_order_with_defaults(store: Store) -> None:
     expected = fill(store, 1500)
     keys = [*list(expected)[::7], b"absent", bytearray(b"key000003")]
     assert store.multi_get(keys, b"none") == [expected.get(bytes(key), b"none") for key in keys]
@@ -155,7 +155,7 @@ def test_multi_get(store: Store) -> None:
 # --- batches ---
 
 
-def test_batches(store: Store) -> None:
+def test_batch_applies_operations_in_order_when_written(store: Store) -> None:
     store.put(b"old", b"")
     batch = store.write_batch()
     assert isinstance(batch, WriteBatch) and len(batch) == 0
@@ -190,7 +190,7 @@ def test_batches(store: Store) -> None:
             bad()
 
 
-def test_a_batch_as_a_context_manager(store: Store) -> None:
+def test_batch_context_writes_on_success_and_discards_on_exception(store: Store) -> None:
     with store.write_batch() as batch:
         batch.put(b"a", b"1")
     assert store.get(b"a") == b"1"
@@ -201,10 +201,10 @@ def test_a_batch_as_a_context_manager(store: Store) -> None:
     with pytest.raises(ZeroDivisionError), store.write_batch(transaction=False) as batch:
         batch.put(b"b", b"2")
         raise ZeroDivisionError
-    assert store.get(b"b") == b"2", "as plyvel does without transaction"
+    assert store.get(b"b") == b"2", "transaction=False must write despite the exception, as in plyvel"
 
 
-def test_expectations(store: Store) -> None:
+def test_failed_batch_condition_raises_conflict_and_writes_nothing(store: Store) -> None:
     store.put(b"a", b"1")
     version = store.get_entry(b"a").version
     with store.write_batch() as batch:
@@ -228,7 +228,7 @@ def test_expectations(store: Store) -> None:
 # --- snapshots ---
 
 
-def test_snapshots(store: Store) -> None:
+def test_snapshot_is_unaffected_by_writes_and_compaction(store: Store) -> None:
     expected = fill(store, 500)
     with store.snapshot() as snapshot:
         assert isinstance(snapshot, Snapshot)
@@ -246,10 +246,10 @@ def test_snapshots(store: Store) -> None:
         assert list(snapshot) == list(snapshot.scan()) == list(expected.items())
         assert next(snapshot.iterator(prefix=b"key00015", reverse=True))[0] == b"key000159"
         assert store.stats().snapshots == 1
-        left = iter(snapshot)
+        iterator = iter(snapshot)
         assert snapshot.sequence == sequence and not snapshot.closed
     assert snapshot.closed and store.stats().snapshots == 0
-    assert len(list(left)) == 500
+    assert len(list(iterator)) == 500
     for call in (lambda: snapshot.get(b"a"), snapshot.scan, lambda: snapshot.sequence, lambda: snapshot.multi_get([])):
         with pytest.raises(ClosedError):
             call()
@@ -259,14 +259,14 @@ def test_snapshots(store: Store) -> None:
         Snapshot()
 
 
-def test_a_snapshot_is_of_all_keyspaces(store: Store) -> None:
+def test_snapshot_covers_all_keyspaces(store: Store) -> None:
     users = store.keyspace("users")
     users.put(b"a", b"1")
-    with store.snapshot() as snapshot, users.snapshot() as of_users:
+    with store.snapshot() as snapshot, users.snapshot() as users_snapshot:
         users.put(b"a", b"2")
         assert snapshot.keyspace(users).get(b"a") == b"1"
-        assert of_users.get(b"a") == b"1"
-        assert of_users.keyspace(store).get(b"a") is None
+        assert users_snapshot.get(b"a") == b"1"
+        assert users_snapshot.keyspace(store).get(b"a") is None
         assert snapshot.keyspace(users.prefixed(b"a")).get(b"") == b"1"
         with pytest.raises(TypeError):
             snapshot.keyspace("users")
@@ -277,7 +277,7 @@ def test_a_snapshot_is_of_all_keyspaces(store: Store) -> None:
 # --- keyspaces and prefixes ---
 
 
-def test_keyspaces(tmp_path: Path) -> None:
+def test_keyspaces_are_isolated_and_persist_until_dropped(tmp_path: Path) -> None:
     with Store(tmp_path / "store", **SMALL) as store:
         users = store.keyspace("users", memtable_bytes=131072, filter_bits=0)
         logs = store.keyspace("lögs", compression=None)
@@ -305,7 +305,7 @@ def test_keyspaces(tmp_path: Path) -> None:
             with pytest.raises(KeyspaceError):
                 call()
         assert list(store.keyspace("users")) == []
-        with pytest.raises(KeyspaceError, match="there are default, lögs, users") as caught:
+        with pytest.raises(KeyspaceError, match="available keyspaces are default, lögs, users") as caught:
             store.keyspace("none", create=False)
         assert isinstance(caught.value, LookupError)
         with pytest.raises(KeyspaceError):
@@ -326,7 +326,7 @@ def test_keyspaces(tmp_path: Path) -> None:
         assert store.keyspaces() == ["default", "lögs", "users"]
 
 
-def test_prefixed(store: Store) -> None:
+def test_prefixed_view_adds_and_strips_prefix(store: Store) -> None:
     fill(store, 10)
     store.put(b"us", b"")
     store.put(b"ut", b"")

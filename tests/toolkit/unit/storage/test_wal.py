@@ -1,4 +1,4 @@
-"""The log from Python: appending, waiting in greenlets and threads, reading, and everything that goes wrong."""
+"""Tests for fastcore.wal: appends, reads, waiting in greenlets and threads, and error handling."""
 
 import errno
 import gc
@@ -39,7 +39,7 @@ SMALL = {"segment_bytes": 4096, "record_bytes_max": 1500, "buffer_bytes_max": 20
 
 
 @pytest.mark.parametrize("simulated", [False, True])
-def test_records_come_back(tmp_path: Path, simulated: bool) -> None:
+def test_records_are_readable_before_and_after_reopen(tmp_path: Path, simulated: bool) -> None:
     disk = SimDisk(1) if simulated else Disk(tmp_path)
     expected = []
     with Log(disk, **SMALL) as log:
@@ -58,15 +58,15 @@ def test_records_come_back(tmp_path: Path, simulated: bool) -> None:
         assert log.durable == positions[-1]
 
 
-def test_a_path_is_enough(tmp_path: Path) -> None:
-    for where in (tmp_path / "a", str(tmp_path / "b"), os.fsencode(tmp_path / "c")):
-        with Log(where, segment_bytes=65536) as log:
+def test_log_accepts_path_str_and_bytes(tmp_path: Path) -> None:
+    for path in (tmp_path / "a", str(tmp_path / "b"), os.fsencode(tmp_path / "c")):
+        with Log(path, segment_bytes=65536) as log:
             log.append(b"x", sync=True)
-        with Log(where, segment_bytes=65536) as log:
+        with Log(path, segment_bytes=65536) as log:
             assert [record.data for record in log.read_from()] == [b"x"]
 
 
-def test_append_many(tmp_path: Path) -> None:
+def test_append_many_keeps_order_and_validates_before_appending(tmp_path: Path) -> None:
     with Log(tmp_path, **SMALL) as log:
         positions = log.append_many((b"%d" % i for i in range(1000)), 9, sync=True)
         assert log.durable == positions[-1]
@@ -78,10 +78,10 @@ def test_append_many(tmp_path: Path) -> None:
             log.append_many([b"good", b"x" * 1501])
         with pytest.raises(TypeError):
             log.append_many(b"bytes")
-        assert log.end == positions[-1], "nothing was appended of what was refused"
+        assert log.end == positions[-1], "a rejected call appended records"
 
 
-def test_many_iterators_at_once(tmp_path: Path) -> None:
+def test_log_iterators_are_independent(tmp_path: Path) -> None:
     with Log(tmp_path, segment_bytes=1 << 20) as log:
         log.append_many([b"x" * 500] * 3000, sync=True)
         one, two = log.read_from(), log.read_from()
@@ -90,7 +90,7 @@ def test_many_iterators_at_once(tmp_path: Path) -> None:
         assert list(one) == []
 
 
-def test_what_is_not_durable_is_not_read() -> None:
+def test_record_is_not_readable_until_durable() -> None:
     log = Log(SimDisk())
     log.append(b"one")
     assert list(log.read_from()) == []
@@ -98,7 +98,7 @@ def test_what_is_not_durable_is_not_read() -> None:
     assert [record.data for record in log.read_from()] == [b"one"]
 
 
-def test_truncation() -> None:
+def test_truncate_before_removes_only_older_records() -> None:
     log = Log(SimDisk(), **SMALL)
     positions = [log.append(b"x" * 1000, sync=True) for _ in range(20)]
     early = log.read_from()
@@ -117,7 +117,7 @@ def test_truncation() -> None:
         log.truncate_before(log.end + 1)
 
 
-def test_an_iterator_that_truncation_overtakes() -> None:
+def test_truncation_past_iterator_raises_truncated_error() -> None:
     log = Log(SimDisk(), segment_bytes=1 << 20)
     log.append_many([b"x" * 1000] * 4000, sync=True)
     records = log.read_from()
@@ -133,7 +133,7 @@ def test_an_iterator_that_truncation_overtakes() -> None:
 # --- waiting ---
 
 
-def test_a_thread_waits_and_others_run() -> None:
+def test_waiting_thread_releases_gil() -> None:
     log = Log(SimDisk(sync_stall=0.02), threaded=True)
     stop = threading.Event()
 
@@ -151,7 +151,7 @@ def test_a_thread_waits_and_others_run() -> None:
     log.close()
 
 
-def test_only_the_calling_greenlet_waits() -> None:
+def test_synced_append_blocks_only_calling_greenlet() -> None:
     log = Log(SimDisk(sync_stall=0.03), threaded=True)
     begin = time.monotonic()
     writer = gevent.spawn(lambda: [log.append(b"x", sync=True) for _ in range(3)])
@@ -161,7 +161,7 @@ def test_only_the_calling_greenlet_waits() -> None:
     assert time.monotonic() - begin >= 0.09
 
 
-def test_how_long_syncs_took() -> None:
+def test_report_includes_sync_duration_histogram() -> None:
     disk = SimDisk()
     with Log(disk, threaded=True) as log:
         log.append(b"x", sync=True)
@@ -174,7 +174,7 @@ def test_how_long_syncs_took() -> None:
         disk.faults()
 
 
-def test_thousands_wait_at_once() -> None:
+def test_group_commit_batches_thousands_of_waiters() -> None:
     """Group commit: after the last append, only the batch in progress and one more are needed to wake every waiter."""
     disk = SimDisk()
     log = Log(disk, threaded=True)
@@ -188,7 +188,7 @@ def test_thousands_wait_at_once() -> None:
     assert log.report().batches <= batches_at_last_append + 2 < 1000
 
 
-def test_waits_in_any_order() -> None:
+def test_waiters_wake_in_position_order() -> None:
     log = Log(SimDisk(sync_stall=0.05), threaded=True)
     woken = []
 
@@ -199,7 +199,7 @@ def test_waits_in_any_order() -> None:
             woken.append(position)
 
     first = log.append(b"first")
-    gevent.sleep(0.01)  # its batch is under way
+    gevent.sleep(0.01)  # Let the first record's sync start.
     second, third = log.append(b"second"), log.append(b"third")
     waiting = [gevent.spawn(wait, position) for position in (third, first, second, first)]
     all_started = gevent.spawn(lambda: None)
@@ -207,7 +207,7 @@ def test_waits_in_any_order() -> None:
     assert woken == sorted(woken)
 
 
-def test_one_that_is_killed_leaves_the_others() -> None:
+def test_killing_waiter_does_not_affect_other_waiters() -> None:
     log = Log(SimDisk(sync_stall=0.1), threaded=True)
     waiting = [gevent.spawn(log.append, b"x", sync=True) for _ in range(5)]
     gevent.sleep(0.02)
@@ -218,16 +218,16 @@ def test_one_that_is_killed_leaves_the_others() -> None:
     assert all(greenlet.value for greenlet in waiting[1:4])
 
 
-def test_timeouts() -> None:
+def test_wait_and_sync_time_out_on_stalled_disk() -> None:
     disk = SimDisk()
     log = Log(disk, threaded=True)
     disk.faults(sync_stall=1)
     position = log.append(b"x")
-    for where in (lambda call: gevent.spawn(call).get(), in_thread):
+    for run in (lambda call: gevent.spawn(call).get(), in_thread):
         with pytest.raises(TimeoutError):
-            where(lambda: log.wait(position, 0.01))
+            run(lambda: log.wait(position, 0.01))
         with pytest.raises(TimeoutError):
-            where(lambda: log.sync(timeout=0))
+            run(lambda: log.sync(timeout=0))
     log.wait(position, timeout=10)
     log.wait(position, timeout=0)
     for bad in (-1, float("nan")):
@@ -236,7 +236,7 @@ def test_timeouts() -> None:
     disk.faults()
 
 
-def test_hubs_and_threads_wait_for_one_log(tmp_path: Path) -> None:
+def test_multiple_hubs_and_threads_can_append_concurrently(tmp_path: Path) -> None:
     log = Log(tmp_path, segment_bytes=1 << 20)
 
     def appends() -> None:
@@ -258,7 +258,7 @@ def test_hubs_and_threads_wait_for_one_log(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_callback_of_the_hub_cannot_wait() -> None:
+def test_waiting_in_hub_callback_raises_runtime_error() -> None:
     log = Log(SimDisk(sync_stall=0.05), threaded=True)
     got: list[BaseException] = []
 
@@ -275,8 +275,7 @@ def test_a_callback_of_the_hub_cannot_wait() -> None:
     log.sync()
 
 
-def test_back_pressure(tmp_path: Path) -> None:
-    """Appending waits when buffer_bytes_max bytes wait for the disk."""
+def test_append_blocks_when_buffer_is_full(tmp_path: Path) -> None:
     log = Log(SimDisk(sync_stall=0.01), threaded=True, **SMALL)
     gevent.spawn(lambda: [log.append(b"x" * 1000) for _ in range(30)]).get()
     in_thread(lambda: [log.append(b"x" * 1000) for _ in range(30)])
@@ -288,8 +287,8 @@ def test_back_pressure(tmp_path: Path) -> None:
     log.close()
 
 
-def test_ctrl_c_ends_a_wait() -> None:
-    """Of the main thread, which here has no hub: so in a process of its own."""
+def test_keyboard_interrupt_aborts_wait() -> None:
+    """The test forks because it needs a main thread without a gevent hub."""
     pid = os.fork()
     if pid == 0:
         try:
@@ -312,7 +311,7 @@ def test_ctrl_c_ends_a_wait() -> None:
 # --- closing ---
 
 
-def test_closing_makes_durable(tmp_path: Path) -> None:
+def test_close_syncs_records_and_rejects_later_calls(tmp_path: Path) -> None:
     log = Log(tmp_path, **SMALL)
     log.append_many([b"x"] * 100)
     log.close()
@@ -336,7 +335,7 @@ def test_closing_makes_durable(tmp_path: Path) -> None:
         assert isinstance(caught.value, ValueError) and isinstance(caught.value, LogError)
 
 
-def test_closing_while_greenlets_and_threads_wait() -> None:
+def test_close_completes_pending_synced_appends() -> None:
     log = Log(SimDisk(sync_stall=0.1), threaded=True)
     waiting = [gevent.spawn(log.append, b"x", sync=True) for _ in range(20)]
     gevent.sleep(0)
@@ -350,7 +349,7 @@ def test_closing_while_greenlets_and_threads_wait() -> None:
     assert all(greenlet.value for greenlet in waiting) and not thread.is_alive()
 
 
-def test_forgotten_logs_are_closed(tmp_path: Path) -> None:
+def test_log_closes_when_last_reference_is_collected(tmp_path: Path) -> None:
     log = Log(tmp_path, **SMALL)
     records = log.read_from()
     log.append(b"x")
@@ -364,7 +363,7 @@ def test_forgotten_logs_are_closed(tmp_path: Path) -> None:
         assert log.report().records == 1
 
 
-def test_an_iterator_of_a_closed_log() -> None:
+def test_iterator_raises_after_log_is_closed() -> None:
     log = Log(SimDisk(), segment_bytes=1 << 20)
     log.append_many([b"x" * 1000] * 1000, sync=True)
     records = log.read_from()
@@ -374,17 +373,17 @@ def test_an_iterator_of_a_closed_log() -> None:
         list(records)
 
 
-# --- what goes wrong ---
+# --- errors ---
 
 
-def test_one_opener(tmp_path: Path) -> None:
+def test_opening_log_twice_raises_locked_error(tmp_path: Path) -> None:
     with Log(tmp_path, **SMALL), pytest.raises(LockedError) as caught:
         Log(tmp_path, **SMALL)
     assert (caught.value.errno, caught.value.filename) == (errno.EBUSY, str(tmp_path))
     Log(tmp_path, **SMALL).close()
 
 
-def test_failures_stick() -> None:
+def test_sync_failure_is_permanent() -> None:
     disk = SimDisk(1)
     log = Log(disk, **SMALL)
     log.append(b"one", sync=True)
@@ -405,7 +404,7 @@ def test_failures_stick() -> None:
     assert log.closed
 
 
-def test_a_failure_reaches_all_who_wait() -> None:
+def test_sync_failure_is_raised_in_all_waiters() -> None:
     disk = SimDisk(1, sync_stall=0.1, sync_fail=1)
     disk.faults(sync_stall=0.1)
     log = Log(disk, threaded=True)
@@ -417,7 +416,7 @@ def test_a_failure_reaches_all_who_wait() -> None:
         in_thread(lambda: log.append(b"x", sync=True))
 
 
-def test_a_full_disk() -> None:
+def test_full_disk_allows_urgent_append_and_recovers_after_truncation() -> None:
     log = Log(SimDisk(1, capacity=6 * 4096), **SMALL)
     with pytest.raises(DiskFullError) as caught:
         while True:
@@ -436,7 +435,7 @@ def test_a_full_disk() -> None:
         Log(SimDisk(capacity=1000), **SMALL)
 
 
-def test_corruption() -> None:
+def test_corrupt_log_opens_only_with_salvage() -> None:
     disk = SimDisk(1)
     with Log(disk, **SMALL) as log:
         positions = [log.append(b"x" * 100, sync=True) for _ in range(10)]
@@ -456,7 +455,7 @@ def test_corruption() -> None:
             log.append(b"x")
 
 
-def test_corruption_that_comes_later() -> None:
+def test_corruption_after_open_is_detected_on_read() -> None:
     disk = SimDisk(1)
     log = Log(disk, **SMALL)
     positions = [log.append(b"x" * 100, sync=True) for _ in range(10)]
@@ -469,7 +468,7 @@ def test_corruption_that_comes_later() -> None:
     log.append(b"x", sync=True)
 
 
-def test_other_peoples_files(tmp_path: Path) -> None:
+def test_unknown_version_or_unrelated_files_raise_format_error(tmp_path: Path) -> None:
     header = b"fcwal999" + bytes(20)
     (tmp_path / "0000000000000000.wal").write_bytes(header + crc32c_mask(crc32c(header)).to_bytes(4, "little"))
     (tmp_path / "notes.txt").write_bytes(b"mine")
@@ -481,7 +480,7 @@ def test_other_peoples_files(tmp_path: Path) -> None:
     assert (tmp_path / "notes.txt").read_bytes() == b"mine"
 
 
-def test_bad_arguments() -> None:
+def test_log_rejects_invalid_arguments() -> None:
     log = Log(SimDisk(), **SMALL)
     for bad, kind in [
         (lambda: log.append("text"), TypeError),
@@ -522,7 +521,7 @@ def test_bad_arguments() -> None:
     threaded.close()
 
 
-def test_a_log_that_was_never_opened() -> None:
+def test_uninitialized_log_raises_value_error() -> None:
     log = Log.__new__(Log)
     for call in (lambda: log.append(b"x"), log.sync, log.read_from, log.__enter__, lambda: log.error):
         with pytest.raises(ValueError):
@@ -535,7 +534,7 @@ def test_a_log_that_was_never_opened() -> None:
 # --- fork ---
 
 
-def test_a_forked_child_must_not_use_it(tmp_path: Path) -> None:
+def test_log_raises_forked_error_in_child(tmp_path: Path) -> None:
     log = Log(tmp_path, **SMALL)
     log.append(b"x", sync=True)
     for call in (
@@ -548,19 +547,18 @@ def test_a_forked_child_must_not_use_it(tmp_path: Path) -> None:
     ):
         assert expect_error_in_child(call, ForkedError) == 0
 
-    def close_and_go() -> None:
+    def close_in_child() -> None:
         log.close()
         assert log.closed
         raise ForkedError
 
-    assert expect_error_in_child(close_and_go, ForkedError) == 0
+    assert expect_error_in_child(close_in_child, ForkedError) == 0
     log.append(b"y", sync=True)
     assert len(list(log.read_from())) == 2
     log.close()
 
 
-def test_those_who_waited_when_it_forked() -> None:
-    """In the child they are told so, and they take no wake-up from the parent's."""
+def test_waiter_at_fork_fails_in_child_and_completes_in_parent() -> None:
     log = Log(SimDisk(sync_stall=0.3), threaded=True)
     waiting = gevent.spawn(log.append, b"x", sync=True)
     gevent.sleep(0)  # The greenlet starts to wait, and cannot resume before the fork.

@@ -1,4 +1,4 @@
-"""The log on the simulated disk against a list: appends, steps, truncations, crashes, faults and full disks in any order."""
+"""A stateful property test that compares the log with a list model under crashes, I/O faults and full disks."""
 
 import errno
 
@@ -28,8 +28,8 @@ class LogMachine(RuleBasedStateMachine):
         self.faulty = False
         self.log = Log(self.disk, **self.options)
 
-    def failed(self, error: OSError) -> None:
-        """Only a fault that was asked for makes a log fail, and then it stays failed."""
+    def check_error(self, error: OSError) -> None:
+        """Assert that the error comes from a full disk or an injected fault, and that a fault fails the log."""
         assert self.faulty or isinstance(error, DiskFullError)
         if not isinstance(error, DiskFullError):
             assert error.errno == errno.EIO
@@ -43,37 +43,37 @@ class LogMachine(RuleBasedStateMachine):
             if sync:
                 self.log.sync()
         except LogError as error:
-            self.failed(error)
+            self.check_error(error)
 
     @rule(times=st.integers(1, 6))
-    def work(self, times: int) -> None:
+    def run_background_work(self, times: int) -> None:
         try:
             for _ in range(times):
                 self.log.step()
         except LogError as error:
-            self.failed(error)
+            self.check_error(error)
 
-    @rule(share=st.floats(0, 1))
-    def truncate(self, share: float) -> None:
+    @rule(fraction=st.floats(0, 1))
+    def truncate(self, fraction: float) -> None:
         durable = [record.position for record in self.model.records if record.position <= self.log.durable]
         if durable:
-            position = durable[int(share * (len(durable) - 1))]
+            position = durable[int(fraction * (len(durable) - 1))]
             self.log.truncate_before(position)
             self.model.truncated = max(self.model.truncated, position)
 
     @precondition(lambda self: not self.disk.power_off)
-    @rule(seed=SEEDS, room=st.integers(1, 4))
-    def fill_up(self, seed: int, room: int) -> None:
+    @rule(seed=SEEDS, free_segments=st.integers(1, 4))
+    def fill_up(self, seed: int, free_segments: int) -> None:
         self.disk.faults()
         used = sum(len(self.disk.read(name)) for name in self.disk.list())
-        self.disk.faults(seed, capacity=used + room * 4096)
+        self.disk.faults(seed, capacity=used + free_segments * 4096)
 
     @rule(seed=SEEDS)
     def free(self, seed: int) -> None:
         self.disk.faults(seed)
 
     @rule(seed=SEEDS, write=st.booleans())
-    def break_down(self, seed: int, write: bool) -> None:
+    def inject_faults(self, seed: int, write: bool) -> None:
         self.faulty = True
         self.disk.faults(seed, write_fail=0.3 if write else 0, sync_fail=0 if write else 0.3)
 
@@ -108,14 +108,14 @@ class LogMachine(RuleBasedStateMachine):
         self.model.check(list(self.log.read_from()), reopened=True)
 
     @invariant()
-    def holds_what_it_should(self) -> None:
+    def matches_model(self) -> None:
         if self.disk.power_off:
             return
         self.model.durable = max(self.model.durable, self.log.durable)
         try:
             found = list(self.log.read_from())
         except LogError:
-            assert self.disk.power_off  # opening a file to read is a step, too
+            assert self.disk.power_off  # Opening a file also counts toward crash_at.
             return
         self.model.check(found, reopened=False)
         assert not found or found[-1].position <= self.log.durable
@@ -128,4 +128,4 @@ class LogMachine(RuleBasedStateMachine):
 
 
 LogMachine.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
-test_log = LogMachine.TestCase
+test_log_matches_model = LogMachine.TestCase

@@ -146,17 +146,17 @@ def _verify(arguments: argparse.Namespace) -> int:
         report = verify(arguments.dir, progress=progress)
     if arguments.json:
         problems = [problem._asdict() for problem in report.problems]
-        print(json.dumps({"sound": report.sound, **report._asdict(), "problems": problems}, indent=2))
+        print(json.dumps({"ok": report.ok, **report._asdict(), "problems": problems}, indent=2))
     else:
         _print_check(arguments.dir, report)
-    return OK if report.sound else FAILED
+    return OK if report.ok else FAILED
 
 
 def _print_check(directory: str, report: "CheckReport") -> None:
     harmful = [problem for problem in report.problems if problem.kind != "leftover"]
     leftovers = len(report.problems) - len(harmful)
     for problem in harmful[:PROBLEMS_SHOWN]:
-        print(f"{problem.file}:{problem.offset}: {problem.what}")
+        print(f"{problem.file}:{problem.offset}: {problem.reason}")
     if report.damages > PROBLEMS_SHOWN:
         print(f"... and {report.damages - PROBLEMS_SHOWN:,} more; --json prints them")
     summary = (
@@ -167,7 +167,7 @@ def _print_check(directory: str, report: "CheckReport") -> None:
         print(f"the log ends with {report.log_torn_bytes:,} bytes of incomplete records, which opening discards")
     if leftovers:
         print(f"{_count(leftovers, 'unreferenced file')}: harmless, and removed when the store is opened")
-    if report.sound:
+    if report.ok:
         print(f"{directory}: ok ({summary})")
     else:
         print(f"{directory}: {_count(report.damages, 'problem')} ({summary})")
@@ -228,7 +228,7 @@ def _print_repair(directory: str, report: "RepairReport") -> None:
     if not report.changed:
         print(f"{directory}: nothing is damaged, nothing was changed")
         return
-    done = [f"{_count(report.tables_sound, 'table')} intact"]
+    done = [f"{_count(report.tables_intact, 'table')} intact"]
     done += [f"{_count(report.tables_salvaged, 'table')} salvaged"] if report.tables_salvaged else []
     done += [f"{_count(report.tables_lost, 'table')} lost"] if report.tables_lost else []
     done += [f"{_count(report.log_records, 'log record')} read into tables"] if report.log_records else []
@@ -236,7 +236,7 @@ def _print_repair(directory: str, report: "RepairReport") -> None:
     done += ["manifest rebuilt"] if report.manifest_lost else []
     done += ["log replaced"] if report.log_replaced else []
     for loss in report.losses[:PROBLEMS_SHOWN]:
-        print(f"lost: {loss.file}:{loss.offset}: {loss.what}{_format_range(loss.keyspace, loss.first, loss.last)}")
+        print(f"lost: {loss.file}:{loss.offset}: {loss.reason}{_format_range(loss.keyspace, loss.first, loss.last)}")
     if len(report.losses) > PROBLEMS_SHOWN:
         print(f"... and {len(report.losses) - PROBLEMS_SHOWN:,} more; --json prints them")
     print(f"{directory}: repaired ({', '.join(done)})")

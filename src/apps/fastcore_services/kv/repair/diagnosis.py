@@ -119,7 +119,7 @@ class Diagnosis:
                 found = integrity.verify(store).problems
             except lsm.FormatError:
                 raise RepairError(OTHER_FORMAT) from None
-            problems = [f"{store.name}/{p.file}, byte {p.offset}: {p.what}" for p in found if p.kind != "leftover"]
+            problems = [f"{store.name}/{p.file}, byte {p.offset}: {p.reason}" for p in found if p.kind != "leftover"]
         self.damage += problems
         return bool(problems)
 
