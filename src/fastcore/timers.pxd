@@ -28,9 +28,13 @@ ctypedef struct BoxedTimer:
     void *owner  # The Timer object that contains this struct.
 
 
+cdef class _WheelLink:
+    cdef void *wheel  # Borrowed TimerWheel, or NULL once it has been freed.
+
+
 cdef class Timer:
     cdef BoxedTimer box
-    cdef void *wheel  # Borrowed TimerWheel. Set to NULL if the wheel is freed while the timer is armed.
+    cdef _WheelLink link
     cdef readonly object item
     cdef bint is_armed(self) noexcept
     cpdef bint cancel(self)
@@ -40,6 +44,7 @@ cdef class TimerWheel:
     """Cython API. The `*_ticks` methods take times in whole ticks, which avoids a conversion."""
 
     cdef fc_wheel *wheel  # Owned. The wheel holds a reference to each armed Timer.
+    cdef _WheelLink link
     cdef readonly object tick
     cdef readonly Py_ssize_t max_timers
     cdef bint int_tick  # Whether `tick` is an int, so that int times can be divided exactly.

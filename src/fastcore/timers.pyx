@@ -22,6 +22,11 @@ class TimerWheelFullError(RuntimeError):
 
 
 @cython.final
+cdef class _WheelLink:
+    """A weak reference to a wheel. All its timers share one, including those that have fired or been cancelled."""
+
+
+@cython.final
 @cython.freelist(256)
 cdef class Timer:
     """A handle to a scheduled item, returned by `TimerWheel.set`."""
@@ -30,13 +35,13 @@ cdef class Timer:
         raise TypeError("a Timer must be created by TimerWheel.set()")
 
     cdef bint is_armed(self) noexcept:
-        return self.wheel != NULL and fc_timer_armed(&self.box.timer)
+        return self.link is not None and self.link.wheel != NULL and fc_timer_armed(&self.box.timer)
 
     cpdef bint cancel(self):
         """Cancel the timer in O(1). Return False if it had already fired or been cancelled."""
         if not self.is_armed():
             return False
-        fc_wheel_cancel((<TimerWheel>self.wheel).wheel, &self.box.timer)
+        fc_wheel_cancel((<TimerWheel>self.link.wheel).wheel, &self.box.timer)
         Py_DECREF(self)
         return True
 
@@ -48,9 +53,9 @@ cdef class Timer:
             ValueError: `deadline` is not finite or is out of range.
             ReferenceError: The wheel no longer exists.
         """
-        if self.wheel == NULL:
+        if self.link is None or self.link.wheel == NULL:
             raise ReferenceError("the timer's TimerWheel no longer exists")
-        cdef TimerWheel wheel = <TimerWheel>self.wheel
+        cdef TimerWheel wheel = <TimerWheel>self.link.wheel
         wheel.arm(self, wheel.ticks(deadline, True, "deadline"))
 
     @property
@@ -63,7 +68,7 @@ cdef class Timer:
         """The deadline rounded up to a whole tick, or None if the timer is not armed."""
         if not self.is_armed():
             return None
-        return (<TimerWheel>self.wheel).time(self.box.timer.at)
+        return (<TimerWheel>self.link.wheel).time(self.box.timer.at)
 
     def __repr__(self):
         state = f"due at {self.deadline!r}" if self.armed else "idle"
@@ -89,6 +94,8 @@ cdef class TimerWheel:
     """
 
     def __cinit__(self, now=0, tick=0.001, max_timers=None):
+        self.link = _WheelLink()
+        self.link.wheel = <void *>self
         self.wheel = <fc_wheel *>calloc(1, sizeof(fc_wheel))
         if self.wheel == NULL:
             raise MemoryError
@@ -104,7 +111,8 @@ cdef class TimerWheel:
 
     def __dealloc__(self):
         if self.wheel != NULL:
-            drop_timers(self, True)
+            self.link.wheel = NULL
+            drop_timers(self)
             free(self.wheel)
 
     cdef int64_t ticks(self, object when, bint up, str what) except? -1:
@@ -139,7 +147,7 @@ cdef class TimerWheel:
         timer.box.owner = <void *>timer
         timer.item = item
         self.arm(timer, ticks)
-        timer.wheel = <void *>self
+        timer.link = self.link
         return timer
 
     cdef int arm(self, Timer timer, int64_t ticks) except -1:
@@ -218,7 +226,7 @@ cdef class TimerWheel:
 
     def clear(self):
         """Cancel every timer."""
-        drop_timers(self, False)
+        drop_timers(self)
 
     @property
     def now(self):
@@ -235,17 +243,10 @@ cdef class TimerWheel:
         return f"<TimerWheel at {self.now!r}: {len(self)} timers>"
 
 
-cdef int detach_timer(fc_timer *timer, void *ctx) noexcept:
-    (<Timer>(<BoxedTimer *>timer).owner).wheel = NULL
-    return 0
-
-
-cdef void drop_timers(TimerWheel self, bint deallocating) noexcept:
+cdef void drop_timers(TimerWheel self) noexcept:
     """Cancel all timers. Item finalizers see a consistent wheel, or no wheel if it is being deallocated."""
     cdef fc_timer *t
     cdef Timer timer
-    if deallocating:
-        fc_wheel_each(self.wheel, detach_timer, NULL)
     for _ in range(self.wheel.count):  # Bound the loop, because finalizers may add timers.
         t = fc_wheel_any(self.wheel)
         if t == NULL:
@@ -283,7 +284,7 @@ cdef int wheel_traverse(PyObject *self, visit_fn fn, void *arg) noexcept:
 
 
 cdef int wheel_clear(PyObject *self) noexcept:
-    drop_timers(<TimerWheel>self, False)
+    drop_timers(<TimerWheel>self)
     return 0
 
 

@@ -115,8 +115,10 @@ cdef int64_t find(Table *t, PyObject *key, Py_hash_t hash) except -1:
             if equal < 0:
                 version = t.version
                 Py_INCREF(<object>stored)
-                equal = PyObject_RichCompareBool(<object>stored, <object>key, Py_EQ)
-                Py_DECREF(<object>stored)
+                try:
+                    equal = PyObject_RichCompareBool(<object>stored, <object>key, Py_EQ)
+                finally:
+                    Py_DECREF(<object>stored)
                 if version != t.version:
                     tries += 1
                     if tries > RETRIES_MAX:

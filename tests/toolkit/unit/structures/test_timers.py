@@ -410,3 +410,14 @@ def test_operations_do_not_leak_memory():
     grown = resident_bytes() - before
     assert sys.getallocatedblocks() - blocks < 1000
     assert grown < 4 << 20
+
+
+def test_cancelled_or_fired_timer_cannot_be_reset_after_its_wheel_is_freed():
+    wheel = TimerWheel()
+    cancelled, fired = wheel.set(1, "cancelled"), wheel.set(1, "fired")
+    cancelled.cancel()
+    assert wheel.advance(2) == ["fired"]
+    del wheel
+    for timer in (cancelled, fired):
+        with pytest.raises(ReferenceError):
+            timer.reset(3)
