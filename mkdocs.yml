@@ -147,6 +147,30 @@ nav:
       - Guarantees: kv/guarantees.md
   - Toolkit:
       - toolkit/index.md
+      - Data structures:
+          - toolkit/cache.md
+          - toolkit/hashing.md
+          - toolkit/skiplist.md
+          - toolkit/jobindex.md
+          - toolkit/timers.md
+          - toolkit/keyspace.md
+      - Shared memory:
+          - toolkit/shm.md
+          - toolkit/sharedcache.md
+          - toolkit/limiter.md
+          - toolkit/metrics.md
+          - toolkit/channels.md
+      - Networking:
+          - toolkit/http.md
+          - toolkit/websocket.md
+          - toolkit/resp.md
+          - toolkit/reactor.md
+          - toolkit/fanout.md
+      - Persistence and replication:
+          - toolkit/lsm.md
+          - toolkit/wal.md
+          - toolkit/durable.md
+          - toolkit/raft.md
       - Storage engine:
           - storage/index.md
           - storage/operations.md
