@@ -3,9 +3,10 @@
 
 #include <errno.h>
 #include <stdlib.h>
-#include <string.h>
 #include <sys/epoll.h>
 #include <sys/socket.h>
+
+#include "fc/base/array.h"
 
 #define WATCH_MS 1000u
 
@@ -189,13 +190,7 @@ static bool reserve_member(fc_topic *t)
 {
     if (t->len < t->cap)
         return true;
-    uint32_t cap = t->cap ? t->cap * 2 : 1;
-    member *members = realloc(t->members, cap * sizeof *members);
-    if (!members)
-        return false;
-    t->members = members;
-    t->cap = cap;
-    return true;
+    return FC_ARRAY_GROW(t->members, t->cap, 1);
 }
 
 int fc_fanout_listen(fc_fanout *f, fc_slice channel, fc_channels_position *where)

@@ -1,6 +1,4 @@
 /* Slow clients: catching up from a per-client ring cursor, and overruns. The write timeout is in client.c. */
-#include <string.h>
-
 #include "internal.h"
 
 #define SCAN_RECORDS 4096u /* Records scanned for one client before yielding. */

@@ -3,8 +3,9 @@
 #include <brotli/encode.h>
 #include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 #include <zlib.h>
+
+#include "fc/base/slice.h"
 
 struct fc_encoder {
     fc_coding coding;
@@ -95,8 +96,6 @@ static fc_slice trimmed(const char *p, const char *end)
     return (fc_slice){p, (size_t)(end - p)};
 }
 
-static bool named(fc_slice s, const char *name) { return s.n == strlen(name) && strncasecmp(s.p, name, s.n) == 0; }
-
 /* Parses a weight such as "q=0.5" into thousandths (RFC 9110 12.4.2). Returns -1 if it is malformed. */
 static int weight_of(fc_slice s)
 {
@@ -119,15 +118,15 @@ static void read_member(fc_accept_coding *a, const char *p, const char *end)
     int q = semicolon ? weight_of(trimmed(semicolon + 1, end)) : 1000;
     if (!name.n || q < 0)
         return;
-    if (named(name, "*")) {
+    if (fc_slice_is_nocase(name, "*")) {
         a->rest = (uint16_t)q;
         a->has_rest = true;
         return;
     }
-    fc_coding coding = named(name, "gzip") || named(name, "x-gzip") ? FC_CODING_GZIP
-                       : named(name, "br")                          ? FC_CODING_BR
-                       : named(name, "identity")                    ? FC_CODING_IDENTITY
-                                                                    : FC_CODING_COUNT;
+    fc_coding coding = fc_slice_is_nocase(name, "gzip") || fc_slice_is_nocase(name, "x-gzip") ? FC_CODING_GZIP
+                       : fc_slice_is_nocase(name, "br")                                       ? FC_CODING_BR
+                       : fc_slice_is_nocase(name, "identity")                                 ? FC_CODING_IDENTITY
+                                                                                              : FC_CODING_COUNT;
     if (coding == FC_CODING_COUNT)
         return;
     a->q[coding] = (uint16_t)q;

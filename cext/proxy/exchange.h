@@ -58,9 +58,8 @@ struct fc_exchange {
     uint16_t status;
     uint64_t reply_left;
     fc_chunked reply_chunks;
-    uint64_t reply_bytes; /* body bytes relayed */
-    uint64_t hash;        /* Key hash for consistent hashing. */
-    uint32_t timeout_ms;  /* length of the timeout that is running on the upstream connection */
+    uint64_t hash;       /* Key hash for consistent hashing. */
+    uint32_t timeout_ms; /* length of the timeout that is running on the upstream connection */
     uint64_t leased_ns, first_byte_ns;
     uint64_t latency_ns;  /* From the end of the request to the response head; 0 if the client determined it. */
     uint64_t admitted_ns; /* Start of the adaptive concurrency sample; 0 if the exchange holds no permit. */

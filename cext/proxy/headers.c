@@ -4,6 +4,7 @@
 #include <strings.h>
 
 #include "exchange.h"
+#include "fc/base/slice.h"
 
 /* Upper bound on the size of the added Via, forwarding, framing, trace and Connection headers. */
 #define EXTRA_BYTES 1024
@@ -45,8 +46,6 @@ static const uint8_t response_header_class[FC_FIELD_COUNT] = {
     [FC_FIELD_UPGRADE] = HOP_BY_HOP,           [FC_FIELD_TRAILER] = HOP_BY_HOP,
 };
 
-static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
-
 /* Return whether the Connection header of `head` marks this header as hop-by-hop. Routing, identity and framing headers
  * cannot be removed that way (RFC 9110 7.6.1), or a client could make the proxy strip what the next hop trusts. */
 static bool named_by_connection(const char *base, const fc_http1_head *head, fc_http_field id, fc_slice name)
@@ -69,7 +68,7 @@ static bool named_by_connection(const char *base, const fc_http1_head *head, fc_
     }
     for (uint32_t i = 0; i < head->fields_len; i++)
         if (head->fields[i].id == FC_FIELD_CONNECTION) {
-            fc_slice list = at(base, head->fields[i].value);
+            fc_slice list = fc_slice_at(base, head->fields[i].value);
             if (fc_http_list_has(list.p, list.n, name.p, name.n))
                 return true;
         }
@@ -110,7 +109,7 @@ bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
 {
     const fc_exchange *ex = exchange;
     const fc_http_req *req = ex->req;
-    fc_slice name = at(req->base, field->name);
+    fc_slice name = fc_slice_at(req->base, field->name);
     if (exchange_is_restricted_header(field->id, name))
         return !exchange_peer_is_trusted(req);
     return exchange_is_identity_header(ex->table, name) ||
@@ -155,9 +154,9 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
 
 static void put_field(fc_text *out, const char *base, const fc_http1_field *field)
 {
-    fc_text_slice(out, at(base, field->name));
+    fc_text_slice(out, fc_slice_at(base, field->name));
     FC_TEXT_LIT(out, ": ");
-    fc_text_slice(out, at(base, field->value));
+    fc_text_slice(out, fc_slice_at(base, field->value));
     FC_TEXT_LIT(out, "\r\n");
 }
 
@@ -165,7 +164,7 @@ static void put_edited(fc_text *out, const char *base, const fc_http1_field *fie
                        uint64_t *seen)
 {
     fc_slice renamed;
-    switch (exchange_edit(edits, at(base, field->name), seen, &renamed)) {
+    switch (exchange_edit(edits, fc_slice_at(base, field->name), seen, &renamed)) {
     case FC_ACTION_DROP:
         return;
     case FC_ACTION_KEEP:
@@ -174,7 +173,7 @@ static void put_edited(fc_text *out, const char *base, const fc_http1_field *fie
     case FC_ACTION_RENAME:
         fc_text_slice(out, renamed);
         FC_TEXT_LIT(out, ": ");
-        fc_text_slice(out, at(base, field->value));
+        fc_text_slice(out, fc_slice_at(base, field->value));
         FC_TEXT_LIT(out, "\r\n");
     }
 }
@@ -206,7 +205,7 @@ fc_addr exchange_client(const fc_http_req *req)
         const fc_http1_field *f = &req->head.fields[i];
         if (f->id != FC_FIELD_X_FORWARDED_FOR)
             continue;
-        fc_slice list = at(req->base, f->value);
+        fc_slice list = fc_slice_at(req->base, f->value);
         while (list.n) {
             size_t start = list.n;
             while (start && list.p[start - 1] != ',')
@@ -237,9 +236,9 @@ fc_addr exchange_client(const fc_http_req *req)
 static void put_authority(fc_text *out, const fc_http_req *req, const fc_route *route)
 {
     if (route->cache)
-        fc_text_lower(out, at(req->base, req->head.authority));
+        fc_text_lower(out, fc_slice_at(req->base, req->head.authority));
     else
-        fc_text_slice(out, at(req->base, req->head.authority));
+        fc_text_slice(out, fc_slice_at(req->base, req->head.authority));
 }
 
 /* Write the forwarding headers, except those that the route sets or removes. */
@@ -258,7 +257,7 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route 
             has_host |= f->id == FC_FIELD_X_FORWARDED_HOST;
             has_proto |= f->id == FC_FIELD_X_FORWARDED_PROTO;
             if (f->id == FC_FIELD_X_FORWARDED_FOR && f->value.len) {
-                fc_text_slice(out, at(req->base, f->value));
+                fc_text_slice(out, fc_slice_at(req->base, f->value));
                 FC_TEXT_LIT(out, ", ");
             }
         }
@@ -330,7 +329,7 @@ static void put_param(fc_text *out, const char *start, fc_slice path, fc_span va
     /* Matching merged the slashes in front of the parameter. Restore them. */
     for (uint32_t i = value.off; i >= 2 && path.p[i - 1] == '/' && path.p[i - 2] == '/' && out->p[-1] == '/'; i--)
         FC_TEXT_LIT(out, "/");
-    put_piece(out, start, at(path.p, value));
+    put_piece(out, start, fc_slice_at(path.p, value));
 }
 
 void exchange_merge_leading_slashes(fc_text *out, char *start)
@@ -389,7 +388,7 @@ static uint32_t count_hops(const fc_proxy *proxy, const fc_http_req *req)
     for (uint32_t i = 0; i < req->head.fields_len; i++) {
         if (req->head.fields[i].id != FC_FIELD_VIA)
             continue;
-        fc_slice v = at(req->base, req->head.fields[i].value);
+        fc_slice v = fc_slice_at(req->base, req->head.fields[i].value);
         const char *p = v.p, *end = v.p + v.n;
         while ((p = memmem(p, (size_t)(end - p), proxy->settings.name, proxy->name_len))) {
             hops++;
@@ -416,7 +415,7 @@ void exchange_adopt_request_id(fc_exchange *ex)
     const fc_http_req *req = ex->req;
     for (uint32_t i = 0; i < req->head.fields_len; i++)
         if (req->head.fields[i].id == FC_FIELD_X_REQUEST_ID)
-            take_request_id(ex, at(req->base, req->head.fields[i].value));
+            take_request_id(ex, fc_slice_at(req->base, req->head.fields[i].value));
 }
 
 bool exchange_max_forwards(const fc_http_req *req, uint64_t *hops)
@@ -424,7 +423,7 @@ bool exchange_max_forwards(const fc_http_req *req, uint64_t *hops)
     for (uint32_t i = 0; i < req->head.fields_len; i++) {
         if (req->head.fields[i].id != FC_FIELD_MAX_FORWARDS)
             continue;
-        fc_slice v = at(req->base, req->head.fields[i].value);
+        fc_slice v = fc_slice_at(req->base, req->head.fields[i].value);
         *hops = 0;
         for (size_t k = 0; k < v.n; k++) {
             if (v.p[k] < '0' || v.p[k] > '9' || *hops > 1000000)
@@ -484,11 +483,11 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
         has_via |= f->id == FC_FIELD_VIA;
-        if (!exchange_forwards_header(ex, f->id, at(req->base, f->name)))
+        if (!exchange_forwards_header(ex, f->id, fc_slice_at(req->base, f->name)))
             continue;
-        if (tracing && exchange_trace_replaces(ex, f->id, at(req->base, f->name)))
+        if (tracing && exchange_trace_replaces(ex, f->id, fc_slice_at(req->base, f->name)))
             continue;
-        if (ex->request_decoder && exchange_is_encoding_header(at(req->base, f->name)))
+        if (ex->request_decoder && exchange_is_encoding_header(fc_slice_at(req->base, f->name)))
             continue;
         if (route->request_edits)
             put_edited(&out, req->base, f, route->request_edits, &seen);
@@ -581,8 +580,8 @@ static bool is_cors(fc_slice name) { return name.n > 15 && strncasecmp(name.p, "
 /* Write an ETag as weak, because a strong one is invalid once the content encoding changes (RFC 9110 8.8.1). */
 static void put_weak_etag(fc_text *out, const char *base, const fc_http1_field *field)
 {
-    fc_slice value = at(base, field->value);
-    fc_text_slice(out, at(base, field->name));
+    fc_slice value = fc_slice_at(base, field->value);
+    fc_text_slice(out, fc_slice_at(base, field->name));
     FC_TEXT_LIT(out, ": W/");
     fc_text_slice(out, value);
     FC_TEXT_LIT(out, "\r\n");
@@ -606,16 +605,16 @@ static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head
         const fc_http1_field *f = &head->fields[i];
         if (response_header_class[f->id] && !(f->id == FC_FIELD_TRAILER && keep_trailer))
             continue;
-        if (head->connection_names && named_by_connection(base, head, f->id, at(base, f->name)))
+        if (head->connection_names && named_by_connection(base, head, f->id, fc_slice_at(base, f->name)))
             continue;
         has_date |= f->id == FC_FIELD_DATE;
-        if (own_cors && is_cors(at(base, f->name)))
+        if (own_cors && is_cors(fc_slice_at(base, f->name)))
             continue;
-        if (coded && exchange_is_encoding_header(at(base, f->name)))
+        if (coded && exchange_is_encoding_header(fc_slice_at(base, f->name)))
             continue;
         fc_slice renamed;
         bool weak = coded && is_strong_etag(base, f);
-        if (weak && (!edits || exchange_edit(edits, at(base, f->name), seen, &renamed) == FC_ACTION_KEEP))
+        if (weak && (!edits || exchange_edit(edits, fc_slice_at(base, f->name), seen, &renamed) == FC_ACTION_KEEP))
             put_weak_etag(out, base, f);
         else if (edits)
             put_edited(out, base, f, edits, seen);
@@ -639,7 +638,7 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
 {
     fc_http_req *req = ex->req;
     fc_proxy *proxy = proxy_of(req);
-    put_status(out, head->status, at(base, head->reason));
+    put_status(out, head->status, fc_slice_at(base, head->reason));
     uint64_t seen = 0;
     if (!put_fields(out, base, head, ex->reply_chunked && req->head.te_trailers && !ex->response_decoder, ex->route,
                     ex->encoder || ex->response_decoder, &seen)) {
@@ -681,12 +680,12 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
 bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head, const fc_http1_field *field)
 {
     return !response_header_class[field->id] &&
-           !(head->connection_names && named_by_connection(base, head, field->id, at(base, field->name)));
+           !(head->connection_names && named_by_connection(base, head, field->id, fc_slice_at(base, field->name)));
 }
 
 void exchange_build_interim(fc_exchange *ex, const char *base, const fc_http1_head *head, fc_text *out)
 {
-    put_status(out, head->status, at(base, head->reason));
+    put_status(out, head->status, fc_slice_at(base, head->reason));
     put_fields(out, base, head, false, NULL, false, NULL);
     if (head->status == 101) {
         put_via(out, ex, head->minor);

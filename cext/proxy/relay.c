@@ -52,7 +52,6 @@ static int send_reply(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
         exchange_decode(ex, buf, p, n);
         return 0;
     }
-    ex->reply_bytes += n;
     return fc_http_send(ex->req, buf, p, n);
 }
 
@@ -74,7 +73,6 @@ static int send_chunk(fc_exchange *ex, char *p, size_t n)
         exchange_cache_store(ex, p, n);
     memcpy(p - head_len, head, head_len);
     memcpy(p + n, "\r\n", 2);
-    ex->reply_bytes += n;
     return fc_http_send(ex->req, ex->in, p - head_len, head_len + n + 2);
 }
 
@@ -341,7 +339,6 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     if (inline_len && ex->cache && exchange_cache_storing(ex))
         exchange_cache_store(ex, ex->in->data + ex->pos, inline_len);
     ex->pos += (uint32_t)inline_len;
-    ex->reply_bytes += inline_len;
     if (complete && inline_len == ex->reply_left) {
         exchange_complete(ex);
         return false;

@@ -1,4 +1,3 @@
-#include <errno.h>
 #include <sys/mman.h>
 #include <unistd.h>
 

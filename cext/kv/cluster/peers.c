@@ -6,7 +6,6 @@
  *     PEER_CLOCK                    the sender's system clock in milliseconds (8 bytes)
  *     PEER_AGENT, PEER_LEADERLESS   opaque data for the cluster agent or the store of leaderless keys */
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "kv/server/commands/pubsub.h"

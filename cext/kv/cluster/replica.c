@@ -4,7 +4,6 @@
  * serves no clients until it has applied them, so that its own timestamps are taken after theirs. */
 #include <errno.h>
 #include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -13,7 +12,6 @@
 #include "kv/server/commands/wait.h"
 #include "kv/server/data_dir.h"
 #include "kv/server/log.h"
-#include "kv/server/server.h"
 #include "kv/snapshot/snapshot.h"
 #include "peers.h"
 #include "replica.h"

@@ -2,7 +2,6 @@
  * serves it, and other nodes redirect clients with MOVED, as in Redis Cluster. */
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "kv/server/commands/consistency.h"
 #include "kv/server/commands/once.h"

@@ -12,10 +12,8 @@ bool ks_read_at_least(fc_slice text, int64_t min, const char *error, int64_t *v,
 
 bool ks_read_signed_count(fc_slice text, int64_t *v, fc_resp_out *out)
 {
-    if (!ks_read_integer(text, v)) {
-        ks_reply_not_integer(out);
+    if (!ks_read_integer_or_reply(text, v, out))
         return false;
-    }
     if (*v == INT64_MIN) {
         ks_reply_error(out,
                        "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807");

@@ -29,6 +29,14 @@ command_run ks_cmd_lpop, ks_cmd_rpop, ks_cmd_lmpop, ks_cmd_lmove, ks_cmd_rpoplpu
 
 /* On invalid input, the following parsers write an error reply and return false. */
 
+static inline bool ks_read_integer_or_reply(fc_slice text, int64_t *v, fc_resp_out *out)
+{
+    if (ks_read_integer(text, v))
+        return true;
+    ks_reply_not_integer(out);
+    return false;
+}
+
 /* Parses an integer of at least `min`. `error` is the reply to any other input. */
 bool ks_read_at_least(fc_slice text, int64_t min, const char *error, int64_t *v, fc_resp_out *out);
 /* Parses a count that may be negative. Rejects INT64_MIN, which cannot be negated. */

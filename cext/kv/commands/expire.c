@@ -1,14 +1,14 @@
 /* Key expiry: the EXPIRE and TTL command families. */
 #include "expire.h"
 
+#include "commands.h"
+
 bool ks_read_expiry(fc_slice text, time_unit unit, bool from_now, const char *command, const fc_call *call,
                     int64_t *at_ms, fc_resp_out *out)
 {
     int64_t v;
-    if (!ks_read_integer(text, &v)) {
-        ks_reply_not_integer(out);
+    if (!ks_read_integer_or_reply(text, &v, out))
         return false;
-    }
     if (__builtin_mul_overflow(v, (int64_t)unit, &v) ||
         (from_now && __builtin_add_overflow(v, (int64_t)call->now_ms, &v))) {
         ks_reply_bad_expiry(out, command);

@@ -1,6 +1,5 @@
 /* Hash commands. HRANDFIELD is in random_member.c and HSCAN in collection_scan.c. */
 #include <math.h>
-#include <string.h>
 
 #include "commands.h"
 #include "kv/keyspace/dict.h"
@@ -70,10 +69,8 @@ static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 {
     (void)argc;
     int64_t by, v = 0;
-    if (!ks_read_integer(args[3], &by)) {
-        ks_reply_not_integer(out);
+    if (!ks_read_integer_or_reply(args[3], &by, out))
         return 0;
-    }
     edit x = edit_begin(k, args[1], KV_HASH, call, out);
     if (x.value == NULL)
         return 0;

@@ -5,6 +5,7 @@
  * per insert or delete. It is dropped after INDEX_IDLE_MS without use. */
 #include <stdlib.h>
 
+#include "fc/base/slice.h"
 #include "kv/keyspace/entry.h"
 
 #define INDEX_IDLE_MS (3600 * 1000u)
@@ -86,16 +87,10 @@ typedef struct range {
     uint64_t limit;
 } range;
 
-static int compare(fc_slice a, fc_slice b)
-{
-    int order = memcmp(a.p, b.p, a.n < b.n ? a.n : b.n);
-    return order ? order : (a.n > b.n) - (a.n < b.n);
-}
-
 static bool is_inside(const range *r, fc_slice key)
 {
-    int low = r->low.unbounded ? 1 : compare(key, r->low.key),
-        high = r->high.unbounded ? -1 : compare(key, r->high.key);
+    int low = r->low.unbounded ? 1 : fc_slice_compare(key, r->low.key),
+        high = r->high.unbounded ? -1 : fc_slice_compare(key, r->high.key);
     return (low > 0 || (low == 0 && !r->low.excluded)) && (high < 0 || (high == 0 && !r->high.excluded));
 }
 
@@ -118,7 +113,7 @@ static void collect_from_index(const fc_keyspace *k, const range *r, uint64_t no
 
 static int compare_ascending(const void *a, const void *b)
 {
-    return compare(entry_key(*(entry *const *)a), entry_key(*(entry *const *)b));
+    return fc_slice_compare(entry_key(*(entry *const *)a), entry_key(*(entry *const *)b));
 }
 
 static int compare_descending(const void *a, const void *b) { return compare_ascending(b, a); }

@@ -1,6 +1,7 @@
 /* Generic key commands and commands on the whole keyspace. */
 #include <stdio.h>
 
+#include "commands.h"
 #include "kv/keyspace/entry.h"
 
 static int del(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -79,10 +80,8 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         if (ks_is_word(args[i], "replace")) {
             replace = true;
         } else if (i + 1 < argc && ks_is_word(args[i], "db")) {
-            if (!ks_read_integer(args[++i], &db)) {
-                ks_reply_not_integer(out);
+            if (!ks_read_integer_or_reply(args[++i], &db, out))
                 return 0;
-            }
             if (db != 0) {
                 ks_reply_error(out, db == (int32_t)db
                                         ? "ERR DB index is out of range"
@@ -176,10 +175,8 @@ static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         ks_reply_syntax(out);
         return 0;
     }
-    if (argc == 5 && !ks_read_integer(args[4], &samples)) {
-        ks_reply_not_integer(out);
+    if (argc == 5 && !ks_read_integer_or_reply(args[4], &samples, out))
         return 0;
-    }
     if (argc == 5 && samples < 0) {
         ks_reply_syntax(out);
         return 0;

@@ -2,6 +2,7 @@
  * limits the product of the lengths, which allows about 11 KB each. */
 #include <stdlib.h>
 
+#include "commands.h"
 #include "kv/keyspace/entry.h"
 
 typedef struct options {
@@ -19,10 +20,8 @@ static bool read_options(const fc_slice *args, uint32_t argc, options *o, fc_res
         } else if (ks_is_word(args[i], "withmatchlen")) {
             o->lengths = true;
         } else if (ks_is_word(args[i], "minmatchlen") && i + 1 < argc) {
-            if (!ks_read_integer(args[++i], &o->min_length)) {
-                ks_reply_not_integer(out);
+            if (!ks_read_integer_or_reply(args[++i], &o->min_length, out))
                 return false;
-            }
         } else {
             ks_reply_syntax(out);
             return false;

@@ -1,6 +1,7 @@
 /* List commands. The pop and move commands are in list_pop.c. */
 #include "kv/keyspace/list.h"
 #include "commands.h"
+#include "fc/base/slice.h"
 #include "kv/keyspace/edit.h"
 
 /* --- adding ------------------------------------------------------------------------------------------------------- */
@@ -39,8 +40,6 @@ static int rpushx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return push(k, args, argc, call, out, true, true);
 }
 
-static bool is_same(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
-
 static int linsert(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
@@ -55,7 +54,7 @@ static int linsert(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     list *l = x.value;
     list_pos at = list_seek(l, 0);
     uint64_t i = 0;
-    for (; i < l->count && !is_same(list_get(l, at), args[3]); i++)
+    for (; i < l->count && !fc_slice_equal(list_get(l, at), args[3]); i++)
         at = list_after(l, at);
     bool found = i < l->count;
     if (found)
@@ -97,10 +96,8 @@ static int lindex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (e == NULL)
         return 0;
     const list *l = entry_value(e);
-    if (!ks_read_integer(args[2], &index)) {
-        ks_reply_not_integer(out);
+    if (!ks_read_integer_or_reply(args[2], &index, out))
         return 0;
-    }
     index = index_in(index, l->count);
     if (index < 0 || (uint64_t)index >= l->count)
         ks_reply_null(out);
@@ -119,10 +116,8 @@ static int lset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (x.value == NULL)
         return 0;
     list *l = x.value;
-    if (!ks_read_integer(args[2], &index)) {
-        ks_reply_not_integer(out);
+    if (!ks_read_integer_or_reply(args[2], &index, out))
         return 0;
-    }
     index = index_in(index, l->count);
     if (index < 0 || (uint64_t)index >= l->count) {
         ks_reply_error(out, "ERR index out of range");
@@ -175,10 +170,8 @@ static int lrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 {
     (void)argc;
     int64_t count;
-    if (!ks_read_integer(args[2], &count)) {
-        ks_reply_not_integer(out);
+    if (!ks_read_integer_or_reply(args[2], &count, out))
         return 0;
-    }
     edit x = edit_existing(k, args[1], KV_LIST, call, out, ks_reply_zero);
     if (x.value == NULL)
         return 0;
@@ -188,7 +181,7 @@ static int lrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     for (uint64_t i = l->count; i > 0 && left > 0; i--) {
         if (count < 0)
             at = list_before(l, at);
-        bool matches = is_same(list_get(l, at), args[3]);
+        bool matches = fc_slice_equal(list_get(l, at), args[3]);
         if (matches) {
             at = list_remove(l, at);
             left--;
@@ -215,10 +208,8 @@ static bool read_search(const fc_slice *args, uint32_t argc, search *s, fc_resp_
             ks_reply_syntax(out);
             return false;
         }
-        if (rank && !ks_read_integer(args[i + 1], &s->rank)) {
-            ks_reply_not_integer(out);
+        if (rank && !ks_read_integer_or_reply(args[i + 1], &s->rank, out))
             return false;
-        }
         if (rank && s->rank == 0) {
             ks_reply_error(out,
                            "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use "
@@ -252,7 +243,7 @@ static int lpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     for (uint64_t i = 0; i < maxlen && (s.count == 0 || found < (uint64_t)s.count); i++) {
         if (!up)
             at = list_before(l, at);
-        if (is_same(list_get(l, at), args[2])) {
+        if (fc_slice_equal(list_get(l, at), args[2])) {
             if (skip > 0) {
                 skip--;
             } else {

@@ -1,6 +1,7 @@
 /* SCAN, KEYS and RANDOMKEY. table.h explains why cursors survive resizing. */
 #include <stdlib.h>
 
+#include "commands.h"
 #include "fc/base/glob.h"
 #include "kv/keyspace/entry.h"
 
@@ -28,10 +29,8 @@ bool ks_read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool
     for (; at < argc; at += 2) {
         int64_t count;
         if (at + 1 < argc && ks_is_word(args[at], "count")) {
-            if (!ks_read_integer(args[at + 1], &count)) {
-                ks_reply_not_integer(out);
+            if (!ks_read_integer_or_reply(args[at + 1], &count, out))
                 return false;
-            }
             if (count < 1)
                 break;
             o->count = (uint64_t)count;

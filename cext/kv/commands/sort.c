@@ -2,6 +2,8 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "commands.h"
+#include "fc/base/slice.h"
 #include "kv/keyspace/dict.h"
 #include "kv/keyspace/edit.h"
 #include "kv/keyspace/entry.h"
@@ -42,10 +44,9 @@ static bool read_request(const fc_slice *args, uint32_t argc, bool stores, reque
         } else if (ks_is_word(args[i], "alpha")) {
             r->alpha = true;
         } else if (ks_is_word(args[i], "limit") && left >= 2) {
-            if (!ks_read_integer(args[i + 1], &r->offset) || !ks_read_integer(args[i + 2], &r->count)) {
-                ks_reply_not_integer(out);
+            if (!ks_read_integer_or_reply(args[i + 1], &r->offset, out) ||
+                !ks_read_integer_or_reply(args[i + 2], &r->count, out))
                 return false;
-            }
             i += 2;
         } else if (ks_is_word(args[i], "store") && stores && left >= 1) {
             r->store = args[++i];
@@ -109,18 +110,12 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
 
 /* --- order -------------------------------------------------------------------------------------------------------- */
 
-static int compare_texts(fc_slice a, fc_slice b)
-{
-    int order = memcmp(a.p, b.p, a.n < b.n ? a.n : b.n);
-    return order ? order : (a.n > b.n) - (a.n < b.n);
-}
-
 static int in_order(const item *a, const item *b) { return (a->at > b->at) - (a->at < b->at); }
 
 static int by_number(const void *x, const void *y)
 {
     const item *a = x, *b = y;
-    int order = a->number != b->number ? (a->number > b->number ? 1 : -1) : compare_texts(a->text, b->text);
+    int order = a->number != b->number ? (a->number > b->number ? 1 : -1) : fc_slice_compare(a->text, b->text);
     return order ? order : in_order(a, b);
 }
 
@@ -129,7 +124,7 @@ static int by_weight(const void *x, const void *y)
 {
     const item *a = x, *b = y;
     int order = a->weight.p == NULL || b->weight.p == NULL ? (a->weight.p != NULL) - (b->weight.p != NULL)
-                                                           : compare_texts(a->weight, b->weight);
+                                                           : fc_slice_compare(a->weight, b->weight);
     return order ? order : in_order(a, b);
 }
 

@@ -1,7 +1,6 @@
 /* String commands. SET supports the options of Redis 7.0, and IFEQ (compare-and-set) of Valkey 8.1. */
 #include "expire.h"
-
-static bool is_same(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
+#include "fc/base/slice.h"
 
 static void reply_string(const entry *e, fc_resp_out *out)
 {
@@ -116,7 +115,7 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
         return 0;
     }
     bool refused = (o.given & NX && e != NULL) || (o.given & XX && e == NULL) ||
-                   (o.given & IFEQ && (e == NULL || !is_same(string_of(e), o.expected)));
+                   (o.given & IFEQ && (e == NULL || !fc_slice_equal(string_of(e), o.expected)));
     if (o.given & GET && e != NULL)
         reply_string(e, out);
     else if (o.given & GET || refused)
@@ -219,7 +218,7 @@ static int delifeq(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_zero);
     if (e == NULL)
         return 0;
-    bool same = is_same(string_of(e), args[2]);
+    bool same = fc_slice_equal(string_of(e), args[2]);
     if (same)
         ks_delete(k, e, call);
     fc_resp_put_integer(out, same);

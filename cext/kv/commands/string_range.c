@@ -1,4 +1,5 @@
 /* Substring commands: STRLEN, APPEND, SETRANGE and GETRANGE. */
+#include "commands.h"
 #include "kv/keyspace/entry.h"
 
 static int strlen_(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -40,10 +41,8 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 {
     (void)argc;
     int64_t offset;
-    if (!ks_read_integer(args[2], &offset)) {
-        ks_reply_not_integer(out);
+    if (!ks_read_integer_or_reply(args[2], &offset, out))
         return 0;
-    }
     if (offset < 0) {
         ks_reply_error(out, "ERR offset is out of range");
         return 0;
@@ -71,10 +70,8 @@ static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 {
     (void)argc;
     int64_t from, to;
-    if (!ks_read_integer(args[2], &from) || !ks_read_integer(args[3], &to)) {
-        ks_reply_not_integer(out);
+    if (!ks_read_integer_or_reply(args[2], &from, out) || !ks_read_integer_or_reply(args[3], &to, out))
         return 0;
-    }
     entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, reply_empty);
     if (e == NULL)
         return 0;

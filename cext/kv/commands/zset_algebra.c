@@ -209,10 +209,8 @@ static bool read_request(fc_keyspace *k, const fc_slice *args, uint32_t argc, ui
 {
     int64_t n;
     *r = (request){0};
-    if (!ks_read_integer(args[at], &n)) {
-        ks_reply_not_integer(out);
+    if (!ks_read_integer_or_reply(args[at], &n, out))
         return false;
-    }
     if (n < 1 || n > argc - at - 1) {
         ks_reply_error(out, n < 1 ? no_keys : "ERR syntax error");
         return false;

@@ -103,10 +103,9 @@ static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool direc
         if (scores && ks_is_word(args[i], "withscores")) {
             *scores = true;
         } else if (i + 2 < argc && ks_is_word(args[i], "limit")) {
-            if (!ks_read_integer(args[i + 1], &r->offset) || !ks_read_integer(args[i + 2], &r->limit)) {
-                ks_reply_not_integer(out);
+            if (!ks_read_integer_or_reply(args[i + 1], &r->offset, out) ||
+                !ks_read_integer_or_reply(args[i + 2], &r->limit, out))
                 return false;
-            }
             limited = r->limit != -1;
             i += 2;
         } else if (!directed && ks_is_word(args[i], "rev")) {

@@ -2,13 +2,8 @@
 
 #include <string.h>
 
+#include "fc/base/slice.h"
 #include "internal.h"
-
-static int compare_names(fc_slice a, fc_slice b)
-{
-    int cmp = memcmp(a.p, b.p, a.n < b.n ? a.n : b.n);
-    return cmp ? cmp : (a.n > b.n) - (a.n < b.n);
-}
 
 bool ranks_is_before(double score, fc_slice name, const zset_bound *e)
 {
@@ -16,7 +11,7 @@ bool ranks_is_before(double score, fc_slice name, const zset_bound *e)
         return true;
     if (e->by != BY_NAME && score != e->score)
         return score < e->score;
-    int cmp = e->by == BY_SCORE ? 0 : compare_names(name, e->name);
+    int cmp = e->by == BY_SCORE ? 0 : fc_slice_compare(name, e->name);
     return cmp < 0 || (cmp == 0 && e->after);
 }
 

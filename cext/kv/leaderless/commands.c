@@ -1,6 +1,5 @@
 /* Command lookup and dispatch for leaderless keys, and the commands that all CRDT kinds support. */
 #include <stdio.h>
-#include <strings.h>
 
 #include "internal.h"
 

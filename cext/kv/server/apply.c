@@ -1,5 +1,4 @@
 /* Applies committed log entries, either from a batch whose clients await replies or by replaying the entry's bytes. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "capacity.h"
@@ -14,7 +13,6 @@
 #include "kv/server/commands/transaction.h"
 #include "prefetch.h"
 #include "reply.h"
-#include "server.h"
 
 #define OUT_FLUSH_BYTES 262144u /* Accumulated replies are sent when they reach this size. */
 

@@ -12,14 +12,13 @@
  * Execution (apply.c) depends only on these bytes, so a replay gives the same result. Other commands, such as reads
  * pipelined after a write or PUBLISH in a transaction, keep their order in the batch but are not logged. Scripts are
  * not logged either: scripting/effects.c replaces them with the commands that they execute. */
-#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "capacity.h"
 #include "dispatch.h"
+#include "fc/base/array.h"
 #include "kv/server/commands/once.h"
-#include "server.h"
 
 #define RETAINED_BYTES 65536u /* Buffer capacity that a cleared batch keeps for reuse. */
 
@@ -84,14 +83,8 @@ bool kvs_batch_add_limits(batch *b, const shard *sh)
 
 static item *add_item(batch *b)
 {
-    if (b->count == b->capacity) {
-        uint32_t capacity = b->capacity ? b->capacity * 2 : 64;
-        item *items = realloc(b->items, capacity * sizeof *items);
-        if (!items)
-            return NULL;
-        b->items = items;
-        b->capacity = capacity;
-    }
+    if (b->count == b->capacity && !FC_ARRAY_GROW(b->items, b->capacity, 64))
+        return NULL;
     return &b->items[b->count];
 }
 

@@ -12,7 +12,6 @@
 #include "kv/server/commands/wait.h"
 #include "prefetch.h"
 #include "reply.h"
-#include "server.h"
 
 #define IN_BYTES 65536u          /* Size of one read. */
 #define HELD_IN_BYTES (1u << 20) /* Maximum input buffered for a held client. */

@@ -4,7 +4,6 @@
 
 #include "kv/server/commands/admin.h"
 #include "reply.h"
-#include "server.h"
 
 void kvs_count_error(server *s, const fc_command *command, size_t from, bool refused)
 {

@@ -11,7 +11,6 @@
 #include "fc/base/event.h"
 #include "fc/storage/store.h"
 #include "kv/snapshot/snapshot.h"
-#include "server.h"
 
 #define AVAILABLE_MARKER "available.expected"
 

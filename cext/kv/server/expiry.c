@@ -7,7 +7,6 @@
  * under a leader whose clock is behind. A read of an overdue key therefore waits for a new entry, much as Redis logs a
  * DEL. Followers hide overdue keys by their own clocks, like Redis replicas. */
 #include "kv/server/commands/once.h"
-#include "server.h"
 
 #define LOG_TIME_MS 250u /* minimum interval between entries that only carry the time */
 #define KEYS_MAX 64u     /* A command with more keys is assumed to name an overdue one. */

@@ -10,7 +10,6 @@
 #include "kv/server/commands/once.h"
 #include "kv/snapshot/snapshot.h"
 #include "log.h"
-#include "server.h"
 
 /* Returns the end of the length-prefixed text at `p`, or NULL. */
 static const char *read_text(const char *p, const char *end, fc_slice *text)

@@ -1,7 +1,6 @@
 /* Prefetches the keys of pipelined requests. A lookup of a random key has two cache misses, and the misses of 16
  * lookups can overlap. This is only an optimization, so scanning simply stops at any unusual request. */
 #include "prefetch.h"
-#include "server.h"
 
 #define PREFETCH_KEYS 16u
 #define ARGS_MAX 8u /* Requests with more arguments gain little from prefetching. */

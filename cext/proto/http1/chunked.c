@@ -1,5 +1,7 @@
 #include "fc/proto/chunked.h"
 
+#include "fc/base/slice.h"
+
 /* Sizes are limited to 63 bits, so that they stay positive in signed arithmetic. Leading zeros count as digits, which
  * bounds the line length. */
 #define SIZE_DIGITS_MAX 16
@@ -8,18 +10,10 @@ enum { SIZE, EXT_BLANK, EXT, SIZE_LF, DATA, DATA_CR, DATA_LF, LAST, FAILED };
 
 void fc_chunked_init(fc_chunked *d, uint32_t ext_max) { *d = (fc_chunked){.ext_max = ext_max, .state = SIZE}; }
 
-static int hex_value(char c)
-{
-    if (c >= '0' && c <= '9')
-        return c - '0';
-    char lower = (char)(c | 0x20);
-    return lower >= 'a' && lower <= 'f' ? lower - 'a' + 10 : -1;
-}
-
 /* Handles a chunk-size digit or the byte after the last digit (RFC 9112 7.1.1). Returns the next state. */
 static int size_byte(fc_chunked *d, char c)
 {
-    int digit = hex_value(c);
+    int digit = fc_hex_value(c);
     if (digit >= 0) {
         if (d->digits == SIZE_DIGITS_MAX || d->left >> 59)
             return FAILED;

@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "fc/base/slice.h"
 #include "proto/names.h"
 #include "proto/scan.h"
 
@@ -32,14 +33,12 @@ static bool list_next(const char *p, size_t n, size_t *at, fc_slice *member)
     return true;
 }
 
-static char fold(char c) { return c >= 'A' && c <= 'Z' ? (char)(c | 0x20) : c; }
-
 static bool same_token(fc_slice member, const char *token, size_t len)
 {
     if (member.n != len)
         return false;
     for (size_t i = 0; i < len; i++)
-        if (fold(member.p[i]) != fold(token[i]))
+        if (fc_ascii_lower(member.p[i]) != fc_ascii_lower(token[i]))
             return false;
     return true;
 }

@@ -3,25 +3,19 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/slice.h"
+
 /* Splits inline commands like Redis' sdssplitargs. Double quotes support \n \r \t \b \a \xHH and a backslash before any
  * other byte; single quotes support only \'. A quote may open inside a word, but a closing quote must end it. */
 
 static bool is_blank(char c) { return c == ' ' || (c >= '\t' && c <= '\r'); }
 
-static int hex_value(char c)
-{
-    if (c >= '0' && c <= '9')
-        return c - '0';
-    char lower = (char)(c | 0x20);
-    return lower >= 'a' && lower <= 'f' ? lower - 'a' + 10 : -1;
-}
-
 /* Decodes the escape sequence that starts with the backslash at p[0]. Returns its length. */
 static size_t unescape(const char *p, size_t n, char *byte)
 {
     static const char names[] = "nrtba", bytes[] = "\n\r\t\b\a";
-    if (n >= 4 && p[1] == 'x' && hex_value(p[2]) >= 0 && hex_value(p[3]) >= 0) {
-        *byte = (char)(hex_value(p[2]) << 4 | hex_value(p[3]));
+    if (n >= 4 && p[1] == 'x' && fc_hex_value(p[2]) >= 0 && fc_hex_value(p[3]) >= 0) {
+        *byte = (char)(fc_hex_value(p[2]) << 4 | fc_hex_value(p[3]));
         return 4;
     }
     const char *known = memchr(names, p[1], sizeof names - 1);

@@ -2,7 +2,6 @@
 
 #include <string.h>
 
-#include "proto/names.h"
 #include "proto/scan.h"
 
 #define NAME "permessage-deflate"

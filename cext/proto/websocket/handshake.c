@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "extension.h"
+#include "fc/base/slice.h"
 #include "fc/proto/http1.h"
 #include "proto/names.h"
 #include "proto/sha1.h"
@@ -55,8 +56,6 @@ void fc_ws_handshake_init(fc_ws_handshake *h, const fc_ws_handshake_options *opt
 
 static void count(uint8_t *n) { *n = *n ? 2 : 1; }
 
-static bool equal(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
-
 /* Subprotocol names are case-sensitive (RFC 6455 11.3.4). A server treats an empty list as no offer: the grammar
  * forbids it, but centrifuge-python before 0.7 sends one. */
 static fc_ws_handshake_error read_protocols(fc_ws_handshake *h, const char *p, size_t n)
@@ -71,7 +70,7 @@ static fc_ws_handshake_error read_protocols(fc_ws_handshake *h, const char *p, s
             return FC_WS_BAD_PROTOCOLS; /* A server must select a single subprotocol. */
         any = true;
         for (size_t i = 0; i < h->options->protocols_len && h->protocol.p == NULL; i++)
-            if (equal(name, h->options->protocols[i])) {
+            if (fc_slice_equal(name, h->options->protocols[i])) {
                 h->protocol = name;
                 known = true;
             }
@@ -133,7 +132,7 @@ fc_ws_handshake_error fc_ws_validate_response(const fc_ws_handshake *h, unsigned
         return FC_WS_BAD_STATUS;
     if (!h->upgrade || !h->connection)
         return FC_WS_NO_UPGRADE;
-    if (h->accepts != 1 || !equal(h->key, (fc_slice){h->options->accept, FC_WS_ACCEPT_SIZE}))
+    if (h->accepts != 1 || !fc_slice_equal(h->key, (fc_slice){h->options->accept, FC_WS_ACCEPT_SIZE}))
         return FC_WS_BAD_ACCEPT;
     return (fc_ws_handshake_error)h->refusal;
 }

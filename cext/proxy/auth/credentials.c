@@ -3,11 +3,10 @@
 #include <string.h>
 #include <strings.h>
 
+#include "fc/base/slice.h"
 #include "fc/proxy/auth.h"
 #include "fc/proxy/header_name.h"
 #include "fc/proxy/query.h"
-
-static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
 /* Return whether `s` is a token68 (RFC 9110 11.2), the syntax of bearer tokens. */
 static bool is_token68(fc_slice s)
@@ -68,17 +67,18 @@ fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head
     unsigned seen = 0;
     fc_auth_found found = FC_AUTH_ABSENT;
     if (provider->source == FC_AUTH_QUERY)
-        return head->has_query ? find_in_query(provider->name, at(base, head->query), credential) : FC_AUTH_ABSENT;
+        return head->has_query ? find_in_query(provider->name, fc_slice_at(base, head->query), credential)
+                               : FC_AUTH_ABSENT;
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
-        fc_slice value = at(base, f->value);
+        fc_slice value = fc_slice_at(base, f->value);
         if (provider->source == FC_AUTH_BEARER) {
             if (f->id != FC_FIELD_AUTHORIZATION)
                 continue;
             fc_auth_found this = parse_bearer(value, credential);
             found = this == FC_AUTH_ABSENT ? found : this;
         } else {
-            if (!fc_header_name_same(at(base, f->name), provider->name))
+            if (!fc_header_name_same(fc_slice_at(base, f->name), provider->name))
                 continue;
             *credential = value;
             found = is_visible(value) && value.n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND : FC_AUTH_AMBIGUOUS;

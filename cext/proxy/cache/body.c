@@ -7,7 +7,6 @@
 #include <stdlib.h>
 
 #include "internal.h"
-#include "proxy/exchange.h"
 
 /* The limit per worker is this much more than the largest possible entry. */
 #define DOWNLOAD_BYTES (64u << 20)

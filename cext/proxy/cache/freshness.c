@@ -4,14 +4,8 @@
 #include <strings.h>
 #include <time.h>
 
+#include "fc/base/slice.h"
 #include "structured_field.h"
-
-static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
-
-static bool equals_ignore_case(fc_slice s, const char *text)
-{
-    return s.n == strlen(text) && strncasecmp(s.p, text, s.n) == 0;
-}
 
 static fc_slice trim(fc_slice s)
 {
@@ -110,39 +104,39 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
         /* A malformed member may hide `private` or `no-store`. */
         if (has_separator(name) || (has_separator(value) && !is_quoted(value)))
             cc->is_private = true;
-        if (equals_ignore_case(name, "max-age"))
+        if (fc_slice_is_nocase(name, "max-age"))
             set_delta(cc, &cc->has_max_age, &cc->max_age, value);
-        else if (equals_ignore_case(name, "s-maxage"))
+        else if (fc_slice_is_nocase(name, "s-maxage"))
             set_delta(cc, &cc->has_s_maxage, &cc->s_maxage, value);
-        else if (equals_ignore_case(name, "min-fresh"))
+        else if (fc_slice_is_nocase(name, "min-fresh"))
             set_delta(cc, &cc->has_min_fresh, &cc->min_fresh, value);
-        else if (equals_ignore_case(name, "stale-while-revalidate"))
+        else if (fc_slice_is_nocase(name, "stale-while-revalidate"))
             set_delta(cc, &cc->has_while_revalidate, &cc->while_revalidate, value);
-        else if (equals_ignore_case(name, "stale-if-error"))
+        else if (fc_slice_is_nocase(name, "stale-if-error"))
             set_delta(cc, &cc->has_if_error, &cc->if_error, value);
-        else if (equals_ignore_case(name, "max-stale") && !equals)
+        else if (fc_slice_is_nocase(name, "max-stale") && !equals)
             cc->has_max_stale = cc->max_stale_any = true;
-        else if (equals_ignore_case(name, "max-stale"))
+        else if (fc_slice_is_nocase(name, "max-stale"))
             set_delta(cc, &cc->has_max_stale, &cc->max_stale, value);
         /* Field names after private and no-cache are ignored, so these apply to the whole response (RFC 9111 5.2.2.4,
          * 5.2.2.7). */
-        else if (equals_ignore_case(name, "no-cache"))
+        else if (fc_slice_is_nocase(name, "no-cache"))
             cc->no_cache = true;
-        else if (equals_ignore_case(name, "private"))
+        else if (fc_slice_is_nocase(name, "private"))
             cc->is_private = true;
-        else if (equals_ignore_case(name, "no-store"))
+        else if (fc_slice_is_nocase(name, "no-store"))
             cc->no_store = true;
-        else if (equals_ignore_case(name, "public"))
+        else if (fc_slice_is_nocase(name, "public"))
             cc->is_public = true;
-        else if (equals_ignore_case(name, "must-revalidate"))
+        else if (fc_slice_is_nocase(name, "must-revalidate"))
             cc->must_revalidate = true;
-        else if (equals_ignore_case(name, "proxy-revalidate"))
+        else if (fc_slice_is_nocase(name, "proxy-revalidate"))
             cc->proxy_revalidate = true;
-        else if (equals_ignore_case(name, "must-understand"))
+        else if (fc_slice_is_nocase(name, "must-understand"))
             cc->must_understand = true;
-        else if (equals_ignore_case(name, "no-transform"))
+        else if (fc_slice_is_nocase(name, "no-transform"))
             cc->no_transform = true;
-        else if (equals_ignore_case(name, "only-if-cached"))
+        else if (fc_slice_is_nocase(name, "only-if-cached"))
             cc->only_if_cached = true;
         else if (contains(name, "private") || contains(name, "no-store") || contains(name, "no-cache"))
             cc->is_private = true; /* As in nginx, a misspelled restriction still prevents sharing. */
@@ -176,7 +170,7 @@ static bool add_targeted(fc_cache_control *cc, fc_slice line)
         if (!proxy_sf_dictionary_next(&line, &member))
             return false;
         for (size_t i = 0; i < FC_ARRAY_LEN(directives); i++) {
-            if (!equals_ignore_case(member.key, directives[i].key))
+            if (!fc_slice_is_nocase(member.key, directives[i].key))
                 continue;
             if (directives[i].seconds) {
                 *directives[i].set = true;
@@ -265,7 +259,7 @@ static void add_vary(fc_response_info *f, fc_slice list)
     while (next_member(&list, &member)) {
         if (!member.n || varies_on(f, member))
             continue;
-        if (equals_ignore_case(member, "*") || has_separator(member) || f->vary_len == FC_VARY_MAX)
+        if (fc_slice_is_nocase(member, "*") || has_separator(member) || f->vary_len == FC_VARY_MAX)
             f->vary_any = true; /* Without the complete list of names, the response cannot be reused safely. */
         else
             f->vary[f->vary_len++] = member;
@@ -280,46 +274,45 @@ void fc_response_info_parse(const fc_http1_head *head, const char *base, int64_t
     f->status = head->status;
     f->date = f->expires = f->last_modified = -1;
     for (uint32_t i = 0; i < head->fields_len; i++) {
-        fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
+        fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
         switch (name.n) {
         case 3:
-            if (equals_ignore_case(name, "Age")) {
+            if (fc_slice_is_nocase(name, "Age")) {
                 uint32_t age;
                 if (parse_delta(value, &age) && age > f->age)
                     f->age = age;
             }
             break;
         case 4:
-            if (equals_ignore_case(name, "Date"))
+            if (fc_slice_is_nocase(name, "Date"))
                 f->date = fc_http_date(value);
-            else if (equals_ignore_case(name, "ETag")) {
+            else if (fc_slice_is_nocase(name, "ETag")) {
                 f->has_etag = true;
                 f->etag = value;
-                f->weak_etag = value.n > 2 && value.p[0] == 'W' && value.p[1] == '/';
-            } else if (equals_ignore_case(name, "Vary"))
+            } else if (fc_slice_is_nocase(name, "Vary"))
                 add_vary(f, value);
             break;
         case 7:
-            if (equals_ignore_case(name, "Expires")) {
+            if (fc_slice_is_nocase(name, "Expires")) {
                 int64_t when = fc_http_date(value);
                 when = when < 0 ? 0 : when;
                 f->expires = f->expires < 0 || when < f->expires ? when : f->expires;
             }
             break;
         case 10:
-            if (equals_ignore_case(name, "Set-Cookie"))
+            if (fc_slice_is_nocase(name, "Set-Cookie"))
                 f->set_cookie = true;
             break;
         case 13:
-            if (equals_ignore_case(name, "Cache-Control"))
+            if (fc_slice_is_nocase(name, "Cache-Control"))
                 fc_cache_control_add(&f->cc, value);
-            else if (equals_ignore_case(name, "Last-Modified")) {
+            else if (fc_slice_is_nocase(name, "Last-Modified")) {
                 f->last_modified = fc_http_date(value);
                 f->last_modified_text = value;
             }
             break;
         case 17:
-            if (equals_ignore_case(name, "CDN-Cache-Control"))
+            if (fc_slice_is_nocase(name, "CDN-Cache-Control"))
                 malformed |= !add_targeted(&targeted, value);
             break;
         }
@@ -338,7 +331,7 @@ void fc_response_info_parse(const fc_http1_head *head, const char *base, int64_t
     /* A 304 stands for a 200 (RFC 9110 15.4.5), so it cannot confirm an error page or a redirect with equal validators.
      */
     if (f->status != 200 && f->status != 304) {
-        f->has_etag = f->weak_etag = false;
+        f->has_etag = false;
         f->etag = f->last_modified_text = (fc_slice){NULL, 0};
     }
 }
@@ -348,17 +341,17 @@ void fc_request_info_parse(const fc_http1_head *head, const char *base, fc_reque
     bool pragma = false;
     memset(f, 0, sizeof *f);
     for (uint32_t i = 0; i < head->fields_len; i++) {
-        fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
+        fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
         if (head->fields[i].id == FC_FIELD_AUTHORIZATION)
             f->authorized = true;
         else if (head->fields[i].id == FC_FIELD_COOKIE)
             f->has_cookie = true;
-        else if ((name.n == 8 && equals_ignore_case(name, "If-Match")) ||
-                 (name.n == 19 && equals_ignore_case(name, "If-Unmodified-Since")))
+        else if ((name.n == 8 && fc_slice_is_nocase(name, "If-Match")) ||
+                 (name.n == 19 && fc_slice_is_nocase(name, "If-Unmodified-Since")))
             f->has_precondition = true;
-        else if (name.n == 13 && equals_ignore_case(name, "Cache-Control"))
+        else if (name.n == 13 && fc_slice_is_nocase(name, "Cache-Control"))
             fc_cache_control_add(&f->cc, value);
-        else if (name.n == 6 && equals_ignore_case(name, "Pragma"))
+        else if (name.n == 6 && fc_slice_is_nocase(name, "Pragma"))
             pragma |= fc_http_list_has(value.p, value.n, "no-cache", 8);
     }
     if (pragma && !f->cc.present) /* RFC 9111 5.4 */
@@ -514,18 +507,17 @@ static fc_slice opaque(fc_slice tag)
     return tag.n > 2 && tag.p[0] == 'W' && tag.p[1] == '/' ? (fc_slice){tag.p + 2, tag.n - 2} : tag;
 }
 
-static bool same(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
-
 bool fc_not_modified(const fc_http1_head *head, const char *base, fc_slice etag, int64_t last_modified)
 {
     bool has_none_match = false, matches = false, since = false;
     for (uint32_t i = 0; i < head->fields_len; i++) {
-        fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value), member;
-        if (name.n == 13 && equals_ignore_case(name, "If-None-Match")) {
+        fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value),
+                 member;
+        if (name.n == 13 && fc_slice_is_nocase(name, "If-None-Match")) {
             has_none_match = true;
             while (next_member(&value, &member)) /* weak comparison (RFC 9110 13.1.2) */
-                matches |= equals_ignore_case(member, "*") || (etag.n && same(opaque(member), opaque(etag)));
-        } else if (name.n == 17 && equals_ignore_case(name, "If-Modified-Since") && last_modified >= 0) {
+                matches |= fc_slice_is_nocase(member, "*") || (etag.n && fc_slice_equal(opaque(member), opaque(etag)));
+        } else if (name.n == 17 && fc_slice_is_nocase(name, "If-Modified-Since") && last_modified >= 0) {
             int64_t when = fc_http_date(value);
             since = when >= 0 && last_modified <= when;
         }
@@ -537,7 +529,7 @@ bool fc_confirms(const fc_response_info *r, fc_slice etag, int64_t last_modified
 {
     /* The comparison is weak, because nginx and Django weaken the ETag of a compressed 200 but not that of its 304. */
     if (r->etag.n)
-        return same(opaque(r->etag), opaque(etag));
+        return fc_slice_equal(opaque(r->etag), opaque(etag));
     return r->last_modified < 0 || last_modified < 0 || r->last_modified == last_modified;
 }
 
@@ -545,8 +537,8 @@ bool fc_confirms(const fc_response_info *r, fc_slice etag, int64_t last_modified
 static bool if_range_holds(fc_slice value, fc_slice etag, fc_slice last_modified)
 {
     if (value.n && value.p[0] == '"')
-        return same(value, etag);
-    return last_modified.n && same(value, last_modified);
+        return fc_slice_equal(value, etag);
+    return last_modified.n && fc_slice_equal(value, last_modified);
 }
 
 static bool take_number(fc_slice *s, uint64_t *out)
@@ -568,12 +560,12 @@ fc_range_result fc_range_of(const fc_http1_head *head, const char *base, fc_slic
 {
     fc_slice range = {NULL, 0};
     for (uint32_t i = 0; i < head->fields_len; i++) {
-        fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
-        if (name.n == 5 && equals_ignore_case(name, "Range")) {
+        fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
+        if (name.n == 5 && fc_slice_is_nocase(name, "Range")) {
             if (range.p)
                 return FC_RANGE_NONE;
             range = value;
-        } else if (name.n == 8 && equals_ignore_case(name, "If-Range") && !if_range_holds(value, etag, last_modified))
+        } else if (name.n == 8 && fc_slice_is_nocase(name, "If-Range") && !if_range_holds(value, etag, last_modified))
             return FC_RANGE_NONE;
     }
     if (head->method_id != FC_METHOD_GET || range.n < 7 || strncasecmp(range.p, "bytes=", 6) != 0)

@@ -5,12 +5,11 @@
  * unsafe methods all take their tags from canonical_url. */
 #include <strings.h>
 
+#include "fc/base/slice.h"
 #include "fc/proto/utf8.h"
 #include "fc/proxy/path.h"
 #include "internal.h"
 #include "proxy/exchange.h"
-
-static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
 static bool starts_with(fc_slice s, const char *text)
 {
@@ -58,7 +57,7 @@ static void put_origin_headers(fc_text *out, const char *base, const fc_http1_he
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
-        fc_slice name = at(base, f->name), value = at(base, f->value);
+        fc_slice name = fc_slice_at(base, f->name), value = fc_slice_at(base, f->value);
         if (f->id == FC_FIELD_FORWARDED) {
             while (value.n) {
                 fc_slice pair = take_member(&value, ",;");
@@ -93,7 +92,7 @@ bool cached_primary_key(fc_exchange *ex)
     fc_text_slice(&out, fc_http_slice(req, req->head.target));
     if (transforms) {
         FC_TEXT_LIT(&out, " ");
-        fc_text_slice(&out, at(use->forwarded_base, use->forwarded->target));
+        fc_text_slice(&out, fc_slice_at(use->forwarded_base, use->forwarded->target));
         put_origin_headers(&out, use->forwarded_base, use->forwarded);
     }
     if (exchange_peer_is_trusted(req)) {
@@ -122,11 +121,12 @@ static bool mix_header(fc_exchange *ex, uint64_t kind, const char *base, const f
 {
     bool found = false;
     for (uint32_t i = 0; i < head->fields_len; i++) {
-        fc_slice name = at(base, head->fields[i].name);
+        fc_slice name = fc_slice_at(base, head->fields[i].name);
         if (!fc_header_name_same(name, wanted))
             continue;
         /* Some upstreams read X_Name as X-Name and others ignore it, so it selects a variant of its own. */
-        mix(proxy_of(ex->req)->cache, ex->cache->key, kind + !equal(name, wanted), at(base, head->fields[i].value));
+        mix(proxy_of(ex->req)->cache, ex->cache->key, kind + !equal(name, wanted),
+            fc_slice_at(base, head->fields[i].value));
         found = true;
     }
     return found;
@@ -363,9 +363,9 @@ const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, 
                                   const fc_http1_head *head)
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
-        if (!named(at(base, head->fields[i].name), "Cache-Tag"))
+        if (!named(fc_slice_at(base, head->fields[i].name), "Cache-Tag"))
             continue;
-        for (fc_slice list = at(base, head->fields[i].value); list.n;) {
+        for (fc_slice list = fc_slice_at(base, head->fields[i].value); list.n;) {
             fc_slice name = take_member(&list, ",");
             if (!is_purgeable(name))
                 return "tag-encoding";
@@ -435,7 +435,7 @@ void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1
         return;
     invalidate_tag(proxy_of(ex->req)->cache, FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
     for (uint32_t i = 0; i < head->fields_len; i++) {
-        fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
+        fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
         if (value.n && (named(name, "Location") || named(name, "Content-Location")))
             invalidate_reference(ex, request, &url, value);
     }

@@ -1,5 +1,4 @@
 /* Serves responses from the cache: lookup, freshness checks and request collapsing. store.c writes the entries. */
-#include <stdlib.h>
 #include <strings.h>
 
 #include "internal.h"
@@ -59,7 +58,6 @@ static bool send_piece(fc_exchange *ex, fc_buf *buf, fc_slice bytes)
     }
     if (ex->encoder)
         return exchange_encode(ex, bytes.p, bytes.n, FC_ENCODE_MORE) == 0;
-    ex->reply_bytes += bytes.n;
     return fc_http_send(ex->req, buf, bytes.p, bytes.n) == 0;
 }
 
@@ -219,7 +217,6 @@ bool exchange_cache_serve(fc_exchange *ex)
     }
     fc_cache_count(proxy->cache, true);
     count(proxy, FC_CELL_CACHE_HITS, 1);
-    ex->reply_bytes += inline_len;
     use->body_left -= inline_len;
     ex->state = EX_CACHED;
     exchange_cache_drain(ex);

@@ -1,17 +1,11 @@
 /* Storing an upstream's response while it is relayed, and renewing a stored response after a 304. */
 #include <strings.h>
 
+#include "fc/base/slice.h"
 #include "internal.h"
 #include "proxy/exchange.h"
 
 static fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char *)key, CACHED_KEY_BYTES}; }
-
-static bool named(fc_slice name, const char *text)
-{
-    return name.n == strlen(text) && strncasecmp(name.p, text, name.n) == 0;
-}
-
-static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
 static int64_t wall_s(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_S); }
 
@@ -25,13 +19,14 @@ static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head
     FC_TEXT_LIT(out, "HTTP/1.1 ");
     fc_text_u64(out, head->status);
     FC_TEXT_LIT(out, " ");
-    fc_text_slice(out, at(base, head->reason));
+    fc_text_slice(out, fc_slice_at(base, head->reason));
     FC_TEXT_LIT(out, "\r\n");
     bool has_date = false;
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
-        fc_slice name = at(base, f->name), value = at(base, f->value);
-        if (!exchange_forwards_reply_header(base, head, f) || named(name, "Age") || named(name, "Cache-Status"))
+        fc_slice name = fc_slice_at(base, f->name), value = fc_slice_at(base, f->value);
+        if (!exchange_forwards_reply_header(base, head, f) || fc_slice_is_nocase(name, "Age") ||
+            fc_slice_is_nocase(name, "Cache-Status"))
             continue;
         has_date |= f->id == FC_FIELD_DATE;
         fc_text_slice(out, name);
@@ -227,7 +222,7 @@ void exchange_cache_commit(fc_exchange *ex)
 static bool has_header(const fc_http1_head *head, const char *base, fc_slice name, const fc_slice *value)
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
-        fc_slice other = at(base, head->fields[i].name), text = at(base, head->fields[i].value);
+        fc_slice other = fc_slice_at(base, head->fields[i].name), text = fc_slice_at(base, head->fields[i].value);
         if (other.n == name.n && strncasecmp(other.p, name.p, name.n) == 0 &&
             (!value || (text.n == value->n && memcmp(text.p, value->p, text.n) == 0)))
             return true;
@@ -237,13 +232,17 @@ static bool has_header(const fc_http1_head *head, const char *base, fc_slice nam
 
 /* These list what the stored body depends on. A 304 may add to them but not shorten them, because it often comes from
  * middleware that did not run the handler: Django's then lacks the `Vary: Cookie` of its 200. */
-static bool lists_dependencies(fc_slice name) { return named(name, "Vary") || named(name, "Cache-Tag"); }
+static bool lists_dependencies(fc_slice name)
+{
+    return fc_slice_is_nocase(name, "Vary") || fc_slice_is_nocase(name, "Cache-Tag");
+}
 
 /* These describe the stored bytes. As in browsers, a 304 does not change them: it may carry a framework's defaults, or
  * the strong ETag of the uncompressed body. */
 static bool describes_body(fc_slice name)
 {
-    return named(name, "Content-Type") || named(name, "Content-Encoding") || named(name, "ETag");
+    return fc_slice_is_nocase(name, "Content-Type") || fc_slice_is_nocase(name, "Content-Encoding") ||
+           fc_slice_is_nocase(name, "ETag");
 }
 
 /* Updates the stored headers with those of a 304 (3.2). Both heads are in one buffer, the 304's at offset `shift`, so
@@ -253,12 +252,12 @@ static void merge(const fc_http1_head *old, const char *old_base, const fc_http1
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < old->fields_len; i++) {
-        fc_slice name = at(old_base, old->fields[i].name);
+        fc_slice name = fc_slice_at(old_base, old->fields[i].name);
         if (lists_dependencies(name) || describes_body(name) || !has_header(fresh, base, name, NULL))
             out->fields[n++] = old->fields[i];
     }
     for (uint32_t i = 0; i < fresh->fields_len && n < out->fields_max; i++) {
-        fc_slice name = at(base, fresh->fields[i].name), value = at(base, fresh->fields[i].value);
+        fc_slice name = fc_slice_at(base, fresh->fields[i].name), value = fc_slice_at(base, fresh->fields[i].value);
         if (!exchange_forwards_reply_header(base, fresh, &fresh->fields[i]) || describes_body(name) ||
             (lists_dependencies(name) && has_header(old, old_base, name, &value)))
             continue;

@@ -18,8 +18,8 @@ static char decode_once(fc_slice path, size_t *at)
 static int decode_again(fc_slice path, size_t *at)
 {
     size_t next = *at;
-    int high = next < path.n ? percent_hex_digit(decode_once(path, &next)) : -1;
-    int low = next < path.n ? percent_hex_digit(decode_once(path, &next)) : -1;
+    int high = next < path.n ? fc_hex_value(decode_once(path, &next)) : -1;
+    int low = next < path.n ? fc_hex_value(decode_once(path, &next)) : -1;
     if (high < 0 || low < 0)
         return -1;
     *at = next;

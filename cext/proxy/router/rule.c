@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "build.h"
+#include "fc/base/array.h"
 
 static int fail(fc_router_error *error, const char *format, ...)
 {
@@ -328,14 +329,8 @@ void fc_router_builder_free(fc_router_builder *b)
 
 int fc_router_builder_add(fc_router_builder *b, const fc_router_rule *in, fc_router_error *error)
 {
-    if (b->rules_len == b->rules_capacity) {
-        uint32_t capacity = b->rules_capacity > 0 ? 2 * b->rules_capacity : 64;
-        rule **rules = realloc(b->rules, capacity * sizeof(rule *));
-        if (rules == NULL)
-            return no_memory(b, error);
-        b->rules = rules;
-        b->rules_capacity = capacity;
-    }
+    if (b->rules_len == b->rules_capacity && !FC_ARRAY_GROW(b->rules, b->rules_capacity, 64))
+        return no_memory(b, error);
     rule *u = fc_arena_alloc(&b->arena, sizeof *u);
     if (u == NULL)
         return no_memory(b, error);

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "fc/base/arena.h"
+#include "fc/base/slice.h"
 #include "fc/proxy/path_variant.h"
 #include "fc/proxy/regex.h"
 #include "fc/proxy/router.h"
@@ -129,8 +130,6 @@ size_t fc_router_host_normalise(fc_slice host, char *out);
 host_slot *fc_router_host_slot(host_slot *slots, uint32_t mask, const fc_hash_key *key, fc_slice name, bool wildcard);
 child_slot *fc_router_child_slot(child_slot *slots, uint32_t mask, uint32_t hash, uint32_t parent, fc_slice text);
 
-static inline char fc_ascii_lower(char c) { return c >= 'A' && c <= 'Z' ? (char)(c | 0x20) : c; }
-
 static inline bool fc_slice_equals(fc_slice a, const char *p, size_t n)
 {
     return a.n == n && (n == 0 || memcmp(a.p, p, n) == 0);
@@ -139,14 +138,6 @@ static inline bool fc_slice_equals(fc_slice a, const char *p, size_t n)
 static inline bool fc_slice_begins(fc_slice a, fc_slice prefix)
 {
     return a.n >= prefix.n && (prefix.n == 0 || memcmp(a.p, prefix.p, prefix.n) == 0);
-}
-
-/* Compare two slices lexicographically, with the same result convention as memcmp. */
-static inline int fc_slice_compare(fc_slice a, fc_slice b)
-{
-    size_t n = a.n < b.n ? a.n : b.n;
-    int order = n > 0 ? memcmp(a.p, b.p, n) : 0;
-    return order != 0 ? order : (a.n > b.n) - (a.n < b.n);
 }
 
 #endif

@@ -4,14 +4,8 @@
 #include <string.h>
 #include <strings.h>
 
+#include "fc/base/slice.h"
 #include "proxy/exchange.h"
-
-static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
-
-static bool named(fc_slice name, const char *text)
-{
-    return name.n == strlen(text) && strncasecmp(name.p, text, name.n) == 0;
-}
 
 /* Return whether a Content-Type is compressible under the policy. Parameters are ignored, and an entry such as "text/"
  * matches all subtypes. */
@@ -40,9 +34,9 @@ typedef struct body_info {
 
 static fc_coding coding_of(fc_slice name)
 {
-    return named(name, "gzip") || named(name, "x-gzip") ? FC_CODING_GZIP
-           : named(name, "br")                          ? FC_CODING_BR
-                                                        : FC_CODING_IDENTITY;
+    return fc_slice_is_nocase(name, "gzip") || fc_slice_is_nocase(name, "x-gzip") ? FC_CODING_GZIP
+           : fc_slice_is_nocase(name, "br")                                       ? FC_CODING_BR
+                                                                                  : FC_CODING_IDENTITY;
 }
 
 static body_info inspect_body(const fc_exchange *ex, const char *base, const fc_http1_head *head)
@@ -50,15 +44,16 @@ static body_info inspect_body(const fc_exchange *ex, const char *base, const fc_
     body_info info = {.immutable = ex->grpc || head->status < 200 || head->status == 204 || head->status == 206 ||
                                    head->status == 304};
     for (uint32_t i = 0; i < head->fields_len && !info.immutable; i++) {
-        fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
+        fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
         if (head->fields[i].id == FC_FIELD_CONTENT_TYPE) {
             info.compressible = is_listed(ex->route->coding, value);
-        } else if (named(name, "Content-Encoding")) {
+        } else if (fc_slice_is_nocase(name, "Content-Encoding")) {
             info.codings++;
             info.coding = coding_of(value); /* A list of encodings is treated as unsupported. */
         } else {
-            info.immutable = named(name, "Content-Range") ||
-                             (named(name, "Cache-Control") && fc_http_list_has(value.p, value.n, "no-transform", 12));
+            info.immutable =
+                fc_slice_is_nocase(name, "Content-Range") ||
+                (fc_slice_is_nocase(name, "Cache-Control") && fc_http_list_has(value.p, value.n, "no-transform", 12));
         }
     }
     return info;
@@ -69,8 +64,8 @@ static fc_accept_coding accepted_by(const fc_exchange *ex)
     const fc_http1_head *q = &ex->req->head;
     fc_accept_coding accepted = {0};
     for (uint32_t i = 0; i < q->fields_len; i++)
-        if (named(at(ex->req->base, q->fields[i].name), "Accept-Encoding"))
-            fc_accept_coding_read(&accepted, at(ex->req->base, q->fields[i].value));
+        if (fc_slice_is_nocase(fc_slice_at(ex->req->base, q->fields[i].name), "Accept-Encoding"))
+            fc_accept_coding_read(&accepted, fc_slice_at(ex->req->base, q->fields[i].value));
     return accepted;
 }
 
@@ -131,9 +126,9 @@ void exchange_select_request_decoding(fc_exchange *ex)
     unsigned codings = 0;
     fc_coding coding = FC_CODING_IDENTITY;
     for (uint32_t i = 0; i < q->fields_len; i++)
-        if (named(at(ex->req->base, q->fields[i].name), "Content-Encoding")) {
+        if (fc_slice_is_nocase(fc_slice_at(ex->req->base, q->fields[i].name), "Content-Encoding")) {
             codings++;
-            coding = coding_of(at(ex->req->base, q->fields[i].value));
+            coding = coding_of(fc_slice_at(ex->req->base, q->fields[i].value));
         }
     if (codings == 1 && coding != FC_CODING_IDENTITY)
         exchange_decode_request_begin(ex, coding);
@@ -144,8 +139,9 @@ void exchange_select_request_decoding(fc_exchange *ex)
 bool exchange_is_encoding_header(fc_slice name)
 {
     /* These headers describe the bytes of the original encoding. */
-    return named(name, "Accept-Ranges") || named(name, "Content-Encoding") || named(name, "Content-MD5") ||
-           named(name, "Content-Digest") || named(name, "Digest");
+    return fc_slice_is_nocase(name, "Accept-Ranges") || fc_slice_is_nocase(name, "Content-Encoding") ||
+           fc_slice_is_nocase(name, "Content-MD5") || fc_slice_is_nocase(name, "Content-Digest") ||
+           fc_slice_is_nocase(name, "Digest");
 }
 
 void exchange_put_encoding_headers(const fc_exchange *ex, fc_text *out)
@@ -163,7 +159,6 @@ int exchange_send_block(fc_exchange *ex, fc_buf *buf)
 {
     char head[FC_CHUNK_HEAD_MAX], *data = buf->data + FC_CHUNK_HEAD_MAX;
     size_t n = buf->used - FC_CHUNK_HEAD_MAX, head_len = fc_chunk_head(head, n);
-    ex->reply_bytes += n;
     if (!n || !ex->reply_chunked)
         return n ? fc_http_send(ex->req, buf, data, n) : 0;
     memcpy(data - head_len, head, head_len);

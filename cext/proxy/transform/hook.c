@@ -296,10 +296,8 @@ static void on_response_hook_done(fc_hook_call *call)
     }
     if (rc == 0 && chunked && body->len)
         rc = fc_http_send_copy(ex->req, chunk, fc_chunk_head(chunk, body->len));
-    if (rc == 0 && call->has_body && ex->req->head.method_id != FC_METHOD_HEAD) {
-        ex->reply_bytes += body->len;
+    if (rc == 0 && call->has_body && ex->req->head.method_id != FC_METHOD_HEAD)
         rc = fc_http_send_copy(ex->req, body->p, body->len);
-    }
     if (rc == 0 && chunked)
         rc = fc_http_send_copy(ex->req, body->len ? "\r\n0\r\n\r\n" : "0\r\n\r\n", body->len ? 7 : 5);
     if (rc < 0) {

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/array.h"
 #include "internal.h"
 
 #define ENTRY_BYTES 16u /* Overhead per entry, so that empty entries also count towards size limits. */
@@ -36,13 +37,7 @@ static bool reserve_slot(raft_log *l)
         l->head = 0;
         return true;
     }
-    uint32_t cap = l->cap ? l->cap * 2 : 16;
-    slot *slots = realloc(l->slots, cap * sizeof *slots);
-    if (!slots)
-        return false;
-    l->slots = slots;
-    l->cap = cap;
-    return true;
+    return FC_ARRAY_GROW(l->slots, l->cap, 16);
 }
 
 int raft_log_append(raft_log *l, const fc_raft_entry *entry)

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/array.h"
 #include "fc/base/hash.h"
 #include "fc/base/unsafe.h"
 #include "internal.h"
@@ -20,14 +21,8 @@ static void set_defaults(fc_raft_options *o)
 
 static bool add_config(fc_raft *r, uint64_t since, const fc_raft_members *members)
 {
-    if (r->configs_len == r->configs_cap) {
-        uint32_t cap = r->configs_cap ? r->configs_cap * 2 : 2;
-        config_entry *configs = realloc(r->configs, cap * sizeof *configs);
-        if (!configs)
-            return false;
-        r->configs = configs;
-        r->configs_cap = cap;
-    }
+    if (r->configs_len == r->configs_cap && !FC_ARRAY_GROW(r->configs, r->configs_cap, 2))
+        return false;
     r->configs[r->configs_len++] = (config_entry){since, *members};
     return true;
 }
@@ -305,14 +300,8 @@ void fc_raft_saved(fc_raft *r, uint64_t number)
 
 int raft_send(fc_raft *r, fc_raft_message message, uint64_t after)
 {
-    if (r->out_len == r->out_cap) {
-        uint32_t cap = r->out_cap ? r->out_cap * 2 : 16;
-        queued_message *out = realloc(r->out, cap * sizeof *out);
-        if (!out)
-            return FC_RAFT_ENOMEM; /* Raft tolerates this like any other lost message. */
-        r->out = out;
-        r->out_cap = cap;
-    }
+    if (r->out_len == r->out_cap && !FC_ARRAY_GROW(r->out, r->out_cap, 16))
+        return FC_RAFT_ENOMEM; /* Raft tolerates this like any other lost message. */
     message.from = r->o.id;
     message.term = message.term ? message.term : r->current_term;
     r->out[r->out_len++] = (queued_message){message, after, message.unsynced};

@@ -83,7 +83,6 @@ static bool on_messages(peer *p, fc_slice content)
         m.from = p->id;
         m.to = h->o.id;
         group *g = raft_id_map_find(&h->groups, header[0]);
-        h->stats.messages_in++;
         if (!g || g->failed || m.kind == FC_RAFT_INSTALL_SNAPSHOT || group_excludes(g, p->id))
             continue;
         if (fc_raft_step(g->r, now_ms, &m) == FC_RAFT_EFORMAT)

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/array.h"
 #include "fc/base/clock.h"
 #include "fc/base/hash.h"
 #include "internal.h"
@@ -220,14 +221,8 @@ bool raft_group_mark(group *g, uint64_t first, fc_wal_pos begin)
         g->marks_len--;
     if (g->marks_len && begin - g->marks[g->marks_len - 1].begin < g->h->o.log.segment_bytes / 8)
         return true;
-    if (g->marks_len == g->marks_cap) {
-        uint32_t cap = g->marks_cap ? g->marks_cap * 2 : 4;
-        mark *marks = realloc(g->marks, cap * sizeof *marks);
-        if (!marks)
-            return false;
-        g->marks = marks;
-        g->marks_cap = cap;
-    }
+    if (g->marks_len == g->marks_cap && !FC_ARRAY_GROW(g->marks, g->marks_cap, 4))
+        return false;
     g->marks[g->marks_len++] = (mark){first, begin};
     prune_marks(g);
     return true;

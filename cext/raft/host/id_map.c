@@ -1,9 +1,9 @@
 /* A map from 64-bit IDs to objects. It is a sorted array, because it holds only hundreds of items and rarely
  * changes. */
 #include <errno.h>
-#include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/array.h"
 #include "internal.h"
 
 static uint64_t number_of(const void *item)
@@ -41,14 +41,8 @@ void *raft_id_map_next(const id_map *d, uint64_t number)
 
 int raft_id_map_add(id_map *d, void *item)
 {
-    if (d->len == d->cap) {
-        uint32_t cap = d->cap ? d->cap * 2 : 8;
-        void **all = realloc(d->all, cap * sizeof *all);
-        if (!all)
-            return -ENOMEM;
-        d->all = all;
-        d->cap = cap;
-    }
+    if (d->len == d->cap && !FC_ARRAY_GROW(d->all, d->cap, 8))
+        return -ENOMEM;
     uint32_t at = lower_bound(d, number_of(item));
     memmove(d->all + at + 1, d->all + at, (d->len - at) * sizeof *d->all);
     d->all[at] = item;

@@ -10,6 +10,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
+#include "fc/base/array.h"
 #include "fc/base/clock.h"
 #include "fc/base/varint.h"
 #include "internal.h"
@@ -91,13 +92,8 @@ static bool enqueue_save(journal *j, save s)
         if (j->saves_at > j->saves_cap / 2) {
             memmove(j->saves, j->saves + j->saves_at, j->saves_len * sizeof *j->saves);
             j->saves_at = 0;
-        } else {
-            uint32_t cap = j->saves_cap ? j->saves_cap * 2 : 64;
-            save *saves = realloc(j->saves, cap * sizeof *saves);
-            if (!saves)
-                return false;
-            j->saves = saves;
-            j->saves_cap = cap;
+        } else if (!FC_ARRAY_GROW(j->saves, j->saves_cap, 64)) {
+            return false;
         }
     }
     j->saves[j->saves_at + j->saves_len++] = s;

@@ -261,8 +261,6 @@ bool fc_raft_host_next_peer(const host *h, uint64_t after, fc_raft_peer_status *
                                     .connected = p->connected,
                                     .since_ms = now_of(h) - p->since_ms,
                                     .queued_bytes = raft_peer_queued_bytes(p),
-                                    .snapshot_group = p->snapshot_out.g ? p->snapshot_out.g->number : 0,
-                                    .snapshot_acked = p->snapshot_out.acked,
                                     .last_error = p->last_error};
     return true;
 }

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/array.h"
 #include "fc/base/varint.h"
 #include "internal.h"
 
@@ -45,14 +46,8 @@ fc_wal_pos raft_image_begin(const image *i)
 
 static int add(image *i, const fc_raft_entry *e, fc_wal_pos begin)
 {
-    if (i->len == i->cap) {
-        uint32_t cap = i->cap ? i->cap * 2 : 16;
-        recovered_entry *entries = realloc(i->entries, cap * sizeof *entries);
-        if (!entries)
-            return -ENOMEM;
-        i->entries = entries;
-        i->cap = cap;
-    }
+    if (i->len == i->cap && !FC_ARRAY_GROW(i->entries, i->cap, 16))
+        return -ENOMEM;
     char *p = malloc(e->n + 1);
     if (!p)
         return -ENOMEM;

@@ -1,7 +1,4 @@
 /* Receiver side of InstallSnapshot (Raft paper, section 7): passes chunks to the state machine, then resets the log. */
-#include <errno.h>
-#include <string.h>
-
 #include "fc/base/varint.h"
 #include "internal.h"
 

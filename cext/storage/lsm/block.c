@@ -1,5 +1,8 @@
 #include "block.h"
 
+#include "fc/base/array.h"
+#include "fc/base/slice.h"
+
 /* Maximum entry header size: three varint lengths and the tag. */
 #define HEADER_MAX (3 * FC_VARINT32_MAX + FC_TAG_BYTES)
 
@@ -18,25 +21,11 @@ void block_reset(block_builder *b)
 
 static bool add_restart(block_builder *b)
 {
-    if (b->restart_n == b->restart_cap) {
-        uint32_t cap = b->restart_cap ? b->restart_cap * 2 : 64;
-        uint32_t *grown = realloc(b->restarts, cap * sizeof *grown);
-        if (grown == NULL)
-            return false;
-        b->restarts = grown;
-        b->restart_cap = cap;
-    }
+    if (b->restart_n == b->restart_cap && !FC_ARRAY_GROW(b->restarts, b->restart_cap, 64))
+        return false;
     b->restarts[b->restart_n++] = (uint32_t)b->out.n;
     b->since_restart = 0;
     return true;
-}
-
-static size_t shared_bytes(fc_slice a, fc_slice b)
-{
-    size_t n = a.n < b.n ? a.n : b.n, i = 0;
-    while (i < n && a.p[i] == b.p[i])
-        i++;
-    return i;
 }
 
 bool block_add(block_builder *b, fc_slice user, uint64_t tag, fc_slice value)
@@ -44,7 +33,7 @@ bool block_add(block_builder *b, fc_slice user, uint64_t tag, fc_slice value)
     bool restart = b->restart_n == 0 || b->since_restart == b->interval;
     if (!bytes_reserve(&b->out, HEADER_MAX + user.n + value.n) || (restart && !add_restart(b)))
         return false;
-    size_t shared = restart ? 0 : shared_bytes(bytes_slice(&b->key), user);
+    size_t shared = restart ? 0 : fc_slice_common_prefix(bytes_slice(&b->key), user);
     if (!bytes_set(&b->key, user.p, user.n))
         return false;
     bytes_put_varint(&b->out, shared);

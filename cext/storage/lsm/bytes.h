@@ -63,15 +63,4 @@ static inline void bytes_free(bytes *b)
 
 static inline fc_slice bytes_slice(const bytes *b) { return (fc_slice){b->p ? b->p : "", b->n}; }
 
-/* Decode a length-prefixed slice. Returns the next position, or NULL if the input is truncated. */
-static inline const char *get_slice(const char *p, const char *end, fc_slice *out)
-{
-    uint64_t n;
-    p = fc_get_varint(p, end, &n);
-    if (p == NULL || n > (uint64_t)(end - p))
-        return NULL;
-    *out = (fc_slice){p, (size_t)n};
-    return p + n;
-}
-
 #endif

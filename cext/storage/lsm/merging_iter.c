@@ -94,16 +94,6 @@ static void merge_seek(fc_iter *it, fc_slice user, uint64_t tag)
     build_heap(m);
 }
 
-/* Seek to the last entry before the internal key. */
-static void seek_below(fc_iter *it, fc_slice user, uint64_t tag)
-{
-    fc_iter_seek(it, user, tag);
-    if (it->valid)
-        fc_iter_prev(it);
-    else if (it->error == 0)
-        fc_iter_last(it);
-}
-
 /* Reverse direction by moving all other children to the opposite side of the current entry. */
 static void reverse(merge *m, bool backwards)
 {
@@ -113,7 +103,7 @@ static void reverse(merge *m, bool backwards)
         if (&m->children[i] == top)
             continue;
         if (backwards)
-            seek_below(other, top->it->key, top->it->tag);
+            fc_iter_seek_before(other, top->it->key, top->it->tag);
         else
             fc_iter_seek(other, top->it->key, top->it->tag);
     }
@@ -154,7 +144,7 @@ void merge_skip(fc_iter *it, const fc_range_cover *cover)
         if (!m->backwards && !cover->until_open && fc_key_compare(one->key, cover->until) < 0)
             fc_iter_seek(one, cover->until, UINT64_MAX);
         else if (m->backwards && !cover->from_open && fc_key_compare(one->key, cover->from) >= 0)
-            seek_below(one, cover->from, UINT64_MAX);
+            fc_iter_seek_before(one, cover->from, UINT64_MAX);
     }
     build_heap(m);
 }

@@ -203,16 +203,6 @@ void fc_view_next(fc_view *public)
 
 /* Reverse iteration */
 
-/* Seek to the last entry before (key, tag). */
-static void merge_below(fc_iter *m, fc_slice key, uint64_t tag)
-{
-    fc_iter_seek(m, key, tag);
-    if (m->valid)
-        fc_iter_prev(m);
-    else if (m->error == 0)
-        fc_iter_last(m);
-}
-
 /* Copy the tag and value of the merging iterator's current entry. */
 static bool save_entry(view *v)
 {
@@ -246,7 +236,7 @@ static bool read_key_backwards(view *v, bool *seen)
         if (m->valid && fc_key_equal(m->key, key) && !save_entry(v))
             return false;
         if (m->error == 0)
-            merge_below(m, key, UINT64_MAX);
+            fc_iter_seek_before(m, key, UINT64_MAX);
         break;
     }
     v->v.error = m->error;
@@ -279,7 +269,7 @@ static void go_backwards(view *v)
     if (v->at_end)
         fc_iter_last(m);
     else
-        merge_below(m, bytes_slice(&v->at), v->at_tag);
+        fc_iter_seek_before(m, bytes_slice(&v->at), v->at_tag);
     find_backwards(v);
 }
 

@@ -91,5 +91,5 @@ bool table_get_properties(fc_slice in, fc_table_properties *p, fc_hash_key *hash
     for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++)
         if (!(at = fc_get_varint(at, end, numbers[i])))
             return false;
-    return (at = get_slice(at, end, &p->smallest)) && (at = get_slice(at, end, &p->largest)) && at == end;
+    return (at = fc_get_slice(at, end, &p->smallest)) && (at = fc_get_slice(at, end, &p->largest)) && at == end;
 }

@@ -1,3 +1,4 @@
+#include "fc/base/slice.h"
 #include "table_format.h"
 
 static uint64_t word_of(fc_slice key, size_t from)
@@ -6,14 +7,6 @@ static uint64_t word_of(fc_slice key, size_t from)
     if (key.n > from)
         memcpy(padded, key.p + from, key.n - from < 8 ? key.n - from : 8);
     return __builtin_bswap64(fc_get64(padded));
-}
-
-static size_t common_bytes(fc_slice a, fc_slice b)
-{
-    size_t n = a.n < b.n ? a.n : b.n, i = 0;
-    while (i < n && a.p[i] == b.p[i])
-        i++;
-    return i;
 }
 
 /* Decode index entries: shared length, unshared length, tag, block size without trailer, key suffix. */
@@ -60,7 +53,7 @@ bool table_index_open(table_index *x, fc_slice in, uint64_t blocks, uint64_t dat
     if (!decode(x, in, data_bytes, alloc_ok))
         return false;
     if (x->n)
-        x->common = common_bytes(table_separator(x, 0), table_separator(x, x->n - 1));
+        x->common = fc_slice_common_prefix(table_separator(x, 0), table_separator(x, x->n - 1));
     for (uint32_t i = 0; i < x->n; i++)
         x->words[i] = word_of(table_separator(x, i), x->common);
     return true;

@@ -38,7 +38,7 @@ static int open_ranges(fc_table *t, fc_slice in, uint64_t at)
     t->range_memory = malloc(fc_range_set_bytes(n) + 1);
     int error = ranges && t->range_memory ? 0 : -ENOMEM;
     for (uint64_t i = 0; i < n && error == 0; i++)
-        if (!(p = get_slice(p, end, &ranges[i].begin)) || !(p = get_slice(p, end, &ranges[i].end)) ||
+        if (!(p = fc_get_slice(p, end, &ranges[i].begin)) || !(p = fc_get_slice(p, end, &ranges[i].end)) ||
             !(p = fc_get_varint(p, end, &ranges[i].seq)))
             error = table_report_corruption(t, at, "truncated range tombstone");
     if (error == 0 && p != end)

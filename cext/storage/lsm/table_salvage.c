@@ -299,7 +299,7 @@ static int emit_ranges(fc_table_salvage *s, const fc_salvage_sink *sink)
     const char *p = s->ranges.p, *end = s->ranges.p + s->ranges.n;
     fc_range r;
     while (p < end) {
-        if (!(p = get_slice(p, end, &r.begin)) || !(p = get_slice(p, end, &r.end)) ||
+        if (!(p = fc_get_slice(p, end, &r.begin)) || !(p = fc_get_slice(p, end, &r.end)) ||
             !(p = fc_get_varint(p, end, &r.seq)))
             break; /* Not expected in a block with a valid checksum. */
         int error = sink->range(sink->ctx, &r);

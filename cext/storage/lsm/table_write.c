@@ -2,6 +2,7 @@
 
 #include "block.h"
 #include "bloom_filter.h"
+#include "fc/base/array.h"
 #include "fc/base/unsafe.h"
 #include "table_format.h"
 
@@ -167,14 +168,8 @@ static int end_block(fc_table_writer *w)
 
 static bool record_key(fc_table_writer *w, fc_slice user)
 {
-    if (w->options.filter_bits && w->properties.keys == w->hash_cap) {
-        uint64_t cap = w->hash_cap ? w->hash_cap * 2 : 1024;
-        uint64_t *grown = realloc(w->hashes, cap * sizeof *grown);
-        if (grown == NULL)
-            return false;
-        w->hashes = grown;
-        w->hash_cap = cap;
-    }
+    if (w->options.filter_bits && w->properties.keys == w->hash_cap && !FC_ARRAY_GROW(w->hashes, w->hash_cap, 1024))
+        return false;
     if (w->options.filter_bits)
         w->hashes[w->properties.keys] = fc_hash(&w->options.hash_key, user.p, user.n);
     w->properties.keys++;

@@ -45,8 +45,8 @@ static const char *get_table(const char *p, const char *end, fc_table_meta *t)
     for (size_t i = 0; i < FC_ARRAY_LEN(numbers) && p; i++)
         p = fc_get_varint(p, end, numbers[i]);
     if (p)
-        p = get_slice(p, end, &t->smallest);
-    return p ? get_slice(p, end, &t->largest) : NULL;
+        p = fc_get_slice(p, end, &t->smallest);
+    return p ? fc_get_slice(p, end, &t->largest) : NULL;
 }
 
 static void put_item(bytes *b, const char *fields, const fc_edit_item *item)
@@ -83,9 +83,9 @@ static bool get_item(const char *p, const char *end, const char *fields, fc_edit
         else if (*fields == 'l')
             p = fc_get_varint32(p, end, &item->level);
         else if (*fields == 'm')
-            p = get_slice(p, end, &item->name);
+            p = fc_get_slice(p, end, &item->name);
         else if (*fields == 'b')
-            p = get_slice(p, end, &item->bytes);
+            p = fc_get_slice(p, end, &item->bytes);
         else if (*fields == 'r')
             p = fc_get_varint(p, end, &item->table.number);
         else
@@ -137,7 +137,7 @@ int fc_edit_next(fc_slice edit, size_t *at, fc_edit_item *item)
         const char *p = edit.p + *at, *end = edit.p + edit.n;
         uint32_t kind;
         fc_slice body;
-        if (!(p = fc_get_varint32(p, end, &kind)) || !(p = get_slice(p, end, &body)))
+        if (!(p = fc_get_varint32(p, end, &kind)) || !(p = fc_get_slice(p, end, &body)))
             return FC_MANIFEST_EFORMAT;
         *at = (size_t)(p - edit.p);
         const char *fields = fields_of(kind);

@@ -68,16 +68,10 @@ void store_schedule_compaction(fc_store *s) { pthread_cond_signal(&s->compact_wo
 
 /* Threads */
 
-static struct timespec deadline_after(uint64_t ns)
-{
-    uint64_t now = fc_monotonic_ns(), at = ns < INT64_MAX - now ? now + ns : INT64_MAX;
-    return (struct timespec){(time_t)(at / FC_NS_PER_S), (long)(at % FC_NS_PER_S)};
-}
-
 /* Wait for flush work, or for the retry delay after a failed flush. */
 static void await_flush(fc_store *s)
 {
-    struct timespec until = deadline_after(RETRY_NS);
+    struct timespec until = fc_deadline_after(RETRY_NS);
     if (s->flush_backoff)
         pthread_cond_timedwait(&s->flush_work, &s->lock, &until);
     else
@@ -124,7 +118,7 @@ static void *compact_thread(void *ctx)
             now = store_now_ms(s);
             pthread_mutex_lock(&s->lock);
         } else {
-            struct timespec until = deadline_after(s->compact_backoff ? RETRY_NS : EXPIRY_CHECK_NS);
+            struct timespec until = fc_deadline_after(s->compact_backoff ? RETRY_NS : EXPIRY_CHECK_NS);
             pthread_cond_timedwait(&s->compact_work, &s->lock, &until);
             s->compact_backoff = false;
             pthread_mutex_unlock(&s->lock);
@@ -233,7 +227,7 @@ static int await_log(fc_store *s, uint64_t timeout_ns)
 
 int fc_store_wait_writable(fc_store *s, uint64_t timeout_ns)
 {
-    struct timespec until = deadline_after(timeout_ns);
+    struct timespec until = fc_deadline_after(timeout_ns);
     int error = await_log(s, timeout_ns);
     pthread_mutex_lock(&s->lock);
     uint64_t failed = s->failed_flushes;

@@ -3,19 +3,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "fc/base/array.h"
 #include "store_internal.h"
 
 static int collect(void *ctx, const char *name)
 {
     store_names *l = ctx;
-    if (l->n == l->cap) {
-        size_t cap = l->cap ? 2 * l->cap : 64;
-        char (*grown)[FC_DISK_NAME_MAX + 1] = realloc(l->names, cap * sizeof *grown);
-        if (grown == NULL)
-            return -ENOMEM;
-        l->names = grown;
-        l->cap = cap;
-    }
+    if (l->n == l->cap && !FC_ARRAY_GROW(l->names, l->cap, 64))
+        return -ENOMEM;
     snprintf(l->names[l->n++], sizeof *l->names, "%s", name);
     return 0;
 }

@@ -2,7 +2,6 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "fc/base/clock.h"
 #include "fc/base/unsafe.h"
 #include "store_internal.h"
 

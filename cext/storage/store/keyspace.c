@@ -1,7 +1,7 @@
 /* Creating, looking up, reconfiguring and dropping keyspaces. */
 #include <errno.h>
-#include <stdlib.h>
 
+#include "fc/base/array.h"
 #include "store_internal.h"
 
 /* Return the keyspace's index in s->keyspaces, or its insertion point. */
@@ -28,14 +28,8 @@ store_keyspace *store_find(fc_store *s, uint32_t id)
 
 int store_keyspace_add(fc_store *s, store_keyspace *ks)
 {
-    if (s->keyspaces_n == s->keyspaces_cap) {
-        size_t cap = s->keyspaces_cap ? 2 * s->keyspaces_cap : 8;
-        store_keyspace **grown = realloc(s->keyspaces, cap * sizeof(store_keyspace *));
-        if (grown == NULL)
-            return -ENOMEM;
-        s->keyspaces = grown;
-        s->keyspaces_cap = cap;
-    }
+    if (s->keyspaces_n == s->keyspaces_cap && !FC_ARRAY_GROW(s->keyspaces, s->keyspaces_cap, 8))
+        return -ENOMEM;
     size_t i = index_of(s, ks->id);
     memmove(s->keyspaces + i + 1, s->keyspaces + i, (s->keyspaces_n - i) * sizeof(store_keyspace *));
     s->keyspaces[i] = ks;

@@ -1,5 +1,4 @@
 #include <errno.h>
-#include <string.h>
 
 #include "store_internal.h"
 

@@ -1,5 +1,4 @@
 /* Point lookups and snapshots. */
-#include <errno.h>
 #include <stdlib.h>
 
 #include "fc/base/clock.h"

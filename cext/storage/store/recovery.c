@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "fc/base/array.h"
 #include "store_internal.h"
 
 #define REPLAY_OPERATIONS 32u
@@ -105,14 +106,8 @@ static int add_table(manifest_loader *r, const fc_edit_item *item)
 {
     if (store_find(r->s, item->keyspace) == NULL || item->level >= FC_STORE_LEVELS)
         return corruption(r, "manifest adds a table to an unknown keyspace or level");
-    if (r->n == r->cap) {
-        size_t cap = r->cap ? 2 * r->cap : 64;
-        table_entry *grown = realloc(r->tables, cap * sizeof *grown);
-        if (grown == NULL)
-            return -ENOMEM;
-        r->tables = grown;
-        r->cap = cap;
-    }
+    if (r->n == r->cap && !FC_ARRAY_GROW(r->tables, r->cap, 64))
+        return -ENOMEM;
     r->tables[r->n++] = (table_entry){item->table.number, item->table.bytes, item->keyspace, item->level};
     return 0;
 }
@@ -134,7 +129,7 @@ static int read_cursor(manifest_loader *r, const fc_edit_item *item)
     store_keyspace *ks = store_find(r->s, item->keyspace);
     if (ks == NULL || item->level >= FC_STORE_LEVELS)
         return corruption(r, "manifest has a compaction cursor for an unknown keyspace or level");
-    return store_set_cursor(ks, item->level, item->bytes);
+    return store_key_set(&ks->cursors[item->level], item->bytes);
 }
 
 static int read_item(void *ctx, const fc_edit_item *item)

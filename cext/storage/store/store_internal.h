@@ -315,8 +315,8 @@ uint64_t store_new_number(fc_store *s);
 /* Log a change to the manifest and apply it, like LevelDB's LogAndApply. After FC_STORE_ENOKEYSPACE or -ENOSPC the
  * added tables are unreferenced; after other errors the manifest may refer to them. */
 int store_install(fc_store *s, store_keyspace *ks, const store_change *c);
-/* Set the key at which a level's compaction resumes. REQUIRES: the store's `lock` is held. */
-int store_set_cursor(store_keyspace *ks, unsigned level, fc_slice key);
+/* Replace `k` with a copy of `s`. Returns 0 or -ENOMEM. */
+int store_key_set(store_key *k, fc_slice s);
 /* Append an edit to the manifest, rotating it if needed. REQUIRES: s->manifest_lock is held. */
 int store_append_edit(fc_store *s, const fc_edit *edit);
 /* Encode the full store state as the first edit of a manifest. REQUIRES: s->manifest_lock is held. */

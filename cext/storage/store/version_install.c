@@ -149,14 +149,14 @@ int store_append_edit(fc_store *s, const fc_edit *edit)
 
 /* Version changes */
 
-int store_set_cursor(store_keyspace *ks, unsigned level, fc_slice key)
+int store_key_set(store_key *k, fc_slice s)
 {
-    char *p = realloc(ks->cursors[level].p, key.n + 1);
+    char *p = realloc(k->p, s.n + 1);
     if (p == NULL)
         return -ENOMEM;
-    if (key.n)
-        memcpy(p, key.p, key.n);
-    ks->cursors[level] = (store_key){p, key.n};
+    if (s.n)
+        memcpy(p, s.p, s.n);
+    *k = (store_key){p, s.n};
     return 0;
 }
 
@@ -176,7 +176,7 @@ static void edit_of(fc_store *s, store_keyspace *ks, const store_change *c, fc_w
 static int make_visible(fc_store *s, store_keyspace *ks, const store_change *c, fc_wal_pos log_begin)
 {
     pthread_mutex_lock(&s->lock);
-    int error = c->has_cursor ? store_set_cursor(ks, c->cursor_level, c->cursor) : 0;
+    int error = c->has_cursor ? store_key_set(&ks->cursors[c->cursor_level], c->cursor) : 0;
     if (error == 0)
         error = store_publish(s, ks, c);
     if (error == 0 && c->remove_mem) {

@@ -31,16 +31,6 @@ static char *put_slice(char *p, fc_slice s)
     return p + s.n;
 }
 
-static const char *get_slice(const char *p, const char *end, fc_slice *out)
-{
-    uint64_t n;
-    p = fc_get_varint(p, end, &n);
-    if (p == NULL || n > (uint64_t)(end - p))
-        return NULL;
-    *out = (fc_slice){p, (size_t)n};
-    return p + n;
-}
-
 /* Validate a key. The largest possible key is rejected, because an unbounded range deletion could not end after it. */
 static bool is_valid_key(fc_slice key)
 {
@@ -168,8 +158,8 @@ int store_batch_next(fc_slice batch, size_t *at, fc_batch_item *item)
     *item = (fc_batch_item){.type = (fc_key_type)(uint8_t)*p};
     if (item->type < FC_KEY_DELETE || item->type > FC_KEY_RANGE_DELETE)
         return FC_STORE_EFORMAT;
-    if (!(p = fc_get_varint32(p + 1, end, &item->keyspace)) || !(p = get_slice(p, end, &item->key)) ||
-        (item->type != FC_KEY_DELETE && !(p = get_slice(p, end, &item->value))) || item->key.n > FC_KEY_MAX ||
+    if (!(p = fc_get_varint32(p + 1, end, &item->keyspace)) || !(p = fc_get_slice(p, end, &item->key)) ||
+        (item->type != FC_KEY_DELETE && !(p = fc_get_slice(p, end, &item->value))) || item->key.n > FC_KEY_MAX ||
         item->value.n > FC_VALUE_MAX || (item->type == FC_KEY_EXPIRING && item->value.n < FC_EXPIRY_BYTES))
         return FC_STORE_EFORMAT;
     *at = (size_t)(p - batch.p);
@@ -192,7 +182,7 @@ int store_expected_next(fc_slice expected, size_t *at, fc_batch_item *item)
     *item = (fc_batch_item){0};
     p = fc_get_varint32(p, end, &item->keyspace);
     p = fc_get_varint(p, end, &item->expires_ms);
-    p = get_slice(p, end, &item->key);
+    p = fc_get_slice(p, end, &item->key);
     *at = (size_t)(p - expected.p);
     return 1;
 }

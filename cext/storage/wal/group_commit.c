@@ -9,6 +9,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "fc/base/array.h"
 #include "fc/base/clock.h"
 #include "fc/base/hash.h"
 #include "fc/base/unsafe.h"
@@ -34,12 +35,8 @@ static int buffer_reserve(wal_buffer *b, size_t n)
         b->capacity = capacity;
     }
     if (b->pieces_len + 2 > b->pieces_cap) { /* An append may touch two segments. */
-        size_t capacity = b->pieces_cap ? 2 * b->pieces_cap : 8;
-        wal_piece *pieces = realloc(b->pieces, capacity * sizeof *pieces);
-        if (pieces == NULL)
+        if (!FC_ARRAY_GROW(b->pieces, b->pieces_cap, 8))
             return -ENOMEM;
-        b->pieces = pieces;
-        b->pieces_cap = capacity;
     }
     return 0;
 }

@@ -53,15 +53,9 @@ int fc_wal_state(fc_wal *w, fc_wal_pos pos)
     return status;
 }
 
-static struct timespec deadline(uint64_t timeout_ns)
-{
-    uint64_t now = fc_monotonic_ns(), at = timeout_ns < INT64_MAX - now ? now + timeout_ns : INT64_MAX;
-    return (struct timespec){(time_t)(at / FC_NS_PER_S), (long)(at % FC_NS_PER_S)};
-}
-
 int fc_wal_wait_for(fc_wal *w, fc_wal_pos pos, uint64_t timeout_ns)
 {
-    struct timespec until = deadline(timeout_ns);
+    struct timespec until = fc_deadline_after(timeout_ns);
     pthread_mutex_lock(&w->lock);
     int status, timed_out = 0;
     while ((status = state(w, pos)) == -EAGAIN && timed_out == 0) {

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/array.h"
 #include "state_file.h"
 
 struct fc_wal_scan {
@@ -28,14 +29,8 @@ static int collect(void *ctx, const char *name)
     uint64_t base;
     if (!wal_parse_name(name, &base) || base > WAL_POSITION_MAX)
         return 0;
-    if (s->n == s->capacity) {
-        size_t capacity = s->capacity ? 2 * s->capacity : 64;
-        wal_extent *grown = realloc(s->segments, capacity * sizeof *grown);
-        if (grown == NULL)
-            return -ENOMEM;
-        s->segments = grown;
-        s->capacity = capacity;
-    }
+    if (s->n == s->capacity && !FC_ARRAY_GROW(s->segments, s->capacity, 64))
+        return -ENOMEM;
     s->segments[s->n++] = (wal_extent){.base = base};
     return 0;
 }

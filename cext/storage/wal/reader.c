@@ -1,7 +1,6 @@
 /* Sequential reader for an open WAL. */
 #include <errno.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "wal_internal.h"
 

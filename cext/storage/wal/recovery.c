@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/array.h"
 #include "fc/base/hash.h"
 #include "wal_internal.h"
 
@@ -20,14 +21,8 @@ static int collect(void *ctx, const char *name)
     uint64_t base;
     if (!wal_parse_name(name, &base))
         return 0;
-    if (b->n == b->capacity) {
-        size_t capacity = b->capacity ? 2 * b->capacity : 64;
-        uint64_t *items = realloc(b->items, capacity * sizeof *items);
-        if (items == NULL)
-            return b->error = -ENOMEM;
-        b->items = items;
-        b->capacity = capacity;
-    }
+    if (b->n == b->capacity && !FC_ARRAY_GROW(b->items, b->capacity, 64))
+        return b->error = -ENOMEM;
     b->items[b->n++] = base;
     return 0;
 }

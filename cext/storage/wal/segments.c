@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "fc/base/array.h"
 #include "fc/base/unsafe.h"
 #include "wal_internal.h"
 
@@ -43,14 +44,8 @@ static int sync_directory(fc_wal *w)
 
 int wal_segment_add(fc_wal *w, wal_extent e)
 {
-    if (w->segments_len == w->segments_cap) {
-        size_t capacity = w->segments_cap ? 2 * w->segments_cap : 16;
-        wal_segment *segments = realloc(w->segments, capacity * sizeof *segments);
-        if (segments == NULL)
-            return -ENOMEM;
-        w->segments = segments;
-        w->segments_cap = capacity;
-    }
+    if (w->segments_len == w->segments_cap && !FC_ARRAY_GROW(w->segments, w->segments_cap, 16))
+        return -ENOMEM;
     w->segments[w->segments_len++] = (wal_segment){e, NULL};
     return 0;
 }

@@ -27,4 +27,11 @@ static inline uint64_t fc_wall_ns(void)
     return (uint64_t)ts.tv_sec * FC_NS_PER_S + (uint64_t)ts.tv_nsec;
 }
 
+/* Return the monotonic time `ns` nanoseconds from now, saturating on overflow. */
+static inline struct timespec fc_deadline_after(uint64_t ns)
+{
+    uint64_t now = fc_monotonic_ns(), at = ns < INT64_MAX - now ? now + ns : INT64_MAX;
+    return (struct timespec){(time_t)(at / FC_NS_PER_S), (long)(at % FC_NS_PER_S)};
+}
+
 #endif

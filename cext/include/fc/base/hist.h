@@ -26,8 +26,6 @@ typedef struct fc_hist_layout {
 
 /* Layout for latencies in microseconds: 1 us to 67 s, 4 buckets per octave (error <= 25%). */
 #define FC_HIST_LATENCY_US ((fc_hist_layout){.sub = 2, .min_log2 = 0, .max_log2 = 26})
-/* Layout for sizes in bytes: 64 B to 4 GB, 2 buckets per octave. */
-#define FC_HIST_SIZE_BYTES ((fc_hist_layout){.sub = 1, .min_log2 = 6, .max_log2 = 32})
 
 #define FC_HIST_COUNT 0
 #define FC_HIST_SUM 1

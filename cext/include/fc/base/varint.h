@@ -68,4 +68,15 @@ static inline const char *fc_get_varint32(const char *p, const char *end, uint32
     return p;
 }
 
+/* Decode a length-prefixed slice. Returns the next position, or NULL if the input is truncated. */
+static inline const char *fc_get_slice(const char *p, const char *end, fc_slice *out)
+{
+    uint64_t n;
+    p = fc_get_varint(p, end, &n);
+    if (p == NULL || n > (uint64_t)(end - p))
+        return NULL;
+    *out = (fc_slice){p, (size_t)n};
+    return p + n;
+}
+
 #endif

@@ -155,7 +155,7 @@ void fc_raft_host_free(fc_raft_host *h);
 
 typedef struct fc_raft_host_stats {
     uint32_t groups, leader_count, peers, connected;
-    uint64_t messages_in, messages_out, dropped; /* Raft message counters. */
+    uint64_t messages_out, dropped; /* Raft message counters. */
     uint64_t frames_out, bytes_in, bytes_out;
     uint64_t refused; /* Connections closed for failed authentication or a protocol error. */
     uint64_t saves, log_bytes, syncs, sync_ns;
@@ -171,10 +171,9 @@ typedef struct fc_raft_peer_status {
     uint64_t id;
     fc_addr addr;
     bool connected;
-    uint64_t since_ms;                       /* Time since `connected` last changed. */
-    uint64_t queued_bytes;                   /* Bytes in the send queue. */
-    uint64_t snapshot_group, snapshot_acked; /* Group whose snapshot is being sent (or 0), and bytes acknowledged. */
-    const char *last_error;                  /* Human-readable reason for the disconnection, or NULL if unknown. */
+    uint64_t since_ms;      /* Time since `connected` last changed. */
+    uint64_t queued_bytes;  /* Bytes in the send queue. */
+    const char *last_error; /* Human-readable reason for the disconnection, or NULL if unknown. */
 } fc_raft_peer_status;
 
 /* Get the status of the peer with the lowest ID above `after`. Returns false if there is none. */

@@ -118,7 +118,7 @@ typedef struct fc_compaction_options {
 /* Compaction statistics. Entries skipped by seeking past a range tombstone are not counted. */
 typedef struct fc_compaction_counts {
     uint64_t entries_in, entries_out, dropped_old, dropped_deleted, dropped_expired;
-    uint64_t ranges_in, ranges_out;     /* Range tombstones. Each fragment counts separately. */
+    uint64_t ranges_out;                /* Range tombstones. Each fragment counts separately. */
     uint64_t bytes_read, bytes_written; /* Key and value bytes read; size of finished outputs. */
 } fc_compaction_counts;
 

@@ -111,4 +111,14 @@ static inline bool fc_value_is_live(uint64_t tag, uint64_t expires_ms, uint64_t 
     return fc_tag_type(tag) != FC_KEY_DELETE && (fc_tag_type(tag) != FC_KEY_EXPIRING || expires_ms > now_ms);
 }
 
+/* Seek to the last entry before the internal key. */
+static inline void fc_iter_seek_before(fc_iter *it, fc_slice user, uint64_t tag)
+{
+    fc_iter_seek(it, user, tag);
+    if (it->valid)
+        fc_iter_prev(it);
+    else if (it->error == 0)
+        fc_iter_last(it);
+}
+
 #endif

@@ -6,7 +6,6 @@
 #include "admin.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 
 #define ONE_USER \
     "ERR ACL users cannot be changed: the only user is 'default', whose password is set in the configuration"

@@ -20,7 +20,6 @@
 #include "kv/cluster/routing.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 #include "kv/snapshot/snapshot.h"
 
 #define CHUNK_MAX (256u << 10)

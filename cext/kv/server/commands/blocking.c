@@ -11,7 +11,6 @@
 #include "consistency.h"
 #include "kv/cluster/routing.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 #include "wait.h"
 
 #define ARGS_MAX 65536u /* Maximum size of a blocked command, which is logged again on every retry. */

@@ -2,7 +2,6 @@
  * run, so that operators can inspect a paused server. The housekeeping timer resumes the held clients. */
 #include "admin.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 
 bool kvs_is_paused(server *s, const fc_command *command)
 {

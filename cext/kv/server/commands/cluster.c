@@ -1,7 +1,6 @@
 /* CLUSTER and related commands. A standalone node reports that it owns all slots, so cluster clients can use it too. */
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "kv/cluster/peers.h"
 #include "kv/cluster/routing.h"

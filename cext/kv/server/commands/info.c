@@ -1,7 +1,6 @@
 /* INFO and other administrative commands: TIME, ROLE, SAVE, LATENCY and DEBUG. */
 #include <stdarg.h>
 #include <stdio.h>
-#include <string.h>
 #include <sys/resource.h>
 #include <sys/time.h>
 #include <sys/utsname.h>

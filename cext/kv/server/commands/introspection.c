@@ -7,7 +7,6 @@
 #include "fc/base/glob.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 #include "once.h"
 
 #define COMMANDS_MAX 512u

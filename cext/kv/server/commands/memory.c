@@ -6,7 +6,6 @@
 #include "admin.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 
 memory_usage kvs_memory_usage(server *s)
 {

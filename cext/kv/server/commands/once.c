@@ -9,7 +9,6 @@
 #include "kv/cluster/leaderless.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 #include "once.h"
 
 #define REPLY_MAX (64u << 20)

@@ -6,7 +6,6 @@
 #include "kv/cluster/peers.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 #include "pubsub.h"
 
 uint32_t kvs_subscription_count(const client *c)

@@ -6,7 +6,6 @@
 #include "admin.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 
 #define ARGS_MAX 32u /* As in Redis, an entry is truncated to 32 arguments of 128 bytes each. */
 #define ARG_BYTES_MAX 128u

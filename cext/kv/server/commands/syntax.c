@@ -9,7 +9,6 @@
 
 #include "admin.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 
 typedef struct argument {
     fc_slice token, value; /* `value` is a word, or the text between a pair of brackets. */

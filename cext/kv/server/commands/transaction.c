@@ -1,7 +1,6 @@
 /* MULTI, EXEC and WATCH. Commands are queued until EXEC and then executed atomically. A transaction that writes is
  * stored in one log entry with the versions of its watched keys, which each replica checks when it applies the
  * entry. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "blocking.h"
@@ -10,7 +9,6 @@
 #include "kv/server/capacity.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
-#include "kv/server/server.h"
 #include "transaction.h"
 #include "wait.h"
 

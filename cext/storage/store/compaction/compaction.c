@@ -78,7 +78,6 @@ fc_compaction *fc_compaction_open(const fc_source *sources, size_t n, const fc_r
     }
     c->merge = merge;
     c->options = *options;
-    c->counts.ranges_in = ranges_n;
     c->snapshots = malloc((options->snapshots_n + 1) * sizeof *c->snapshots);
     if (c->snapshots && options->snapshots_n)
         memcpy(c->snapshots, options->snapshots, options->snapshots_n * sizeof *c->snapshots);

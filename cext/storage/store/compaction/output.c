@@ -1,5 +1,6 @@
 #include <errno.h>
 
+#include "fc/base/array.h"
 #include "internal.h"
 
 /* An output of at least this size ends at the next grandparent table boundary. This keeps a later compaction from
@@ -10,14 +11,8 @@ static int open_output(fc_compaction *c)
 {
     if (c->writer)
         return 0;
-    if (c->outputs_n == c->outputs_cap) {
-        size_t cap = c->outputs_cap ? 2 * c->outputs_cap : 8;
-        fc_compaction_output *grown = realloc(c->outputs, cap * sizeof *grown);
-        if (grown == NULL)
-            return -ENOMEM;
-        c->outputs = grown;
-        c->outputs_cap = cap;
-    }
+    if (c->outputs_n == c->outputs_cap && !FC_ARRAY_GROW(c->outputs, c->outputs_cap, 8))
+        return -ENOMEM;
     fc_compaction_output *out = &c->outputs[c->outputs_n];
     char name[FC_DISK_NAME_MAX + 1];
     *out = (fc_compaction_output){.number = c->options.new_number(c->options.ctx)};

@@ -1,21 +1,16 @@
 #include "inspect.h"
 
 #include <errno.h>
-#include <stdio.h>
 #include <stdlib.h>
+
+#include "fc/base/array.h"
 
 /* --- files ------------------------------------------------------------------------------------------------------ */
 
 static int add(uint64_t **list, size_t *n, size_t *cap, uint64_t number)
 {
-    if (*n == *cap) {
-        size_t more = *cap ? 2 * *cap : 64;
-        uint64_t *grown = realloc(*list, more * sizeof **list);
-        if (grown == NULL)
-            return -ENOMEM;
-        *list = grown;
-        *cap = more;
-    }
+    if (*n == *cap && !FC_ARRAY_GROW(*list, *cap, 64))
+        return -ENOMEM;
     (*list)[(*n)++] = number;
     return 0;
 }

@@ -4,30 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-static bool grow(void *list, size_t n, size_t *cap, size_t item_bytes)
-{
-    void **p = list, *grown;
-    if (n < *cap)
-        return true;
-    size_t more = *cap ? 2 * *cap : 16;
-    grown = realloc(*p, more * item_bytes);
-    if (grown == NULL)
-        return false;
-    *p = grown;
-    *cap = more;
-    return true;
-}
-
-static int set_key(store_key *k, fc_slice s)
-{
-    char *p = realloc(k->p, s.n + 1);
-    if (p == NULL)
-        return -ENOMEM;
-    if (s.n)
-        memcpy(p, s.p, s.n);
-    *k = (store_key){p, s.n};
-    return 0;
-}
+#include "fc/base/array.h"
 
 inventory_keyspace *inventory_find(const inventory *v, uint32_t id)
 {
@@ -42,7 +19,7 @@ inventory_keyspace *inventory_ensure(inventory *v, uint32_t id)
     inventory_keyspace *ks = inventory_find(v, id);
     if (ks)
         return ks;
-    if (!grow(&v->keyspaces, v->n, &v->cap, sizeof *v->keyspaces))
+    if (v->n == v->cap && !FC_ARRAY_GROW(v->keyspaces, v->cap, 16))
         return NULL;
     ks = &v->keyspaces[v->n++];
     *ks = (inventory_keyspace){.id = id};
@@ -64,7 +41,7 @@ bool inventory_is_truncated(inventory *v, fc_disk *disk)
 
 int inventory_add_table(inventory_keyspace *ks, uint32_t level, const fc_table_meta *meta)
 {
-    if (!grow(&ks->tables, ks->n, &ks->cap, sizeof *ks->tables))
+    if (ks->n == ks->cap && !FC_ARRAY_GROW(ks->tables, ks->cap, 16))
         return -ENOMEM;
     fc_slice a = meta->smallest, b = meta->largest;
     char *bounds = malloc(a.n + b.n + 1);
@@ -98,7 +75,7 @@ static size_t find_table(const inventory_keyspace *ks, uint32_t level, uint64_t 
 
 static int mention(inventory *v, uint64_t number)
 {
-    if (!grow(&v->mentioned, v->mentioned_n, &v->mentioned_cap, sizeof *v->mentioned))
+    if (v->mentioned_n == v->mentioned_cap && !FC_ARRAY_GROW(v->mentioned, v->mentioned_cap, 16))
         return -ENOMEM;
     v->mentioned[v->mentioned_n++] = number;
     return 0;
@@ -183,7 +160,7 @@ int inventory_item(void *ctx, const fc_edit_item *item)
         clear_tables(ks);
     } else if (item->kind == FC_EDIT_KEYSPACE) {
         ks->dropped = false;
-        return set_key(&ks->name, item->name) < 0 || set_key(&ks->options, item->bytes) < 0 ? -ENOMEM : 0;
+        return store_key_set(&ks->name, item->name) < 0 || store_key_set(&ks->options, item->bytes) < 0 ? -ENOMEM : 0;
     } else if (item->kind == FC_EDIT_ADD_TABLE || item->kind == FC_EDIT_REMOVE_TABLE) {
         return apply_table(v, ks, item);
     }
@@ -214,11 +191,6 @@ void inventory_free(inventory *v)
 
 /* Encoding */
 
-static void put_number(fc_edit *e, uint32_t id, uint64_t number)
-{
-    fc_edit_add(e, &(fc_edit_item){.kind = FC_EDIT_NUMBER, .id = id, .number = number});
-}
-
 static void put_keyspace(fc_edit *e, const inventory_keyspace *ks)
 {
     fc_edit_add(e, &(fc_edit_item){.kind = FC_EDIT_KEYSPACE,
@@ -226,7 +198,7 @@ static void put_keyspace(fc_edit *e, const inventory_keyspace *ks)
                                    .name = {ks->name.p, ks->name.n},
                                    .bytes = {ks->options.p, ks->options.n}});
     if (ks->flushed_seq)
-        put_number(e, STORE_NUMBER_FLUSHED + ks->id, ks->flushed_seq);
+        store_edit_number(e, STORE_NUMBER_FLUSHED + ks->id, ks->flushed_seq);
     for (size_t i = 0; i < ks->n; i++)
         fc_edit_add(e, &(fc_edit_item){.kind = FC_EDIT_ADD_TABLE,
                                        .keyspace = ks->id,
@@ -241,10 +213,10 @@ void inventory_edit(const inventory *v, fc_edit *e)
         fc_edit_add(e, &(fc_edit_item){.kind = FC_EDIT_BYTES,
                                        .id = STORE_BYTES_HASH_KEY,
                                        .bytes = {v->hash_key, sizeof v->hash_key}});
-    put_number(e, STORE_NUMBER_NEXT_FILE, v->next_file);
-    put_number(e, STORE_NUMBER_LAST_SEQ, v->last_seq);
-    put_number(e, STORE_NUMBER_LOG_BEGIN, v->log_begin);
-    put_number(e, STORE_NUMBER_NEXT_KEYSPACE, v->next_keyspace);
+    store_edit_number(e, STORE_NUMBER_NEXT_FILE, v->next_file);
+    store_edit_number(e, STORE_NUMBER_LAST_SEQ, v->last_seq);
+    store_edit_number(e, STORE_NUMBER_LOG_BEGIN, v->log_begin);
+    store_edit_number(e, STORE_NUMBER_NEXT_KEYSPACE, v->next_keyspace);
     for (size_t at = 0; fc_edit_next((fc_slice){v->others.p, v->others.n}, &at, &item) == 1;)
         fc_edit_add(e, &item);
     for (size_t i = 0; i < v->n; i++)

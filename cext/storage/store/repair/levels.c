@@ -151,17 +151,6 @@ void repair_merge_close(repair_merge *m)
 
 /* --- writing ---------------------------------------------------------------------------------------------------- */
 
-static int set_key(store_key *k, fc_slice s)
-{
-    char *p = realloc(k->p, s.n + 1);
-    if (p == NULL)
-        return -ENOMEM;
-    if (s.n)
-        memcpy(p, s.p, s.n);
-    *k = (store_key){p, s.n};
-    return 0;
-}
-
 /* Finish the output, adding range tombstones clipped to [m->from, until). A NULL `until` is unbounded. */
 static int finish_output(fc_store_repair *r, repair_merge *m, const fc_slice *until)
 {
@@ -182,7 +171,7 @@ static int finish_output(fc_store_repair *r, repair_merge *m, const fc_slice *un
         fc_table_writer_close(m->writer);
     m->writer = NULL;
     if (error == 0 && until) {
-        error = set_key(&m->from, *until);
+        error = store_key_set(&m->from, *until);
         m->from_known = true;
     }
     return error;
@@ -204,7 +193,7 @@ static int write_entry(fc_store_repair *r, repair_merge *m)
     if (error == 0)
         error = fc_table_add(m->writer, it->key, it->tag, it->value);
     if (error == 0 && !same_key)
-        error = set_key(&m->last, it->key);
+        error = store_key_set(&m->last, it->key);
     m->last_tag = it->tag;
     m->any = true;
     return error;

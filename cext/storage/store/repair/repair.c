@@ -6,26 +6,14 @@
 #include <stdlib.h>
 #include <sys/random.h>
 
-bool repair_grow(void *list, size_t n, size_t *cap, size_t item_bytes)
-{
-    void **p = list;
-    if (n < *cap)
-        return true;
-    size_t more = *cap ? 2 * *cap : 16;
-    void *grown = realloc(*p, more * item_bytes);
-    if (grown == NULL)
-        return false;
-    *p = grown;
-    *cap = more;
-    return true;
-}
+#include "fc/base/array.h"
 
 repair_keyspace *repair_keyspace_of(fc_store_repair *r, uint32_t id)
 {
     for (size_t i = 0; i < r->keyspaces_n; i++)
         if (r->keyspaces[i].id == id)
             return &r->keyspaces[i];
-    if (!repair_grow(&r->keyspaces, r->keyspaces_n, &r->keyspaces_cap, sizeof *r->keyspaces))
+    if (r->keyspaces_n == r->keyspaces_cap && !FC_ARRAY_GROW(r->keyspaces, r->keyspaces_cap, 16))
         return NULL;
     repair_keyspace *k = &r->keyspaces[r->keyspaces_n++];
     *k = (repair_keyspace){.id = id, .rebuild = r->report.manifest_lost};
@@ -62,7 +50,7 @@ int repair_report_loss(fc_store_repair *r, const fc_store_loss *loss)
 {
     store_key from, to;
     r->report.bytes_lost += loss->bytes;
-    if (!repair_grow(&r->losses, r->losses_n, &r->losses_cap, sizeof *r->losses) || !copy(&from, loss->from))
+    if ((r->losses_n == r->losses_cap && !FC_ARRAY_GROW(r->losses, r->losses_cap, 16)) || !copy(&from, loss->from))
         return -ENOMEM;
     if (!copy(&to, loss->to)) {
         free(from.p);
@@ -77,7 +65,7 @@ int repair_report_loss(fc_store_repair *r, const fc_store_loss *loss)
 
 int repair_move(fc_store_repair *r, const char *name)
 {
-    if (!repair_grow(&r->moved, r->moved_n, &r->moved_cap, sizeof *r->moved))
+    if (r->moved_n == r->moved_cap && !FC_ARRAY_GROW(r->moved, r->moved_cap, 16))
         return -ENOMEM;
     repair_name *m = &r->moved[r->moved_n++];
     *m = (repair_name){0};
@@ -100,7 +88,7 @@ int repair_writer(fc_store_repair *r, uint32_t keyspace, fc_table_writer **out, 
     fc_store_keyspace_options o = FC_STORE_KEYSPACE_OPTIONS;
     if (ks && ks->options.p && !store_options_get((fc_slice){ks->options.p, ks->options.n}, &o))
         o = FC_STORE_KEYSPACE_OPTIONS;
-    if (!repair_grow(&r->created, r->created_n, &r->created_cap, sizeof *r->created))
+    if (r->created_n == r->created_cap && !FC_ARRAY_GROW(r->created, r->created_cap, 16))
         return -ENOMEM;
     *number = r->inventory.next_file++;
     fc_table_options t = {.block_bytes = o.block_bytes,
@@ -211,7 +199,7 @@ static int add_item(fc_store_repair *r, uint32_t keyspace, uint32_t level, uint6
                     const inventory_table *listed)
 {
     char name[STORE_NAME];
-    if (!repair_grow(&r->items, r->items_n, &r->items_cap, sizeof *r->items))
+    if (r->items_n == r->items_cap && !FC_ARRAY_GROW(r->items, r->items_cap, 16))
         return -ENOMEM;
     store_table_name(name, number);
     repair_item *i = &r->items[r->items_n++];

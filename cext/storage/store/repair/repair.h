@@ -83,9 +83,6 @@ struct fc_store_repair {
     fc_store_repair_report report;
 };
 
-/* Grow an array to fit one more item. Returns false if out of memory. */
-bool repair_grow(void *list, size_t n, size_t *cap, size_t item_bytes);
-
 /* repair.c */
 
 /* Find or add a keyspace's repair state. Returns NULL if out of memory. */

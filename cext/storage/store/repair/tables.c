@@ -1,7 +1,5 @@
 /* Verifies each table and replaces a corrupt one with a copy of its intact blocks. */
 #include <errno.h>
-#include <stdio.h>
-#include <stdlib.h>
 
 #include "repair.h"
 

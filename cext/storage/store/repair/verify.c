@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "fc/base/array.h"
 #include "fc/storage/wal_scan.h"
 #include "inspect.h"
 #include "inventory.h"
@@ -45,15 +46,9 @@ static void report_problem(void *ctx, fc_problem_kind kind, const char *name, ui
     ++*counts[kind - FC_PROBLEM_DAMAGE];
     if (c->problems_n == FC_PROBLEMS_MAX)
         return;
-    if (c->problems_n == c->problems_cap) {
-        size_t more = c->problems_cap ? 2 * c->problems_cap : 16;
-        fc_problem *grown = realloc(c->problems, more * sizeof *grown);
-        if (grown == NULL) {
-            c->no_memory = true;
-            return;
-        }
-        c->problems = grown;
-        c->problems_cap = more;
+    if (c->problems_n == c->problems_cap && !FC_ARRAY_GROW(c->problems, c->problems_cap, 16)) {
+        c->no_memory = true;
+        return;
     }
     fc_problem *p = &c->problems[c->problems_n++];
     *p = (fc_problem){.kind = kind, .damage = {.offset = offset, .what = what}};

@@ -1,0 +1,49 @@
+/* Comparison of byte strings, and conversion of ASCII characters. */
+#ifndef FC_BASE_SLICE_H
+#define FC_BASE_SLICE_H
+
+#include <string.h>
+#include <strings.h>
+
+#include "fc/base/base.h"
+
+/* Return the bytes that span `s` covers in the buffer `base`. */
+static inline fc_slice fc_slice_at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
+
+static inline bool fc_slice_equal(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
+
+/* Return whether `s` equals the NUL-terminated `text`, ignoring case. */
+static inline bool fc_slice_is_nocase(fc_slice s, const char *text)
+{
+    return s.n == strlen(text) && strncasecmp(s.p, text, s.n) == 0;
+}
+
+/* Compare two slices lexicographically, with the same result convention as memcmp. */
+static inline int fc_slice_compare(fc_slice a, fc_slice b)
+{
+    size_t n = a.n < b.n ? a.n : b.n;
+    int order = n > 0 ? memcmp(a.p, b.p, n) : 0;
+    return order != 0 ? order : (a.n > b.n) - (a.n < b.n);
+}
+
+/* Return the length of the longest common prefix. */
+static inline size_t fc_slice_common_prefix(fc_slice a, fc_slice b)
+{
+    size_t n = a.n < b.n ? a.n : b.n, i = 0;
+    while (i < n && a.p[i] == b.p[i])
+        i++;
+    return i;
+}
+
+/* Return the value of a hexadecimal digit, or -1 for any other character. */
+static inline int fc_hex_value(char c)
+{
+    if (c >= '0' && c <= '9')
+        return c - '0';
+    char lower = (char)(c | 0x20);
+    return lower >= 'a' && lower <= 'f' ? lower - 'a' + 10 : -1;
+}
+
+static inline char fc_ascii_lower(char c) { return c >= 'A' && c <= 'Z' ? (char)(c | 0x20) : c; }
+
+#endif
