@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from fastcore_services.realtime.core.messages import Offset
+from fastcore_services.realtime.core.messages import Offset, Since
 
 
 class _Publication(Struct, frozen=True):
@@ -40,13 +40,6 @@ class ClientSelector(Struct, frozen=True, kw_only=True):
     user: str = ""
     client: str = ""
     session: str = ""
-
-
-class Since(Struct, frozen=True):
-    """The position in a channel's history from which to read or recover."""
-
-    offset: Offset = 0
-    epoch: str = ""
 
 
 class Subscribe(ClientSelector, frozen=True, kw_only=True):

@@ -53,7 +53,7 @@ class PublishRequest(Struct, frozen=True):
 
 
 class Since(Struct, frozen=True):
-    """The position in a channel's history from which to read."""
+    """The position in a channel's history from which to read or recover."""
 
     offset: Offset = 0
     epoch: str = ""

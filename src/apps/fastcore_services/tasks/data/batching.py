@@ -1,7 +1,7 @@
 """Executes PUSH, ACK or FETCH requests from many connections in one store call, to amortize the cost of writing."""
 
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from fastcore_services.tasks.core.reports import Report
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from fastcore_services.tasks.data.connection import ClientConnection
 
 Requests = Sequence[tuple["ClientConnection", bytes]]
-BatchHandler = Callable[[LocalStore, Requests, int], list[Reply]]
 
 
 def push(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
