@@ -4,16 +4,7 @@ from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 
 from fastcore.sharedcache cimport SharedCache, fc_cache, fc_slice
 from fastcore.shm cimport Region
-
-
-cdef extern from "fc/base/grow.h" nogil:
-    ctypedef struct fc_grow:
-        char *p
-        size_t len
-        size_t cap
-        size_t max
-    void fc_grow_init(fc_grow *g, size_t max)
-    void fc_grow_reset(fc_grow *g, size_t keep)
+from fastcore._internal.cbase cimport fc_grow, fc_grow_init, fc_grow_reset
 
 
 cdef extern from "fc/shm/channels.h" nogil:

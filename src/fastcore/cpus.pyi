@@ -1,3 +1,5 @@
+"""The number of CPUs that this process may use."""
+
 import os
 from typing import NamedTuple
 
@@ -10,4 +12,8 @@ class Cpus(NamedTuple):
     affinity: int
 
 def available_cpus(root: str | os.PathLike[str] = "") -> Cpus:
-    """Read the affinity mask and the CPU quotas of this process's cgroup and its ancestors. Quotas are rounded up."""
+    """Read the affinity mask and the CPU quotas of this process's cgroup and its ancestors. Quotas are rounded up.
+
+    Args:
+        root: The directory that contains `proc` and `sys`, for tests.
+    """

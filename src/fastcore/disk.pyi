@@ -1,3 +1,15 @@
+"""The storage engine's file system interface, and a simulated disk for crash and fault injection tests.
+
+    disk = SimDisk(seed=7, sync_fail=0.01)
+    log = fastcore.wal.Log(disk)
+    ...
+    disk.crash()              # unsynced data may be lost
+    log = fastcore.wal.Log(disk)
+
+File names are relative to the disk's root and at most one directory deep. Methods block the calling thread with the GIL
+released and are intended for tests and tools. Logs and stores use their own I/O threads.
+"""
+
 from os import PathLike
 from types import TracebackType
 from typing import Literal, NamedTuple, Self, final
@@ -7,6 +19,13 @@ from typing_extensions import Buffer, disjoint_base
 __all__ = ["Disk", "File", "SimDisk", "SimStats"]
 
 class SimStats(NamedTuple):
+    """Counters of a simulated disk. All except `steps` count from its creation.
+
+    Attributes:
+        steps: Operations since the last call to `faults()`.
+        faults: Injected errors, excluding those caused by a simulated power loss.
+    """
+
     steps: int
     writes: int
     written_bytes: int
@@ -16,23 +35,50 @@ class SimStats(NamedTuple):
 
 @disjoint_base
 class Disk:
+    """File access rooted at the directory `path`, which is created if it is missing and `create` is true.
+
+    The constructor and all methods raise OSError or a subclass on I/O errors. Methods raise ValueError after `close()`.
+    """
     def __init__(self, path: str | bytes | PathLike[str] | PathLike[bytes], *, create: bool = True) -> None: ...
     @property
-    def path(self) -> str | bytes | None: ...
+    def path(self) -> str | bytes | None:
+        """The root directory, or None for a simulated disk."""
     @property
-    def closed(self) -> bool: ...
-    def open(self, name: str, mode: Literal["r", "w", "x"] = "r") -> File: ...
-    def lock(self, name: str) -> File: ...
-    def read(self, name: str) -> bytes: ...
-    def write(self, name: str, data: Buffer) -> None: ...
-    def list(self, directory: str = "") -> list[str]: ...
-    def rename(self, old: str, new: str) -> None: ...
-    def link(self, old: str, new: str) -> None: ...
-    def remove(self, name: str) -> None: ...
-    def make_dir(self, name: str) -> None: ...
-    def sync_dir(self, directory: str = "") -> None: ...
-    def free_bytes(self) -> int: ...
-    def close(self) -> None: ...
+    def closed(self) -> bool:
+        """Whether the disk is closed."""
+    def open(self, name: str, mode: Literal["r", "w", "x"] = "r") -> File:
+        """Open a file and return a File.
+
+        Args:
+            mode: "r" to read, "w" to read and write an existing file without truncating it, or "x" to create a new
+                file.
+        """
+    def lock(self, name: str) -> File:
+        """Lock the file `name` exclusively, creating it if necessary. Closing the returned File releases the lock.
+
+        Raises:
+            BlockingIOError: The file is already locked.
+        """
+    def read(self, name: str) -> bytes:
+        """Return the entire contents of a file."""
+    def write(self, name: str, data: Buffer) -> None:
+        """Create or overwrite a file with `data`, without syncing it."""
+    def list(self, directory: str = "") -> list[str]:
+        """Return the sorted names in a directory, by default the root."""
+    def rename(self, old: str, new: str) -> None:
+        """Atomically rename `old` to `new`, replacing any existing file. Call `sync_dir` to make this durable."""
+    def link(self, old: str, new: str) -> None:
+        """Create `new` as a hard link to `old`."""
+    def remove(self, name: str) -> None:
+        """Unlink a file. Its data is freed when the last hard link is removed."""
+    def make_dir(self, name: str) -> None:
+        """Create a directory unless it exists."""
+    def sync_dir(self, directory: str = "") -> None:
+        """Make file creations, renames and removals in a directory (by default the root) durable."""
+    def free_bytes(self) -> int:
+        """Return the available disk space in bytes."""
+    def close(self) -> None:
+        """Close the disk. Files, logs and stores that are already open on it keep working until they are closed."""
     def __enter__(self) -> Self: ...
     def __exit__(
         self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None, /
@@ -40,6 +86,17 @@ class Disk:
 
 @final
 class SimDisk(Disk):
+    """An in-memory disk that simulates power loss and I/O errors deterministically.
+
+    Args:
+        seed: Random seed. The same seed and sequence of operations produce the same faults.
+        capacity: Total bytes after which writes fail with ENOSPC. None means unlimited.
+        crash_at: The number of the operation at which power is lost. All operations then fail with EIO until `crash()`.
+        write_fail: Probability, from 0 to 1, that a write fails with EIO.
+        sync_fail: Probability that a sync fails with EIO. As on Linux, the affected data stays readable, but no later
+            sync writes it and a crash loses it.
+        sync_stall: Seconds that each sync takes.
+    """
     def __init__(
         self,
         seed: int = 0,
@@ -59,27 +116,44 @@ class SimDisk(Disk):
         write_fail: float = 0.0,
         sync_fail: float = 0.0,
         sync_stall: float = 0.0,
-    ) -> None: ...
-    def crash(self) -> None: ...
+    ) -> None:
+        """Replace all fault settings and reset the operation count used by `crash_at`.
+
+        The arguments are those of SimDisk. Omitted faults are disabled, and `seed=None` keeps the current seed.
+        """
+    def crash(self) -> None:
+        """Simulate a power loss and restart. Any unsynced data may be lost, and open files then fail with EIO."""
     @property
-    def power_off(self) -> bool: ...
-    def flip(self, name: str, bit: int) -> None: ...
-    def stats(self) -> SimStats: ...
+    def power_off(self) -> bool:
+        """Whether the simulated power loss configured by `crash_at` has occurred."""
+    def flip(self, name: str, bit: int) -> None:
+        """Flip one bit in both the cached and durable contents of a file. Raises ValueError if it is out of range."""
+    def stats(self) -> SimStats:
+        """Return the disk's operation and fault counters as SimStats."""
 
 @final
 class File:
+    """An open file, returned by `Disk.open` and `Disk.lock`. Reads and writes take explicit offsets, like pread(2)."""
     def __init__(self, *args: object, **kwargs: object) -> None: ...
     @property
     def name(self) -> str: ...
     @property
-    def closed(self) -> bool: ...
-    def read(self, size: int | None = None, offset: int = 0) -> bytes: ...
-    def write(self, data: Buffer, offset: int = 0) -> None: ...
-    def allocate(self, size: int) -> None: ...
-    def truncate(self, size: int) -> None: ...
-    def sync(self) -> None: ...
-    def size(self) -> int: ...
-    def close(self) -> None: ...
+    def closed(self) -> bool:
+        """Whether the file is closed."""
+    def read(self, size: int | None = None, offset: int = 0) -> bytes:
+        """Read up to `size` bytes at `offset`. If `size` is None, read to the end of the file."""
+    def write(self, data: Buffer, offset: int = 0) -> None:
+        """Write all of `data` at `offset`. After an error, the contents of that range are undefined."""
+    def allocate(self, size: int) -> None:
+        """Extend the file to at least `size` bytes by writing and syncing zeros."""
+    def truncate(self, size: int) -> None:
+        """Set the file's length to `size` bytes."""
+    def sync(self) -> None:
+        """Make written data durable (fdatasync). Do not retry after an error: a retry can succeed despite lost data."""
+    def size(self) -> int:
+        """Return the file's length in bytes."""
+    def close(self) -> None:
+        """Close the file and release its lock, if any."""
     def __enter__(self) -> Self: ...
     def __exit__(
         self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None, /

@@ -1,3 +1,21 @@
+"""Fan-out of channel messages to one process's WebSocket clients. See cext/include/fc/net/fanout.h for the design.
+
+    fanout = Fanout(reactor, Channels(region))
+
+    class Session:
+        def message(self, data, binary): ...     # the client sent a message
+        def overrun(self): ...                   # the client was too slow and missed messages
+        def closed(self, code): ...              # the connection has closed
+
+    client = Client(fanout, sock, Session(), ConnectionOptions())   # after fastcore.websocket.handshake
+    assert client.session.client is client
+    position = client.subscribe("news")
+    client.follow(position.slot, position.ring)
+
+Messages that any process publishes to the channel then reach the client without running Python code. Callbacks run in
+the reactor's loop and must not block.
+"""
+
 import socket
 from collections.abc import Callable
 from typing import Any, Final, Protocol, final
@@ -22,6 +40,19 @@ class _Session(Protocol):
 
 @final
 class ConnectionOptions:
+    """Keepalive settings and limits shared by a group of clients.
+
+    Args:
+        ping: Seconds between pings; 0 disables them.
+        pong: Seconds to wait for a pong.
+        write: Seconds without write progress after which a client is closed with SLOW.
+        queue: Maximum queued bytes from `Client.send`. A client that exceeds it is closed with SLOW.
+        text: A text message to use as both ping and pong, because browser scripts cannot see Ping frames.
+        incomplete: Limit on the total bytes of the process's partly received messages over 64 KB. Beyond it, a sender
+            is closed with 1013. 0 means no limit.
+        reads_to_end: After a reset or a failed write, deliver the messages already received before closing.
+            `Client.closing` is true meanwhile, and also once the peer has closed its side.
+    """
     def __new__(
         cls,
         *,
@@ -36,6 +67,19 @@ class ConnectionOptions:
 
 @final
 class Fanout:
+    """Delivers channel messages to the clients of this process. Create it after forking.
+
+    Args:
+        latency: Histogram that records the time from publication to the last socket write.
+        budget: Seconds of work before yielding to the reactor.
+        compress: Minimum size in bytes of messages to compress, once for all clients that negotiated compression. None
+            disables compression.
+
+    Attributes:
+        on_gap: Optional function that is called with a channel's slot when messages are missing from that channel,
+            before any further delivery.
+    """
+
     on_gap: Callable[[int], object] | None
     def __new__(
         cls,
@@ -50,15 +94,49 @@ class Fanout:
     def reactor(self) -> Reactor: ...
     @property
     def channels(self) -> Channels: ...
-    def close(self) -> None: ...
-    def listen(self, channel: str | Buffer, callback: Callable[[bytes], object]) -> int: ...
-    def unlisten(self, slot: int) -> None: ...
-    def subscribers(self, slot: int) -> list[Any]: ...
-    def count(self, slot: int) -> int: ...
-    def stats(self) -> dict[str, int]: ...
+    def close(self) -> None:
+        """Stop reading the channels.
+
+        Raises:
+            RuntimeError: Clients are still connected, or this was called from a fan-out callback.
+        """
+    def listen(self, channel: str | Buffer, callback: Callable[[bytes], object]) -> int:
+        """Call `callback(data)` for each new message on `channel`, for messaging between processes.
+
+        Returns:
+            The channel's slot, for `unlisten`.
+        """
+    def unlisten(self, slot: int) -> None:
+        """Remove the callback that `listen` registered for the channel in `slot`, if any."""
+    def subscribers(self, slot: int) -> list[Any]:
+        """Return the sessions of this process's clients that subscribe to the channel in `slot`."""
+    def count(self, slot: int) -> int:
+        """Return the number of this process's clients that subscribe to the channel in `slot`."""
+    def stats(self) -> dict[str, int]:
+        """Return the fan-out's statistics.
+
+        The counters are deliveries, sends (socket writes), bytes, messages (received), lagged (times that a client fell
+        behind), overrun and process_overruns (times that the ring overwrote messages unread by a client or by this
+        process), and slow and ping_timeouts (clients closed for those reasons).
+
+        The gauges are clients, lagging, topics and subscriptions.
+        """
 
 @final
 class Client:
+    """A server-side WebSocket connection after its handshake.
+
+    Args:
+        sock: The connected socket. The client takes ownership of its descriptor.
+        session: Receives the `message`, `overrun` and `closed` callbacks. Its `client` attribute is set before the
+            first one.
+        message_max: Maximum size of a received message, in bytes.
+        deflate: The negotiated compression parameters.
+        rest: Input that was already read after the handshake.
+        response: The handshake's HTTP response, if the caller has not sent it.
+        tls: The TLS state from environ["fastcore.take_connection"]. The client takes ownership of it.
+    """
+
     session: Any
     def __init__(
         self,
@@ -75,19 +153,35 @@ class Client:
     ) -> None: ...
     @property
     def fanout(self) -> Fanout: ...
-    def send(self, data: Buffer, *, binary: bool = False) -> bool: ...
-    def subscribe(self, channel: str | Buffer) -> Position: ...
-    def follow(self, slot: int, ring: int, offset: int = 0) -> None: ...
-    def unsubscribe(self, slot: int) -> bool: ...
-    def close(self, code: int = 1000, reason: str = "") -> None: ...
-    def pause(self) -> None: ...
-    def resume(self) -> None: ...
-    def pong(self) -> bool: ...
+    def send(self, data: Buffer, *, binary: bool = False) -> bool:
+        """Send a bytes-like message to this client. Returns False if it is closing or has exceeded its queue limit."""
+    def subscribe(self, channel: str | Buffer) -> Position:
+        """Subscribe to `channel` and return its current Position. Delivery starts only with `follow`.
+
+        Raises:
+            ConnectionError: The client has disconnected.
+        """
+    def follow(self, slot: int, ring: int, offset: int = 0) -> None:
+        """Start delivering the channel in `slot` from ring position `ring`, skipping publications up to `offset`."""
+    def unsubscribe(self, slot: int) -> bool:
+        """Unsubscribe from the channel in `slot`. Returns False if the client was not subscribed."""
+    def close(self, code: int = 1000, reason: str = "") -> None:
+        """Start the closing handshake; `session.closed` is called when it ends. `reason` is truncated to 123 bytes."""
+    def pause(self) -> None:
+        """Stop reading messages until `resume`, which applies back-pressure to the client."""
+    def resume(self) -> None:
+        """Resume reading after `pause`."""
+    def pong(self) -> bool:
+        """Record an application-level pong. Returns False if no ping was outstanding."""
     @property
-    def closing(self) -> bool: ...
+    def closing(self) -> bool:
+        """Whether the connection has ended or is ending. With `reads_to_end`, messages may still be delivered."""
     @property
-    def lagging(self) -> bool: ...
+    def lagging(self) -> bool:
+        """Whether the client has yet to catch up on publications, usually because its socket was full."""
     @property
-    def unread(self) -> int: ...
+    def unread(self) -> int:
+        """The number of bytes in the client's output queue that the socket has not accepted yet."""
     @property
-    def lag_bytes(self) -> int: ...
+    def lag_bytes(self) -> int:
+        """The bytes published to all channels after this client's ring position, or 0 if it is not lagging."""

@@ -6,11 +6,7 @@
 from libc.stddef cimport size_t
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
-
-cdef extern from "fc/base/base.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
+from fastcore._internal.cbase cimport fc_slice
 
 
 cdef extern from "fc/base/hash.h" nogil:

@@ -2,13 +2,7 @@
 cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-cdef extern from "fc/base/base.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
-    ctypedef struct fc_span:
-        uint32_t off
-        uint32_t len
+from fastcore._internal.cbase cimport fc_slice, fc_span
 
 cdef extern from "fc/proto/http1.h" nogil:
     const uint32_t FC_HTTP1_LENIENT_BARE_LF
@@ -97,7 +91,6 @@ cdef extern from "fc/proto/http1.h" nogil:
                                 fc_http_method request_method, fc_http1_head *head)
     int fc_http1_parse_trailers(const char *buf, size_t len, size_t last_len, const fc_http1_limits *limits,
                                 fc_http1_head *head)
-    bint fc_http_list_has(const char *value, size_t len, const char *token, size_t token_len)
 
 cdef extern from "fc/proto/chunked.h" nogil:
     ctypedef struct fc_chunked:

@@ -77,7 +77,6 @@ cdef extern from "fc/ds/jobindex.h" nogil:
     void fc_jobindex_take(fc_jobindex *ix, const fc_job *job)
     uint64_t fc_jobindex_count(const fc_jobindex *ix)
     uint32_t fc_jobindex_queues(const fc_jobindex *ix)
-    uint64_t fc_jobindex_dropped(const fc_jobindex *ix)
     uint64_t fc_jobindex_bytes(const fc_jobindex *ix)
     const char *fc_jobindex_strerror(int64_t error)
     const char *fc_jobindex_check(const fc_jobindex *ix)

@@ -1,3 +1,8 @@
+"""An in-process Redis-compatible keyspace: the state machine of a key-value node (fc/kv/keyspace.h).
+
+It executes Redis commands and returns RESP-encoded replies, without networking, persistence or locking.
+"""
+
 from collections.abc import Iterator
 from typing import Literal, NamedTuple, final
 
@@ -6,6 +11,16 @@ __all__ = ["Keyspace", "KeyspaceStats"]
 _Word = bytes | str | int
 
 class KeyspaceStats(NamedTuple):
+    """Statistics for a Keyspace.
+
+    Attributes:
+        keys: The number of keys, including expired keys that have not been freed yet.
+        expires: The number of keys with a TTL.
+        bytes: Total memory used.
+        hits, misses: Successful and failed key lookups by read commands.
+        expired: The number of keys that have expired.
+    """
+
     keys: int
     expires: int
     bytes: int
@@ -15,8 +30,17 @@ class KeyspaceStats(NamedTuple):
 
 @final
 class Keyspace:
+    """An in-memory database that executes Redis commands deterministically.
+
+    It is not thread-safe, and its methods do not release the GIL.
+
+    Args:
+        seed: A secret 16-byte key for its hash tables, random by default. Command results do not depend on it.
+        max_bytes: Memory limit above which commands that may allocate are rejected. 0 means unlimited.
+    """
     @property
-    def index(self) -> int: ...
+    def index(self) -> int:
+        """The log index of the last write command."""
     def __new__(cls, *, seed: bytes | None = None, max_bytes: int = 0) -> Keyspace: ...
     def run(
         self,
@@ -25,10 +49,50 @@ class Keyspace:
         index: int | None = None,
         seed: int | None = None,
         protocol: Literal[2, 3] = 2,
-    ) -> bytes | None: ...
-    def version(self, key: _Word, /, *, now: int | None = None) -> int: ...
-    def sweep(self, now: int | None = None, *, seconds: float = 0.001) -> int: ...
-    def stats(self) -> KeyspaceStats: ...
-    def checksum(self, now: int, *, step_bytes: int = 65536) -> Iterator[int | None]: ...
-    def snapshot(self, *, chunk_bytes: int = 65536) -> Iterator[bytes]: ...
-    def load(self, chunk: bytes, /) -> None: ...
+    ) -> bytes | None:
+        """Execute a command and return its RESP-encoded reply, which `fastcore.resp.Reader` can parse.
+
+        Any keyspace that runs the same commands with the same `now`, `index` and `seed` produces the same results.
+
+        Args:
+            *words: The command name and its arguments, as bytes, str or int.
+            now: The time in Unix milliseconds, by default from the system clock. Expired keys do not reappear if it
+                decreases.
+            index: The command's log index, which becomes the version of the keys it changes. Defaults to the index of
+                the
+                last write plus 1.
+            seed: A 64-bit seed for randomized commands such as SPOP, random by default.
+            protocol: The RESP version of the reply, 2 or 3.
+
+        Returns:
+            The reply, which may be an error reply, or None if a blocking command such as BLPOP would block.
+
+        Raises:
+            LookupError: The command is unknown.
+        """
+    def version(self, key: _Word, /, *, now: int | None = None) -> int:
+        """Return the index of the last command that changed `key`, or 0 if the key does not exist at time `now`."""
+    def sweep(self, now: int | None = None, *, seconds: float = 0.001) -> int:
+        """Free expired keys for at most about `seconds`, and return how many were freed.
+
+        Args:
+            now: The time in Unix milliseconds, by default that of the last command.
+        """
+    def stats(self) -> KeyspaceStats:
+        """Return key counts, memory usage and hit counters as KeyspaceStats."""
+    def checksum(self, now: int, *, step_bytes: int = 65536) -> Iterator[int | None]:
+        """Compute a checksum of the keys that exist at `now`, in milliseconds since 1970.
+
+        Yields None after each step of about `step_bytes`, and finally the checksum. Commands may run between steps;
+        the result describes the keyspace at the first step. Raises RuntimeError if a snapshot or checksum is running.
+        """
+    def snapshot(self, *, chunk_bytes: int = 65536) -> Iterator[bytes]:
+        """Yield a serialized snapshot in chunks of about `chunk_bytes`, which `load` can restore.
+
+        The snapshot captures the state when the first chunk is requested. Commands may run between chunks.
+
+        Raises:
+            RuntimeError: Another snapshot or checksum is in progress.
+        """
+    def load(self, chunk: bytes, /) -> None:
+        """Load the next chunk of a snapshot into an initially empty keyspace. Raises ValueError if it is damaged."""

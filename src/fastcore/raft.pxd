@@ -5,14 +5,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 cimport cython
 
 from fastcore.hashing cimport fc_slice
-
-
-cdef extern from "fc/base/grow.h" nogil:
-    ctypedef struct fc_grow:
-        char *p
-        size_t len
-    void fc_grow_init(fc_grow *g, size_t max)
-    void fc_grow_reset(fc_grow *g, size_t keep)
+from fastcore._internal.cbase cimport fc_grow, fc_grow_init, fc_grow_reset
 
 
 cdef extern from "fc/raft/raft.h" nogil:

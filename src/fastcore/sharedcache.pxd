@@ -4,12 +4,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.shm cimport Region
-
-
-cdef extern from "fc/base/base.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
+from fastcore._internal.cbase cimport fc_slice
 
 
 cdef extern from "fc/base/clock.h" nogil:
@@ -103,7 +98,6 @@ cdef extern from "fc/shm/cache.h" nogil:
     fc_cache_state fc_cache_find(const fc_cache *c, fc_slice key, uint64_t now, fc_cache_item *item)
     bint fc_cache_read(const fc_cache *c, fc_cache_item *item, uint32_t at, void *out, uint32_t n)
     bint fc_cache_read_meta(const fc_cache *c, fc_cache_item *item, void *out)
-    bint fc_cache_unchanged(const fc_cache *c, const fc_cache_item *item)
     void fc_cache_count(const fc_cache *c, bint hit)
     int fc_cache_set(fc_cache *c, const fc_cache_new *n, bint absent_only, uint64_t now)
     int fc_cache_delete(fc_cache *c, fc_slice key, uint64_t now)

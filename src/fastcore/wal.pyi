@@ -1,3 +1,16 @@
+"""A write-ahead log with group commit.
+
+    with Log("/var/lib/app/log") as log:
+        position = log.append(b"something happened")
+        log.wait(position)                              # or log.append(..., sync=True)
+        for position, type, data in log.read_from():
+            ...
+
+A background C thread writes and syncs records in batches. The next batch accumulates during each sync, so a single
+writer waits for one sync and concurrent writers wait for at most two. Under gevent, waiting blocks only the calling
+greenlet; otherwise it releases the GIL. See docs/storage/wal.md for the file format.
+"""
+
 from collections.abc import Iterable
 from os import PathLike
 from types import TracebackType
@@ -24,11 +37,28 @@ __all__ = [
 ]
 
 class Record(NamedTuple):
+    """A log record: the position returned by `Log.append`, the record type and the payload."""
+
     position: int
     type: int
     data: bytes
 
 class LogReport(NamedTuple):
+    """A log's positions, recovery results and I/O statistics since it was opened.
+
+    Attributes:
+        first, durable: The range of readable positions.
+        end: The position of the last appended record.
+        records: The number of records found on opening.
+        torn_bytes: Bytes of incomplete records truncated on opening.
+        torn_file, torn_offset: Where that truncation happened, or None.
+        appends, bytes: Records and payload bytes appended.
+        batches, syncs: Group commits and syncs. A batch needs one sync per segment that it touches.
+        sync_seconds, sync_seconds_max: Total and longest sync duration.
+        sync_times: A histogram of sync durations as ascending (upper bound in seconds, count) pairs, accurate to 12.5%.
+        full: Whether the disk lacks space for the next segment.
+    """
+
     first: int
     durable: int
     end: int
@@ -45,22 +75,67 @@ class LogReport(NamedTuple):
     torn_offset: int | None
     full: bool
 
-class LogError(OSError): ...
+class LogError(OSError):
+    """Base class of log errors. `filename` is the log's directory.
+
+    After a failed disk write or sync, the state on disk is unknown, so the log rejects appends until it is reopened.
+    """
 
 class CorruptionError(LogError):
+    """Durable data is damaged or missing at `file` and `offset`. `file` is "*.wal" if the whole log is missing."""
+
     file: str | None
     offset: int | None
 
-class DiskFullError(LogError): ...
-class LockedError(LogError): ...
-class FormatError(LogError): ...
-class TruncatedError(LogError, LookupError): ...
-class RecordTooLargeError(LogError, ValueError): ...
-class ClosedError(LogError, ValueError): ...
-class ForkedError(LogError, RuntimeError): ...
+class DiskFullError(LogError):
+    """The disk has no space for another segment. No data is lost, and the log remains usable.
+
+    Call `truncate_before()` or free other disk space, then retry. Appends with `urgent=True` can use reserved space.
+    """
+
+class LockedError(LogError):
+    """The log is already open in this or another process."""
+
+class FormatError(LogError):
+    """The directory contains something other than a log, or a log with an unsupported format version."""
+
+class TruncatedError(LogError, LookupError):
+    """The requested records were removed by `truncate_before()`."""
+
+class RecordTooLargeError(LogError, ValueError):
+    """The record is longer than record_bytes_max."""
+
+class ClosedError(LogError, ValueError):
+    """The log is closed."""
+
+class ForkedError(LogError, RuntimeError):
+    """The log was used in a forked child. Only the process that opened it may use it."""
 
 @final
 class Log:
+    """An append-only write-ahead log, stored in fixed-size segment files.
+
+    A log is safe to share between threads and greenlets. Using it in a forked child raises ForkedError, and the child
+    keeps the directory locked until it exits or calls exec. After a crash, opening the log truncates incomplete records
+    at its end, logs a warning and reports them in `report()`.
+
+    Args:
+        location: A directory path, which is created if necessary, or a `fastcore.disk.Disk`.
+        segment_bytes: Segment size, a multiple of 8 from 4 KiB to 1 GiB. Up to three segments are preallocated.
+        record_bytes_max: Maximum record size, at most half a segment. Defaults to a quarter segment, up to 16 MiB.
+        buffer_bytes_max: Maximum unwritten data before `append` blocks. Defaults to half a segment, up to 32 MiB. With
+            more than half a segment, a full disk may fail the log permanently instead of rejecting an append.
+        ballast: Reserve one segment of disk space for urgent appends.
+        threaded: Use a background thread. Defaults to True except on a SimDisk. If False, I/O runs in `step()` and in
+            calls that wait for it, which makes tests deterministic.
+        salvage: Open a damaged log for reading. Iteration raises CorruptionError when it reaches the damage.
+
+    Raises:
+        LockedError: The log is already open.
+        FormatError: The directory contains something else.
+        CorruptionError: The log is damaged and `salvage` is False.
+        LogError: Another I/O error occurred, such as DiskFullError.
+    """
     def __init__(
         self,
         location: str | bytes | PathLike[str] | PathLike[bytes] | Disk,
@@ -72,25 +147,75 @@ class Log:
         threaded: bool | None = None,
         salvage: bool = False,
     ) -> None: ...
-    def append(self, data: Buffer, type: int = 1, *, sync: bool = False, urgent: bool = False) -> int: ...
+    def append(self, data: Buffer, type: int = 1, *, sync: bool = False, urgent: bool = False) -> int:
+        """Append a record and return its position. Positions increase with each record.
+
+        Blocks while `buffer_bytes_max` bytes are waiting to be written.
+
+        Args:
+            data: The payload, as a contiguous bytes-like object.
+            type: An application-defined record type, from 1 to 254.
+            sync: Block until the record is durable. Otherwise, pass the position to `wait` later.
+            urgent: Allow use of the reserved space on a full disk, for example for deletions or shutdown.
+
+        Raises:
+            RecordTooLargeError: `data` exceeds `record_bytes_max`.
+            DiskFullError: The disk has no space for another segment.
+        """
     def append_many(
         self, records: Iterable[Buffer], type: int = 1, *, sync: bool = False, urgent: bool = False
-    ) -> list[int]: ...
-    def wait(self, position: int, timeout: float | None = None) -> None: ...
-    def sync(self, timeout: float | None = None) -> int: ...
-    def truncate_before(self, position: int) -> None: ...
-    def read_from(self, position: int = 0) -> Records: ...
-    def step(self) -> bool: ...
+    ) -> list[int]:
+        """Append several records in order and return their positions. See `append` for the options.
+
+        All records are validated first, but the append is not atomic: a crash may preserve only a prefix of them.
+        """
+    def wait(self, position: int, timeout: float | None = None) -> None:
+        """Block until all records up to and including `position` are durable.
+
+        Raises:
+            TimeoutError: `timeout` seconds have passed.
+            ValueError: `position` is beyond the end of the log.
+            LogError: The log failed before reaching `position`.
+        """
+    def sync(self, timeout: float | None = None) -> int:
+        """Block until all appended records are durable, and return the last record's position.
+
+        Raises TimeoutError after `timeout` seconds, if given.
+        """
+    def truncate_before(self, position: int) -> None:
+        """Allow the records before `position` to be discarded.
+
+        Only whole segments are freed, in the background, so some earlier records may remain readable.
+        """
+    def read_from(self, position: int = 0) -> Records:
+        """Return an iterator of the durable records after `position`. Pass 0 to start at the oldest record.
+
+        Raises:
+            TruncatedError: The requested records were truncated, before or during iteration.
+            CorruptionError: Iteration reached a damaged record.
+        """
+    def step(self) -> bool:
+        """Run one unit of background work, or return False if none is pending. Requires `threaded=False`."""
     @property
-    def durable(self) -> int: ...
+    def durable(self) -> int:
+        """The position up to which all records are synced to disk."""
     @property
-    def end(self) -> int: ...
+    def end(self) -> int:
+        """The position of the last record."""
     @property
-    def error(self) -> LogError | None: ...
-    def report(self) -> LogReport: ...
+    def error(self) -> LogError | None:
+        """The LogError that permanently failed the log, or None if the log is healthy."""
+    def report(self) -> LogReport:
+        """Return a LogReport with the log's positions, recovery results and I/O statistics."""
     @property
-    def closed(self) -> bool: ...
-    def close(self) -> None: ...
+    def closed(self) -> bool:
+        """Whether the log is closed."""
+    def close(self) -> None:
+        """Sync all records, wake all waiters and release the directory and every file descriptor, also those of open
+        iterators. In a forked child, this releases nothing.
+
+        Raises the LogError that kept a record from becoming durable; the log is closed nevertheless.
+        """
     def __enter__(self) -> Self: ...
     def __exit__(
         self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None, /
@@ -98,6 +223,7 @@ class Log:
 
 @final
 class Records:
+    """An iterator of Record tuples, returned by `Log.read_from`."""
     def __init__(self, log: Log, position: int = 0) -> None: ...
     def __iter__(self) -> Self: ...
     def __next__(self) -> Record: ...

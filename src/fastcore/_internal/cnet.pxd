@@ -1,14 +1,7 @@
 # Cython declarations of the C networking API. The headers in cext/include/fc/ document it.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-
-cdef extern from "fc/base/base.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
-
-    ctypedef struct fc_span:
-        uint32_t off, len
+from fastcore._internal.cbase cimport fc_grow, fc_grow_init, fc_grow_reset, fc_slice, fc_span
 
 
 cdef extern from "fc/base/buf.h" nogil:
@@ -25,15 +18,6 @@ cdef extern from "fc/base/buf.h" nogil:
     size_t fc_buf_available(const fc_buf *buf)
     size_t fc_bufpool_mapped(const fc_bufpool *pool)
     size_t fc_bufpool_in_use(const fc_bufpool *pool)
-
-
-cdef extern from "fc/base/grow.h" nogil:
-    ctypedef struct fc_grow:
-        char *p
-        size_t len
-
-    void fc_grow_init(fc_grow *g, size_t max)
-    void fc_grow_reset(fc_grow *g, size_t keep)
 
 
 cdef extern from "fc/ds/wheel.h" nogil:
@@ -110,7 +94,6 @@ cdef extern from "fc/net/conn.h" nogil:
     int fc_conn_write_copy(fc_conn *c, const char *p, size_t n)
     int fc_conn_flush(fc_conn *c)
     bint fc_conn_full(const fc_conn *c)
-    void fc_conn_shutdown_write(fc_conn *c)
     void fc_conn_deadline(fc_conn *c, uint64_t at_ms)
 
 

@@ -6,6 +6,7 @@ from fastcore.disk cimport Disk, fc_disk
 from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport fc_wal_report
+from fastcore._internal.cbase cimport fc_slice
 
 
 cdef extern from "fc/base/addr.h" nogil:
@@ -19,12 +20,6 @@ cdef extern from "fc/base/addr.h" nogil:
 cdef extern from "fc/kv/keyspace.h" nogil:
     ctypedef struct fc_keyspace_stats:
         uint64_t keys, expires, bytes, hits, misses, expired
-
-
-cdef extern from "fc/base/base.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
 
 
 cdef extern from "fc/base/event.h" nogil:

@@ -1,3 +1,25 @@
+"""A Redis-compatible key-value server that runs on a Reactor.
+
+    node = Node("var/kv")                 # Loads the existing data.
+    node.start(reactor)
+    node.listen(listening_socket)
+    ...
+    node.stop()
+
+Client commands are handled entirely in C.
+
+In a cluster, Raft groups own ranges of hash slots, which are computed as in Redis Cluster:
+
+    node = Node("var/kv", id=1, secret="...", host="10.0.0.1")
+    node.start(reactor)
+    node.listen_peers(another_listening_socket)
+    node.set_peer(2, "10.0.0.2", 6382)
+    node.open_group(1, [1, 2, 3])                   # Nodes 1 to 3 replicate group 1.
+    node.set_slot_map([(1, 0, 16383, [1, 2, 3])])   # Group 1 owns all slots.
+
+`fastcore_services.kv.cluster` decides the placement, and stores it as the cluster metadata in group 0.
+"""
+
 import socket as _socket
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from os import PathLike
@@ -19,9 +41,24 @@ __all__ = [
     "use_one_heap",
 ]
 
-def use_one_heap() -> None: ...
-def take_events() -> list[tuple[int, int | None, str]]: ...
-def set_fatal_log(fd: int) -> None: ...
+def use_one_heap() -> None:
+    """Make all threads share one malloc arena, so that keys load faster and use less memory.
+
+    This affects the whole process. Call it before any thread is started.
+    """
+
+def take_events() -> list[tuple[int, int | None, str]]:
+    """Remove and return the queued log events of this process's nodes, oldest first.
+
+    Each is a tuple of the `logging` level, the group number or None, and the text. The queue is bounded, so call this
+    regularly.
+    """
+
+def set_fatal_log(fd: int) -> None:
+    """Set the file descriptor that receives the queued events and the reason when a node aborts the process.
+
+    The default is standard error. Python code cannot run at that point, because memory may be exhausted.
+    """
 
 @type_check_only
 class Group(TypedDict):
@@ -40,6 +77,51 @@ class Group(TypedDict):
 
 @final
 class Node:
+    """A key-value node that loads the directory `path` and locks it until `stop`. It may be created in any thread.
+
+    Args:
+        write: When a write is acknowledged. "flushed": after fsync, in a cluster on a majority. "quorum": after a
+            majority has received it. "local": after the leader has it. "memory": immediately and without a log, so a
+            crash loses all writes since the last snapshot.
+        read: The consistency of reads in a cluster. "linearizable" sees all acknowledged writes. "lease" does too, if
+            clock rates agree. "session" sees everything that the connection has seen. "any" may be stale.
+        rules: (prefix, read, write) overrides. The first matching prefix applies, and None keeps the default.
+        clients_max: Maximum number of connections. Further ones receive an error and are closed.
+        request_bytes: Maximum size of a request or a transaction.
+        output_bytes: Maximum output buffer per client.
+        memory_bytes: Memory limit for keys and values, above which commands that may use more fail. 0: no limit.
+        idle: Seconds until an idle client is disconnected. 0: never.
+        auth_timeout: Seconds within which a client must authenticate, if there is a password. 0: no deadline.
+        segment_bytes: Size of a log segment. It is increased if `request_bytes` requires it.
+        snapshot_log_bytes: Log growth that triggers a snapshot.
+        snapshot_interval: Seconds between snapshots with write="memory".
+        linger: Maximum group commit delay, in seconds.
+        slowlog_threshold: Commands that take this many seconds are recorded in SLOWLOG.
+        slowlog_max_len: Maximum number of SLOWLOG entries.
+        scripting: False makes EVAL and SCRIPT return an error.
+        script_busy: Seconds that a script may run before other clients receive BUSY. 0: they keep waiting.
+        script_memory_bytes: Limits a script's Lua heap and, separately, the data that it adds. 0: no limit.
+        host: The host announced to clients.
+        port: The port announced to clients.
+        password: The password for AUTH.
+        id: The node's permanent ID in a cluster. 0 means standalone.
+        secret: The shared secret that authenticates nodes.
+        alternate_secret: Also accepted from other nodes, so that the secret can be changed one node at a time.
+        outgoing: A `fastcore.tls.ClientContext` for connections to other nodes. None means plaintext.
+        incoming: A `fastcore.tls.ServerContext` for connections from other nodes. None means plaintext.
+        election: The Raft election timeout in seconds.
+        stall: Seconds that a leader waits for its disk before it transfers its leadership.
+        on_message: Called with the sender's ID and the payload of each `send_message` from another node.
+        leaderless: (prefix, kind, n, r, w, maximum siblings) for each leaderless prefix. The kind is "register",
+            "siblings", "set" or "counter". Must be the same on all nodes.
+        progress: A writable buffer of three 64-bit integers. It holds the group, position and term of the log entry
+            that is being replayed, and zeros otherwise.
+
+    Raises:
+        BlockingIOError: Another process has locked the directory.
+        OSError: The directory is unusable. The errno is EILSEQ if data is damaged or missing.
+        ValueError: An argument is invalid.
+    """
     def __init__(
         self,
         path: str | PathLike[str],
@@ -76,47 +158,140 @@ class Node:
         script_memory_bytes: int = ...,
         progress: memoryview | None = None,
     ) -> None: ...
-    def start(self, reactor: Reactor) -> None: ...
-    def listen(self, socket: _socket.socket, tls: ServerContext | None = None) -> None: ...
-    def listen_peers(self, socket: _socket.socket) -> None: ...
-    def set_cluster_id(self, cluster_id: str) -> None: ...
-    def set_wrong_cluster(self, wrong: bool) -> None: ...
-    def is_connected(self, id: int) -> bool: ...
-    def set_peer(self, id: int, address: str, port: int) -> None: ...
-    def drop_peer(self, id: int) -> None: ...
-    def send_message(self, to: int, text: bytes) -> None: ...
-    def open_group(self, number: int, initial_voters: Collection[int] = ()) -> None: ...
-    def skip_entry(self, number: int, index: int, term: int) -> None: ...
-    def exclude_member(self, number: int, id: int) -> None: ...
-    def drop_group(self, number: int) -> None: ...
-    @property
-    def stored_groups(self) -> list[int]: ...
-    def set_slot_map(self, groups: Iterable[tuple[int, int, int, Collection[int]]]) -> None: ...
-    def set_leaderless_nodes(self, nodes: Iterable[tuple[int, bool]]) -> None: ...
-    def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None: ...
-    def groups(self) -> list[Group]: ...
-    def change_members(self, number: int, voters: Collection[int], learners: Collection[int] = ()) -> None: ...
-    def transfer_leadership(self, number: int, to: int) -> None: ...
-    def checksum(self, number: int) -> None: ...
-    def call(self, number: int, args: Sequence[str | bytes], callback: Callable[[bytes], object]) -> None: ...
-    @property
-    def metadata(self) -> bytes | None: ...
-    def watch_metadata(self, changed: Callable[[], object]) -> None: ...
-    def drain(self) -> None: ...
-    @property
-    def drained(self) -> bool: ...
-    def stop(self) -> None: ...
-    @property
-    def id(self) -> str: ...
-    def stats(self) -> dict[str, int]: ...
-    def sync_times(self) -> dict[float, int]: ...
+    def start(self, reactor: Reactor) -> None:
+        """Attach the node to `reactor`, which runs it from now on."""
+    def listen(self, socket: _socket.socket, tls: ServerContext | None = None) -> None:
+        """Accept clients on a listening socket until `drain`. `tls` is an optional `fastcore.tls.ServerContext`."""
+    def listen_peers(self, socket: _socket.socket) -> None:
+        """Accept connections from other nodes on a listening socket until `stop`."""
+    def set_cluster_id(self, cluster_id: str) -> None:
+        """Connect only to nodes with the same ID: 32 hexadecimal digits, or "" (the default) for no cluster.
 
-def crdt_merge(first: bytes, first_horizon: int, second: bytes, second_horizon: int) -> bytes: ...
-def crdt_is_permanent(state: bytes) -> bool: ...
-def create_log(path: str | PathLike[str], position: int) -> int: ...
+        A change closes all connections to other nodes.
+        """
+    def set_wrong_cluster(self, wrong: bool) -> None:
+        """While this is set, clients' commands on keys are refused with CLUSTERDOWN."""
+    def is_connected(self, id: int) -> bool:
+        """Return whether this node has a connection to the other node."""
+    def set_peer(self, id: int, address: str, port: int) -> None:
+        """Set or update the IP address and port of another node."""
+    def drop_peer(self, id: int) -> None:
+        """Disconnect from a node and discard its address."""
+    def send_message(self, to: int, text: bytes) -> None:
+        """Send a message to node `to`, or to all connected nodes if it is 0. Delivery is ordered but not guaranteed."""
+    def open_group(self, number: int, initial_voters: Collection[int] = ()) -> None:
+        """Open this node's replica of a group, using any stored data.
+
+        Args:
+            initial_voters: All voters of a new group, identical on each of them. Empty for an existing group.
+
+        Raises:
+            FileExistsError: The group is already open.
+        """
+    def skip_entry(self, number: int, index: int, term: int) -> None:
+        """Ignore an entry of a group's log. Every replica must do so, before it opens the group."""
+    def exclude_member(self, number: int, id: int) -> None:
+        """Make an open group ignore a member, as if it were down."""
+    def drop_group(self, number: int) -> None:
+        """Delete this node's replica of a group. The node must no longer be a voter."""
+    @property
+    def stored_groups(self) -> list[int]:
+        """The numbers of the groups that have data in the directory, whether open or not."""
+    def set_slot_map(self, groups: Iterable[tuple[int, int, int, Collection[int]]]) -> None:
+        """Set the routing table for clients. Each item is (group, first slot, last slot, node IDs)."""
+    def set_leaderless_nodes(self, nodes: Iterable[tuple[int, bool]]) -> None:
+        """Set the nodes that store leaderless keys, including this one. Each item is (ID, whether it is draining).
+
+        Only the 32 nodes with the lowest IDs are used.
+        """
+    def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
+        """Set how leaderless prefixes are served. Each policy is (prefix, r, w, refusal).
+
+        If `refusal` is not empty, commands on keys with the prefix fail with CLUSTERDOWN and that text.
+        """
+    def groups(self) -> list[Group]:
+        """Return a dict for each open group.
+
+        Its keys are `number`, `leader` (0 if unknown), `term`, `members` (the role of each node), `changing`,
+        `commit_index`, `keys`, `bytes`, `checksum` and `checksum_index`. On the leader, `up` lists the members that
+        have responded recently, and `ready` those that have caught up.
+        """
+    def change_members(self, number: int, voters: Collection[int], learners: Collection[int] = ()) -> None:
+        """Start a configuration change. It is complete when `groups()` no longer reports `changing`.
+
+        Raises:
+            BlockingIOError: This node is not the group's leader, or another change is in progress.
+            ValueError: The configuration is invalid.
+        """
+    def transfer_leadership(self, number: int, to: int) -> None:
+        """Start transferring a group's leadership to voter `to`. Raises the same errors as `change_members`."""
+    def checksum(self, number: int) -> None:
+        """Make all replicas of a group compute a checksum at one log index.
+
+        Each node's `groups()` reports the result as `checksum` and `checksum_index`.
+
+        Raises:
+            BlockingIOError: This node is not the group's leader, or its previous checksum is still running.
+        """
+    def call(self, number: int, args: Sequence[str | bytes], callback: Callable[[bytes], object]) -> None:
+        """Run a Redis command in a group that this node leads.
+
+        `callback` is called once with the RESP2 reply, which may be an error, and possibly before this method returns.
+        """
+    @property
+    def metadata(self) -> bytes | None:
+        """The encoded cluster metadata in the local replica of group 0, or None. It may be stale."""
+    def watch_metadata(self, changed: Callable[[], object]) -> None:
+        """Call `changed()` whenever `metadata` may have changed."""
+    def drain(self) -> None:
+        """Stop accepting clients, and transfer this node's leaderships."""
+    @property
+    def drained(self) -> bool:
+        """Whether no write is waiting for the disk, and all leaderships that can be transferred have been."""
+    def stop(self) -> None:
+        """Close all connections and the log, or write a snapshot in memory mode. Blocks; raises OSError on failure."""
+    @property
+    def id(self) -> str:
+        """The node's ID as 40 hexadecimal digits. It is fixed for the lifetime of the data directory."""
+    def stats(self) -> dict[str, int]:
+        """Return the server's counters and gauges by name.
+
+        `error`, `snapshot_error` and `leaderless_error` are negative error codes, or 0. `ready` is true if the node can
+        serve or redirect a command on any key.
+        """
+    def sync_times(self) -> dict[float, int]:
+        """Return a histogram of all log fsyncs, as a mapping from approximate seconds to a count."""
+
+def crdt_merge(first: bytes, first_horizon: int, second: bytes, second_horizon: int) -> bytes:
+    """Merge two replicas' states of a leaderless key; see fc/kv/crdt.h. An empty state means that the key is absent.
+
+    Raises:
+        ValueError: A state is malformed, or they have different kinds.
+    """
+
+def crdt_is_permanent(state: bytes) -> bool:
+    """Return whether a state has a value that never expires. Raises ValueError if it is malformed."""
+
+def create_log(path: str | PathLike[str], position: int) -> int:
+    """Create an empty write-ahead log in a directory that has none, and return the position at which it ends.
+
+    It starts at `position`, which must be a multiple of 8. Raises OSError.
+    """
 
 @final
 class LogScan:
+    """Reads the write-ahead log in a directory, also past damage. It writes nothing and takes no lock.
+
+    Attributes:
+        damage: The file, the offset and a description of each damaged place.
+        first: The position at which the oldest segment starts.
+        end: The position after the last intact record.
+        beyond: A position that no segment reaches.
+        torn_bytes: The size of an incomplete last write.
+
+    Raises:
+        OSError: With ENOTSUP if the log has another format.
+    """
     def __new__(cls, path: str | PathLike[str]) -> LogScan: ...
     @property
     def damage(self) -> list[tuple[str, int, str]]: ...
@@ -128,19 +303,46 @@ class LogScan:
     def beyond(self) -> int: ...
     @property
     def torn_bytes(self) -> int: ...
-    def records(self, after: int = 0) -> Iterator[tuple[int, int, bytes]]: ...
+    def records(self, after: int = 0) -> Iterator[tuple[int, int, bytes]]:
+        """Yield the position, type and payload of each intact record whose position is above `after`."""
 
 @final
 class RaftJournal:
-    def add(self, type: int, payload: bytes) -> None: ...
-    def has_group(self, group: int) -> bool: ...
-    def entries(self, group: int, index: int, term: int) -> tuple[bool, list[tuple[int, int, bytes]]]: ...
+    """The Raft logs of a cluster node's groups, rebuilt from the records of its write-ahead log."""
+    def add(self, type: int, payload: bytes) -> None:
+        """Add the next record. Raises OSError, with ENOTSUP if it has another format."""
+    def has_group(self, group: int) -> bool:
+        """Return whether the log mentions a group."""
+    def entries(self, group: int, index: int, term: int) -> tuple[bool, list[tuple[int, int, bytes]]]:
+        """Return the entries of a group that follow a snapshot, including any that are not known to be committed.
+
+        Returns:
+            Whether entries are missing after the snapshot, and the index, term and payload of each entry with commands.
+        """
 
 @final
 class Replay:
+    """Rebuilds the keys of one group, or of a standalone node (group 0), from a snapshot and log entries.
+
+    An entry that crashes or hangs a server does the same here, so use it in a separate process.
+    """
     def __new__(cls, group: int) -> Replay: ...
-    def load(self, path: str | PathLike[str]) -> dict[str, int]: ...
-    def apply(self, entry: bytes) -> bool: ...
-    def status(self) -> dict[str, int]: ...
-    def metadata(self) -> bytes | None: ...
-    def save(self, path: str | PathLike[str], position: int, voter: int = 0) -> None: ...
+    def load(self, path: str | PathLike[str]) -> dict[str, int]:
+        """Load a snapshot file, or the intact blocks of a damaged one. Raises OSError.
+
+        Returns:
+            A dict of the header's `applied`, `keys` and `term`, the offset `damaged_at`, and `lost_bytes`, which is 0
+            if the file is intact. If the damage is at offset 0, the header's values may be wrong.
+        """
+    def apply(self, entry: bytes) -> bool:
+        """Apply a log entry. Return False if it is malformed or has an unknown command; it may be partly applied."""
+    def status(self) -> dict[str, int]:
+        """Return the numbers of `applied` write commands, of `keys`, and of `watch_failures` in transactions."""
+    def metadata(self) -> bytes | None:
+        """Return the cluster metadata that group 0 holds, or None."""
+    def save(self, path: str | PathLike[str], position: int, voter: int = 0) -> None:
+        """Write a snapshot at a log position into the directory `path`. Raises OSError.
+
+        Args:
+            voter: The only member of the Raft group that will start from it. 0 means a standalone node.
+        """

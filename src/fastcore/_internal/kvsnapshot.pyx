@@ -21,16 +21,9 @@ from fastcore.disk import Disk as open_disk
 cimport cython
 from fastcore.disk cimport Disk, fc_disk
 from fastcore._internal.kvserver cimport fc_slice
+from fastcore._internal.cbase cimport fc_grow, fc_grow_add, fc_grow_init
 
 __all__ = ["SnapshotReader"]
-
-
-cdef extern from "fc/base/grow.h" nogil:
-    ctypedef struct fc_grow:
-        char *p
-        size_t len
-    void fc_grow_init(fc_grow *g, size_t max)
-    bint fc_grow_add(fc_grow *g, const char *p, size_t n)
 
 
 cdef extern from "fc/base/crc16.h" nogil:

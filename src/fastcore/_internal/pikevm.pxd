@@ -1,10 +1,6 @@
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-
-cdef extern from "fc/base/base.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
+from fastcore._internal.cbase cimport fc_slice
 
 
 cdef extern from "fc/proxy/regex.h" nogil:

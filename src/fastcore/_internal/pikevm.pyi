@@ -1,3 +1,5 @@
+"""Bindings for the Pike VM (cext/proxy/router/regex.c), which runs programs from fastcore._internal.regex."""
+
 from typing import Final, final
 
 MAGIC: Final[int]
@@ -22,7 +24,10 @@ SEARCH: Final[int]
 
 @final
 class Machine:
+    """A validated regex program and its scratch memory. Raises ValueError for an invalid program."""
     def __new__(cls, program: bytes) -> Machine: ...
-    def run(self, mode: int, text: bytes) -> list[tuple[int, int] | None] | None: ...
+    def run(self, mode: int, text: bytes) -> list[tuple[int, int] | None] | None:
+        """Return the (start, end) offsets of the match and each group, or None. `mode` is FULL, PREFIX or SEARCH."""
     @property
-    def steps(self) -> int: ...
+    def steps(self) -> int:
+        """The number of instructions executed so far."""

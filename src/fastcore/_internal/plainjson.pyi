@@ -1,4 +1,4 @@
-"""Checks that run for every job of `fastcore.tasks`: they find the calls whose arguments need no encoding."""
+"""Fast checks for task arguments that are plain JSON and need no type tags."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -23,4 +23,4 @@ def have_shapes(values: Iterable[object], shapes: tuple[Any, ...]) -> bool:
     """Return whether each of `values` has the shape at the same index. A value without a shape never matches."""
 
 def have_plain_shapes(values: Sequence[object], shapes: tuple[Any, ...], min_count: int) -> bool:
-    """Return whether there are at least `least` values, and both `have_shapes` and `are_plain` hold."""
+    """Return whether there are at least `min_count` values, and both `have_shapes` and `are_plain` hold."""

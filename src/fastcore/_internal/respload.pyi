@@ -1,3 +1,9 @@
+"""A load generator for a RESP server or cluster. fc/loadgen/respload.h defines how results are counted.
+
+report = run("127.0.0.1", 6379, clients=64, reads=0.9, duration=10)
+report["rate"], report["reads"]["latency_us"]["p99"], report["errors"]
+"""
+
 from collections.abc import Callable
 from typing import Final, Literal, TypedDict, type_check_only
 
@@ -57,4 +63,21 @@ def run(
     user: str = "",
     password: str = "",
     progress: Callable[[Literal["fill", "run"], float, int, int], object] | None = None,
-) -> Report: ...
+) -> Report:
+    """Run a load test and return its Report. Ctrl-C ends the test early and returns partial results.
+
+    Args:
+        pipeline: Requests in flight per client across all nodes, 1 to 4096.
+        reads: Fraction of requests that are GET, 0 to 1. The rest are SET.
+        keys: Number of distinct keys, chosen uniformly.
+        fill: Whether to write every key once before timing starts.
+        duration: Seconds to measure.
+        warmup: Seconds to run before measuring.
+        timeout: Seconds to wait for a connection or a reply.
+        progress: Called once per second with (phase, seconds, completed, failed); phase is "fill" or "run".
+
+    Raises:
+        ValueError: An option is invalid.
+        UnreachableError: The server cannot be reached or rejects a set-up command.
+        OSError: The limit on open files is too low.
+    """

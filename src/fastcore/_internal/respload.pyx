@@ -11,6 +11,8 @@ import time
 from libc.errno cimport errno
 from libc.stdint cimport uint32_t, uint64_t
 
+from fastcore._internal.cbase cimport fc_slice
+
 from fastcore._internal.loadgen import UnreachableError, allow_descriptors
 from fastcore.resp import Reader, ReplyError, RespError, pack_command
 
@@ -24,12 +26,6 @@ cdef extern from "<sys/socket.h>" nogil:
     struct sockaddr_storage:
         pass
     int getpeername(int fd, sockaddr *addr, socklen_t *len)
-
-
-cdef extern from "fc/base/base.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
 
 
 cdef extern from "fc/base/hist.h" nogil:

@@ -27,8 +27,6 @@ from libc.string cimport memcpy, memset
 from fastcore.cache.singleflight cimport FAILED, SUCCEEDED, Flight, SingleFlight
 from fastcore.sharedcache import SharedCache
 
-__all__ = ["CacheStats", "LRUCache", "SharedCache", "TTLCache"]
-
 CacheStats = namedtuple("CacheStats", ["hits", "misses", "insertions", "evictions", "expirations"])
 CacheStats.__doc__ = """Counters since the cache was created.
 

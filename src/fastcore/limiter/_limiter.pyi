@@ -1,3 +1,5 @@
+"""The implementation of `fastcore.limiter`. Import these names from that package."""
+
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, Literal, NamedTuple, Never, Self, final
 
@@ -5,25 +7,20 @@ from fastcore.limiter.concurrency import AdaptiveLimiter, ConcurrencyLimiter, Li
 from fastcore.limiter.quota import Quota
 from fastcore.shm import Region
 
-__all__ = [
-    "CAPACITY",
-    "AdaptiveLimiter",
-    "ConcurrencyLimiter",
-    "Counts",
-    "Gcra",
-    "LimitExceededError",
-    "Quota",
-    "RateLimitResult",
-    "RateLimitResults",
-    "RateLimiter",
-    "RateLimits",
-]
-
 CAPACITY: Final[int]
 
 _Key = str | bytes | int | tuple[str | bytes | int, ...]
 
 class Counts(NamedTuple):
+    """Usage statistics of a rate limiter's table.
+
+    Attributes:
+        capacity: The configured number of keys.
+        live: Keys whose quota is not fully replenished.
+        full: Requests in this process that found the table full.
+        reclaimed: Entries of idle keys that this process reused.
+    """
+
     capacity: int
     live: int
     full: int
@@ -31,17 +28,30 @@ class Counts(NamedTuple):
 
 @final
 class RateLimitResult:
+    """The result of a rate limit check. It is truthy if the request was allowed.
+
+    It compares and unpacks like the tuple `(allowed, limit, remaining, retry_after, reset_after)`, which corresponds to
+    the reply of redis-cell.
+
+    Attributes:
+        enforced: False if a fallback policy decided, because the table was full or Redis was unavailable.
+    """
     def __init__(self, *args: Never, **kwargs: Never) -> None: ...  # Only limiters create instances.
     @property
-    def allowed(self) -> bool: ...
+    def allowed(self) -> bool:
+        """Whether the request was allowed."""
     @property
-    def limit(self) -> int: ...
+    def limit(self) -> int:
+        """The burst size: the maximum number of units allowed at once."""
     @property
-    def remaining(self) -> int: ...
+    def remaining(self) -> int:
+        """The number of units that are still available now."""
     @property
-    def retry_after(self) -> float: ...
+    def retry_after(self) -> float:
+        """Seconds until the request would be allowed: 0.0 if it was, inf if its cost exceeds `limit`."""
     @property
-    def reset_after(self) -> float: ...
+    def reset_after(self) -> float:
+        """Seconds until the quota is fully replenished."""
     @property
     def enforced(self) -> bool: ...
     def __bool__(self) -> bool: ...
@@ -54,17 +64,52 @@ class RateLimitResult:
 
 @final
 class Gcra:
+    """Stateless GCRA arithmetic for one Quota, for callers that store the state themselves."""
     def __new__(cls, quota: Quota) -> Gcra: ...
     @property
     def quota(self) -> Quota: ...
     @property
-    def span_ns(self) -> int: ...
-    def decide(self, tat_ns: int, now_ns: int, cost: int = 1) -> tuple[int, RateLimitResult]: ...
-    def peek(self, tat_ns: int, now_ns: int, cost: int = 1) -> RateLimitResult: ...
-    def by_policy(self, allowed: bool, retry_after: float = 0.0) -> RateLimitResult: ...
+    def span_ns(self) -> int:
+        """The nanoseconds needed to refill the whole burst. The state is never further ahead of the current time."""
+    def decide(self, tat_ns: int, now_ns: int, cost: int = 1) -> tuple[int, RateLimitResult]:
+        """Decide on a request and return `(new_tat_ns, result)`.
+
+        Args:
+            tat_ns: The stored theoretical arrival time, at which the quota is fully replenished, or 0 for a new key.
+                Must be below 2**63. It is returned unchanged if no update is needed.
+            now_ns: The current time in nanoseconds, below 2**62.
+            cost: The number of units to charge.
+        """
+    def peek(self, tat_ns: int, now_ns: int, cost: int = 1) -> RateLimitResult:
+        """Return a RateLimitResult that says whether `decide` would allow the request, without charging it."""
+    def by_policy(self, allowed: bool, retry_after: float = 0.0) -> RateLimitResult:
+        """Return a fallback result with `enforced` False, for use when the state is unavailable.
+
+        If `allowed`, it reports the full limit as remaining. Otherwise it reports a wait of `retry_after` seconds.
+        """
 
 @final
 class RateLimiter:
+    """A rate limiter that allows each key `rate` units per `period` seconds.
+
+    Keys are str, bytes, int or tuples of these. "1", b"1", 1 and ("1",) are distinct, but True equals 1. Only a 64-bit
+    hash of each is stored, computed with a random key.
+
+    Args:
+        burst: Maximum number of units allowed at once. Defaults to `rate`.
+        region: Shared memory, to enforce the limit across processes. The limit holds even if a process is killed during
+            a call. By default the state is private to this object.
+        name: Limiters with the same section and name share their state, even if the quota changes. Unnamed limiters
+            share it only if their quotas are equal.
+        section: Name of the section in `region`.
+        capacity: Number of active keys that the table can hold, at 32 bytes each. Keys with a fully replenished quota
+            need no space. All users of a section must pass the same value.
+        when_full: Whether new keys are allowed ("open") or rejected ("closed") while the table is full.
+
+    Raises:
+        ValueError: An argument is out of range.
+        RegionError: The section exists with a different capacity or layout.
+    """
     def __new__(
         cls,
         rate: float,
@@ -82,22 +127,63 @@ class RateLimiter:
     @property
     def name(self) -> str: ...
     @classmethod
-    def parse(cls, text: str, **options: Any) -> Self: ...
-    def hit(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResult: ...
-    def peek(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResult: ...
-    def test(self, key: _Key, cost: int = 1, now: float | None = None) -> bool: ...
-    def reset(self, key: _Key, now: float | None = None) -> bool: ...
-    def counts(self, now: float | None = None) -> Counts: ...
+    def parse(cls, text: str, **options: Any) -> Self:
+        """classmethod(function) -> method
+
+        Convert a function to be a class method.
+
+        A class method receives the class as implicit first argument,
+        just like an instance method receives the instance.
+        To declare a class method, use this idiom:
+
+          class C:
+              @classmethod
+              def f(cls, arg1, arg2, argN):
+                  ...
+
+        It can be called either on the class (e.g. C.f()) or on an instance
+        (e.g. C().f()).  The instance is ignored except for its class.
+        If a class method is called for a derived class, the derived class
+        object is passed as the implied first argument.
+
+        Class methods are different than C++ or Java static methods.
+        If you want those, see the staticmethod builtin.
+        """
+    def hit(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResult:
+        """Charge `cost` units to `key` if the limit allows it.
+
+        Args:
+            cost: A non-negative int. A cost of 0 is always allowed, and a cost above the burst never is.
+            now: The current time in seconds. Defaults to the monotonic clock. Use one clock per table. If it steps back
+                by more than a minute, affected keys are treated as just exhausted at the new time.
+
+        Returns:
+            A RateLimitResult, which is truthy if the request was allowed.
+        """
+    def peek(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResult:
+        """Return a RateLimitResult for a request without charging it.
+
+        `allowed` and `retry_after` are as for `hit`. The other fields describe the current state.
+        """
+    def test(self, key: _Key, cost: int = 1, now: float | None = None) -> bool:
+        """Return whether `hit` would be allowed, without charging the key."""
+    def reset(self, key: _Key, now: float | None = None) -> bool:
+        """Restore the key's full quota. Return True if the key had used any of it."""
+    def counts(self, now: float | None = None) -> Counts:
+        """Return usage statistics for the whole table. This scans the table, at about 1 ms per 10 MB."""
 
 @final
 class RateLimitResults:
+    """A sequence with one RateLimitResult per limit. It is truthy if all limits allowed the request."""
     def __new__(cls, found: Iterable[RateLimitResult]) -> RateLimitResults: ...
     @property
     def results(self) -> tuple[RateLimitResult, ...]: ...
     @property
-    def allowed(self) -> bool: ...
+    def allowed(self) -> bool:
+        """Whether all limits allowed the request."""
     @property
-    def worst(self) -> RateLimitResult: ...
+    def worst(self) -> RateLimitResult:
+        """The most restrictive result: the rejection with the longest wait, or else the lowest `remaining`."""
     def __bool__(self) -> bool: ...
     def __len__(self) -> int: ...
     def __getitem__(self, index: Any, /) -> Any: ...
@@ -105,12 +191,46 @@ class RateLimitResults:
 
 @final
 class RateLimits:
+    """Several rate limits applied together, for example 10 per second and 1,000 per hour.
+
+    A request is charged to all limits or to none. No limit is ever exceeded, but the limits are charged in sequence.
+    Another process may therefore be rejected because of a charge that is about to be rolled back, and a process killed
+    during the call leaves the first limits charged.
+
+    Args:
+        *limiters: 1 to 16 RateLimiter objects that do not share state with each other.
+    """
     def __new__(cls, *limiters: RateLimiter) -> RateLimits: ...
     @property
     def limiters(self) -> tuple[RateLimiter, ...]: ...
     @classmethod
-    def parse(cls, text: str, **options: Any) -> Self: ...
-    def hit(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults: ...
-    def peek(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults: ...
-    def test(self, key: _Key, cost: int = 1, now: float | None = None) -> bool: ...
-    def reset(self, key: _Key, now: float | None = None) -> bool: ...
+    def parse(cls, text: str, **options: Any) -> Self:
+        """classmethod(function) -> method
+
+        Convert a function to be a class method.
+
+        A class method receives the class as implicit first argument,
+        just like an instance method receives the instance.
+        To declare a class method, use this idiom:
+
+          class C:
+              @classmethod
+              def f(cls, arg1, arg2, argN):
+                  ...
+
+        It can be called either on the class (e.g. C.f()) or on an instance
+        (e.g. C().f()).  The instance is ignored except for its class.
+        If a class method is called for a derived class, the derived class
+        object is passed as the implied first argument.
+
+        Class methods are different than C++ or Java static methods.
+        If you want those, see the staticmethod builtin.
+        """
+    def hit(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
+        """Charge `cost` units to `key` in all limits or in none. The returned results are truthy if allowed."""
+    def peek(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
+        """Return the RateLimitResults for a request without charging it."""
+    def test(self, key: _Key, cost: int = 1, now: float | None = None) -> bool:
+        """Return whether `hit` would be allowed, without charging the key."""
+    def reset(self, key: _Key, now: float | None = None) -> bool:
+        """Restore the key's full quota in every limit. Return True if the key had used any of it."""

@@ -15,20 +15,6 @@ from fastcore.limiter.concurrency import AdaptiveLimiter, ConcurrencyLimiter, Li
 from fastcore.limiter.quota import Quota
 from fastcore.shm import RegionError
 
-__all__ = [
-    "CAPACITY",
-    "AdaptiveLimiter",
-    "RateLimitResult",
-    "RateLimitResults",
-    "ConcurrencyLimiter",
-    "Counts",
-    "Gcra",
-    "LimitExceededError",
-    "Quota",
-    "RateLimiter",
-    "RateLimits",
-]
-
 cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 

@@ -34,12 +34,6 @@ from fastcore.lsm.memtable cimport (FC_EWOULDREAD, FC_FOUND, FC_KEY_DELETE, FC_K
 from fastcore.wal cimport (current_hub, fc_wal_end, fc_wal_hold, fc_wal_release, fc_wal_write, run_blocking, report_of,
                            warn_if_torn_tail)
 
-__all__ = ["CacheStats", "ClosedError", "ConflictError", "CorruptionError", "DiskFullError", "Entry", "ExistsError", "ForkedError",
-           "FormatError", "Iterator", "Keyspace", "KeyspaceError", "KeyspaceStats", "LevelStats", "LockedError", "Memtable",
-           "MemtableFullError", "MemtableScan", "MissingError", "ReadOnlyError", "Reader", "Snapshot", "Store", "StoreError",
-           "StoreStats", "TooLargeError", "WriteBatch", "Writer",
-           "backups", "purge", "repair", "restore", "verify"]
-
 include "errors.pxi"
 include "wait.pxi"
 include "read.pxi"

@@ -49,7 +49,6 @@ cdef extern from "fc/storage/memtable.h" nogil:
         uint64_t entries, keys, deletes, ranges, first_seq, last_seq, bytes, data_bytes
     fc_memtable *fc_memtable_new(uint64_t bytes_max, const fc_hash_key *hash_key)
     void fc_memtable_free(fc_memtable *m)
-    bint fc_memtable_has_space(const fc_memtable *m, uint64_t operations, uint64_t ranges, uint64_t bytes)
     int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key, fc_slice value)
     int fc_memtable_delete_range(fc_memtable *m, uint64_t seq, fc_slice begin, fc_slice end)
     int fc_memtable_get(const fc_memtable *m, const fc_lookup *lookup, fc_found *out)

@@ -7,12 +7,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from fastcore.shm cimport Region
-
-
-cdef extern from "fc/base/base.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
+from fastcore._internal.cbase cimport fc_slice
 
 
 cdef extern from "fc/base/hist.h" nogil:

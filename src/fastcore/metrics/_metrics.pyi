@@ -1,26 +1,10 @@
+"""The implementation of `fastcore.metrics`. Import these names from that package."""
+
 from typing import Final, Literal, NamedTuple, final
 
 from typing_extensions import disjoint_base
 
 from fastcore.shm import Region
-
-__all__ = [
-    "LATENCY",
-    "OPENMETRICS",
-    "PROMETHEUS",
-    "SERIES_MAX",
-    "SIZE",
-    "SLOTS_MAX",
-    "Counter",
-    "Family",
-    "Gauge",
-    "Histogram",
-    "HistogramValue",
-    "Layout",
-    "Metrics",
-    "Sample",
-    "section_size",
-]
 
 SERIES_MAX: Final[int]
 SLOTS_MAX: Final[int]
@@ -28,6 +12,14 @@ OPENMETRICS: Final[str]
 PROMETHEUS: Final[str]
 
 class Layout(NamedTuple):
+    """The log-linear bucket layout of a histogram, in stored units.
+
+    Attributes:
+        sub: Each power of two has 2**sub buckets, for a relative error of at most 2**-sub. From 0 to 6.
+        min_log2: Buckets below 2**min_log2 have equal widths.
+        max_log2: Values from 2**max_log2 up share one bucket. Must exceed the other two and be at most 63.
+    """
+
     sub: int
     min_log2: int
     max_log2: int
@@ -36,20 +28,47 @@ LATENCY: Final[Layout]
 SIZE: Final[Layout]
 
 class Sample(NamedTuple):
+    """One series: a dict of labels and its value, which is an int or a HistogramValue."""
+
     labels: dict[str, str]
     value: int | HistogramValue
 
 class Family(NamedTuple):
+    """All series of one metric.
+
+    Attributes:
+        name: The metric name, without the `_total` suffix of counters.
+        type: "counter", "gauge" or "histogram".
+        samples: One Sample per series.
+    """
+
     name: str
     type: Literal["counter", "gauge", "histogram"]
     unit: str
     help: str
     samples: list[Sample]
 
-def section_size(*, series_max: int = ..., slots_max: int = ...) -> int: ...
+def section_size(*, series_max: int = ..., slots_max: int = ...) -> int:
+    """Return the number of bytes that Metrics with these limits reserves in a Region. Pages are committed on use."""
 
 @final
 class Metrics:
+    """A metrics registry in shared memory. Each process records its own values, which are summed on reading.
+
+    Series can be defined in any process, before or after fork, and are identified by name and labels. A process claims
+    a worker slot when it first records a value. After it dies, `release(pid)` or a later claim frees the slot: its
+    counters stay in the totals and its gauges are dropped. All values are stored as integers.
+
+    Args:
+        region: The shared memory. By default a new region is created and shared with children forked later.
+        series_max: Maximum number of series (default 4096). Further label combinations are recorded in their metric's
+            `{overflow="true"}` series.
+        slots_max: Maximum number of live processes that record values (default 32).
+        section: Name of the section in `region`. An existing section keeps its limits.
+
+    Raises:
+        ValueError: A limit is out of range or differs from that of the existing section.
+    """
     def __init__(
         self,
         region: Region | None = None,
@@ -61,28 +80,57 @@ class Metrics:
     @property
     def region(self) -> Region: ...
     @property
-    def series_max(self) -> int: ...
+    def series_max(self) -> int:
+        """The maximum number of series."""
     @property
-    def slots_max(self) -> int: ...
+    def slots_max(self) -> int:
+        """The maximum number of live processes that can record values."""
     @property
-    def series_count(self) -> int: ...
+    def series_count(self) -> int:
+        """The number of series defined, excluding overflow series."""
     @property
-    def slot(self) -> int | None: ...
-    def counter(self, name: str, help: str = "", /, **labels: str) -> Counter: ...
-    def gauge(self, name: str, help: str = "", /, **labels: str) -> Gauge: ...
+    def slot(self) -> int | None:
+        """The index of this process's worker slot, or None if it has not claimed one."""
+    def counter(self, name: str, help: str = "", /, **labels: str) -> Counter:
+        """Get or create the Counter with this name and labels. The `_total` suffix of `name` is optional."""
+    def gauge(self, name: str, help: str = "", /, **labels: str) -> Gauge:
+        """Get or create the Gauge with this name and labels. Its exported value is the sum over live processes."""
     def histogram(
         self, name: str, help: str = "", /, *, unit: str = "seconds", layout: Layout | None = None, **labels: str
-    ) -> Histogram: ...
-    def claim(self) -> int: ...
-    def release(self, pid: int) -> None: ...
-    def is_leader(self) -> bool: ...
-    def collect(self) -> list[Family]: ...
-    def openmetrics(self) -> bytes: ...
-    def prometheus(self) -> bytes: ...
-    def exposition(self, accept: str | None = None) -> tuple[str, bytes]: ...
+    ) -> Histogram:
+        """Get or create the Histogram with this name and labels.
+
+        Args:
+            name: Must end in `_<unit>`, as OpenMetrics requires.
+            unit: "seconds" are stored as microseconds; other values are rounded to integers. Use "" for no unit.
+            layout: Bucket layout. Defaults to LATENCY for seconds and to SIZE otherwise. The exported text always has
+                one bucket per power of two; finer buckets only improve `quantile`.
+        """
+    def claim(self) -> int:
+        """Claim a worker slot for this process, if it has none, and return its index.
+
+        Raises:
+            RuntimeError: All slots are in use.
+        """
+    def release(self, pid: int) -> None:
+        """Free the worker slot of the dead process `pid`. Call after reaping it, as in gunicorn's child_exit."""
+    def is_leader(self) -> bool:
+        """Return whether this process has the lowest slot of all live ones. Use it to run a task in one worker."""
+    def collect(self) -> list[Family]:
+        """Return a snapshot of all metrics, summed over workers, in definition order.
+
+        Unused overflow series are omitted.
+        """
+    def openmetrics(self) -> bytes:
+        """Render all metrics as OpenMetrics 1.0 text, whose content type is OPENMETRICS."""
+    def prometheus(self) -> bytes:
+        """Render all metrics in the Prometheus text format 0.0.4, whose content type is PROMETHEUS."""
+    def exposition(self, accept: str | None = None) -> tuple[str, bytes]:
+        """Return (content type, body) for a scrape: OpenMetrics if the Accept header lists it, else Prometheus text."""
 
 @disjoint_base
 class Instrument:
+    """Base class for a handle to one series. Handles with the same name and labels share their value."""
     def __init__(self, *args: object, **kwargs: object) -> None: ...
     @property
     def metrics(self) -> Metrics: ...
@@ -93,33 +141,57 @@ class Instrument:
 
 @final
 class Counter(Instrument):
-    def inc(self, n: int = 1) -> None: ...
+    """A monotonically increasing integer. Create it with `Metrics.counter`."""
+    def inc(self, n: int = 1) -> None:
+        """Increase the counter by `n`, a non-negative int."""
     @property
-    def value(self) -> int: ...
+    def value(self) -> int:
+        """The total over all processes, including those that have exited."""
 
 @final
 class Gauge(Instrument):
-    def inc(self, n: int = 1) -> None: ...
-    def dec(self, n: int = 1) -> None: ...
-    def set(self, value: int) -> None: ...
+    """An integer that can rise and fall, summed over live processes. Create it with `Metrics.gauge`."""
+    def inc(self, n: int = 1) -> None:
+        """Increase the gauge by the int `n`."""
+    def dec(self, n: int = 1) -> None:
+        """Decrease the gauge by the int `n`."""
+    def set(self, value: int) -> None:
+        """Set this process's contribution to the gauge, an int."""
     @property
-    def value(self) -> int: ...
+    def value(self) -> int:
+        """The sum over live processes."""
 
 @final
 class Histogram(Instrument):
+    """A distribution of observed values. Create it with `Metrics.histogram`."""
     @property
     def scale(self) -> int: ...
-    def observe(self, value: float, times: int = 1) -> None: ...
+    def observe(self, value: float, times: int = 1) -> None:
+        """Record `value`, given in the histogram's unit, `times` times.
+
+        Raises:
+            ValueError: `value` is negative, NaN, or at least 2**53 in the stored unit.
+        """
     @property
-    def value(self) -> HistogramValue: ...
+    def value(self) -> HistogramValue:
+        """A snapshot of the observations of all processes, including those that have exited."""
 
 @final
 class HistogramValue:
+    """An immutable snapshot of a histogram."""
     def __init__(self, *args: object, **kwargs: object) -> None: ...
     @property
-    def count(self) -> int: ...
+    def count(self) -> int:
+        """The number of observations."""
     @property
-    def sum(self) -> float: ...
-    def buckets(self) -> list[tuple[float, int]]: ...
-    def quantile(self, q: float) -> float: ...
-    def since(self, earlier: HistogramValue) -> HistogramValue: ...
+    def sum(self) -> float:
+        """The sum of all observations, in the histogram's unit."""
+    def buckets(self) -> list[tuple[float, int]]:
+        """Return (inclusive upper bound, count) for each bucket. Counts are not cumulative; the last bound is inf."""
+    def quantile(self, q: float) -> float:
+        """Estimate the quantile `q` (0 to 1), or return 0 if the histogram is empty.
+
+        Within the layout's range, the estimate is never too low and has a relative error of at most 2**-sub.
+        """
+    def since(self, earlier: HistogramValue) -> HistogramValue:
+        """Return the observations recorded since `earlier`, an older snapshot of the same series."""

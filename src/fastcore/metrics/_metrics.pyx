@@ -9,24 +9,6 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.ref cimport PyObject, Py_XDECREF
 
-__all__ = [
-    "LATENCY",
-    "OPENMETRICS",
-    "PROMETHEUS",
-    "SERIES_MAX",
-    "SIZE",
-    "SLOTS_MAX",
-    "Counter",
-    "Family",
-    "Gauge",
-    "Histogram",
-    "HistogramValue",
-    "Layout",
-    "Metrics",
-    "Sample",
-    "section_size",
-]
-
 cdef extern from "Python.h":
     PyObject *bytes_new "PyBytes_FromStringAndSize"(const char *p, Py_ssize_t n) except NULL
     int _PyBytes_Resize(PyObject **bytes, Py_ssize_t n) except -1

@@ -392,7 +392,6 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     void fc_proxy_stop(fc_proxy *proxy)
     void fc_proxy_close(fc_proxy *proxy)
     int fc_proxy_set_table(fc_proxy *proxy, fc_route_table *table)
-    void fc_route_table_unref(fc_route_table *table)
     ctypedef enum fc_purge:
         FC_PURGE_URL, FC_PURGE_PREFIX, FC_PURGE_TAG
     bint fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bint soft)

@@ -1,3 +1,5 @@
+"""The implementation of `fastcore.proxy`. Import these names from that package."""
+
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -13,38 +15,6 @@ from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
 from fastcore.tls import Context
 
-__all__ = [
-    "BALANCE",
-    "CELLS",
-    "HEALTH_SECTION",
-    "REASONS",
-    "VALUE_PARTS",
-    "Adaptive",
-    "Authenticator",
-    "CachePolicy",
-    "Compression",
-    "Cors",
-    "Credential",
-    "Edit",
-    "Endpoint",
-    "FixedResponse",
-    "HookCall",
-    "Hooks",
-    "Http2",
-    "Literal",
-    "Mirror",
-    "Parameter",
-    "Part",
-    "Proxy",
-    "Route",
-    "RouteAuth",
-    "RouteHooks",
-    "Split",
-    "Tail",
-    "Upstream",
-    "pack_auth_result",
-]
-
 BALANCE: Final[dict[str, int]]
 RETRY_ON: Final[dict[str, int]]
 HEALTH_SECTION: Final[str]
@@ -58,6 +28,24 @@ EDITS: Final[dict[str, int]]
 
 @dataclass(frozen=True)
 class CachePolicy:
+    """Response caching settings of a route. Durations are in seconds.
+
+    Attributes:
+        route_id: 16 bytes that are part of every cache key. Routes share entries only if their IDs are equal.
+        default_ttl: Lifetime of responses without an explicit one.
+        heuristic_max: Maximum lifetime derived from Last-Modified (RFC 9111, section 4.2.2).
+        ttl_max: Maximum lifetime of any response. 0 means unlimited.
+        stale_while_revalidate: Default for responses without that directive (RFC 5861).
+        stale_if_error: Default for responses without that directive (RFC 5861).
+        keep: How long a stale response is kept for revalidation.
+        ignore_client: Ignore Cache-Control in requests.
+        store_cookies: Allow storing responses with Set-Cookie.
+        ignore_cookies: Use responses without an explicit lifetime even for requests with cookies.
+        collapse: Collapse concurrent misses into one upstream request.
+        wait: Maximum wait of a collapsed request.
+        item_max: Maximum body size in bytes.
+    """
+
     route_id: bytes
     default_ttl: float = 0.0
     heuristic_max: float = 0.0
@@ -74,11 +62,26 @@ class CachePolicy:
 
 @dataclass(frozen=True)
 class Part:
+    """One part of a value template.
+
+    Attributes:
+        kind: A key of VALUE_PARTS.
+        text: The literal text, or the name of the header, cookie, parameter or claim to look up.
+    """
+
     kind: str
     text: str = ""
 
 @dataclass(frozen=True)
 class Edit:
+    """A transform of the headers or query parameters with a given name.
+
+    Attributes:
+        kind: "remove", "rename", "set", "add" or "default".
+        value: Template of the value, or of the new name for "rename".
+        secure_only: Apply the transform only over TLS.
+    """
+
     kind: str
     name: str
     value: tuple[Part, ...] = ()
@@ -86,6 +89,14 @@ class Edit:
 
 @dataclass(frozen=True)
 class Cors:
+    """The CORS policy of a route.
+
+    Attributes:
+        origins: Allowed origins: exact values, "https://*.example.com" for subdomains, or "*" for all.
+        methods: Allowed methods. None allows any method that the preflight requests.
+        headers: Allowed request headers. None allows any header that the preflight requests.
+    """
+
     origins: tuple[str, ...]
     credentials: bool = False
     methods: tuple[str, ...] | None = None
@@ -95,6 +106,8 @@ class Cors:
 
 @dataclass(frozen=True)
 class FixedResponse:
+    """A response or redirect that the proxy sends without contacting an upstream."""
+
     status: int
     content_type: str = ""
     body: bytes = b""
@@ -102,27 +115,53 @@ class FixedResponse:
 
 @dataclass(frozen=True)
 class Endpoint:
+    """One server of an upstream.
+
+    Attributes:
+        address: (IP address, port), or the path of a Unix socket.
+        label: Name in logs and metrics. Defaults to the address.
+        host: Host header for routes with host="upstream", usually the DNS name that resolved to `address`.
+    """
+
     address: tuple[str, int] | str
     weight: int = 1
     label: str = ""
     host: str = ""
-    def name(self) -> str: ...
-    def host_name(self) -> str: ...
+    def name(self) -> str:
+        """Return the label, or the formatted address if there is none."""
+    def host_name(self) -> str:
+        """Return the Host header value for this endpoint."""
 
 @dataclass(frozen=True)
 class Literal:
+    """Literal text in a rewritten path."""
+
     text: str
 
 @dataclass(frozen=True)
 class Parameter:
+    """Part of a rewritten path that is taken from a parameter of the route's template or a group of its regex."""
+
     name: str
 
 @dataclass(frozen=True)
 class Tail:
+    """Part of a rewritten path: the request path, with `prefix` removed if it matches whole leading segments."""
+
     prefix: str
 
 @dataclass(frozen=True)
 class Credential:
+    """The location of a credential in a request, and the provider that verifies it.
+
+    Attributes:
+        id: The provider's ID, as returned by `Authenticator.take`.
+        fingerprint: A 16-byte hash of all settings that affect the auth result.
+        source: "bearer", "header", "query" or "certificate".
+        name: Name of the header or query parameter.
+        forward: Pass the credential on to the upstream.
+    """
+
     id: int
     fingerprint: bytes
     source: str
@@ -131,6 +170,15 @@ class Credential:
 
 @dataclass(frozen=True)
 class RouteAuth:
+    """The authentication requirements of a route.
+
+    Attributes:
+        credentials: Accepted credentials, in the order in which they are tried.
+        required: Reject requests without a credential.
+        scopes: Bitmask of the required scopes.
+        scope_text: The space-separated scope names for the WWW-Authenticate challenge.
+    """
+
     credentials: tuple[Credential, ...]
     required: bool = True
     scopes: int = 0
@@ -138,10 +186,33 @@ class RouteAuth:
 
 def pack_auth_result(
     reason: str, *, expires: float = 0, scopes: int = 0, subject: bytes = b"", fields: bytes = b""
-) -> bytes: ...
+) -> bytes:
+    """Serialize an auth result for the auth cache.
+
+    Args:
+        reason: One of REASONS.
+        expires: Expiry as Unix time in seconds.
+        scopes: Bitmask of the granted scopes.
+        subject: The authenticated user.
+        fields: Header lines for the upstream, each ending with CRLF.
+
+    Raises:
+        ValueError: The result is too large, or a header line is malformed.
+    """
 
 @final
 class Authenticator:
+    """Looks up credentials in the shared auth caches, and queues unknown ones for verification.
+
+    For each credential from `take`, store the result in a cache under its key and then call `complete`.
+
+    Args:
+        verified: Cache of accepted credentials.
+        refused: Cache of rejected credentials.
+        wake: Called on the reactor, without arguments, when the queue becomes non-empty.
+        pending: Maximum number of distinct credentials that await verification. Further requests get a 503.
+    """
+
     reactor: Reactor
     verified: SharedCache
     refused: SharedCache
@@ -154,18 +225,45 @@ class Authenticator:
         *,
         pending: int = 1024,
     ) -> None: ...
-    def take(self) -> tuple[int, bytes, bytes] | None: ...
-    def complete(self, key: bytes, result: bytes) -> bool: ...
+    def take(self) -> tuple[int, bytes, bytes] | None:
+        """Return the next credential to verify as (provider ID, key, credential), or None if the queue is empty."""
+    def complete(self, key: bytes, result: bytes) -> bool:
+        """Deliver an auth result to the requests that wait for `key`. They resume in the next loop iteration.
+
+        Returns:
+            False if no verification of `key` is in progress.
+        """
     @property
-    def waiting(self) -> int: ...
+    def waiting(self) -> int:
+        """The number of credentials that await verification."""
 
 @dataclass(frozen=True)
 class Split:
+    """Weighted traffic splitting for a route.
+
+    Attributes:
+        shares: (weight, route) pairs. Each route has an upstream and the same name as the parent route.
+        on: The sticky key: ("random",), ("client_ip",), ("user",), ("header", name), ("cookie", name) or ("query",
+            name). Requests with the same key take the same branch while the weights are unchanged. Requests without a
+            key are assigned randomly.
+    """
+
     shares: tuple[tuple[int, Route], ...]
     on: tuple[str, ...] = ("random",)
 
 @dataclass(frozen=True)
 class Compression:
+    """Compression and decompression settings of a route.
+
+    Attributes:
+        types: Media types to compress if the client accepts it, such as "text/html", or "text/" for all text.
+        min_bytes: Responses that are known to be shorter are not compressed.
+        gzip: gzip level; 0 disables gzip.
+        br: Brotli quality; -1 disables Brotli.
+        decompress_responses: Decompress gzip and Brotli responses for clients that do not accept them.
+        decompress_requests: Decompress request bodies before forwarding them.
+    """
+
     types: tuple[str, ...]
     min_bytes: int = 1024
     gzip: int = 5
@@ -175,12 +273,42 @@ class Compression:
 
 @dataclass(frozen=True)
 class Mirror:
+    """Request mirroring for a route. The mirror's responses are discarded.
+
+    Attributes:
+        route: Route for the mirrored requests. It has an upstream and the same name as the parent route.
+        percent: Percentage of requests to mirror.
+        max_concurrent: Maximum mirrored requests in flight per process. Further requests are not mirrored.
+    """
+
     route: Route
     percent: float = 100.0
     max_concurrent: int = 100
 
 @dataclass(frozen=True)
 class Route:
+    """Settings for the requests that match one route.
+
+    Exactly one of `upstream`, `fixed` and `split` must be set. Timeouts are in seconds; 0 disables them.
+
+    Attributes:
+        path: Parts of the rewritten path. None forwards the original path without dot segments.
+        host: The Host header to send: "preserve", "upstream" or a literal value.
+        hash_on: Key for consistent hashing: ("client_ip",), ("path",), ("header", name), ("cookie", name) or ("query",
+            name).
+        share: Percentage of the upstream's adaptive concurrency limit that this route may use. Routes with a lower
+            value are shed first.
+        attempts: Maximum number of endpoints to try for one request.
+        retry: The failures that cause another attempt.
+        limits: Names of the rate and concurrency limits that apply.
+        auth: Authentication requirements. None allows all clients.
+        request_edits: Transforms of the request headers.
+        query_edits: Transforms of the query parameters.
+        reply_edits: Transforms of the response headers.
+        fixed: A response to send without contacting an upstream.
+        split: Distributes the requests over several upstreams.
+    """
+
     name: str
     upstream: Upstream | None
     path: tuple[Literal | Parameter | Tail, ...] | None = None
@@ -210,6 +338,16 @@ class Route:
 
 @dataclass(frozen=True)
 class RouteHooks:
+    """The hooks of a route.
+
+    Attributes:
+        request: ID of the request hook, or None.
+        response: ID of the response hook, or None.
+        request_body: Maximum request body to buffer for the hook, in bytes. With 0, the hook sees only the head.
+        response_body: The same limit for response bodies.
+        fail_open: Forward the message unchanged if the hook fails.
+    """
+
     request: int | None = None
     response: int | None = None
     request_body: int = 0
@@ -218,35 +356,73 @@ class RouteHooks:
 
 @final
 class HookCall:
-    def proceed(self) -> None: ...
-    def change(self, head: bytes, body: bytes = b"") -> None: ...
-    def respond(self, head: bytes, body: bytes = b"") -> None: ...
-    def fail(self) -> None: ...
+    """A request or response that is waiting for its hook.
+
+    Call exactly one of `proceed`, `change`, `respond` and `fail`. A call that is garbage-collected first counts as
+    failed.
+    """
+    def proceed(self) -> None:
+        """Forward the message unchanged."""
+    def change(self, head: bytes, body: bytes = b"") -> None:
+        """Forward the message with a new head and, if the body was buffered, a new body.
+
+        `head` includes the final empty line. The call fails if its framing headers do not match the body.
+        """
+    def respond(self, head: bytes, body: bytes = b"") -> None:
+        """Respond to the request instead of forwarding it. `head` excludes the final empty line."""
+    def fail(self) -> None:
+        """Report that the hook failed."""
     @property
-    def function(self) -> int: ...
+    def function(self) -> int:
+        """The hook's ID, as given in RouteHooks."""
     @property
-    def cancelled(self) -> bool: ...
+    def cancelled(self) -> bool:
+        """Whether the request has ended, so that the result would be discarded."""
     @property
-    def response(self) -> bool: ...
+    def response(self) -> bool:
+        """True for a response, False for a request."""
     @property
-    def head(self) -> bytes: ...
+    def head(self) -> bytes:
+        """The start line and headers of the message."""
     @property
-    def body(self) -> bytes | None: ...
+    def body(self) -> bytes | None:
+        """The buffered body, or None if the hook receives only the head."""
     @property
-    def client(self) -> str: ...
+    def client(self) -> str:
+        """The client's IP address, taking trusted proxies into account."""
     @property
-    def subject(self) -> bytes: ...
+    def subject(self) -> bytes:
+        """The authenticated user, or empty bytes for an anonymous request."""
 
 @final
 class Hooks:
+    """The queue of requests and responses that are waiting for hooks.
+
+    Args:
+        wake: Called on the reactor, without arguments, when the queue becomes non-empty.
+        max_pending: Maximum number of queued and running calls. Further requests get a 503.
+    """
+
     reactor: Reactor
     def __init__(self, reactor: Reactor, wake: Callable[[], object], *, max_pending: int = 1024) -> None: ...
-    def take(self) -> HookCall | None: ...
+    def take(self) -> HookCall | None:
+        """Return the next HookCall, or None if the queue is empty."""
     @property
-    def waiting(self) -> int: ...
+    def waiting(self) -> int:
+        """The number of calls that are queued or running."""
 
 @dataclass(frozen=True)
 class Http2:
+    """HTTP/2 settings for client connections.
+
+    Attributes:
+        streams: Maximum concurrent streams per connection.
+        stream_window: Flow-control receive window per stream, in bytes.
+        connection_window: Flow-control receive window per connection, in bytes.
+        control_burst: Burst size of the rate limit on control frames, which protects against floods.
+        control_rate: Sustained control frames per second.
+    """
+
     streams: int = 128
     stream_window: int = 262144
     connection_window: int = 1048576
@@ -255,6 +431,14 @@ class Http2:
 
 @dataclass(frozen=True)
 class Adaptive:
+    """Settings of a per-process concurrency limit that adapts to upstream latency (cext/include/fc/base/adaptive.h).
+
+    Attributes:
+        tolerance: Ratio of current to baseline latency above which the upstream counts as overloaded.
+        window: Length of a measurement window in seconds.
+        probe: Seconds between probes, which remeasure the baseline at low concurrency for one window. 0 disables them.
+    """
+
     initial: int = 20
     minimum: int = 3
     maximum: int = 1000
@@ -264,24 +448,69 @@ class Adaptive:
 
 @final
 class Upstream:
+    """A named, load-balanced set of endpoints, created by `Proxy.upstream`."""
+
     name: str
     balance: str
     tls: Context | None
-    def set_endpoints(self, endpoints: Iterable[Endpoint]) -> None: ...
-    def endpoints(self) -> list[dict[str, Any]]: ...
+    def set_endpoints(self, endpoints: Iterable[Endpoint]) -> None:
+        """Replace the endpoints. Connections to endpoints that remain are kept.
+
+        Raises:
+            ValueError: An address is invalid or duplicated, or there are too many endpoints.
+        """
+    def endpoints(self) -> list[dict[str, Any]]:
+        """Return one dict per endpoint with its address, weight and health, and this worker's connection counters."""
     @property
-    def tracks_health(self) -> bool: ...
-    def health(self) -> dict[str, Any]: ...
-    def touch(self) -> None: ...
-    def acquire_check_lease(self) -> bool: ...
-    def release_check_lease(self) -> None: ...
-    def record_check(self, address: str, passed: bool) -> str | None: ...
-    def adaptive(self) -> dict[str, int] | None: ...
+    def tracks_health(self) -> bool:
+        """Whether the upstream was created with health settings."""
+    def health(self) -> dict[str, Any]:
+        """Return the upstream's health state, or an empty dict if health is not tracked.
+
+        `opened`, `stopped` and `denied` count this worker's breaker openings, breaker rejections and retries denied by
+        the budget. `breaker` and `checker_pid` are present if those features are enabled.
+        """
+    def touch(self) -> None:
+        """Keep the shared health entries from expiring. Call this at least every 30 seconds."""
+    def acquire_check_lease(self) -> bool:
+        """Acquire or renew the lease for running active health checks, and return whether this worker holds it."""
+    def release_check_lease(self) -> None:
+        """Release the health check lease, so that another worker can take over."""
+    def record_check(self, address: str, passed: bool) -> str | None:
+        """Record a health check result for the endpoint labelled `address`.
+
+        Returns:
+            The resulting state, "healthy" or "unhealthy", or None if there is no such endpoint.
+        """
+    def adaptive(self) -> dict[str, int] | None:
+        """Return this process's adaptive `limit`, `in_flight` and `shed` counts, or None if there is no adaptive
+        limit.
+        """
     @property
-    def waiting(self) -> int: ...
+    def waiting(self) -> int:
+        """The number of requests that are waiting for a connection."""
 
 @final
 class Proxy:
+    """A reverse proxy that runs on a reactor in the current process.
+
+    Sizes are in bytes and timeouts in seconds.
+
+    Args:
+        name: The proxy's pseudonym in the Via header.
+        trusted: Networks, such as "10.0.0.0/8", whose forwarding headers are trusted.
+        hops_max: How often Via may name this proxy before the request is rejected as a loop (508).
+        log_sample: Fraction of requests to write to the access log, from 0 to 1.
+        log_subject: Include the authenticated user in the access log.
+        header_bytes: Maximum size of a request head.
+        headers: Maximum number of request headers.
+        connections: Maximum number of client connections.
+        buffer_bytes: High watermark of a connection's output buffer.
+        drain_idle: How long idle connections stay open after `drain`.
+        http2: HTTP/2 settings. None serves only HTTP/1.1.
+        compressions: Maximum number of bodies that are compressed or decompressed concurrently.
+    """
+
     reactor: Reactor
     def __init__(
         self,
@@ -329,19 +558,53 @@ class Proxy:
         tls: Context | None = None,
         adaptive: Adaptive | None = None,
         http2: bool = False,
-    ) -> Upstream: ...
+    ) -> Upstream:
+        """Create an upstream without endpoints. Timeouts are in seconds.
+
+        Args:
+            balance: Load-balancing policy, a key of BALANCE.
+            connections: Maximum connections per endpoint (concurrent requests with `http2`). 0 means unlimited.
+            pending: Maximum number of requests that wait for a connection.
+            health: A `fastcore.proxy.resilience.Health`. After `use_region`, processes share the health state.
+            tls: A ClientContext for all connections, or None for plaintext.
+            adaptive: Adaptive concurrency settings, or None to disable that limit.
+            http2: Multiplex requests over a few HTTP/2 connections per endpoint.
+        """
     hooks: Hooks | None
-    def use_hooks(self, hooks: Hooks) -> None: ...
-    def use_region(self, region: Region) -> None: ...
-    def use_quotas(self, queue: QuotaQueue) -> None: ...
-    def use_metrics(self, metrics: Metrics, prefix: str) -> None: ...
+    def use_hooks(self, hooks: Hooks) -> None:
+        """Set the queue for hook calls. Call this after `use_metrics` and before `set_routes`."""
+    def use_region(self, region: Region) -> None:
+        """Share the health state of subsequently created upstreams with the other processes that use `region`."""
+    def use_quotas(self, queue: QuotaQueue) -> None:
+        """Set the queue in which requests wait for distributed rate limits. Call this before `set_routes`."""
+    def use_metrics(self, metrics: Metrics, prefix: str) -> None:
+        """Record metrics with names that begin with `prefix`. Call this in the serving process, before `set_routes`."""
     authenticator: Authenticator | None
     cache: SharedCache | None
     spans: SpanQueue | None
-    def use_cache(self, cache: SharedCache) -> None: ...
-    def purge_cache(self, kind: str, text: str, *, soft: bool = False) -> None: ...
-    def use_auth(self, authenticator: Authenticator) -> None: ...
-    def use_tracing(self, queue: SpanQueue | None = None, *, sample: float = 0.0, trust: bool = True) -> None: ...
+    def use_cache(self, cache: SharedCache) -> None:
+        """Set the response cache. Call this once, before `set_routes`."""
+    def purge_cache(self, kind: str, text: str, *, soft: bool = False) -> None:
+        """Invalidate cached responses on all routes and in all workers, including responses being fetched.
+
+        Args:
+            kind: "url", "prefix" or "tag".
+            text: An absolute URL, one that ends with "/", or comma-separated Cache-Tag values.
+            soft: Mark the responses stale instead of removing them.
+
+        Raises:
+            ValueError: `text` is malformed or too long.
+        """
+    def use_auth(self, authenticator: Authenticator) -> None:
+        """Set the authenticator. Call this once, after `use_metrics` and before `set_routes`."""
+    def use_tracing(self, queue: SpanQueue | None = None, *, sample: float = 0.0, trust: bool = True) -> None:
+        """Enable W3C Trace Context: continue the client's trace if there is one, and otherwise start a new trace.
+
+        Args:
+            queue: Receives the sampled spans.
+            sample: Fraction of new traces to sample, from 0 to 1.
+            trust: Accept the trace context of any client. If False, only that of trusted proxies is accepted.
+        """
     def set_routes(
         self,
         router: Router,
@@ -351,19 +614,53 @@ class Proxy:
         identity_headers: Iterable[str] = (),
         secret_parameters: Iterable[str] = (),
         maybe_yield: Callable[[], object] | None = None,
-    ) -> None: ...
-    def sweep(self) -> None: ...
-    def listen(self, sock: socket.socket, tls: Context | None = None) -> None: ...
-    def open_log(self, path: str, buffer_bytes: int = 1048576) -> None: ...
-    def reopen_log(self) -> None: ...
-    def close_log(self) -> None: ...
-    def log_stats(self) -> dict[str, int] | None: ...
-    def drain(self) -> None: ...
-    def stop(self) -> None: ...
+    ) -> None:
+        """Activate a new route table.
+
+        Requests in flight finish on the old table. The first `sweep` after that frees it and its unused upstreams.
+
+        Args:
+            router: Maps each request to an index into `routes`.
+            limits: The limits that the routes refer to by name.
+            identity_headers: Headers that identify the user to upstreams. They are removed from client requests on
+                every route.
+            secret_parameters: Query parameters whose values must not be logged.
+            maybe_yield: Called after each route is built, so that the caller can yield to other work.
+
+        Raises:
+            KeyError: A route names an unknown limit.
+            ValueError: A route is invalid, or requires a prior call of `use_auth`, `use_hooks` or `use_cache`.
+            RuntimeError: A limit is distributed, and `use_quotas` has not been called.
+        """
+    def sweep(self) -> None:
+        """Free the route tables that are no longer in use.
+
+        Call this periodically, but never from an engine callback: a table's last request ends while code of its
+        upstream is still on the stack.
+        """
+    def listen(self, sock: socket.socket, tls: Context | None = None) -> None:
+        """Accept connections on `sock`, over TLS if `tls` is given. The caller owns the socket and must keep it
+        open.
+        """
+    def open_log(self, path: str, buffer_bytes: int = 1048576) -> None:
+        """Write the access log to `path`; "-" is standard output. Raises OSError if it cannot be opened."""
+    def reopen_log(self) -> None:
+        """Reopen the access log after rotation. On failure, raise OSError and keep using the old file."""
+    def close_log(self) -> None:
+        """Write the buffered lines and close the log. Waits up to five seconds, or one if the output is stalled."""
+    def log_stats(self) -> dict[str, int] | None:
+        """Return the counts of accepted and dropped lines and the last write's errno, or None if no log is open."""
+    def drain(self) -> None:
+        """Stop accepting, add `Connection: close` to responses, and close idle connections after `drain_idle`."""
+    def stop(self) -> None:
+        """Close every connection now."""
     @property
-    def connections(self) -> int: ...
+    def connections(self) -> int:
+        """The number of open client connections."""
     @property
-    def active(self) -> int: ...
+    def active(self) -> int:
+        """The number of requests in flight."""
     @property
     def draining(self) -> bool: ...
-    def stats(self) -> dict[str, int]: ...
+    def stats(self) -> dict[str, int]:
+        """Return this worker's connection, request and HTTP/2 counters, and the errno of the last failed accept."""

@@ -40,11 +40,6 @@ from fastcore.tls cimport Context
 from fastcore.proxy.resilience import Retry
 from fastcore.shm import RegionError
 
-__all__ = [
-    "HEALTH_SECTION",
-    "VALUE_PARTS","BALANCE", "CELLS", "REASONS", "Adaptive", "Authenticator", "CachePolicy", "Compression", "Cors", "Credential", "Edit", "Endpoint", "FixedResponse", "HookCall", "Hooks", "Http2", "Literal", "Mirror",
-           "Parameter", "Part", "Proxy", "Route", "RouteAuth", "RouteHooks", "Split", "Tail", "Upstream", "pack_auth_result"]
-
 
 cdef extern from *:
     """

@@ -1,3 +1,5 @@
+"""Load balancing. The policies are described in cext/include/fc/proxy/balance.h."""
+
 from collections.abc import Mapping
 from typing import Final, final
 
@@ -7,6 +9,18 @@ WEIGHT_MAX: Final[int]
 
 @final
 class Balancer:
+    """Selects among weighted targets, which are identified by their position in `targets`.
+
+    Args:
+        policy: A key of POLICIES.
+        targets: Maps each name to a weight from 0 (never selected) to WEIGHT_MAX.
+        load_factor: Load bound for consistent hashing, at least 1. None disables the bound.
+        tau: Decay time constant of the latency average, in seconds.
+        failed: Latency penalty for a failed request, in seconds.
+
+    Raises:
+        ValueError: The policy is unknown, or a value is out of range.
+    """
     def __new__(
         cls,
         policy: str,
@@ -19,8 +33,17 @@ class Balancer:
         key: bytes = ...,
     ) -> Balancer: ...
     def __len__(self) -> int: ...
-    def pick(self, *, now_ns: int = 0, key_hash: int = 0, available: int | None = None) -> int | None: ...
-    def started(self, target: int) -> None: ...
-    def finished(self, target: int, *, now_ns: int = 0, latency_ns: int = 0, failed: bool = False) -> None: ...
-    def active(self, target: int) -> int: ...
-    def latency_ns(self, target: int, *, now_ns: int = 0) -> float: ...
+    def pick(self, *, now_ns: int = 0, key_hash: int = 0, available: int | None = None) -> int | None:
+        """Select a target and return its index, or None if none is available.
+
+        Args:
+            available: Bitmask in which bit i is set if target i may be selected. None allows all targets.
+        """
+    def started(self, target: int) -> None:
+        """Record that a request was sent to `target`."""
+    def finished(self, target: int, *, now_ns: int = 0, latency_ns: int = 0, failed: bool = False) -> None:
+        """Record the end of a request. `latency_ns` is the time to the first response byte or to the failure."""
+    def active(self, target: int) -> int:
+        """Return the number of requests in flight to `target`."""
+    def latency_ns(self, target: int, *, now_ns: int = 0) -> float:
+        """Return the peak EWMA latency of `target`, or 0.0 if it has never been measured."""

@@ -1,3 +1,12 @@
+"""Rate and concurrency limits for the proxy, enforced exactly across all processes that share a region.
+
+    limits = Limits(region, [Limit("per_ip", rate=100, period=60, burst=20, by=("ip",))])
+    proxy.set_routes(router, [Route(name="all", upstream=hello, limits=("per_ip",))], limits)
+
+cext/include/fc/proxy/limit.h defines how keys are built and how rejected requests are charged. An unchanged limit keeps
+its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state.
+"""
+
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import final
@@ -32,6 +41,24 @@ OUTCOMES: tuple[str, ...]
 
 @dataclass(frozen=True)
 class Limit:
+    """A rate limit, or a concurrency limit if `max_concurrent` is set.
+
+    Attributes:
+        rate: Units allowed per `period` seconds.
+        burst: Maximum units in a burst. 0 means the same as `rate`.
+        max_concurrent: Maximum number of requests in flight.
+        by: Sources of the key; see SOURCES. If empty, all requests share one key.
+        ipv4_prefix: Leading bits of an IPv4 address that are part of the key.
+        ipv6_prefix: Leading bits of an IPv6 address that are part of the key.
+        cost: Units charged per request.
+        dry_run: Count violations without rejecting requests.
+        send_headers: Add the RateLimit headers to the responses of admitted requests too.
+        on_table_full: Whether to "admit" or "refuse" a new key when the table is full.
+        shared: Distribute the limit across machines; see QuotaQueue.
+        lease: Maximum seconds for which a machine may hold units of a distributed limit.
+        on_redis_error: Policy while Redis is unreachable: "local" (count per machine), "admit" or "refuse".
+    """
+
     name: str
     rate: float = 0
     period: float = 1.0
@@ -48,13 +75,40 @@ class Limit:
     lease: float = 0.1
     on_redis_error: str = "local"
 
-    def scope(self) -> str: ...
-    def quota_and_lease(self) -> tuple[Quota, int]: ...
-    def shared_name(self) -> str: ...
-    def policy(self) -> str: ...
+    def scope(self) -> str:
+        """Return a string that identifies the limit's state.
+
+        It omits the value of `max_concurrent`, so requests in flight stay counted when that value changes.
+        """
+    def quota_and_lease(self) -> tuple[Quota, int]:
+        """Return the quota to enforce and the duration of a lease in nanoseconds.
+
+        GCRA admits at most burst + rate * t units in any time t. Leased units may be used up to `lease` later, so the
+        burst is reduced by the units that accrue in that time, but at most by half. If a lease would cover less than
+        one unit or 5 ms, its duration is 0 and every request goes to Redis.
+        """
+    def shared_name(self) -> str:
+        """Return the limit's name in Redis. It includes a hash of `scope()`, so a changed limit starts with no
+        usage.
+        """
+    def policy(self) -> str:
+        """Return this limit's item in the RateLimit-Policy header."""
 
 @final
 class QuotaRequest:
+    """A request for units of one key of a distributed limit. Resolve it with `grant` or `refuse`.
+
+    Attributes:
+        name: The limit's `shared_name()`, which is the same on all machines.
+        key: The encoded key values.
+        cost: Units per HTTP request.
+        waiting: Number of HTTP requests that wait for this key.
+        interval: Nanoseconds to replenish one unit.
+        span: Nanoseconds to replenish the whole burst.
+        lease: Lease duration in nanoseconds.
+        debt: The key's last known usage, as nanoseconds until it is fully replenished.
+    """
+
     name: bytes
     key: bytes
     cost: int
@@ -65,17 +119,38 @@ class QuotaRequest:
     debt: int
     waiting: int
 
-    def grant(self, units: int, until: int, debt: int) -> bool: ...
-    def refuse(self, until: int, debt: int) -> None: ...
+    def grant(self, units: int, until: int, debt: int) -> bool:
+        """Grant `units` until the time `until` (`time.monotonic_ns`), and record the key's current `debt`.
+
+        Returns:
+            False if the allowance table is full.
+        """
+    def refuse(self, until: int, debt: int) -> None:
+        """Reject the key's requests until the time `until` (`time.monotonic_ns`), and record its current `debt`."""
 
 @final
 class Batch:
+    """HTTP requests that were dequeued together.
+
+    `requests` has one QuotaRequest per key and cost. Call `done` after resolving them.
+    """
+
     requests: list[QuotaRequest]
 
-    def done(self) -> None: ...
+    def done(self) -> None:
+        """Resume the waiting HTTP requests, which then check their limits again."""
 
 @final
 class QuotaQueue:
+    """The queue of a proxy's requests that wait for units of distributed rate limits.
+
+    Args:
+        region: The region that the proxy's Limits use.
+        wake: Called on the reactor, without arguments, when the queue becomes non-empty.
+        max_pending: Maximum number of waiting requests. Further requests get a 503.
+        retry: Retry-After, in seconds, for requests that are rejected while Redis is unreachable.
+        capacity: Maximum number of live keys, as for Limits.
+    """
     def __init__(
         self,
         reactor: Reactor,
@@ -86,18 +161,36 @@ class QuotaQueue:
         retry: float = 1.0,
         capacity: int = ...,
     ) -> None: ...
-    def take(self) -> Batch: ...
-    def mark_unreachable(self, epoch: int) -> bool: ...
-    def mark_reachable(self, epoch: int) -> bool: ...
+    def take(self) -> Batch:
+        """Dequeue all waiting requests and return them as a Batch, which may be empty."""
+    def mark_unreachable(self, epoch: int) -> bool:
+        """Mark Redis as unreachable for all processes. Return False if `epoch` has already ended."""
+    def mark_reachable(self, epoch: int) -> bool:
+        """Mark Redis as reachable for all processes, unless `epoch` has already ended."""
     @property
-    def unreachable(self) -> bool: ...
+    def unreachable(self) -> bool:
+        """Whether any process has marked Redis as unreachable. Each limit's `on_redis_error` then applies."""
     @property
-    def epoch(self) -> int: ...
+    def epoch(self) -> int:
+        """A counter that changes whenever `unreachable` does. Requests from another epoch must not be granted."""
     @property
-    def waiting(self) -> int: ...
+    def waiting(self) -> int:
+        """The number of requests that are queued or in an unfinished batch."""
 
 @final
 class Limits:
+    """A set of limits whose state is in a shared memory region. Create it in the serving process.
+
+    Args:
+        specs: The Limit objects.
+        capacity: Maximum number of live keys. Ignored if the region already has a table.
+        metrics: If given, requests are counted in `<prefix>_limit_requests{limit, outcome}`.
+
+    Raises:
+        ValueError: A limit is invalid.
+        RegionError: The region is full, or its tables have an incompatible layout.
+    """
+
     specs: tuple[Limit, ...]
 
     def __init__(
@@ -109,11 +202,29 @@ class Limits:
         metrics: Metrics | None = None,
         prefix: str = "",
     ) -> None: ...
-    def shared_key(self, name: str, values: Mapping[str, str]) -> tuple[bytes, bytes, int] | None: ...
-    def reset(self, name: str, values: Mapping[str, str]) -> bool: ...
+    def shared_key(self, name: str, values: Mapping[str, str]) -> tuple[bytes, bytes, int] | None:
+        """Return (name, key, span), as in QuotaRequest, for resetting a key in Redis; None for a local limit.
+
+        The arguments and errors are those of `reset`.
+        """
+    def reset(self, name: str, values: Mapping[str, str]) -> bool:
+        """Reset the usage of one rate limit key on this machine, and return whether it had any.
+
+        Args:
+            values: Key values by source, such as {"ip": "192.0.2.7"}. An omitted source is treated as absent from the
+                request.
+
+        Raises:
+            KeyError: The limit does not exist.
+            ValueError: A source is not part of the key, the IP address is invalid, or the limit is a concurrency limit.
+        """
     @property
-    def capacity(self) -> int: ...
-    def table(self) -> dict[str, int]: ...
+    def capacity(self) -> int:
+        """The maximum number of live keys in the shared table."""
+    def table(self) -> dict[str, int]:
+        """Return the shared table's capacity, live keys and requests in flight, and this process's `full` count."""
     @property
-    def full(self) -> int: ...
-    def reclaim(self) -> int: ...
+    def full(self) -> int:
+        """The number of requests in this process that found the table full."""
+    def reclaim(self) -> int:
+        """Release the concurrency permits held by dead processes, and return their number."""

@@ -1,9 +1,25 @@
+"""Settings for health checks, outlier ejection, circuit breakers, retries and slow start. Durations are in seconds.
+
+The algorithms are described in cext/include/fc/proxy/{probe,outlier,breaker,retry_budget,health}.h.
+"""
+
 from dataclasses import dataclass
 
 __all__ = ["Breaker", "Health", "Outlier", "Retry", "RetryBudget"]
 
 @dataclass(frozen=True)
 class Breaker:
+    """Circuit breaker settings.
+
+    Attributes:
+        failures: Consecutive failures that open the breaker. 0 disables this trigger.
+        percent: Failure percentage within `window` seconds that opens the breaker. 0 disables this trigger.
+        volume: Minimum number of requests in the window for `percent` to apply.
+        open: Seconds until an open breaker becomes half-open.
+        half_open_requests: Trial requests admitted while half-open.
+        half_open_timeout: Seconds after which an unfinished trial is replaced by another request.
+    """
+
     failures: int = 5
     percent: int = 0
     volume: int = 20
@@ -14,6 +30,16 @@ class Breaker:
 
 @dataclass(frozen=True)
 class Outlier:
+    """Outlier detection settings.
+
+    Attributes:
+        failures: Consecutive failures that eject a target. 0 disables this trigger.
+        percent: Failure percentage within `interval` seconds that ejects a target. 0 disables this trigger.
+        volume: Minimum number of requests in the interval for `percent` to apply.
+        ejection: Seconds of the first ejection. The duration doubles each time, up to `ejection_max`.
+        max_percent: Maximum percentage of targets that are ejected at the same time.
+    """
+
     failures: int = 5
     percent: int = 0
     volume: int = 20
@@ -24,12 +50,25 @@ class Outlier:
 
 @dataclass(frozen=True)
 class RetryBudget:
+    """Limits retries to `percent` of the requests plus `per_second`. Up to `burst` unused retries accumulate."""
+
     percent: int = 20
     per_second: int = 10
     burst: int = 100
 
 @dataclass(frozen=True)
 class Health:
+    """Health tracking settings of an upstream.
+
+    Attributes:
+        healthy: Consecutive passed checks that mark a target healthy.
+        unhealthy: Consecutive failed checks that mark a target unhealthy. 0 disables active checks.
+        breaker: Circuit breaker for the whole upstream.
+        target_breaker: Additional circuit breaker for each target.
+        failures: Response statuses that count as failures.
+        panic_percent: Below this percentage of healthy targets, unhealthy ones are used too.
+    """
+
     healthy: int = 0
     unhealthy: int = 0
     outlier: Outlier | None = None
@@ -42,6 +81,14 @@ class Health:
 
 @dataclass(frozen=True)
 class Retry:
+    """Conditions for retrying a request on another target after it has been sent.
+
+    Attributes:
+        on: "reset" (connection lost before the first response byte) and/or "timeout" (first-byte timeout).
+        statuses: Response statuses to retry.
+        any_method: Also retry methods that are not idempotent.
+    """
+
     on: tuple[str, ...] = ("reset",)
     statuses: tuple[int, ...] = ()
     any_method: bool = False

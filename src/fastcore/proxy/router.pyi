@@ -1,3 +1,5 @@
+"""Request routing. The precedence rules are described in cext/include/fc/proxy/router.h."""
+
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, final
@@ -9,6 +11,16 @@ VISIBLE: Final[str]
 
 @dataclass(frozen=True)
 class Match:
+    """The result of routing a request.
+
+    Attributes:
+        outcome: "found", "none" (404), "method" (405, see `allowed`), "bad path" (400, see `error`) or "ambiguous"
+            (400).
+        index: Index of the matched route.
+        path: The path to forward.
+        params: Undecoded path parameters by name. Unnamed regex groups are keyed by their number.
+    """
+
     outcome: str
     index: int | None = None
     path: bytes = b""
@@ -18,6 +30,15 @@ class Match:
 
 @final
 class RouterBuilder:
+    """Collects routes and builds an immutable Router. A builder can be used only once.
+
+    Args:
+        path_max: Maximum length of a request path in bytes.
+        segments_max: Maximum number of path segments in a route.
+        visits_max: Maximum number of nodes, rules and regexes that matching one request may visit.
+        bytes_max: Maximum memory of the table.
+        key: A 16-byte hash key. Random by default.
+    """
     def __new__(
         cls,
         *,
@@ -44,11 +65,34 @@ class RouterBuilder:
         access_guards: Iterable[Hashable] = (),
         forwards: bool = True,
         name: str | None = None,
-    ) -> None: ...
-    def build(self) -> Router: ...
+    ) -> None:
+        """Add a route. Exactly one of `path`, `prefix`, `template` and `regex` must be given.
+
+        Args:
+            index: The value of `Match.index` for this route.
+            regex: A pattern or a compiled Regex.
+            headers: Conditions by name: True (present), False (absent), str or bytes (equal), or a Regex (full match).
+            query: Conditions on query parameters, in the same form as `headers`.
+            guards: Hashable values that name the route's protections. A request is "ambiguous" if an upstream could
+                interpret it as belonging to a route with a guard that the selected route lacks.
+            access_guards: Guards that can deny access. They are also checked for upstreams that ignore letter case or a
+                trailing slash.
+            forwards: False if the route's requests never reach an upstream.
+            name: Name for error messages. Defaults to the index.
+
+        Raises:
+            ValueError: The route is invalid.
+        """
+    def build(self) -> Router:
+        """Build the Router. This releases the GIL, and takes milliseconds for thousands of routes.
+
+        Raises:
+            ValueError: Two routes have the same match rules, or the table exceeds a limit.
+        """
 
 @final
 class Router:
+    """An immutable route table, created by RouterBuilder."""
     def __init__(self, *args: object, **kwargs: object) -> None: ...
     def match(
         self,
@@ -57,7 +101,15 @@ class Router:
         path: str | bytes,
         query: str | bytes | None = None,
         headers: Iterable[tuple[str | bytes, str | bytes]] = (),
-    ) -> Match: ...
-    def measure(self, requests: Iterable[Sequence[object]], rounds: int = 1) -> float: ...
+    ) -> Match:
+        """Route one request and return a Match. `headers` is an iterable of (name, value) pairs."""
+    def measure(self, requests: Iterable[Sequence[object]], rounds: int = 1) -> float:
+        """Benchmark the C matcher and return the mean nanoseconds per match.
+
+        Args:
+            requests: Tuples of arguments for `match`.
+            rounds: How often to match each request.
+        """
     @property
-    def stats(self) -> dict[str, int]: ...
+    def stats(self) -> dict[str, int]:
+        """The table's sizes, and `visits_worst`: the most nodes, rules and regexes that one match can visit."""

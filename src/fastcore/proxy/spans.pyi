@@ -1,3 +1,13 @@
+"""Shared memory queue that carries sampled spans from the proxy (`Proxy.use_tracing`) to an exporter.
+
+    queue = SpanQueue(region)
+    for span in queue.take():
+        ...
+
+The queue has many producers and one consumer, and never blocks (cext/include/fc/shm/records.h). When it is full,
+producers drop their spans and count them.
+"""
+
 from typing import Final, NamedTuple
 
 from typing_extensions import disjoint_base
@@ -10,6 +20,18 @@ SECTION: Final[str]
 SLOTS: Final[int]
 
 class Span(NamedTuple):
+    """The trace data of one proxied request.
+
+    IDs are W3C Trace Context IDs as integers, and times are Unix nanoseconds. Long strings are truncated.
+
+    Attributes:
+        parent: ID of the parent span, or 0 for a root span.
+        client: Span ID that was sent to the upstream, or 0 if no upstream was contacted.
+        upstream_start: Start of the last upstream attempt, or 0.
+        upstream_response: Arrival of that attempt's response head, or 0.
+        status: Response status, or 0 if no response was sent.
+    """
+
     trace: int
     span: int
     parent: int
@@ -35,5 +57,17 @@ class Span(NamedTuple):
 
 @disjoint_base
 class SpanQueue:
+    """A bounded queue of spans in a shared memory region.
+
+    Args:
+        slots: Capacity. Must be a power of two, and the same in all processes.
+
+    Raises:
+        RegionError: The region is full, or the section is locked or has an incompatible layout.
+    """
     def __init__(self, region: Region, *, slots: int = ..., section: str = ...) -> None: ...
-    def take(self, limit: int = 512) -> list[Span]: ...
+    def take(self, limit: int = 512) -> list[Span]:
+        """Remove and return up to `limit` of the oldest spans without blocking.
+
+        The list is empty if another process is taking spans at the same time.
+        """

@@ -2,14 +2,7 @@ from cpython.object cimport PyObject
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-
-cdef extern from "fc/base/base.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
-    ctypedef struct fc_span:
-        uint32_t off
-        uint32_t len
+from fastcore._internal.cbase cimport fc_slice, fc_span
 
 
 cdef extern from "fc/proto/resp.h" nogil:
@@ -107,14 +100,11 @@ cdef extern from "fc/proto/resp.h" nogil:
     void fc_resp_put_integer(fc_resp_out *out, int64_t v)
     void fc_resp_put_blob(fc_resp_out *out, const char *p, size_t n)
     void fc_resp_put_null(fc_resp_out *out)
-    void fc_resp_put_null_array(fc_resp_out *out)
     void fc_resp_put_double(fc_resp_out *out, double v)
     void fc_resp_put_boolean(fc_resp_out *out, bint v)
     void fc_resp_put_big_number(fc_resp_out *out, const char *digits, size_t n)
     void fc_resp_put_verbatim(fc_resp_out *out, const char *format, const char *p, size_t n)
     void fc_resp_put_aggregate(fc_resp_out *out, char type, uint64_t count)
-    void fc_resp_put_stream(fc_resp_out *out, char type)
-    void fc_resp_put_end(fc_resp_out *out, char type)
 
     ctypedef struct fc_resp_arg:
         const char *p

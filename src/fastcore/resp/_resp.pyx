@@ -12,23 +12,6 @@ from cpython.ref cimport Py_CLEAR, Py_INCREF
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcpy, memmove
 
-__all__ = [
-    "BigNumber",
-    "ProtocolError",
-    "PushNotification",
-    "Reader",
-    "ReplyError",
-    "RequestReader",
-    "RespError",
-    "SimpleString",
-    "Verbatim",
-    "WithAttributes",
-    "encode",
-    "pack",
-    "pack_command",
-    "pack_many",
-]
-
 
 cdef extern from *:
     """

@@ -8,8 +8,6 @@ cimport cython
 from cpython.object cimport PyObject, PyTypeObject, inquiry, traverseproc
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 
-__all__ = ["MAX_BYTES", "SharedSkipList", "SkipList", "SkipListFullError"]
-
 MAX_BYTES = FC_SKIPLIST_MAX_BYTES
 
 include "keys.pxi"

@@ -7,6 +7,7 @@ from libc.stddef cimport size_t
 from libc.stdint cimport int8_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.websocket.handshake cimport Deflate as Negotiated, fc_deflate_params
+from fastcore._internal.cbase cimport fc_grow, fc_grow_add, fc_grow_init, fc_grow_reserve, fc_grow_reset
 
 cdef extern from "fc/proto/mask.h" nogil:
     ctypedef enum fc_mask_level:
@@ -21,17 +22,6 @@ cdef extern from "fc/proto/utf8.h" nogil:
     size_t fc_utf8_check(fc_utf8 *state, const char *p, size_t n)
     size_t fc_utf8_ascii(const char *p, size_t n)
     size_t fc_utf8_incomplete_tail(const char *p, size_t n)
-
-cdef extern from "fc/base/grow.h" nogil:
-    ctypedef struct fc_grow:
-        char *p
-        size_t len
-        size_t cap
-        size_t max
-    void fc_grow_init(fc_grow *g, size_t max)
-    bint fc_grow_reserve(fc_grow *g, size_t n)
-    bint fc_grow_add(fc_grow *g, const char *p, size_t n)
-    void fc_grow_reset(fc_grow *g, size_t keep)
 
 cdef extern from "fc/proto/deflate.h" nogil:
     ctypedef enum fc_deflate_result:

@@ -24,34 +24,6 @@ cdef extern from "Python.h":
     void *PyUnicode_DATA(object text)
     const char *PyUnicode_AsUTF8AndSize(object text, Py_ssize_t *size) except NULL
 
-__all__ = [
-    "Binary",
-    "Close",
-    "Deflate",
-    "Encoder",
-    "Event",
-    "FrameParser",
-    "Handshake",
-    "HandshakeError",
-    "LocalProtocolError",
-    "Message",
-    "Opcode",
-    "Ping",
-    "Pong",
-    "PreparedMessage",
-    "ProtocolError",
-    "RemoteProtocolError",
-    "Text",
-    "accept_key",
-    "apply_mask",
-    "build_close",
-    "build_frame",
-    "client_handshake",
-    "client_headers",
-    "client_key",
-    "server_handshake",
-]
-
 
 include "events.pxi"
 include "build.pxi"

@@ -2,10 +2,7 @@
 from libc.stddef cimport size_t
 from libc.stdint cimport uint8_t, uint16_t
 
-cdef extern from "fc/base/base.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
+from fastcore._internal.cbase cimport fc_slice
 
 cdef extern from "fc/proto/deflate.h" nogil:
     ctypedef struct fc_deflate_params:

@@ -1,3 +1,5 @@
+"""The implementation of `fastcore.wsgi`. Import these names from that package."""
+
 import logging
 import socket
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -8,12 +10,12 @@ from typing_extensions import disjoint_base
 from fastcore.reactor import Reactor
 from fastcore.tls import ServerContext
 
-__all__ = ["ClientDisconnectedError", "FileWrapper", "WSGIServer"]
-
-class ClientDisconnectedError(ConnectionError): ...
+class ClientDisconnectedError(ConnectionError):
+    """The client disconnected or timed out while the application was reading the request or writing the response."""
 
 @disjoint_base
 class FileWrapper:
+    """Implements `wsgi.file_wrapper`. Regular files are sent with sendfile(2)."""
     def __init__(self, filelike: Any, blksize: int = 8192) -> None: ...
     @property
     def filelike(self) -> Any: ...
@@ -21,10 +23,34 @@ class FileWrapper:
     def blksize(self) -> int: ...
     def __iter__(self) -> Iterator[bytes]: ...
     def __next__(self) -> bytes: ...
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Close the file, if it can be closed."""
 
 @final
 class WSGIServer:
+    """Serves a WSGI application on a reactor in gevent's hub.
+
+    Sizes are in bytes and timeouts in seconds; see fc/net/http_server.h.
+
+    Args:
+        application: The WSGI callable.
+        environ: Initial keys of every request's environ. Must include `wsgi.errors`.
+        server_name: Value of the Server header.
+        limit_request_line: Maximum request line size. With 0, only the 64 KB limit on the head applies.
+        limit_request_fields: Maximum number of request headers.
+        limit_request_field_size: Maximum size of one header. With 0, only the limit on the head applies.
+        keepalive: Idle timeout. 0 closes the connection after each response.
+        body_bytes_max: Maximum request body size. 0 means unlimited.
+        out_high: Queued output per client at which the application is suspended.
+        out_low: Queued output at which the application resumes.
+        secure_scheme_headers: Header values with which a trusted peer sets the scheme to https.
+        forwarder_headers: Header names with an underscore that are accepted from trusted peers.
+        header_map: Handling of other names with an underscore: "drop", "refuse" or "dangerous" (accept).
+        trusted: Called with a peer's IP address; returns whether the peer is a trusted proxy.
+        max_requests: Number of requests after which `limit_reached()` is called once.
+        before: Called as `before(environ)` before each request.
+        after: Called as `after(environ, status, headers, sent, seconds)` after each request.
+    """
     def __init__(
         self,
         reactor: Reactor,
@@ -63,7 +89,23 @@ class WSGIServer:
     def requests(self) -> int: ...
     def listen(
         self, sock: socket.socket, tls: ServerContext | None = None, *, admin: bool = False, borrow: bool = True
-    ) -> None: ...
-    def drain(self, drained: Callable[[], object] | None = None) -> None: ...
-    def stop(self) -> None: ...
-    def stats(self) -> dict[str, int]: ...
+    ) -> None:
+        """Accept connections on `sock`, which is made non-blocking and must stay open until `drain` or `stop`.
+
+        Args:
+            tls: A fastcore.tls.ServerContext, if clients must use TLS.
+            admin: The listener serves health checks, and uses reserved file descriptors that other clients cannot
+                exhaust.
+            borrow: An admin listener also uses free client descriptors, until the reactor needs them for other
+                connections.
+        """
+    def drain(self, drained: Callable[[], object] | None = None) -> None:
+        """Stop accepting, add `Connection: close` to responses, and close idle connections after `drain_idle`.
+
+        Args:
+            drained: Called once, when the last connection has closed.
+        """
+    def stop(self) -> None:
+        """Close all connections now. Applications that are waiting for a client get ClientDisconnectedError."""
+    def stats(self) -> dict[str, int]:
+        """Return connection and request counters summed over all listeners, and the errno of the last failed accept."""

@@ -23,8 +23,6 @@ from fastcore._internal.cnet cimport *
 from fastcore.reactor cimport Reactor, Transport
 from fastcore.tls cimport Context
 
-__all__ = ["ClientDisconnectedError", "FileWrapper", "WSGIServer"]
-
 log = logging.getLogger("fastcore.wsgi")
 
 

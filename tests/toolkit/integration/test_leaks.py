@@ -1,4 +1,6 @@
-"""Operations done many times leave nothing behind (tests/support/leaks). `make refs` counts references as well."""
+"""Repeats the operations of tests/support/leaks and verifies that memory does not grow. `make refs` also counts
+references.
+"""
 
 import mmap
 import os
@@ -18,10 +20,10 @@ MODULES = sorted(
 )
 
 
-@pytest.mark.timeout(3600)  # FASTCORE_LEAK_OPERATIONS may ask for millions
+@pytest.mark.timeout(3600)  # FASTCORE_LEAK_OPERATIONS can request millions of operations.
 @pytest.mark.parametrize("module", MODULES)
-def test_nothing_is_left_behind(module: str) -> None:
-    # Ten times less than by hand: a hundred seconds for all modules instead of a quarter of an hour.
+def test_repeated_operations_do_not_leak_memory(module: str) -> None:
+    # A tenth of the manual default, so that all modules take 100 seconds instead of 15 minutes.
     operations = os.environ.get("FASTCORE_LEAK_OPERATIONS", "20000")
     command = [sys.executable, "-m", "tests.support.leaks", module, "--operations", operations]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
@@ -33,7 +35,7 @@ KEPT: list[object] = []
 
 
 def keep_pages() -> None:
-    """Of a mapping of its own: malloc would take pages that an earlier test has left behind."""
+    """Allocate from a new mapping, because malloc would reuse pages that an earlier test has freed."""
     pages = mmap.mmap(-1, 20_480)
     pages.write(b"x" * 20_480)
     KEPT.append(pages)
@@ -47,6 +49,6 @@ def keep_pages() -> None:
         ("resident", keep_pages),
     ],
 )
-def test_a_leak_is_seen(what, run) -> None:
+def test_deliberate_leak_is_detected(what, run) -> None:
     assert what in leaks.leaks(leaks.growth(Operation("test", "leaks", run, 1), 2000), 2000)
     KEPT.clear()

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ENV_PREFIX = "FASTCORE_WORKER_"
+RENAMED_VARIABLES = {"WAIT": "TARGET_WAIT", "CLEANUP": "CLEANUP_TIMEOUT", "TIMEOUT": "HEARTBEAT_TIMEOUT"}
 SLOTS: "dict[Pool, int]" = {"processes": 1, "threads": 8, "greenlets": 100, "asyncio": 100}
 """Default number of concurrent jobs per process, by pool."""
 
@@ -197,6 +198,9 @@ def _one_of(literal: Any) -> Callable[[str], str]:
 def run(arguments: argparse.Namespace) -> int:
     from fastcore.tasks._internal.address import read_addresses
 
+    for old, new in RENAMED_VARIABLES.items():
+        if ENV_PREFIX + old in os.environ:
+            raise CommandError(f"{ENV_PREFIX}{old} has been renamed to {ENV_PREFIX}{new}", USAGE)
     arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{ENV_PREFIX}BROKER")
     if arguments.broker:
         try:
