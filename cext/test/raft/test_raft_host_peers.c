@@ -265,7 +265,7 @@ static fc_tls *tls_of(const identity *authority, const identity *leaf, bool serv
     char why[FC_TLS_ERROR_MAX];
     fc_tls_options options = {.server = server,
                               .verify = FC_TLS_VERIFY_REQUIRED,
-                              .authorities = authority->cert_pem,
+                              .ca_certs = authority->cert_pem,
                               .ca_certs_len = strlen(authority->cert_pem)};
     fc_tls *tls = fc_tls_new(&options, why);
     CHECK(tls && fc_tls_add_certificate(tls, leaf->cert_pem, strlen(leaf->cert_pem), leaf->key_pem,
