@@ -8,6 +8,7 @@ A record can add fields with `log.info("paid", extra={"fields": {"order": 12}})`
 
 import json
 import logging
+import math
 import os
 import re
 import time
@@ -20,6 +21,7 @@ LogLevel = Literal["debug", "info", "warning", "error", "critical"]
 LogFormat = Literal["auto", "json", "console"]
 
 FORMAT_VARIABLE = "FASTCORE_LOG_FORMAT"
+FIELD_DEPTH_MAX = 4
 
 _TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-")
 _UNQUOTED_VALUE = re.compile(r"[\w./:@-]+")
@@ -31,12 +33,24 @@ class LogFormatter(logging.Formatter):
     is_json = False
     context: Callable[[], Mapping[str, object]] = dict
     """Returns the fields of the current request or job. Fields whose value is None are omitted."""
+    mask: Callable[[str], str] = str
+    """Removes secrets from the strings in fields."""
+
+    def _simplify(self, value: object, depth: int = 0) -> object:
+        """Convert a field to masked JSON data. Any other value, and anything nested too deeply, becomes a string."""
+        if value is None or isinstance(value, int) or (isinstance(value, float) and math.isfinite(value)):
+            return value
+        if isinstance(value, dict) and depth < FIELD_DEPTH_MAX:
+            return {str(key): self._simplify(item, depth + 1) for key, item in value.items()}
+        if isinstance(value, list | tuple) and depth < FIELD_DEPTH_MAX:
+            return [self._simplify(item, depth + 1) for item in value]
+        return self.mask(str(value))
 
     def format(self, record: logging.LogRecord) -> str:
         timestamp = f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(record.created))}.{int(record.msecs):03d}Z"
         extra = getattr(record, "fields", None)
         merged = {**self.context(), **(extra if isinstance(extra, dict) else {})}
-        fields = {str(name): value for name, value in merged.items() if value is not None}
+        fields = {str(name): self._simplify(value) for name, value in merged.items() if value is not None}
         exception = record.exc_text or (record.exc_info and self.formatException(record.exc_info))
         stacks = {name: text for name, text in (("exception", exception), ("stack", record.stack_info)) if text}
         if self.is_json:
@@ -97,4 +111,4 @@ def parse_trace_id(traceparent: object) -> str | None:
 
 
 def _to_json(value: object) -> str:
-    return json.dumps(value, default=str, separators=(",", ":"))
+    return json.dumps(value, separators=(",", ":"))

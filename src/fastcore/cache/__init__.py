@@ -11,6 +11,7 @@ size and current time are computed before the table is accessed. A lookup restar
 References are released and callbacks run only after the table is consistent again.
 """
 
-from fastcore.cache._cache import CacheStats, LRUCache, SharedCache, TTLCache
+from fastcore.cache._cache import CacheStats, LRUCache, TTLCache
+from fastcore.sharedcache import SharedCache
 
 __all__ = ["CacheStats", "LRUCache", "SharedCache", "TTLCache"]

@@ -6,8 +6,6 @@ from typing import Any, NamedTuple, Self, TypeVar, final, overload
 
 from typing_extensions import disjoint_base
 
-from fastcore.sharedcache import SharedCache
-
 _K = TypeVar("_K")
 _V = TypeVar("_V")
 _T = TypeVar("_T")

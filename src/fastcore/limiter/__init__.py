@@ -4,19 +4,9 @@ Rate limits use the generic cell rate algorithm (GCRA), which keeps one 64-bit t
 limits are exact across processes. See fc/shm/gcra.h for the algorithm and fc/shm/limiter.h for the table.
 """
 
-from fastcore.limiter._limiter import (
-    CAPACITY,
-    AdaptiveLimiter,
-    ConcurrencyLimiter,
-    Counts,
-    Gcra,
-    LimitExceededError,
-    Quota,
-    RateLimiter,
-    RateLimitResult,
-    RateLimitResults,
-    RateLimits,
-)
+from fastcore.limiter._limiter import CAPACITY, Counts, Gcra, RateLimiter, RateLimitResult, RateLimitResults, RateLimits
+from fastcore.limiter.concurrency import AdaptiveLimiter, ConcurrencyLimiter, LimitExceededError
+from fastcore.limiter.quota import Quota
 
 __all__ = [
     "CAPACITY",

@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, Literal, NamedTuple, Never, Self, final
 
-from fastcore.limiter.concurrency import AdaptiveLimiter, ConcurrencyLimiter, LimitExceededError
 from fastcore.limiter.quota import Quota
 from fastcore.shm import Region
 

@@ -11,7 +11,6 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.string cimport memcpy
 
-from fastcore.limiter.concurrency import AdaptiveLimiter, ConcurrencyLimiter, LimitExceededError
 from fastcore.limiter.quota import Quota
 from fastcore.shm import RegionError
 

@@ -28,9 +28,6 @@ from fastcore.lsm._lsm import (
     KeyspaceStats,
     LevelStats,
     LockedError,
-    Memtable,
-    MemtableFullError,
-    MemtableScan,
     MissingError,
     Reader,
     ReadOnlyError,
@@ -47,6 +44,7 @@ from fastcore.lsm._lsm import (
     restore,
     verify,
 )
+from fastcore.lsm.memtable import Memtable, MemtableFullError, MemtableScan
 
 __all__ = [
     "CacheStats",

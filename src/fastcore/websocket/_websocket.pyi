@@ -8,13 +8,6 @@ from typing_extensions import Buffer, disjoint_base
 
 from fastcore.websocket.handshake import (
     Deflate,
-    Handshake,
-    HandshakeError,
-    accept_key,
-    client_handshake,
-    client_headers,
-    client_key,
-    server_handshake,
 )
 
 _Mask = Buffer | bool | None

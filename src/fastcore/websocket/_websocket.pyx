@@ -8,16 +8,7 @@ from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 
-from fastcore.websocket.handshake import (
-    Deflate,
-    Handshake,
-    HandshakeError,
-    accept_key,
-    client_handshake,
-    client_headers,
-    client_key,
-    server_handshake,
-)
+from fastcore.websocket.handshake import Deflate
 
 cdef extern from "Python.h":
     object PyUnicode_New(Py_ssize_t size, Py_UCS4 maxchar)

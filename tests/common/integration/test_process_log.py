@@ -138,6 +138,7 @@ def test_hook_failure_has_the_request_and_trace_id(service: Service) -> None:
     record = service.wait_for_record("KeyError")
     assert re.fullmatch("[0-9a-f]{16}", record["request_id"])  # The gateway replaces the ID of an untrusted client.
     assert record["trace_id"] == TRACE_ID
+    assert_all_lines_are_json(service)
 
 
 def test_task_worker_and_grpc_server_log_json_with_job_ids(service: Service) -> None:
@@ -173,3 +174,16 @@ def test_invalid_format_variable_is_a_configuration_error(service: Service) -> N
     service.spawn([*FASTCORE, "kv"], FASTCORE_LOG_FORMAT="xml")
     assert service.processes[0].wait(SECONDS) == CONFIG
     assert service.lines() == ["fastcore: FASTCORE_LOG_FORMAT must be auto, json or console, not 'xml'"]
+
+
+def test_extra_fields_are_masked_and_converted_to_valid_json(service: Service) -> None:
+    program = """\
+from fastcore_services.common.runtime.process_log import install, log, logformat
+install()
+logformat.configure()
+log.info("paid", extra={"fields": {"urls": {(1, 2): ["redis://:canary@h"]}, "ratio": float("nan"), "level": "forged"}})
+"""
+    service.spawn([sys.executable, "-c", program])
+    record = service.wait_for_record("paid")
+    assert (record["ratio"], record["level"]) == ("nan", "INFO")
+    assert "canary" not in record["urls"]["(1, 2)"][0]

@@ -63,7 +63,12 @@ class ControlClient:
 
     def cluster(self) -> ClusterView:
         """Fetch the node's view of the cluster."""
-        return msgspec.convert(self.request("GET", "/cluster"), ClusterView, str_keys=True)
+        try:
+            return msgspec.convert(self.request("GET", "/cluster"), ClusterView, str_keys=True)
+        except msgspec.ValidationError as error:
+            raise CommandError(
+                f"cannot read the node's status ({error}); use the same version of fastcore as the node"
+            ) from None
 
     def request(self, method: str, path: str, payload: Any = None) -> Any:
         """Send a request and return the decoded JSON response. Raises CommandError with the node's error message."""

@@ -22,7 +22,6 @@ import gevent.lock
 import gevent.pool
 
 from fastcore import durable, logformat
-from fastcore_services.common.config.masking import mask_text
 from fastcore_services.common.runtime.threads import in_thread
 
 log = logging.getLogger("fastcore.audit")
@@ -68,8 +67,7 @@ class AuditTrail:
         }
         line = json.dumps(entry, default=str)
         if self._path == "-" and logformat.FORMATTER.is_json:
-            masked = {key: mask_text(value) if isinstance(value, str) else value for key, value in entry.items()}
-            log.info("%s %s: %d", req.method, req.path, entry["status"], extra={"fields": {"audit": masked}})
+            log.info("%s %s: %d", req.method, req.path, entry["status"], extra={"fields": {"audit": entry}})
         elif self._path == "-":
             log.info("%s", line)
         elif problem := self._write_with_deadline(line):

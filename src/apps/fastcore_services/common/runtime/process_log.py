@@ -24,6 +24,7 @@ def install() -> None:
     """Mask secrets in all log records, add request and trace IDs to them, and log uncaught exceptions."""
     masking.mask_logs()
     logformat.FORMATTER.context = _request_fields
+    logformat.FORMATTER.mask = masking.mask_text
     sys.excepthook = _log_uncaught
     threading.excepthook = lambda raised: _log_uncaught(raised.exc_type, raised.exc_value, raised.exc_traceback)
     # gevent's own report would show each greenlet's arguments, which may contain secrets.

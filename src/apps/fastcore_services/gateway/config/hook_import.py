@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from fastcore import logstream
-from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
+from fastcore_services.common.runtime.helper_process import helper_environment
 
 IMPORT_SECONDS = 20  # Less than the 30 s that gunicorn gives a worker to start.
 
@@ -66,7 +66,8 @@ def _run_helper(request: bytes) -> tuple[bytes, str]:
     # A pipe would stay open for as long as any process that an import has forked.
     with os.fdopen(os.memfd_create("hook-imports"), "rb") as output:
         helper = subprocess.Popen(
-            helper_command(__name__),
+            # With -m, Python would warn that the package has already imported this module.
+            [sys.executable, "-P", "-c", f"from {__name__} import main; main()"],
             stdin=subprocess.PIPE,
             stdout=output,
             stderr=subprocess.DEVNULL if sys.__stderr__ is None else None,
@@ -102,7 +103,3 @@ def main() -> None:
             print(json.dumps(message), file=results, flush=True)
     logstream.drain()
     os._exit(0)  # Do not wait for threads that an imported module may have started.
-
-
-if __name__ == "__main__":
-    main()

@@ -72,6 +72,11 @@ class Entry:
     digest: str
 
 
+class _AnyReleaseUnpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> type[Compiled]:
+        return Compiled  # It is the only class in the file, but releases keep it in different modules.
+
+
 class History:
     """A directory of numbered configurations. Raises OSError if it cannot be created or is not private."""
 
@@ -143,6 +148,14 @@ class History:
             # The file is damaged or from another release.
             raise KeyError(number) from None
         return compiled
+
+    def load_text(self, number: int) -> str:
+        """Return the YAML of configuration `number`, even if another release recorded it. Raises like `load`."""
+        try:
+            with (self.directory / f"{number:d}.settings").open("rb") as file:
+                return str(_AnyReleaseUnpickler(file).load().text)
+        except (FileNotFoundError, AttributeError, EOFError, pickle.UnpicklingError):
+            raise KeyError(number) from None
 
     def record_fingerprint(self, fingerprint: str) -> None:
         """Record the fingerprint of the config file that has just been read."""

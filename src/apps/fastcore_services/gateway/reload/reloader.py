@@ -123,7 +123,7 @@ class Reloader:
 
     def roll_back(self, number: int, *, by: str, save: bool = True) -> dict[str, Any]:
         """Apply the text of an earlier configuration, as `put` does. Raises KeyError if it is not in the history."""
-        text = in_thread(self._history.load, number).text
+        text = in_thread(self._history.load_text, number)
         if is_empty(text):  # The gateway started without a config file.
             text = "{}\n"
         return self._change(text, f"rollback to {number}", by, save, None)
