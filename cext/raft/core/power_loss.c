@@ -102,7 +102,9 @@ bool raft_check_loss_count(fc_raft *r, progress *p, const fc_raft_message *m)
         return true;
     if (m->loss_count < p->loss_count)
         return false;
-    p->recovery_index = p->match_index > r->term_start_index ? p->match_index : r->term_start_index;
+    uint64_t required = p->match_index > r->term_start_index ? p->match_index : r->term_start_index;
+    if (required > p->recovery_index) /* A second power loss during recovery must not lower the target. */
+        p->recovery_index = required;
     p->loss_count = m->loss_count;
     p->match_index = p->durable_index = 0;
     p->state = PROGRESS_PROBE;

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "fc/raft/raft.h"
+#include "raft/core/internal.h"
 #include "test/support/check.h"
 
 enum { OLD_LEADER = 1, HAS_ENTRY, LACKS_ENTRY, MEMBERS = LACKS_ENTRY };
@@ -131,8 +132,20 @@ static void frequent_pre_votes_do_not_prevent_an_election_on_slow_disks(uint64_t
         fc_raft_free(members[id]);
 }
 
+static void second_power_loss_does_not_lower_the_recovery_index(void)
+{
+    static fc_raft leader = {.term_start_index = 2};
+    progress follower = {.match_index = 100};
+    CHECK(raft_check_loss_count(&leader, &follower, &(fc_raft_message){.loss_count = 1}));
+    follower.match_index = 50;
+    CHECK(raft_check_loss_count(&leader, &follower, &(fc_raft_message){.loss_count = 2}));
+    follower.match_index = 99;
+    CHECK(!raft_is_recovered(&follower));
+}
+
 int main(void)
 {
+    second_power_loss_does_not_lower_the_recovery_index();
     for (uint64_t seed = 1; seed <= 50; seed++) {
         unflushed_entry_survives_the_leaders_power_loss(seed, 0);
         unflushed_entry_survives_the_leaders_power_loss(seed, 20 * SHORT_MS); /* The old leader has stopped waiting. */
