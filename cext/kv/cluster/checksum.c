@@ -21,13 +21,14 @@ int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
     char entry[ENTRY_HEADER_BYTES] = {0};
     if (!sh || !sh->replica.is_leader || sh->checksum.running_index || sh->checksum.proposed_index > sh->committed)
         return -EAGAIN;
-    if (sh->queued) /* Script effects already have a timestamp, so they must precede this entry. */
+    if (sh->queued) /* Queued script writes already have a timestamp, so they must be logged first. */
         return -EAGAIN;
     fc_put64(entry, kvs_clock_ms(s));
     fc_put64(entry + 8, CHECKSUM_MARK);
     if (fc_raft_group_propose(sh->replica.group, entry, sizeof entry, 0, &sh->checksum.proposed_index))
         return -EAGAIN;
-    /* The commit of this entry must not count as a confirmation of reads that arrive later (shard.c, is_committed). */
+    /* Order later reads after this entry. Otherwise its commit would be taken as proof of leadership for reads that
+     * arrived after it was proposed (see is_committed in shard.c). */
     sh->last_proposed = sh->checksum.proposed_index;
     return 0;
 }
@@ -54,7 +55,7 @@ static void on_timer(fc_timer *timer, void *ctx)
     uint64_t until_ns = fc_monotonic_ns() + SLICE_NS;
     FOR_SHARDS(s, sh)
     while (sh->checksum.running_index) {
-        if (s->scripting != sh) /* Otherwise the keyspace has uncommitted changes. */
+        if (s->scripting != sh) /* Skip a shard with a running script, whose writes are not committed yet. */
             step(sh);
         if (s->scripting == sh || fc_monotonic_ns() >= until_ns) {
             fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + PAUSE_MS);

@@ -13,7 +13,8 @@
 #define SCAN_ARGS_MAX 16u
 #define CURSOR_SHARDS FC_KV_GROUPS_MAX /* A SCAN cursor modulo this value is the shard number. */
 
-/* Prefix rules do not apply, because these commands name no key. */
+/* Returns the client's consistency levels. Per-prefix rules do not apply, because whole-keyspace commands name no
+ * key. */
 static levels connection_levels(const client *c) { return kvs_levels_of(c, (fc_slice){NULL, 0}); }
 
 static bool is_served(const client *c, const shard *sh)
@@ -100,7 +101,9 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
     uint32_t number = (uint32_t)((uint64_t)cursor % CURSOR_SHARDS);
     shard *sh = next_served(c, number ? number : 1);
     bool past_end = !sh;
-    if (past_end && !(sh = next_served(c, 1))) { /* Any shard can check the options. */
+    /* A cursor past the last shard still runs on the first one, to validate the options. Without any shard, the result
+     * is empty. */
+    if (past_end && !(sh = next_served(c, 1))) {
         PUT_RAW(out, "*2\r\n$1\r\n0\r\n*0\r\n");
         return;
     }
@@ -170,7 +173,7 @@ static void join_ranges(client *c, const fc_command *command, const fc_slice *ar
         if (!all.failed && all.p[last] == FC_RESP_ERROR)
             break;
     }
-    /* An encoded key has more than 4 bytes. */
+    /* Each RESP-encoded key takes more than 4 bytes, which bounds the number of items. */
     range_item *items = all.failed ? NULL : malloc((all.n / 4 + 1) * sizeof *items);
     if (!items) {
         out->failed = true;

@@ -70,7 +70,8 @@ static void update_connectivity(leaderless_state *x)
         n->connected = connected;
     }
     if (changed) {
-        kvs_peers_tick(x->s); /* A new peer must learn this node's clock before a request makes it take a timestamp. */
+        /* Send this node's clock first, so that a new peer can check its own clock before it timestamps a write. */
+        kvs_peers_tick(x->s);
         fc_leaderless_set_nodes(x->store, x->nodes, x->nodes_count);
     }
 }

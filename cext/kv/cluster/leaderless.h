@@ -23,7 +23,8 @@ bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc
 bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc);
 void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text);
 
-/* Return the error for a request with a key under a refused prefix, or NULL. `command` is NULL if it is unknown. */
+/* Returns the error reply if a key of the request has a prefix that fc_kvserver_set_prefixes disabled, or NULL.
+ * `command` is NULL for an unknown command. */
 const char *kvs_find_prefix_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
 
 #endif

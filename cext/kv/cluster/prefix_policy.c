@@ -38,7 +38,7 @@ static const char *find_key_error(const server *s, fc_slice key)
 
 const char *kvs_find_prefix_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    if (!command) /* Leaderless keys have commands of their own. */
+    if (!command) /* An unknown command may be a leaderless one, such as SIBLINGS, whose key is args[1]. */
         return argc > 1 ? find_key_error(s, args[1]) : NULL;
     if (as_server_command(command) || !has_arity(command, argc))
         return NULL;

@@ -16,7 +16,8 @@
 #include "peers.h"
 #include "replica.h"
 
-#define ELECTIONS_TO_WAIT 2u /* Election timeouts for which clients are held before they get a CLUSTERDOWN error. */
+/* Number of election timeouts for which requests wait for a leader before they fail with CLUSTERDOWN. */
+#define ELECTIONS_TO_WAIT 2u
 #define ENTRY_EXTRA (4u << 20)
 #define RAFT_NUMBER(sh) ((sh)->number + 1ull) /* The Raft host numbers groups from 1. */
 #define UNBLOCKED "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
@@ -235,7 +236,7 @@ int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
                                     .owner = s};
     memcpy(options.secret, o->secret, sizeof options.secret - 1);
     memcpy(options.alternate_secret, o->alternate_secret, sizeof options.alternate_secret - 1);
-    /* All commands that accumulate while the log is busy become one entry. */
+    /* A WAL record must fit all commands that accumulate while the log is busy, because they become one entry. */
     options.log.record_bytes_max = s->waiting_bytes_max + o->request_bytes + ENTRY_EXTRA;
     options.log.buffer_bytes_max = 4 * options.log.record_bytes_max;
     options.log.segment_bytes = 4 * (uint64_t)options.log.record_bytes_max;

@@ -32,7 +32,7 @@ uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it);
 typedef enum exec_mode {
     EXEC_LOCAL,    /* Execute immediately on local state. */
     EXEC_VIA_LOG,  /* Execute after a commit or a ReadIndex round. */
-    EXEC_WAIT,     /* Hold the client and decide later. */
+    EXEC_WAIT,     /* Pause the client's requests and decide again later. */
     EXEC_REDIRECT, /* Redirect the client to another node. */
 } exec_mode;
 

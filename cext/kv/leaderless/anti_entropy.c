@@ -155,8 +155,9 @@ void leaderless_on_tree_response(leaderless *a, uint64_t from, fc_slice text)
 
 /* --- keys of a leaf ----------------------------------------------------------------------------------------------- */
 
-/* Process the local keys that sort before `remote_key` (all remaining ones if NULL). The peer lacks them, so updates
- * older than its horizon were deleted. Returns 0 or an error. */
+/* Reconcile the local keys that sort before `remote_key` (all remaining ones if NULL), which the peer lacks. The peer
+ * has seen every update up to the timestamp `horizon`, so it must have deleted the older ones, and they are deleted
+ * here too. Returns 0 or an error. */
 static int merge_before(leaderless *a, sync_session *c, leaf_scan *local, int *more, const fc_slice *remote_key,
                         uint64_t horizon)
 {
@@ -218,8 +219,8 @@ void leaderless_on_leaf_response(leaderless *a, uint64_t from, fc_slice text)
 
 /* --- responder ---------------------------------------------------------------------------------------------------- */
 
-/* A replica responds only to peers that its stability horizon waits for. A response therefore proves to a new replica
- * that it has been registered (fc/kv/horizon.h, rule 3). */
+/* Return whether to respond to an anti-entropy request from node `from`. A replica responds only to registered peers,
+ * so a response proves to a new replica that tombstones are being kept for it (fc/kv/horizon.h, rule 3). */
 static bool should_respond(const partition *p, uint64_t from)
 {
     return !p->is_replica || leaderless_find_peer((partition *)p, from);

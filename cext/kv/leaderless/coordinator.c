@@ -19,8 +19,8 @@ command *leaderless_find_command(leaderless *a, uint64_t id)
     return c && c->id == id ? c : NULL;
 }
 
-/* Return whether another command fits. At the limit, the oldest command is ended early if the client already has its
- * reply; replicas that have not acknowledged it get a hint. */
+/* Return whether fewer than commands_max commands are in flight. At the limit, the oldest command is ended early if its
+ * client already has the reply; replicas that have not acknowledged it get the write by hinted handoff. */
 static bool has_capacity(leaderless *a)
 {
     command *c = a->oldest;

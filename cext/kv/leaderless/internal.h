@@ -63,7 +63,7 @@ struct partition {
 struct space {
     const fc_leaderless_space *settings;
     uint32_t id;             /* Keyspace ID in the local store. */
-    uint32_t name;           /* ID in peer messages: a hash of the settings. */
+    uint32_t name;           /* Identifies the key prefix in peer messages; a hash of its settings. */
     uint32_t alternate_name; /* ID in messages from nodes that use the alternate secret. */
     bool refused;            /* Reject forwarded commands; set by fc_leaderless_adjust. */
     fc_grow purge_cursor;    /* Key at which tombstone purging resumes; empty to start over. */
@@ -97,7 +97,8 @@ int leaderless_merge(leaderless *a, partition *p, fc_slice key, fc_crdt_side rem
 int leaderless_drop_partition(leaderless *a, partition *p);
 /* Persist the partition's metadata and the clock. */
 int leaderless_save_partition(leaderless *a, partition *p);
-/* Persist the clock to advance `durable_time`, at most twice per anti-entropy interval. */
+/* Persist the hybrid logical clock, because anti-entropy may report only timestamps that survive a restart. Writes at
+ * most twice per anti-entropy interval. */
 void leaderless_save_clock(leaderless *a);
 /* Purge tombstones and expired values that are older than the stability horizon. */
 void leaderless_purge(leaderless *a);
@@ -271,7 +272,7 @@ extern const command_def leaderless_key_commands[], leaderless_register_commands
 /* Dispatch a single-key command from a client or another node. */
 void leaderless_dispatch(leaderless *a, const fc_slice *args, uint32_t argc, uint8_t protocol, bool forwarded,
                          fc_leaderless_reply_fn on_reply, void *ctx);
-/* Allocate `count` consecutive timestamps for this actor and return the first stamp. */
+/* Allocate `count` consecutive hybrid clock timestamps, and return the first together with this node's writer ID. */
 fc_stamp leaderless_next_stamp(command_call *t, uint32_t count);
 /* If `error` is a nonzero FC_CRDT_E* code, write the matching error reply and return true. */
 bool leaderless_reply_if_error(command_call *t, int error);
@@ -341,7 +342,8 @@ struct fc_leaderless {
     uint64_t durable_time;  /* Latest persisted timestamp. After a restart, the clock resumes at or after it. */
     uint64_t clock_save_ms; /* Earliest time to persist the clock again. */
     uint64_t now_ms, wall_ms, ready_ms;
-    /* Time by which the server has checked wall_ms against a peer's clock; 0 if not known yet. */
+    /* Monotonic time from which wall_ms can be trusted, because the server has compared it with a peer's clock by then;
+     * 0 if not known yet. */
     uint64_t wall_checked_ms;
     uint64_t last_id;
     node nodes[FC_LEADERLESS_NODES];
@@ -352,7 +354,7 @@ struct fc_leaderless {
     uint32_t commands_count;
     wait *waits, **waits_end;
     sync_session sessions[SYNC_SESSIONS];
-    uint32_t sync_cursor; /* Round-robin cursor of anti-entropy over the partitions of all spaces. */
+    uint32_t sync_cursor; /* Next partition to consider for anti-entropy, counted across all key prefixes. */
     uint64_t upkeep_ms, offer_ms, sweep_ms;
     fc_grow message, key_buffer;
     bool message_ok;

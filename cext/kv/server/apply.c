@@ -30,7 +30,8 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to);
 
 /* --- batches with clients ----------------------------------------------------------------------------------------- */
 
-/* Applies a script's effects exactly as a follower does, then sends its messages and its reply. */
+/* Applies the writes that a script recorded, exactly as a follower does, then sends the script's Pub/Sub messages and
+ * its reply. */
 static void run_result(shard *sh, const batch *b, const item *it)
 {
     server *s = sh->s;
@@ -82,7 +83,8 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         kvs_slowlog_add(c, it->command, args, argc, took_us);
     if (it->kind == ITEM_RETRY)
         kvs_blocked_retry_done(c, !would_block);
-    else if (would_block && in_transaction && it->command->last_key == 2) /* BLMOVE acts as LMOVE. */
+    else if (would_block && in_transaction && it->command->last_key == 2)
+        /* In a transaction, BLMOVE replies null like LMOVE instead of blocking. */
         fc_resp_put_null(&s->out);
     else if (would_block && in_transaction)
         kvs_reply_null_array(&s->out);

@@ -28,11 +28,13 @@ typedef struct item {
     uint32_t reply_seq; /* Position of the reply in the client's reply order. */
     uint8_t kind;
     bool logged;
-    bool script;          /* The command needs the Lua interpreter. */
-    bool watches_checked; /* ITEM_TRANSACTION: it has no header, because its watched keys are known to be unchanged. */
+    bool script; /* The command needs the Lua interpreter. */
+    /* ITEM_TRANSACTION: the watched keys are known to be unchanged, so their versions are not encoded. */
+    bool watches_checked;
 } item;
 
-/* All fields but `slot` are offsets. The reply ends where this structure is stored. */
+/* Locates the output of a finished script in a batch's buffers. `slot` is its hash slot, and the other fields are byte
+ * offsets. This structure is stored directly after the reply. */
 typedef struct script_result {
     uint32_t slot;
     uint32_t effects, effects_end; /* Write commands, in batch.entry. */
@@ -50,9 +52,12 @@ typedef struct batch {
     size_t accounted_bytes;  /* This batch's share of server.waiting_bytes. */
     fc_kv_write write;       /* The strictest durability requested by any write in the batch. */
     bool grows;              /* Some command may need more memory and disk space. */
-    fc_memory_limits memory; /* as recorded in the entry; zero if it has no such record */
-    bool scripts;            /* The batch contains scripts, so it must not be logged as it is. */
-    bool effects; /* The batch holds script effects, which are valid only for the state and time that produced them. */
+    fc_memory_limits memory; /* Memory limits recorded in the log entry; zero if there are none. */
+    /* The batch contains scripts, which must be run and replaced by their writes before it is logged. */
+    bool scripts;
+    /* The batch holds the writes that scripts produced. They are valid only for the keyspace state and timestamp that
+     * the scripts saw. */
+    bool effects;
     bool on_follower; /* The batch was started on a follower, so all of its reads accept stale data. */
     uint32_t first;   /* The items before this one have moved to another batch. */
 } batch;
@@ -67,20 +72,24 @@ typedef struct batch {
 static inline bool is_logged(const fc_command *c) { return c->run && (c->flags & FC_COMMAND_WRITES); }
 
 static inline bool batch_has_work(const batch *b) { return b && (b->count || b->entry.len); }
-/* Give the batch a log entry with the current time, unless it has one. False: out of memory. */
+/* Starts the batch's log entry with the current time and a random seed, unless it is already started. Returns false if
+ * memory is exhausted. */
 bool kvs_batch_begin_entry(server *s, batch *b);
-/* Record the shard's memory limits in the entry, unless it has them. They apply to the commands that are added later.
- * False: out of memory. */
+/* Records the shard's memory limits in the batch's log entry, once per entry. They apply to the commands that are added
+ * later. Returns false if memory is exhausted. */
 bool kvs_batch_add_limits(batch *b, const shard *sh);
-/* The call for the command at offset `at` of an entry. Each command has its own seed, the same on all replicas. */
+/* Returns the execution context (time, random seed, write index) of the command at byte offset `at` of a log entry.
+ * Each command has its own seed, which is the same on all replicas. */
 static inline fc_call entry_call(const char *entry, size_t at, uint64_t index)
 {
     return (fc_call){.now_ms = fc_get64(entry), .seed = fc_hash_mix(fc_get64(entry + 8) + at), .index = index};
 }
 
-/* Copies an item of another batch, with its bytes up to `end`. False: out of memory. */
+/* Appends a copy of item `it` of batch `from`, whose encoded arguments end at `end`. Returns false if memory is
+ * exhausted. */
 bool kvs_batch_add_copy(batch *b, const batch *from, const item *it, const char *end);
-/* Adds the result of the request `it`, whose effects and messages were the last bytes added. False: out of memory. */
+/* Appends the result and reply of the script request `it`. Call it right after appending the script's writes and
+ * Pub/Sub messages. Returns false if memory is exhausted. */
 bool kvs_batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply);
 script_result kvs_batch_result(const batch *b, const item *it);
 /* Appends a command. Returns false, without adding it, if memory is exhausted. */

@@ -17,7 +17,7 @@
 
 #define TRANSACTION_SLACK (64u << 20)
 #define SHARE_SHIFT_MAX 7u
-#define ENTRY_COST_MAX (128ull << 20) /* Costs are in bytes that commands scan or allocate. */
+#define ENTRY_COST_MAX (128ull << 20) /* Work budget of one log entry, in bytes scanned or allocated. */
 #define TRANSACTION_COST_MAX (32ull << 30)
 
 static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
@@ -48,8 +48,8 @@ uint64_t kvs_memory_capacity(void)
     return bytes / 4 * 3; /* The rest is for buffers, snapshots and the allocator. */
 }
 
-/* An entry may use half of the free capacity. Its share halves again for each other shard with entries in flight,
- * because their growth is not known yet. Limits are at least 1, since 0 means none. */
+/* One log entry may allocate half of the node's free memory. That share halves again for each other shard with pending
+ * batches, because their growth is not known yet. The returned limits are at least 1, since 0 means unlimited. */
 fc_memory_limits kvs_shard_memory_limits(const shard *sh)
 {
     const server *s = sh->s;
@@ -74,7 +74,8 @@ fc_memory_limits kvs_transaction_memory_limits(fc_memory_limits limits)
 
 /* --- work --------------------------------------------------------------------------------------------------------- */
 
-/* `pending` is the size of the requests that may enlarge the command's keys before it runs. */
+/* Estimates the bytes that a command will scan or allocate; 0 unless it is FC_COMMAND_COSTLY. `pending` is the size in
+ * bytes of earlier, unapplied writes, which may enlarge the command's values before it runs. */
 static uint64_t cost_of(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t pending)
 {
     if (command == &kvs_once_command) {

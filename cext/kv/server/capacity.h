@@ -6,14 +6,16 @@
 
 /* Return the bytes that keys may use, given the machine's memory, the cgroup and the resource limits. */
 uint64_t kvs_memory_capacity(void);
-/* Return the limits for writes that this node admits to the shard now. */
+/* Return the memory limits to record in the shard's next log entry, given what the other shards use. */
 fc_memory_limits kvs_shard_memory_limits(const shard *sh);
-/* Return the limits for the commands within a transaction, which should rarely fail halfway. */
+/* Return `limits` with a higher soft limit, so that a transaction rarely runs out of memory halfway through. */
 fc_memory_limits kvs_transaction_memory_limits(fc_memory_limits limits);
 
-/* Account for the work of a write. False: it must wait until earlier writes have been applied. */
+/* Charge a write's estimated work to the shard's budget. Returns false if the budget is used up, in which case the
+ * write must wait until earlier ones have been applied. */
 bool kvs_admit_cost(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc);
-/* Return whether a transaction needs so much work that it would stall every replica and restart. */
+/* Return whether a transaction would scan or copy so much data that it would stall every replica, and stall log replay
+ * after a restart. */
 bool kvs_is_transaction_too_costly(shard *sh, const batch *commands);
 
 #endif

@@ -14,9 +14,10 @@
 #include "reply.h"
 
 #define IN_BYTES 65536u          /* Size of one read. */
-#define HELD_IN_BYTES (1u << 20) /* Maximum input buffered for a held client. */
+#define HELD_IN_BYTES (1u << 20) /* Maximum input buffered while a client's requests are paused. */
 #define OUT_FLUSH_BYTES 262144u  /* Accumulated replies are sent when they reach this size. */
-#define OUT_HIGH (1u << 20)      /* A client with this much unsent output is held until it drains to OUT_LOW. */
+/* With this many unsent bytes, a client's requests are paused until its output drains to OUT_LOW. */
+#define OUT_HIGH (1u << 20)
 #define OUT_LOW (OUT_HIGH / 4)
 #define LAST_REPLY_MS 60000u /* write timeout of a closing client if there is no idle timeout */
 #define LINGER_MS 1000u
@@ -24,8 +25,8 @@
 #define KEEPALIVE_PROBES 3
 #define UNAUTHENTICATED_ARGS_MAX 10u /* Redis' limits before AUTH (CVE-2021-32675) */
 #define UNAUTHENTICATED_BULK_MAX 16384u
-#define UNAUTHENTICATED_OUT_MAX 16384u /* Unread replies before AUTH (CVE-2025-21605). */
-#define SLICE_NS (5 * FC_NS_PER_MS)    /* Time after which a pipeline yields to other clients, by the coarse clock. */
+#define UNAUTHENTICATED_OUT_MAX 16384u /* Maximum bytes of unread replies before AUTH (CVE-2025-21605). */
+#define SLICE_NS (5 * FC_NS_PER_MS)    /* Time for which one client's pipeline may run before it yields to others. */
 
 static void on_read(fc_conn *conn);
 static void on_drain(fc_conn *conn) { kvs_client_release(FC_CONTAINER_OF(conn, client, conn), HELD_OUTPUT); }
@@ -554,7 +555,8 @@ static void on_read(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
     server *s = c->s;
-    /* A client that was just released may have a full buffer. on_resume executes those requests and resumes reading. */
+    /* Stop reading if the input buffer is full and the client's requests are paused or about to resume. on_resume
+     * executes the buffered requests and restarts reading. */
     if (c->in.len - c->in_at >= HELD_IN_BYTES && (c->held || (c->resume.queued && !c->closing))) {
         if (!c->blocked)
             fc_conn_pause(conn);
@@ -613,7 +615,7 @@ static void close_gracefully(client *c)
     fc_conn_deadline(&c->conn, fc_loop_now_ms(c->s->loop) + LINGER_MS);
 }
 
-/* Runs when a client has been released or has new output. */
+/* Flushes output and executes buffered requests. Runs when a paused client may continue or has new output. */
 static void on_resume(fc_loop *loop, fc_task *task)
 {
     (void)loop;
@@ -632,7 +634,8 @@ static void on_resume(fc_loop *loop, fc_task *task)
             close_gracefully(c);
     } else if (!c->held) {
         fc_conn_resume(&c->conn);
-        if (c->conn.readable) /* A blocked client stops reading without pausing. */
+        /* Input that arrived while the client was blocked on a key may still be unread, so schedule a read. */
+        if (c->conn.readable)
             fc_conn_schedule_read(&c->conn);
     }
 }

@@ -28,7 +28,8 @@ typedef struct blocked_state { /* The command on which a client is blocked. */
     fc_grow args;
     fc_timer timer;
     bool retry_pending; /* A retry of the command is in a batch. */
-    /* The client was unblocked during a retry. If the retry finds nothing, the reply is `error`, or null. */
+    /* The client timed out or was unblocked while a retry of its command was pending. If that retry finds no data, the
+     * reply is `error`, or null if `error` is NULL. */
     bool last_retry;
     const char *error;
 } blocked_state;
@@ -84,8 +85,11 @@ struct client {
     uint64_t auth_deadline_ms; /* 0: authenticated, or no deadline is configured */
     uint64_t *seen;            /* By group number, the log index that session reads must see (CONSISTENCY AFTER). */
     uint32_t seen_capacity;
-    uint64_t session_until_ms;   /* Deadline for this node to catch up with `seen`; 0 if it has caught up. */
-    uint64_t written_groups;     /* for WAIT: bit (number % 64) of each group that may hold an uncommitted write */
+    /* Deadline for this replica to catch up for a session read; 0 if no read is waiting. */
+    uint64_t session_until_ms;
+    /* Bitmask, indexed by group number modulo 64, of the Raft groups in which this client may have an uncommitted
+     * write. WAIT uses it. */
+    uint64_t written_groups;
     bool writes_in_doubt;        /* This node has lost leadership of a group in written_groups. */
     struct wait_point *wait_for; /* Log indexes that the current WAIT is waiting for, or NULL. */
     uint32_t wait_count;
@@ -107,9 +111,9 @@ void kvs_client_deliver(client *c, size_t begin);
 void kvs_client_push(client *c, const char *p, size_t n);
 void kvs_client_hold(client *c, uint8_t reason);
 void kvs_client_release(client *c, uint8_t reason);
-/* Resumes the clients held with HELD_RETRY if the log has enough free capacity. */
+/* Resumes the clients that are waiting to retry a request (HELD_RETRY), unless too many writes are still pending. */
 void kvs_clients_release_held(server *s);
-/* Lets every client that is held with HELD_RETRY try again. */
+/* Resumes all clients that are waiting to retry a request (HELD_RETRY), however many writes are pending. */
 void kvs_clients_release_all_held(server *s);
 /* Completes the reply at offset `from` of server.out: replaces it with an error if it overflowed, and drops it if
  * CLIENT REPLY has disabled replies. */

@@ -10,8 +10,9 @@
 #include "kv/cluster/peers.h"
 #include "server.h"
 
-#define TOLERANCE_MS 5000      /* Smaller differences are ignored: a stalled node receives its peers' clocks late. */
-#define JUMP_SHOWN_MS 3600000u /* how long a jump stays in the stats */
+/* Clock differences below this are ignored, because they may be caused by delayed messages. */
+#define TOLERANCE_MS 5000
+#define JUMP_SHOWN_MS 3600000u /* How long the statistics report a clock jump. */
 #define CONFIRM_AFTER_MS 500u
 #define CONFIRM_WITHIN_MS 250
 
@@ -55,7 +56,7 @@ static int64_t median_base(const server *s, int64_t own_base_ms)
 void kvs_clock_report_jump(server *s, int64_t jump_ms)
 {
     uint64_t now_ms = fc_loop_now_ms(s->loop);
-    /* One jump is noticed by the tick and by each shard. */
+    /* The periodic timer and every shard may all detect the same clock jump. Report it only once. */
     bool repeated =
         now_ms < s->clock.jumped_ms + TOLERANCE_MS && llabs(jump_ms - s->stats.clock_jump_ms) <= TOLERANCE_MS;
     if (llabs(jump_ms) <= TOLERANCE_MS || repeated)
@@ -96,8 +97,8 @@ void kvs_clock_tick(server *s)
         s->stats.clock_jump_ms = 0;
 }
 
-/* A delayed message makes the sender's clock look behind, so an earlier base counts only once a later message confirms
- * it. */
+/* Updates the estimated offset between a peer's wall clock and the local monotonic clock. A delayed message makes the
+ * peer's clock look slow, so a lower offset is accepted only once a second message confirms it. */
 void kvs_clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms)
 {
     int64_t now_ms = monotonic_ms(), base_ms = (int64_t)wall_ms - now_ms;

@@ -7,24 +7,26 @@
 /* --- clock.c. A "base" is a wall clock minus this node's monotonic clock, so it is constant until that clock jumps. */
 
 typedef struct peer_clock {
-    int64_t base_ms;     /* The current estimate of the peer's base. */
-    int64_t sample_ms;   /* the base according to the last message */
-    uint64_t sampled_ms; /* loop time of that message; 0: there has been none */
+    int64_t base_ms;     /* Estimate of the peer's wall clock minus the local monotonic clock. */
+    int64_t sample_ms;   /* The clock offset measured from the peer's last message alone. */
+    uint64_t sampled_ms; /* Monotonic time of the peer's last clock message; 0 if there was none. */
 } peer_clock;
 
 typedef struct node_clock {
-    uint64_t now_ms;         /* cached result of kvs_clock_ms */
-    uint64_t read_ns;        /* loop time at which it was read */
-    int64_t base_ms;         /* The base of the clock in use at the last tick; 0 if unknown. */
-    int64_t cluster_base_ms; /* The median base of all nodes; 0 if no peer has reported its clock. */
-    uint64_t jumped_ms;      /* loop time of the last reported jump */
+    uint64_t now_ms;  /* cached result of kvs_clock_ms */
+    uint64_t read_ns; /* Event loop time at which now_ms was cached. */
+    int64_t base_ms;  /* Node time minus the monotonic clock at the last tick; 0 if unknown. */
+    /* Median of all nodes' wall clocks minus the local monotonic clock; 0 if no peer has reported its clock. */
+    int64_t cluster_base_ms;
+    uint64_t jumped_ms; /* Event loop time of the last reported clock jump. */
 } node_clock;
 
-/* Return the milliseconds since 1970: the system clock, unless the cluster outvotes it. It can move backwards. */
+/* Return the Unix time in milliseconds. This is the system clock or, if that is far from the median of all nodes'
+ * clocks, the median. It can move backwards. */
 uint64_t kvs_clock_ms(server *s);
 /* Return the node's time in microseconds. Unlike kvs_clock_ms, it advances within an event loop iteration. */
 uint64_t kvs_clock_us(const server *s);
-/* Update the cluster's time and report jumps. Called periodically. */
+/* Recompute the median of all nodes' clocks, and log any clock jump. Called periodically. */
 void kvs_clock_tick(server *s);
 /* Record the system clock that a peer has just reported. */
 void kvs_clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms);
@@ -33,18 +35,19 @@ void kvs_clock_report_jump(server *s, int64_t jump_ms);
 
 /* --- expiry.c ----------------------------------------------------------------------------------------------------- */
 
-/* Apply the timestamp of a log entry. */
+/* Set the shard's time, against which TTLs are checked, to the timestamp of the log entry being applied. */
 void kvs_shard_set_time(shard *sh, uint64_t now_ms);
-/* Return the time by which unlogged commands decide whether a key has expired. */
+/* Return the Unix time in milliseconds against which read commands check TTLs. */
 uint64_t kvs_shard_read_time(shard *sh);
-/* Return the fc_call of an unlogged command. */
+/* Return the execution context for a command that is not written to the log, such as a read. */
 fc_call kvs_shard_call(shard *sh);
-/* Return whether any key may have expired by the clock, but not yet by the log. */
+/* Return whether any key may be overdue: its TTL has ended, but after the timestamp of the last log entry. */
 bool kvs_shard_may_have_overdue_keys(shard *sh);
-/* Return whether the command names a key that has expired by the clock, but not yet by the log. Such a command must run
- * after a new log entry. */
+/* Return whether the command names a key whose TTL has ended since the timestamp of the last log entry. Such a command
+ * must wait for a new entry, which makes the expiry permanent. */
 bool kvs_has_overdue_key(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc);
-/* Log the current time if that expires keys, or if the clock has moved back. Called periodically. */
+/* Append a log entry with the current time if keys are due to expire or the clock has moved back. Called
+ * periodically. */
 void kvs_shard_log_time(shard *sh);
 
 #endif

@@ -4,7 +4,7 @@
 
 #include "fc/kv/keyspace.h"
 
-#define COUNTED_COMMANDS 1024u /* a power of two, several times the number of commands */
+#define COUNTED_COMMANDS 1024u /* Hash table size: a power of two, several times the number of commands. */
 #define COUNTED_ERRORS 64u
 
 typedef struct command_count {

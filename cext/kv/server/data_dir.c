@@ -23,7 +23,7 @@ bool kvs_data_dir_has(fc_disk *disk, const char *name)
     return !error;
 }
 
-/* A failure is harmless: the next start or snapshot tries again. */
+/* Creates an empty marker file. Errors are ignored, because the next startup or snapshot creates it again. */
 static void create_marker(fc_disk *disk, const char *name)
 {
     fc_file *file;

@@ -4,13 +4,16 @@
 
 #include "fc/kv/kvserver.h"
 
-#define REPAIR_ADVICE "put the original file back if you have it" /* The service adds the repair command. */
+/* The Python service appends the `fastcore kv repair` command line to messages with this advice. */
+#define REPAIR_ADVICE "put the original file back if you have it"
 
 bool kvs_data_dir_has(fc_disk *disk, const char *name);
-/* Describe a failure of fc_wal_open in `diagnostic`, or log the torn tail that it cut off. */
+/* Report the result of fc_wal_open: describe `error` in `diagnostic` or, on success, log any incomplete records that
+ * were truncated from the end of the log. */
 void kvs_data_dir_report_log(int error, const fc_wal_report *report, fc_kv_diagnostic *diagnostic);
 void kvs_data_dir_report_torn_tail(const char *directory, const fc_wal_report *report);
-/* Record that a group has a snapshot. REQUIRES: the snapshot's name is synced. */
+/* Create a marker file, so that startup notices if the snapshot of group `number` goes missing. REQUIRES: the
+ * snapshot's directory entry is synced. */
 void kvs_data_dir_expect_snapshot(fc_disk *disk, uint32_t number);
 void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number);
 /* Fail if a group had a snapshot and none was found. */

@@ -89,7 +89,8 @@ void kvs_reply_error(fc_resp_out *out, const char *format, ...)
 
 void kvs_reply_text(fc_resp_out *out, const char *text) { fc_resp_put_blob(out, text, strlen(text)); }
 
-/* Return whether `word`, which may contain NUL bytes, is the first word of one of the lines. */
+/* Return whether `word` names a subcommand. `subcommands` lists one per line, followed by its syntax. `word` may
+ * contain NUL bytes. */
 static bool is_subcommand(const char *subcommands, fc_slice word)
 {
     for (const char *line = subcommands; line; line = strchr(line, '\n')) {
@@ -167,7 +168,8 @@ static const char *check_admission(const client *c, const fc_command *command, u
         return NULL;
     if (FC_UNLIKELY(command == &kvs_once_command) && (reason = kvs_once_validate(s, args, argc)))
         return reason;
-    /* A script may only delete, as when it releases a lock. Its commands are checked when it runs. */
+    /* Scripts are admitted even on a full disk, because some only delete keys, for example to release a lock. Each of
+     * their commands is checked when it runs. */
     bool is_script = command->flags & FC_COMMAND_SCRIPT;
     if (is_disk_full(s) && !is_script)
         return KV_DISK_FULL;
@@ -208,7 +210,8 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
         return true;
     }
     kvs_client_add_pending(c, sh);
-    if (is_logged(command) || logs_time || b->scripts) /* A read-only script may log the time too. */
+    /* Use the strictest requested durability. Even a read-only script may need a log entry, to expire keys. */
+    if (is_logged(command) || logs_time || b->scripts)
         b->write = b->write < write ? b->write : write;
     if (is_logged(command)) {
         c->written_groups |= group_bit(sh);
@@ -425,8 +428,8 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     return true;
 }
 
-/* Holds the client until the script ends or the busy threshold passes. As in Redis, a refused EXEC ends the
- * transaction. */
+/* Handles a request that arrives while a script is running: defers it and returns false or, once the script has run for
+ * script_busy_ms, rejects it with BUSY. As in Redis, a rejected EXEC discards the transaction. */
 static bool wait_for_script(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     const char *busy = kvs_script_busy_error(c->s);

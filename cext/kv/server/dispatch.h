@@ -19,7 +19,9 @@ enum {
     CMD_NO_AUTH = 1,    /* Allowed before AUTH. */
     CMD_NOT_QUEUED = 2, /* Runs immediately inside MULTI. */
     CMD_PUBSUB_OK = 4,  /* Allowed for RESP2 subscribers. */
-    CMD_BATCHABLE = 16, /* Joins the batch of the client's earlier writes instead of holding the client. */
+    /* If the client has pending writes, the command is queued in their batch, so that the rest of its pipeline need not
+     * wait for the commit. */
+    CMD_BATCHABLE = 16,
 };
 
 extern const server_command kvs_connection_commands[], kvs_transaction_commands[], kvs_pubsub_commands[],

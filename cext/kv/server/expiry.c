@@ -1,15 +1,16 @@
-/* How keys expire when there is a log.
+/* Key expiry that stays consistent across restarts and replicas.
  *
- * Each entry carries the leader's clock, and a shard's time is that of its last entry. It follows the clock backwards
- * too, so a corrected clock takes effect at once; keys that had expired stay gone (fc_keyspace_set_time).
+ * Each log entry carries the leader's clock, and a shard checks TTLs against the timestamp of its last entry. That time
+ * may move backwards, so a corrected clock takes effect at once; keys that had expired stay deleted
+ * (fc_keyspace_set_time).
  *
- * The leader reports a key as expired only once the log says so. Otherwise the key could reappear after a restart, or
- * under a leader whose clock is behind. A read of an overdue key therefore waits for a new entry, much as Redis logs a
- * DEL. Followers hide overdue keys by their own clocks, like Redis replicas. */
+ * A key is "overdue" if its TTL has ended since the last entry. The leader must not report it as expired yet, because
+ * it could reappear after a restart, or under a leader with a slower clock. A read of an overdue key therefore waits
+ * for a new entry, much as Redis logs a DEL. Followers hide overdue keys by their own clocks, like Redis replicas. */
 #include "kv/server/commands/once.h"
 
 #define LOG_TIME_MS 250u /* minimum interval between entries that only carry the time */
-#define KEYS_MAX 64u     /* A command with more keys is assumed to name an overdue one. */
+#define KEYS_MAX 64u     /* Keys checked for expiry per command. With more, one is assumed to have just expired. */
 
 static bool logs_time(const shard *sh) { return sh->s->host ? sh->replica.is_leader : sh->log && !sh->s->stats.error; }
 

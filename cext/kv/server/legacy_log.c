@@ -1,6 +1,6 @@
-/* Earlier versions logged the text of scripts, which cannot be applied any more. This finds such an entry before the
- * log is opened, because opening it changes the directory. Old clusters are refused as a whole, for lack of a cluster
- * ID. */
+/* Detects log entries from earlier versions that contain Lua source, which this version cannot apply. The check runs
+ * before the log is opened, because opening it modifies the directory. Cluster nodes need no check: their old
+ * directories lack a cluster ID and are rejected for that reason. */
 #include <errno.h>
 #include <stdio.h>
 

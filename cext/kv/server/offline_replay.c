@@ -34,7 +34,8 @@ void fc_kv_replay_free(fc_kv_replay *r)
     free(r);
 }
 
-/* Moves past a damaged block. Its stored checksum continues the chain. False: the next block cannot be found. */
+/* Skips a damaged snapshot block. Block checksums are chained, so its stored checksum becomes the seed for the next
+ * block. Returns false if the next block cannot be located. */
 static bool skip_block(snapshot_reader *reader)
 {
     char mark[BLOCK_HEADER_BYTES];

@@ -8,11 +8,11 @@ typedef struct fc_kvserver server;
 typedef struct client client;
 typedef struct registry_entry registry_entry;
 
-typedef struct membership { /* Links one client to one name. */
+typedef struct membership { /* Links a client to a channel that it subscribes to, or a key that it is blocked on. */
     client *client;
     registry_entry *entry;
-    struct membership *next, *prev;               /* Other clients with this name, in order of arrival. */
-    struct membership *client_next, *client_prev; /* Other names of this client. */
+    struct membership *next, *prev;               /* Other clients of this channel or key, in order of arrival. */
+    struct membership *client_next, *client_prev; /* Other channels or keys of this client. */
 } membership;
 
 struct registry_entry {
@@ -29,7 +29,7 @@ typedef struct registry {
     uint32_t capacity, count;
 } registry;
 
-typedef struct membership_list { /* The names of one client. */
+typedef struct membership_list { /* The channels or keys that one client is registered for. */
     membership *first;
     uint32_t count;
 } membership_list;

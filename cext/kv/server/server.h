@@ -41,7 +41,7 @@ struct fc_kvserver {
     fc_disk *disk;
     fc_kv_settings settings;
     fc_kv_stats stats;
-    uint64_t started_ms; /* loop time */
+    uint64_t started_ms; /* Event loop time at which the server started. */
     char node[41];
     /* Standalone only. Regenerated at every start, because the data may have been rolled back. */
     char replication_id[41];
@@ -70,7 +70,7 @@ struct fc_kvserver {
     batch *spares;                   /* Free list of empty batches. */
     uint32_t spares_count;
     uint64_t waiting_bytes;     /* Total size of all pending batches. */
-    uint32_t waiting_bytes_max; /* Above this limit, writers are held until waiting_bytes falls below half of it. */
+    uint32_t waiting_bytes_max; /* Above this limit, new writes wait until waiting_bytes falls below half of it. */
     fc_wal *wal;                /* NULL in a cluster. */
     fc_raft_host *host;         /* NULL on a standalone node. */
     struct slot_group *groups;  /* Routing table with FC_KV_GROUPS_MAX entries. */
@@ -87,7 +87,7 @@ struct fc_kvserver {
 
     bool over_memory;           /* All shards together exceed the memory limit. */
     uint32_t snapshot_failures; /* Snapshots that could not be written. */
-    bool wrong_cluster;         /* Set by fc_kvserver_set_wrong_cluster. */
+    bool wrong_cluster;         /* The data directory belongs to another cluster, so commands on keys are rejected. */
     uint32_t refused_count;
     fc_kv_prefix *refused;  /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */
     uint64_t full_until_ms; /* Loop time until which the disk is assumed to be full. */
@@ -97,8 +97,9 @@ struct fc_kvserver {
 
     struct snapshot_writer *snapshot_writer; /* The snapshot being written, or NULL. */
     uint32_t next_snapshot_shard;            /* Round-robin cursor over the shards. */
-    uint64_t last_snapshot_ms;               /* loop time of the start, or of the last snapshot */
-    uint64_t snapshot_retry_ms;              /* Monotonic time before which a failed snapshot is not retried. */
+    /* Event loop time of the last snapshot, or of startup if there was none. */
+    uint64_t last_snapshot_ms;
+    uint64_t snapshot_retry_ms; /* Monotonic time before which a failed snapshot is not retried. */
     fc_timer housekeeping;
     fc_timer checksum_timer;
     uint64_t commands_before, commands_per_second;
@@ -133,7 +134,7 @@ static inline bool is_disk_full(const server *s)
     return FC_UNLIKELY(s->full_until_ms) && fc_loop_now_ms(s->loop) < s->full_until_ms;
 }
 
-void kvs_reset_stats(server *s); /* CONFIG RESETSTAT */
+void kvs_reset_stats(server *s); /* Resets the counters for CONFIG RESETSTAT. */
 
 /* Starts a thread with all signals blocked, so that the main thread handles them. Returns 0 or -errno. */
 int kvs_start_thread(pthread_t *thread, void *(*run)(void *), void *arg);

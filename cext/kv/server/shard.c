@@ -244,7 +244,8 @@ static bool propose_waiting(shard *sh)
             queue_open_batch(sh);
         if (b->scripts)
             return true;
-        if (b->entry.len && !b->effects) /* The batch may have waited for scripts, whose entries have a later time. */
+        /* Refresh the entry's timestamp, because scripts that ran while this batch waited have logged later ones. */
+        if (b->entry.len && !b->effects)
             fc_put64(b->entry.p, kvs_clock_ms(s));
         if (can_run_now(sh, b)) {
             run_now(sh, take_waiting(sh)); /* This may queue retries for blocked clients. */
@@ -264,7 +265,8 @@ static bool propose_waiting(shard *sh)
             run_speculatively(sh, b);
             continue;
         }
-        if (b->entry.len && b->write != FC_KV_FLUSHED && !sh->proposed) /* Nothing else would report its commit. */
+        /* The log syncs this entry lazily, but its clients are waiting for the commit, so request one. */
+        if (b->entry.len && b->write != FC_KV_FLUSHED && !sh->proposed)
             sh->log->ops->request_commit(sh->log, b->position);
         *sh->proposed_end = b;
         sh->proposed_end = &b->next;
@@ -272,7 +274,8 @@ static bool propose_waiting(shard *sh)
     return false;
 }
 
-/* Scripts must see the effects of all earlier entries. */
+/* Returns whether the waiting scripts may start. All earlier entries must be applied so that the scripts see their
+ * writes, no other script may be running, and the group commit delay must be over. */
 static bool can_run_scripts(const shard *sh)
 {
     return !sh->proposed && !sh->s->scripting &&
@@ -337,9 +340,9 @@ static bool is_committed(const shard *sh, const batch *b, uint64_t position)
     return b->position < position || (b->position == position && b->read_round <= sh->confirmed_round);
 }
 
-/* Only one entry with script effects is in flight at a time. Its clients would send their next scripts just after the
- * next entry has started, and wait for two commits each. The next entry is therefore delayed for them, at most for as
- * long as this commit took. */
+/* Starts a group commit delay for scripts. Only one entry with script writes is in flight at a time, so the clients of
+ * the batch that just committed would narrowly miss the next entry and wait for two commits. The next entry therefore
+ * waits for most of them, but no longer than the last commit took. */
 static void linger_for_clients(shard *sh, const batch *committed)
 {
     server *s = sh->s;
@@ -357,7 +360,8 @@ void kvs_shard_commit(shard *sh, uint64_t position)
         sh->committed = sh->speculative;
     while (sh->proposed && is_committed(sh, sh->proposed, position)) {
         batch *b = take_proposed(sh);
-        if (b->position > sh->committed) /* A read can complete after a later checksum request has been applied. */
+        /* Never move `committed` backwards: a read batch can complete after a later checksum entry was applied. */
+        if (b->position > sh->committed)
             sh->committed = b->position;
         sh->applied_bytes += b->entry.len;
         if (b->effects && b->entry.len)

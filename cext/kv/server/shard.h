@@ -28,8 +28,9 @@ struct shard {
     uint64_t last_proposed;
     uint64_t confirmed_round; /* The last completed ReadIndex round. */
     fc_task propose;
-    uint64_t effects_proposed_ns; /* when the last batch of script effects went to the log */
-    uint32_t awaited;             /* While `linger` is armed, scripts wait until their batch has this many items. */
+    uint64_t effects_proposed_ns; /* Monotonic time at which script writes were last proposed to the log. */
+    /* Batch size at which scripts start without waiting for the group commit timer `linger`. */
+    uint32_t awaited;
     fc_timer linger;
 
     uint64_t applied;   /* Number of applied writes, which is the last write's fc_call.index. */
@@ -65,7 +66,8 @@ batch *kvs_shard_open_batch(shard *sh);
 void kvs_shard_propose_soon(shard *sh);
 /* Proposes the waiting batches now. If the shard has no log, executes them. */
 void kvs_shard_propose(shard *sh);
-/* The scripts of the first queued batch have run up to `next_item`, and `output` takes the place of those items. */
+/* Replaces the items before `next_item` in the oldest queued batch, whose scripts have now run, with their results in
+ * `output`, and proposes those. */
 void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item);
 /* Rejects all commands that are not in the log yet, and cancels running scripts. See kvs_batch_reject for `reason`. */
 void kvs_shard_reject_waiting(shard *sh, const char *reason);
@@ -76,7 +78,8 @@ void kvs_shard_confirm_reads(shard *sh, uint64_t round);
 /* Fails all proposed batches with `reason`, because their outcome is unknown. */
 void kvs_shard_fail_proposed(shard *sh, const char *reason);
 bool kvs_shard_skips(const shard *sh, uint64_t index, uint64_t term);
-/* Calls kvs_batch_replay, and names the entry in settings.progress meanwhile. */
+/* Applies a log entry with kvs_batch_replay. The entry's ID is stored in settings.progress during the call, so that a
+ * crash can be traced to it. */
 int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry);
 /* Returns whether the shard has pending batches. */
 static inline bool shard_is_busy(const shard *sh)

@@ -18,7 +18,7 @@ typedef struct wal_log {
     fc_wal *wal;
     fc_wal_watch watch;
     fc_io io;
-    fc_task later; /* Reports entries that were already durable when they were awaited. */
+    fc_task later; /* Polls for commits if an entry became durable before its WAL watch was set. */
 } wal_log;
 
 static void fail_log(shard *sh, int error)

@@ -15,8 +15,9 @@ uint32_t raft_election_timeout(const fc_raft *r)
     return raft_vote_delay(r) > r->o.election_ms ? raft_vote_delay(r) : r->o.election_ms;
 }
 
-/* A shorter lease promise may replace a longer one: a leader's timeout is constant during its term, and the leases of
- * earlier terms ended before it was elected. */
+/* Save the leader's election timeout `ms` as the time for which this follower promises to withhold votes. A shorter
+ * promise may replace a longer one: a leader's timeout is constant during its term, and the leases of earlier terms
+ * ended before it was elected. */
 void raft_adopt_promise(fc_raft *r, uint64_t ms)
 {
     uint32_t promise_ms = ms < INT32_MAX ? (uint32_t)ms : INT32_MAX;
@@ -78,9 +79,10 @@ bool raft_can_campaign(const fc_raft *r)
            (latest->index > r->commit_index && r->configs_len > 1 && raft_is_voter(&latest[-1].members, r->o.id));
 }
 
-/* After a power loss, a member waits for a leader only for a multiple of the timeouts that it knows, but the members
- * that still have its lost entries may wait much longer before they campaign. It therefore prompts them with a PreVote
- * for an empty log, and ignores the responses. */
+/* Ask the other voters to start an election soon, because this member is recovering from a power loss and needs a
+ * leader to restore its log. Recovery gives up after ten election timeouts, and voters with a much longer timeout might
+ * not campaign by then. The request is a PreVote for an empty log, which triggers on_prompt in the receivers. Their
+ * responses are ignored. */
 static void prompt_election(fc_raft *r)
 {
     const fc_raft_members *members = raft_current_config(r);
@@ -91,8 +93,10 @@ static void prompt_election(fc_raft *r)
                 0);
 }
 
-/* A member with an older log has no leader. Campaign as soon as a member with the last leader's timeout would, because
- * the sender may have lost entries and could otherwise be elected by another member that lacks them. */
+/* Bring the next election forward after a PreVote from a member with an outdated log (see prompt_election). The sender
+ * may have lost committed entries in a power loss, so a member that has them should be elected before the sender gives
+ * up on recovery. This applies only if there is no recent leader, and the local election timeout is longer than the
+ * last leader's. */
 static void on_prompt(fc_raft *r)
 {
     if (raft_has_recent_leader(r) || r->o.election_ms <= raft_vote_delay(r))
@@ -167,7 +171,8 @@ void raft_handle_request_vote(fc_raft *r, const fc_raft_message *m)
     bool can_vote =
         pre_vote ? m->term > r->current_term
                  : r->voted_for == m->from || (!r->voted_for && !r->leader) || FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_TWICE);
-    /* check_term enforces the lease promise only for a higher term, but another message may have advanced the term. */
+    /* Withhold the vote while the last leader's lease may be valid. check_term does so only for requests with a higher
+     * term, but another message may already have advanced the local term. */
     bool promised = !m->is_transfer && r->voted_for != m->from && raft_has_recent_leader(r) &&
                     !FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_DURING_LEASE);
     bool vote_granted = can_vote && !promised && is_log_up_to_date(r, m) && !r->recovering;

@@ -79,7 +79,7 @@ typedef struct progress {
 typedef struct queued_message {
     fc_raft_message message;
     uint64_t after; /* Hold the message until the change with this sequence number is durable. */
-    bool unsynced;  /* Release the message once that change is written, without fsync. */
+    bool unsynced;  /* Send the message once change `after` is in the page cache, without waiting for fsync. */
 } queued_message;
 
 typedef struct pending_save {
@@ -106,8 +106,8 @@ struct fc_raft {
 
     /* Persistence. Each change to the persistent state gets a sequence number. */
     uint64_t change_seq;    /* Sequence number of the latest change. */
-    uint64_t term_seq;      /* Latest change to current_term, voted_for or promise_ms. */
-    uint64_t must_sync_seq; /* Latest change that requires an fsync. */
+    uint64_t term_seq;      /* Sequence number of the latest change to current_term, voted_for or promise_ms. */
+    uint64_t must_sync_seq; /* Sequence number of the latest change that requires an fsync. */
     uint64_t issued_seq, written_seq, durable_seq;
     uint64_t unsaved_from;                 /* First log index not yet returned by fc_raft_to_save. */
     uint64_t durable_index, written_index; /* Last log index synced to disk, and written to the page cache. */
@@ -116,7 +116,9 @@ struct fc_raft {
 
     /* Power-loss recovery (power_loss.c). */
     uint64_t boot_id, loss_count;
-    uint64_t boot_id_seq; /* Change that records boot_id. Unsynced acknowledgements wait until it is durable. */
+    /* Sequence number of the change that saves boot_id. Entries may be acknowledged before fsync only once that change
+     * is durable. */
+    uint64_t boot_id_seq;
     uint64_t last_unsynced_at;
     bool recovering;
     bool leader_verified; /* The current leader is known to have every locally committed entry. */
@@ -178,7 +180,8 @@ void raft_handle_vote_response(fc_raft *r, const fc_raft_message *m);
 uint32_t raft_vote_delay(const fc_raft *r);
 /* Return how long this member waits for a leader before it may campaign. */
 uint32_t raft_election_timeout(const fc_raft *r);
-/* Adopt the election timeout in a leader's heartbeat. Replies wait until it is saved. */
+/* Promise to withhold votes for `ms`, the election timeout in the leader's heartbeat. Heartbeat responses wait until
+ * the promise is durable. */
 void raft_adopt_promise(fc_raft *r, uint64_t ms);
 bool raft_has_recent_leader(const fc_raft *r);
 bool raft_can_campaign(const fc_raft *r);

@@ -124,7 +124,8 @@ void raft_truncate_from(fc_raft *r, uint64_t first)
     raft_mark_dirty(r);
     if (r->unsaved_from > first)
         r->unsaved_from = first;
-    /* Completed and pending saves no longer make the truncated indexes durable. */
+    /* The entries that replace the truncated ones must be saved too, so no earlier save may count for those
+     * indexes. */
     if (r->durable_index >= first)
         r->durable_index = first - 1;
     if (r->written_index >= first)
@@ -171,8 +172,8 @@ void fc_raft_snapshot_meta_at(const fc_raft *r, uint64_t index, uint64_t *term, 
 
 bool fc_raft_needs_snapshot(const fc_raft *r, uint64_t index, uint64_t term)
 {
-    /* Installing discards the log. After a matching entry, it may hold entries whose acknowledgement a leader has
-     * counted (Figure 13, step 6). */
+    /* Installing a snapshot discards the whole log. If the log already has the snapshot's last entry, it must be kept,
+     * because the leader may have counted later entries towards a commit (Figure 13, step 6). */
     return (index > r->commit_index && raft_log_term(&r->log, index) != term) ||
            FC_UNSAFE(FC_UNSAFE_RAFT_OLD_SNAPSHOT_INSTALLED);
 }

@@ -290,7 +290,8 @@ int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
     }
     if (index > raft_log_last_index(&r->log)) /* Reachable only when a test disables the consistency check. */
         return 0;
-    /* After a power loss, the leader may lack committed entries. Make it verify that first. */
+    /* After a power loss, a new leader may lack entries that this follower has committed. Reject the request and report
+     * the commit index, so that the leader checks that entry against its own log first. */
     if (index < r->commit_index && !r->leader_verified) {
         reject_append_entries(r, m, r->commit_index);
         return 0;

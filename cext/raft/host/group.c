@@ -211,8 +211,9 @@ static void prune_marks(group *g)
     memmove(g->marks, g->marks + obsolete, g->marks_len * sizeof *g->marks);
 }
 
-/* Record that the entries from index `first` are stored at or after WAL position `begin`. The WAL is truncated by whole
- * segments, so closely spaced marks are skipped. A save of the whole log replaces all earlier marks. */
+/* Add a mark, which records that the entries from index `first` are stored at or after WAL position `begin`. The WAL is
+ * truncated by whole segments, so a mark close to the previous one is skipped. A save of the whole log replaces all
+ * earlier marks. Returns false if out of memory. */
 bool raft_group_mark(group *g, uint64_t first, fc_wal_pos begin)
 {
     if (first <= g->saved.snapshot_index + 1)
@@ -429,7 +430,7 @@ fc_raft_snapshot_meta fc_raft_group_snapshot_meta(const group *g)
 void fc_raft_group_snapshot_saved(group *g, const fc_raft_snapshot_meta *snapshot)
 {
     g->snapshot_requested = false;
-    /* The snapshot includes entries that a quorum lost in a power loss. */
+    /* Ignore a snapshot beyond the commit index: it includes entries that a quorum lost in a power loss. */
     if (snapshot->index > fc_raft_status_of(g->r).commit_index)
         return;
     g->compact_index = snapshot->index;

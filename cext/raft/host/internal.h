@@ -81,7 +81,7 @@ const char *raft_save_entry_read(fc_raft_entry *e, const char *p, const char *en
 
 /* --- journal.c ---------------------------------------------------------------------------------------------------- */
 
-typedef struct save { /* A save that is not durable yet. */
+typedef struct save { /* A write of one group's state and entries to the WAL that is not durable yet. */
     group *g;         /* NULL if the group has been closed. */
     uint64_t number;
     fc_wal_pos pos; /* End position in the WAL, or FC_WAL_NOTHING while in the backlog. */
@@ -279,7 +279,7 @@ struct peer {
     uint32_t backoff_ms;
     fc_timer retry;
     const char *last_error;
-    const char *logged_error; /* Each reason for a failed connection is logged once. */
+    const char *logged_error; /* Last connection error that was logged, so that repeats are not logged. */
     fc_grow out;              /* Frames queued in this loop iteration. */
     size_t messages_at;       /* Offset in `out` of the open FRAME_MESSAGES frame, if has_messages. */
     bool has_messages;

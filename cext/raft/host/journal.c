@@ -22,8 +22,9 @@
 
 /* --- appending ---------------------------------------------------------------------------------------------------- */
 
-/* When the disk is full, accepted work may use the WAL's reserved space, and new proposals are rejected.
- * An entry may come from a leader with a larger size limit, so only proposals are checked against this node's. */
+/* Append one record to the WAL; with `lazy`, its fsync may be deferred. If the disk is full, the record uses the WAL's
+ * reserved space, and new proposals are rejected from then on. The record size limit is not enforced here, because the
+ * entry may come from a leader with a larger limit. */
 static int append(host *h, uint8_t type, fc_slice text, bool lazy)
 {
     journal *j = &h->journal;
@@ -169,7 +170,8 @@ void raft_journal_sync(host *h)
     if (j->held)
         fc_wal_release(j->wal);
     j->held = false;
-    fc_wal_wait_for(j->wal, j->end, (uint64_t)h->o.stall_ms * FC_NS_PER_MS); /* The next tick reports a failed log. */
+    /* If the WAL fails, the next tick reports it. */
+    fc_wal_wait_for(j->wal, j->end, (uint64_t)h->o.stall_ms * FC_NS_PER_MS);
 }
 
 void raft_journal_detach(group *g)
@@ -240,7 +242,8 @@ static const save *first_must_sync(const journal *j)
     return NULL;
 }
 
-/* Request a wakeup when the oldest must_sync save is durable, or when the next lazy save is written. */
+/* Request a wakeup when the WAL has synced the oldest save that needs an fsync, or has written the next save that does
+ * not. */
 static void watch(host *h)
 {
     journal *j = &h->journal;

@@ -77,9 +77,10 @@ static const char *check_cluster_id(const link_t *l)
                *remote = hello_cluster_id(l->initiator ? l->shake.responder : l->shake.initiator);
     if (!memcmp(local, remote, sizeof none))
         return NULL;
-    return !memcmp(remote, none, sizeof none)  ? "it has not joined the cluster yet"
-           : !memcmp(local, none, sizeof none) ? "it belongs to a cluster that this node has not joined yet"
-                                               : "it belongs to a different cluster (cluster ID mismatch)";
+    return !memcmp(remote, none, sizeof none) ? "the remote node has not joined the cluster yet"
+           : !memcmp(local, none, sizeof none)
+               ? "the remote node belongs to a cluster that this node has not joined yet"
+               : "the remote node belongs to a different cluster (cluster ID mismatch)";
 }
 
 static void on_proof(link_t *l, const char *proof)
@@ -89,7 +90,7 @@ static void on_proof(link_t *l, const char *proof)
     const char *alternate = h->o.alternate_secret;
     if (!raft_proof_verify(&l->shake, h->o.secret, !l->initiator, proof) &&
         !(alternate[0] && raft_proof_verify(&l->shake, alternate, !l->initiator, proof))) {
-        refuse(l, "it has a different peer secret");
+        refuse(l, "the remote node has a different peer secret");
         return;
     }
     const char *mismatch = check_cluster_id(l);
@@ -136,7 +137,7 @@ static size_t process_one(link_t *l, const char *p, size_t n)
     fc_slice content;
     int64_t used = raft_frame_read(p, n, &kind, &content);
     if (used < 0 || (used > 0 && !raft_frame_dispatch(l->peer, kind, content))) {
-        refuse(l, "it sent a malformed frame");
+        refuse(l, "the remote node sent a malformed frame");
         return 0;
     }
     return (size_t)used;
@@ -158,10 +159,11 @@ static void record_close_reason(link_t *l, int error)
 {
     const char *reason = fc_conn_error_text(&l->conn);
     if (l->peer && l->stage != LINK_ESTABLISHED)
-        l->peer->last_error = reason                   ? reason
-                              : l->stage == LINK_PROOF ? "it rejected the handshake; the peer secrets may differ"
-                              : error                  ? strerror(-error)
-                                                       : "it closed the connection";
+        l->peer->last_error = reason ? reason
+                              : l->stage == LINK_PROOF
+                                  ? "the remote node rejected the handshake; the peer secrets may differ"
+                              : error ? strerror(-error)
+                                      : "the remote node closed the connection";
 }
 
 static void on_read(fc_conn *c)

@@ -9,7 +9,8 @@
 
 #define FRAME_BYTES (256u << 10) /* Size at which a batch of Raft messages continues in a new frame. */
 #define BACKOFF_MS 20u           /* Initial reconnect backoff, doubled after each attempt. */
-/* Kept short, because a node that has lost power waits only a limited time for its peers. */
+/* Maximum reconnect delay. It is short because a node that restarts after a power loss waits only a limited time for a
+ * leader to restore its log. */
 #define BACKOFF_MAX_MS 750u
 #define KEEPALIVE_MS 200u
 #define SILENT_MS (5 * KEEPALIVE_MS)
@@ -186,8 +187,8 @@ void raft_peer_flush(peer *p)
         raft_link_close(l); /* A partial frame may have been queued, which would corrupt the stream. */
 }
 
-/* The peer closes a connection that is silent for three of its own election timeouts, which may be shorter than this
- * node's. The keepalive interval is therefore a constant. */
+/* Send a keepalive if one is due, and continue any snapshot transfer. The keepalive interval is a constant, because the
+ * peer's idle limit is three of its own election timeouts, which may be shorter than this node's. */
 void raft_peer_tick(peer *p)
 {
     host *h = p->h;

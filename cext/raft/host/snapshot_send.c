@@ -148,7 +148,7 @@ void raft_snapshot_tick(peer *p)
 {
     int64_t budget = (int64_t)(p->h->o.snapshot_bytes_per_s * tick_ms(p->h) / 1000) + 1,
             *allowance = &p->snapshot_out.allowance;
-    /* Carry over the debt if a chunk exceeded the previous tick's budget. */
+    /* Refill the rate limit for this tick, less any bytes by which the previous tick exceeded it. */
     *allowance = *allowance < 0 ? *allowance + budget : budget;
     raft_snapshot_send(p);
 }

@@ -24,8 +24,9 @@ typedef struct fc_hlc {
     uint32_t ahead_ms; /* How far an untrusted timestamp may be ahead of the wall clock. */
 } fc_hlc;
 
-/* Return the latest plausible time. A clock that is far ahead of the wall clock advances only by counting events, so
- * another node's clock may be up to FC_HLC_LAG later. */
+/* Return the highest timestamp that is accepted from an untrusted source at Unix time `now_ms`. This is normally
+ * ahead_ms past the wall clock. If the hybrid clock is already far ahead of the wall clock, it advances only by
+ * counting events, so the limit is FC_HLC_LAG ticks past its last timestamp. */
 static inline uint64_t fc_hlc_latest(const fc_hlc *c, uint64_t now_ms)
 {
     uint64_t latest = (now_ms + c->ahead_ms) * FC_HLC_MS + (FC_HLC_MS - 1);

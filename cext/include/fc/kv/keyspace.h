@@ -42,9 +42,8 @@ typedef struct fc_keyspace_options {
 
 /* Limits on the size of the unexpired keys, in bytes; 0 means none. A command that violates one gets an OOM error. */
 typedef struct fc_memory_limits {
-    uint64_t soft; /* A command that GROWS must start at or below this size. */
-    uint64_t
-        hard; /* A command that can add far more than its arguments (SETRANGE, COPY, ...STORE) must stay within it. */
+    uint64_t soft; /* Commands that add data (FC_COMMAND_GROWS) are rejected once this size is exceeded. */
+    uint64_t hard; /* Size that commands with large results (SETRANGE, COPY, ...STORE) must not grow the data beyond. */
 } fc_memory_limits;
 
 /* The context of a command: all its inputs other than the arguments. */
@@ -63,15 +62,17 @@ typedef struct fc_call {
 enum { /* fc_command.flags */
        FC_COMMAND_READS = 1,
        FC_COMMAND_WRITES = 2,
-       FC_COMMAND_GROWS = 4,    /* Rejected when the memory limit is exceeded. */
-       FC_COMMAND_BLOCKS = 8,   /* May block the client; see fc_keyspace_ops. */
-       FC_COMMAND_ALL = 16,     /* Operates on the whole keyspace (DBSIZE, SCAN, FLUSHALL). */
-       FC_COMMAND_COSTLY = 32,  /* a write whose work is bounded neither by its arguments nor by what it removes */
+       FC_COMMAND_GROWS = 4,  /* Rejected when the memory limit is exceeded. */
+       FC_COMMAND_BLOCKS = 8, /* May block the client; see fc_keyspace_ops. */
+       FC_COMMAND_ALL = 16,   /* Operates on the whole keyspace (DBSIZE, SCAN, FLUSHALL). */
+       /* A write that may do far more work than the size of its arguments, or of the data that it deletes, suggests.
+        * See fc_keyspace_cost. */
+       FC_COMMAND_COSTLY = 32,
        FC_COMMAND_SCRIPT = 128, /* Uses the server's Lua interpreter. No command of the keyspace does. */
 };
 
 typedef struct fc_command {
-    const char *name; /* lower case */
+    const char *name; /* Command name in lower case. */
     int16_t arity;    /* Argument count including the name; -N means at least N. */
     uint16_t flags;
     int16_t first_key, last_key, key_step; /* Key positions as in Redis COMMAND; 0 if there are none. */
@@ -79,7 +80,7 @@ typedef struct fc_command {
     const char *summary; /* Description for COMMAND DOCS. */
     /* Argument syntax, parsed by cext/kv/server/commands/syntax.c; NULL if there are no arguments. */
     const char *syntax;
-    const char *group;       /* string, hash, list, set, sorted-set, stream, generic */
+    const char *group;       /* Category: string, hash, list, set, sorted-set, stream or generic. */
     const char *since;       /* Redis version that added the command, or "fastcore". */
     int16_t count_at;        /* Index of the numkeys argument (ZUNION: 1), or 0. */
     const char *key_keyword; /* Keyword that precedes an extra key (SORT: "store"), or NULL. */
@@ -99,7 +100,7 @@ int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, ui
 
 /* Creates an empty keyspace, to be freed with fc_keyspace_free. Aborts if memory is exhausted. */
 fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options);
-/* Frees the keyspace, cancelling any trial or snapshot. Accepts NULL. */
+/* Frees the keyspace, including any open undo log or running snapshot. Accepts NULL. */
 void fc_keyspace_free(fc_keyspace *k);
 
 /* Executes a command, appends its reply to `out` and returns 0. Returns 1, without a reply or any change, if the
@@ -110,7 +111,7 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
  * FC_KEYSPACE_FULL before logging them. */
 bool fc_keyspace_full(const fc_keyspace *k);
 #define FC_KEYSPACE_FULL "OOM command not allowed when used memory > 'maxmemory'."
-/* Estimate the bytes that a COSTLY command would scan or allocate if it ran now. */
+/* Estimates the bytes that a command flagged FC_COMMAND_COSTLY would scan or allocate if it ran now. */
 uint64_t fc_keyspace_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc);
 /* Prefetches the entries of `keys` into the CPU cache. Pass about 16 keys of a pipeline so that their cache misses
  * overlap. */
@@ -148,11 +149,13 @@ typedef struct fc_keyspace_stats {
 /* Returns key counts, memory use and lookup counters. Expired keys count until they are freed. */
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k);
 
-/* Set the keyspace's time, as each write does. Moving it back first removes all keys that have expired. */
+/* Sets the time against which TTLs are checked, as each write does. Before the time moves backwards, all expired keys
+ * are removed, so that they cannot reappear. */
 void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms);
 /* Return a lower bound of the earliest expiry time of any stored key; UINT64_MAX if no key has one. */
 uint64_t fc_keyspace_next_expiry(const fc_keyspace *k);
-/* Return whether the key exists at the keyspace's time, but has expired by `clock_ms`. */
+/* Returns whether the key's TTL ends after the keyspace's time (that of the last write), but no later than the wall
+ * clock time `clock_ms`. */
 bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_ms);
 
 /* Frees expired keys and lazily deleted values for about `budget_ns`. Returns the number of expired keys removed. No
@@ -165,11 +168,11 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns);
  * fc_keyspace_ops.ready is not called, fc_keyspace_sweep does nothing, fc_keyspace_stats_of reports the state before
  * the trial, and no snapshot can begin. REQUIRES: a running snapshot does not advance during the trial. */
 void fc_keyspace_trial_begin(fc_keyspace *k);
-/* Restores the exact state before the trial. Does nothing if there is none. */
+/* Undoes all changes since fc_keyspace_trial_begin. Does nothing if no trial is running. */
 void fc_keyspace_trial_rollback(fc_keyspace *k);
 
 typedef struct fc_trial_stats {
-    uint64_t changes; /* A command that does not increase this has changed nothing. */
+    uint64_t changes; /* Modification counter. A command that does not increase it has changed nothing. */
     int64_t bytes;    /* Memory added by the trial, including its undo log. */
 } fc_trial_stats;
 fc_trial_stats fc_keyspace_trial_stats(const fc_keyspace *k);

@@ -14,7 +14,7 @@ typedef struct fc_kv_replay fc_kv_replay;
 typedef struct fc_kv_snapshot_report {
     uint64_t applied, keys, term; /* Header fields. Unreliable if the block at offset 0 is damaged. */
     uint64_t damaged_at;          /* Offset of the first damaged block. The header belongs to the block at 0. */
-    uint64_t lost_bytes;          /* 0: the snapshot is intact. */
+    uint64_t lost_bytes;          /* Bytes skipped because of damage; 0 if the snapshot is intact. */
 } fc_kv_snapshot_report;
 
 typedef struct fc_kv_replay_status {
@@ -33,8 +33,9 @@ int fc_kv_replay_apply(fc_kv_replay *r, fc_slice entry);
 fc_kv_replay_status fc_kv_replay_status_of(const fc_kv_replay *r);
 /* Returns the cluster metadata, which only group 0 stores. p is NULL if there is none. */
 fc_slice fc_kv_replay_metadata(fc_kv_replay *r);
-/* Writes a snapshot at a log position. Unless `voter` is 0, it is for a Raft group with only that node, and `position`
- * is its index. Returns 0 or -errno. */
+/* Writes the replayed keys as a snapshot that covers the log up to `position`. Pass a `voter` of 0 for a standalone
+ * node. Otherwise, the snapshot is for a Raft group whose only member is node `voter`, and `position` is a Raft log
+ * index. Returns 0 or -errno. */
 int fc_kv_replay_save(fc_kv_replay *r, fc_disk *disk, uint64_t position, uint64_t voter);
 
 #endif

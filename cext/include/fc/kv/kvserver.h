@@ -100,7 +100,8 @@ typedef struct fc_kv_settings {
     /* Size of a log segment, increased if the largest request needs more. Writes that are waiting for the disk are
      * limited to a quarter of it. */
     uint64_t segment_bytes;
-    /* A snapshot is taken once the log has grown by this much, and by the size of the last snapshot. */
+    /* A snapshot is taken once the log has grown by this many bytes or by the size of the last snapshot, whichever is
+     * larger. */
     uint64_t snapshot_log_bytes;
     uint32_t snapshot_interval_ms; /* Time between snapshots with FC_KV_MEMORY, if any key has changed. */
     uint32_t slowlog_threshold_us; /* Commands that take at least this long are recorded in SLOWLOG. */
@@ -108,8 +109,8 @@ typedef struct fc_kv_settings {
     bool scripting_disabled;
     uint32_t script_busy_ms;      /* Clients receive BUSY once a script has run this long. 0: they keep waiting. */
     uint64_t script_memory_bytes; /* Limits a script's Lua heap and, separately, the data that it adds. 0: no limit. */
-    /* Holds the entry that is being replayed, and zeros otherwise. In shared memory it outlives a crash. May be NULL.
-     */
+    /* The server stores here the ID of the log entry that it is replaying, or zeros. Point it at shared memory to find
+     * out which entry caused a crash. May be NULL. */
     volatile fc_kv_entry_id *progress;
     uint16_t port;                     /* Port advertised to clients. */
     char host[FC_KV_HOST_MAX];         /* Host advertised to clients. Empty: the address that they connected to. */
@@ -141,12 +142,14 @@ typedef struct fc_kv_stats {
     uint64_t waiting;       /* Bytes of requests that are waiting for the log. */
     uint64_t peers_waiting; /* Bytes queued for sending to other nodes. */
     uint64_t http_requests; /* connections closed because they sent HTTP to the RESP port */
-    uint64_t clock_jumps;   /* times that the clock jumped, or was found behind the log */
+    uint64_t clock_jumps;   /* Times that the wall clock jumped, or was earlier than the log's last timestamp. */
     int64_t clock_jump_ms;  /* the last clock jump, negative if backwards; 0 if there was none in the last hour */
-    int64_t clock_error_ms; /* how far the system clock is ahead of the cluster's time while that is used instead */
-    uint64_t slow;          /* Commands recorded in SLOWLOG. */
-    int error;              /* The failure that disabled writes: -errno or an FC_WAL_E* code. 0: none. */
-    int snapshot_error;     /* -errno if the last snapshot failed. The log grows until one succeeds. */
+    /* Offset of the system clock from the median of all nodes' clocks, positive if ahead. 0 unless the offset is so
+     * large that the median is used instead. */
+    int64_t clock_error_ms;
+    uint64_t slow;                  /* Commands recorded in SLOWLOG. */
+    int error;                      /* The failure that disabled writes: -errno or an FC_WAL_E* code. 0: none. */
+    int snapshot_error;             /* -errno if the last snapshot failed. The log grows until one succeeds. */
     uint32_t groups, led_groups;    /* Numbers of data groups that this node hosts, and that it leads. */
     uint32_t groups_without_leader; /* Groups in the cluster that have no known leader. */
     uint32_t connected;             /* Connected peers. */
@@ -205,9 +208,8 @@ void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice text);
  *
  * Returns 0, -EEXIST if the group is already open, -EINVAL if `number` or `count` is out of range, or -ENOMEM. */
 int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *initial_members, uint32_t count);
-/* Makes this replica ignore an entry. Call it before the group is opened, and on every replica. Returns 0, -EINVAL or
- * -ENOMEM.
- */
+/* Makes this replica skip a log entry instead of applying it. Call it before the group is opened, and on every replica.
+ * Returns 0, -EINVAL or -ENOMEM. */
 int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry);
 /* Makes an open group ignore a member; see fc_raft_group_exclude. Returns 0, -ENOENT or -ENOSPC. */
 int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id);
@@ -235,7 +237,7 @@ int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *n
 /* How this node must treat a prefix that it or another node has configured as leaderless. */
 typedef struct fc_kv_prefix {
     char prefix[FC_LEADERLESS_PREFIX];
-    uint32_t r, w;   /* See fc_leaderless_adjust. */
+    uint32_t r, w;   /* Read and write quorums; see fc_leaderless_adjust. */
     char error[512]; /* Unless it is empty, this is the reply to every command on a key with the prefix. */
 } fc_kv_prefix;
 

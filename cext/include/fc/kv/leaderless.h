@@ -49,7 +49,7 @@ typedef struct fc_leaderless fc_leaderless;
 #define FC_LEADERLESS_SPACES 16u
 #define FC_LEADERLESS_PREFIX 64u
 #define FC_LEADERLESS_NODES 32u
-#define FC_LEADERLESS_PARTITIONS 64u /* Partitions per space, each with 256 hash slots. */
+#define FC_LEADERLESS_PARTITIONS 64u /* Partitions per key prefix, each with 256 hash slots. */
 #define FC_LEADERLESS_TICK_MS 10u    /* Interval at which to call fc_leaderless_tick. */
 
 /* Settings of one leaderless key prefix. They must match on all nodes, or the nodes reject each other's messages. */
@@ -120,8 +120,9 @@ int fc_leaderless_close(fc_leaderless *a);
 
 /* Set the list of cluster nodes, including this one, and reassign partitions. REQUIRES: n <= FC_LEADERLESS_NODES. */
 void fc_leaderless_set_nodes(fc_leaderless *a, const fc_leaderless_node *nodes, uint32_t n);
-/* Change the quorums of the space with this prefix, if there is one; values outside 1 to n are ignored. While the space
- * is `refused`, commands that other nodes forward to it are declined, so that they try another replica. */
+/* Set the read quorum `r` and write quorum `w` of a leaderless key prefix. Unknown prefixes, and values outside 1 to
+ * the replica count, are ignored. While `refused` is true, this node rejects forwarded commands for the prefix, so that
+ * the sender tries another replica. */
 void fc_leaderless_adjust(fc_leaderless *a, const char *prefix, uint32_t r, uint32_t w, bool refused);
 /* Update the current time. Call it before each command or peer message, since the process may have been paused.
  * `now_ms` is monotonic, and `wall_ms` is Unix time. */
@@ -136,7 +137,7 @@ fc_wal *fc_leaderless_log(fc_leaderless *a);
 /* Process a message that node `from` passed to its options.send. */
 void fc_leaderless_receive(fc_leaderless *a, uint64_t from, fc_slice text);
 
-/* Return the space whose prefix matches `key`, or NULL if the key is not leaderless. */
+/* Return the settings of the leaderless prefix that `key` starts with, or NULL if there is none. */
 const fc_leaderless_space *fc_leaderless_space_of(const fc_leaderless *a, fc_slice key);
 
 /* Receive a command's RESP-encoded reply, which is valid only during the call. */

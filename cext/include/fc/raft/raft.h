@@ -106,7 +106,9 @@ typedef struct fc_raft_options {
     uint64_t inflight_bytes;  /* Maximum unacknowledged bytes per follower. Default: 16 MB. */
     uint64_t uncommitted_max; /* Maximum bytes of uncommitted entries. Default: 64 MB. */
     bool lease;
-    uint64_t boot_id; /* Above 1, and different after each reboot. 0 disables unsynced entries. */
+    /* ID of the current machine boot, used to detect power loss. It must be above 1 and differ after each reboot; 0
+     * makes every entry wait for fsync. */
+    uint64_t boot_id;
     /* How long a member that lost power waits for a leader to restore its log. Default: ten times the larger of
      * election_ms and promise_ms. */
     uint32_t recovery_timeout_ms;
@@ -131,7 +133,9 @@ typedef enum fc_raft_message_kind {
 typedef struct fc_raft_message {
     uint64_t to, from, term;
     union {
-        uint64_t index;          /* AppendEntries response: last matching index, or the rejected prev_log_index. */
+        /* AppendEntries response: last matching index, or the rejected prev_log_index. Also the generic name of this
+         * union. */
+        uint64_t index;
         uint64_t prev_log_index; /* AppendEntries: index of the entry that precedes the new ones. */
         uint64_t last_log_index; /* RequestVote, PreVote and their responses: the candidate's last entry. */
         uint64_t promise_ms;     /* Heartbeat and its response: lease duration. Older versions send 0. */

@@ -54,12 +54,14 @@ typedef struct fc_raft_host_options {
     char alternate_secret[FC_RAFT_SECRET_MAX]; /* Second accepted secret, for rotation. May be empty. */
     uint32_t heartbeat_ms;                     /* Heartbeat interval. Default: 100. */
     uint32_t election_ms;                      /* Election timeout. Default: 1000. */
-    uint32_t stall_ms;       /* Transfer leadership to a faster node when an fsync takes this long. Default: 250. */
-    bool lease;              /* Enable lease reads, which assume bounded clock drift. */
-    uint64_t boot_id;        /* Above 1, and different after each reboot. Default: hash of the Linux boot ID. */
-    uint32_t peers_max;      /* Maximum number of peers. Default: 128. */
-    uint64_t queue_bytes;    /* Send queue limit per peer. Default: 32 MB. */
-    uint64_t retained_bytes; /* Log bytes per group that compaction keeps for lagging followers. Default: 1 MB. */
+    uint32_t stall_ms; /* Transfer leadership to a faster node when an fsync takes this long. Default: 250. */
+    bool lease;        /* Enable lease reads, which assume bounded clock drift. */
+    /* ID of the current machine boot, used to detect power loss. It must be above 1 and differ after each reboot.
+     * Default: a hash of the Linux boot ID. */
+    uint64_t boot_id;
+    uint32_t peers_max;            /* Maximum number of peers. Default: 128. */
+    uint64_t queue_bytes;          /* Send queue limit per peer. Default: 32 MB. */
+    uint64_t retained_bytes;       /* Log bytes per group that compaction keeps for lagging followers. Default: 1 MB. */
     uint64_t snapshot_bytes_per_s; /* Snapshot rate limit per peer. Default: 128 MB/s. */
     fc_wal_options log;            /* WAL options. record_bytes_max limits the size of a proposal. */
     /* TLS for outgoing and incoming peer connections (fc/net/tls.h), or NULL for plaintext. */
@@ -155,7 +157,7 @@ void fc_raft_host_free(fc_raft_host *h);
 
 typedef struct fc_raft_host_stats {
     uint32_t groups, leader_count, peers, connected;
-    uint64_t messages_out, dropped; /* Raft message counters. */
+    uint64_t messages_out, dropped; /* Raft messages queued for sending, and dropped instead. */
     uint64_t frames_out, bytes_in, bytes_out;
     uint64_t refused; /* Connections closed for failed authentication or a protocol error. */
     uint64_t saves, log_bytes, syncs, sync_ns;

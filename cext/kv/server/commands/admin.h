@@ -27,14 +27,14 @@ void kvs_put_arguments(fc_resp_out *out, fc_slice syntax);
 void kvs_put_categories(fc_resp_out *out);
 bool kvs_put_category(fc_resp_out *out, fc_slice name);
 
-/* Returns whether CLIENT PAUSE holds the command. REQUIRES: s->paused_until_ms. */
+/* Returns whether the command must wait because of CLIENT PAUSE. REQUIRES: s->paused_until_ms is nonzero. */
 bool kvs_is_paused(server *s, const fc_command *command);
 void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc);
 void kvs_client_unpause(client *c);
 
 void kvs_backup_end(client *c);
-/* Returns whether a snapshot has failed since the client requested one. The client must not wait for the retry.
- */
+/* Returns whether a snapshot has failed since the client requested one. If so, the client gets an error instead of
+ * waiting for the next attempt. */
 bool kvs_snapshot_failed_for(const client *c);
 
 typedef struct slowlog_entry {

@@ -92,7 +92,8 @@ static void open_snapshot(client *c, const fc_slice *args)
         return;
     kvs_backup_end(c);
     if (!arg_number(args[3], &writes) || writes < 0) {
-        PUT_ERROR(&s->out, "ERR writes must be the non-negative integer that BACKUP BEGIN returned");
+        PUT_ERROR(&s->out,
+                  "ERR the last argument of BACKUP OPEN must be the non-negative integer that BACKUP BEGIN returned");
     } else if (has_snapshot(sh, (uint64_t)writes)) {
         kvs_snapshot_name(name, (snapshot_id){sh->number, sh->snapshot.position});
         int error = fc_disk_file(s->disk, name, FC_FILE_READ, &c->backup);

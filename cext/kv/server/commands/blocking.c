@@ -19,7 +19,7 @@
 
 void kvs_reply_null_array(fc_resp_out *out) { fc_resp_put_null_array(out); }
 
-/* Return whether the key holds something that the client waits for and can still receive. */
+/* Returns whether the blocked client is still connected and `key` holds the type of value that its command needs. */
 static bool can_serve(const client *c, fc_slice key)
 {
     const blocked_state *w = c->blocked;
@@ -87,7 +87,7 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
     uint32_t at[KEYS_MAX];
     char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX];
     int keys = fc_command_keys(command, args, argc, at, KEYS_MAX);
-    /* A follower may serve the read, but only the leader sees new data promptly. */
+    /* Redirect the client instead of blocking on a follower, because only the leader sees new data promptly. */
     if (s->host && !sh->replica.is_leader) {
         const char *reason = kvs_redirect_error(s, fc_crc16_slot(args[at[0]].p, args[at[0]].n));
         fc_resp_put_error(&s->out, reason, strlen(reason));
@@ -179,7 +179,8 @@ static void queue_retry(client *c)
     if (!b || !kvs_batch_add_retry(b, c, w->command, (fc_slice){w->args.p, w->args.len}))
         return;
     fc_kv_write write = kvs_levels_of(c, registry_entry_name(c->memberships[BLOCKING_KEYS].first->entry)).write;
-    if (is_logged(w->command) && write < b->write) /* After a script, this may be the only write in its entry. */
+    /* Apply the blocked client's durability level, because its retry may be the only write in the log entry. */
+    if (is_logged(w->command) && write < b->write)
         b->write = write;
     w->retry_pending = true;
     c->written_groups |= group_bit(w->shard);

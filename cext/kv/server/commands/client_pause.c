@@ -1,5 +1,5 @@
-/* CLIENT PAUSE holds all keyspace commands, or only writes. Server commands such as PING, INFO and CLIENT UNPAUSE still
- * run, so that operators can inspect a paused server. The housekeeping timer resumes the held clients. */
+/* CLIENT PAUSE delays all keyspace commands, or only writes. Server commands such as PING, INFO and CLIENT UNPAUSE
+ * still run, so that operators can inspect a paused server. The housekeeping timer resumes the waiting clients. */
 #include "admin.h"
 #include "kv/server/reply.h"
 

@@ -31,7 +31,7 @@ const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t ar
     if (!args[1].n || args[1].n > ONCE_TOKEN_MAX)
         return "ERR the ONCE token must have 1 to 512 bytes";
     if (!arg_number(args[2], &ms) || ms <= 0 || ms > INT64_MAX / 2)
-        return "ERR the time to keep the reply must be a positive number of milliseconds below 2^62";
+        return "ERR the time to keep the reply of ONCE must be a positive number of milliseconds below 2^62";
     if (!inner || !is_logged(inner) || inner == &kvs_once_command ||
         (inner->flags & (FC_COMMAND_BLOCKS | FC_COMMAND_ALL)))
         return "ERR ONCE must wrap a non-blocking command that writes specific keys";
@@ -65,7 +65,8 @@ static void store_reply(shard *sh, const fc_slice *args, fc_slice reply, fc_call
     fc_resp_out ignored = fc_resp_out_growing(1024, 2);
     once_record set;
     kvs_once_record_reply(&set, args, reply);
-    call.memory = (fc_memory_limits){0, 0}; /* The command has run, so its token must exist. */
+    /* Ignore the memory limits: the command has run, and a retry would run it again unless its reply is stored. */
+    call.memory = (fc_memory_limits){0, 0};
     fc_keyspace_run(sh->keyspace, fc_command_find(set.args[0]), set.args, FC_ARRAY_LEN(set.args), &call, &ignored);
     fc_resp_out_free(&ignored);
 }
@@ -86,7 +87,7 @@ void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call 
         reply.n = 0;
         PUT_ERROR(&reply, "ERR the command was executed, but ONCE cannot keep a reply of more than 64 MB");
     }
-    if (!is_oom_error(&reply)) /* A command that was rejected may be retried. */
+    if (!is_oom_error(&reply)) /* An OOM error is not stored, so that the client can retry with the same token. */
         store_reply(sh, args, (fc_slice){reply.p, reply.n}, *call);
     fc_resp_put_raw(out, reply.p, reply.n);
     fc_resp_out_free(&reply);

@@ -30,7 +30,7 @@ typedef struct once_record {
 } once_record;
 
 void kvs_once_record_reply(once_record *record, const fc_slice *args, fc_slice reply);
-/* Replies with what is stored under the token. Returns false if nothing is. */
+/* Replies with the result that an earlier ONCE request stored under the same token. Returns false if there is none. */
 bool kvs_once_put_stored_reply(shard *sh, const fc_slice *args, uint64_t now_ms);
 
 static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)

@@ -86,7 +86,8 @@ static void retry_blocked_clients(server *s, const batch *b)
         }
 }
 
-/* Return whether a read-only transaction depends on a key that has expired by the clock, but not yet by the log. */
+/* Returns whether a read-only transaction may depend on a key whose TTL has ended since the last log entry. It must
+ * then wait for a new entry, which makes the expiry permanent. */
 static bool reads_overdue_key(client *c, shard *sh, const batch *b)
 {
     if (b->entry.len || !kvs_shard_may_have_overdue_keys(sh))
@@ -194,7 +195,7 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         size_t n = (size_t)(fc_put_varint(length, args[i].n) - length);
         fc_put64(version, fc_keyspace_version(sh->keyspace, args[i], kvs_clock_ms(s)));
         if (!fc_grow_reserve(&c->watched, n + args[i].n + sizeof version)) {
-            PUT_ERROR(&s->out, "ERR too many keys are watched (limits.request)");
+            PUT_ERROR(&s->out, "ERR too many keys are watched: their total size must not exceed limits.request");
             return;
         }
         fc_grow_add(&c->watched, length, n);

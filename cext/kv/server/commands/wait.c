@@ -10,8 +10,8 @@ typedef struct wait_point { /* The log index that the replicas of a group must r
     uint64_t index;
 } wait_point;
 
-/* Waits for every entry that this node has applied as a leader, which includes all writes acknowledged to the client.
- */
+/* Starts a WAIT by recording the last applied index of each group that this node leads, which covers all writes
+ * acknowledged to the client. Returns false if memory is exhausted. */
 static bool begin(client *c, int64_t timeout_ms)
 {
     server *s = c->s;
