@@ -15,7 +15,7 @@ def get_include() -> str:
 
     Add it to the `include_dirs` of Cython extensions that cimport from fastcore. No library needs to be linked.
     """
-    path = os.path  # Importing pathlib would take 10 ms.
+    path = os.path  # Use os.path, because importing pathlib would add 10 ms to start-up.
     here = path.dirname(path.abspath(__file__))
     installed = path.join(here, "include")
     # A source checkout has the headers in cext/include. A symlink would not survive every way of copying the tree.

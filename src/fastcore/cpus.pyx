@@ -15,7 +15,12 @@ __all__ = ["Cpus", "available_cpus"]
 
 
 class Cpus(namedtuple("Cpus", "usable affinity")):
-    """`affinity` counts the CPUs in the affinity mask. `usable` is lower if a cgroup's CPU quota allows fewer."""
+    """The number of CPUs available to this process.
+
+    Attributes:
+        usable: The lower of `affinity` and the cgroup's CPU quota.
+        affinity: The number of CPUs in the affinity mask.
+    """
 
     __slots__ = ()
 

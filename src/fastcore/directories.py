@@ -44,9 +44,10 @@ NEUTRAL = re.compile(
 )
 LOG_FILE = r"[0-9a-f]{16}\.wal|wal\.state"
 FIRST_SEGMENT = "0000000000000000.wal"
-FIRST_RECORD = slice(32, 48)  # The header of a segment's first record.
+FIRST_RECORD = slice(32, 48)  # The byte range of the first record's header in a write-ahead log segment.
 HEAD_BYTES = 64
-RESTORING = "restore.incomplete"  # Where a restore stages its files. It moves CURRENT out last.
+# The subdirectory in which `fastcore store restore` stages its files. The CURRENT file is moved out of it last.
+RESTORING = "restore.incomplete"
 
 
 def identify(path: AnyPath) -> Format | None:
@@ -102,7 +103,8 @@ def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> 
     if found is Format.INCOMPLETE_RESTORE:
         advice = "Wait for the restore or, if it was interrupted, empty the directory and run the restore again"
     if (found, expected) == (Format.LOG, Format.KV):
-        if _is_empty_log(directory):  # A node creates its log first.
+        # A new KV node creates its log before its other files, so accept a directory with only an empty log.
+        if _is_empty_log(directory):
             return
         advice += ". If a node wrote this log, create an empty file `node` there and run `fastcore kv repair`"
     contents = found.value

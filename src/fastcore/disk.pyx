@@ -103,7 +103,8 @@ cdef class Disk:
     cdef void unpin(self) noexcept:
         self.pins -= 1
         if self.pins == 0 and self.close_requested:
-            fc_disk_close_descriptors(self.d)  # Iterators of a closed store can still refer to the disk and its files.
+            # Close only the descriptors and keep the struct, because iterators of a closed store may still refer to it.
+            fc_disk_close_descriptors(self.d)
 
     cdef File file(self, bytes name, int mode):
         cdef fc_disk *d = self.handle()
@@ -248,7 +249,7 @@ cdef class Disk:
         return f"<fastcore.disk.{type(self).__name__} {'closed' if self.closed else repr(self.root)}>"
 
 
-# --- simulated -------------------------------------------------------------------------------------------------------
+# --- Simulated disk ---
 
 cdef uint32_t probability_to_ppm(object value, str name) except? 0:
     if not 0 <= value <= 1:

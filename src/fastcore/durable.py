@@ -21,7 +21,8 @@ __all__ = ["append_line", "create", "make_directory", "remove", "rename", "repla
 StrPath = str | os.PathLike[str]
 
 LINKS_MAX = 40  # Linux's limit on nested symbolic links.
-# Other security.* attributes are excluded because they are signatures of the old contents.
+# The extended attributes that a replaced file keeps. Other security.* attributes are excluded, because they are
+# signatures of the old contents.
 PRESERVED_ATTRIBUTES = ("user.", "system.", "security.selinux")
 
 
@@ -29,7 +30,7 @@ def sync(path: StrPath) -> None:
     """Sync the contents of a file or the entries of a directory, but not the entry of `path` in its parent."""
     try:
         fd = os.open(path, os.O_RDONLY)
-    except PermissionError:  # A directory can be writable without being readable.
+    except PermissionError:  # A directory that is writable but not readable cannot be opened, so sync everything.
         os.sync()
         return
     try:
@@ -50,7 +51,8 @@ def make_directory(path: StrPath, mode: int = 0o700) -> None:
     Path(path).mkdir(mode, parents=True, exist_ok=True)
     directory, status = Path(path), Path(path).stat()
     while True:
-        if os.access(directory, os.W_OK, effective_ids=True):  # Otherwise this user has created nothing in it.
+        # Skip directories that this user cannot write to, because it cannot have created an entry in them.
+        if os.access(directory, os.W_OK, effective_ids=True):
             sync(directory)
         directory, child = directory / "..", status
         try:
@@ -96,7 +98,9 @@ def replacing(path: StrPath, mode: int = 0o600) -> Iterator[BinaryIO]:
             try:
                 temporary.replace(target)
             except OSError as error:
-                if error.errno == errno.EBUSY:  # Overwriting it in place would not be atomic.
+                # EBUSY means that the target is a mount point. Do not fall back to overwriting it, which would not be
+                # atomic.
+                if error.errno == errno.EBUSY:
                     error.strerror = "a file that is a mount point cannot be replaced; mount its directory instead"
                 raise
     sync(target.parent)
@@ -112,7 +116,7 @@ def create(path: StrPath, data: bytes, mode: int = 0o600) -> None:
             os.fsync(file.fileno())
             try:
                 os.link(temporary, target)
-            except OSError:  # Another process was first, or the file system has no hard links.
+            except OSError:  # Another process created the file first, or the file system has no hard links.
                 if not target.exists():
                     temporary.replace(target)
     sync(target)
@@ -130,24 +134,28 @@ def append_line(path: StrPath, line: bytes) -> None:
         file.write((b"\n" if is_torn else b"") + line + b"\n")
         file.flush()
         os.fsync(file.fileno())
-    sync(_follow_links(path).parent)  # Every time: another writer or log rotation may have just created the file.
+    # Sync the directory on every append, because another writer or log rotation may have just created the file.
+    sync(_follow_links(path).parent)
 
 
 def rename(source: StrPath, target: StrPath) -> None:
-    """Rename a file or directory whose contents have already been synced."""
+    """Rename a file or directory and sync both parent directories. The caller must already have synced its contents."""
     Path(source).rename(target)
     for directory in dict.fromkeys((Path(target).parent, Path(source).parent)):
         sync(directory)
 
 
 def remove(path: StrPath) -> None:
-    """Remove a file if it exists."""
+    """Remove a file if it exists, and sync its directory."""
     Path(path).unlink(missing_ok=True)
     sync(Path(path).parent)
 
 
 def _follow_links(path: StrPath) -> Path:
-    """Resolve only the last component. Resolving a parent such as /proc/PID/root would leave its mount namespace."""
+    """Follow symbolic links in the last component of `path` only.
+
+    Resolving a parent directory such as /proc/PID/root would give a path in the wrong mount namespace.
+    """
     target = Path(path)
     for _ in range(LINKS_MAX):
         if not target.is_symlink():
@@ -193,9 +201,13 @@ def _temporary_file(target: Path, mode: int) -> Iterator[tuple[Path, BinaryIO]]:
 
 
 def _copy_access_rights(source: Path, fd: int) -> None:
-    """Give the open file the rights of `source`, in an order that never grants access to anyone else."""
+    """Copy the owner, group, extended attributes and mode of `source` to the open file `fd`.
+
+    The order of the steps ensures that no other user gains access in between.
+    """
     old, new = source.stat(), os.fstat(fd)
-    # Only root can give a file away. Root itself needs no ownership, and a group matters only if its rights differ.
+    # Only root can change a file's owner, so fchown may fail. That is harmless if the old owner is root, which has
+    # access anyway, or for a group whose permissions equal those of other users.
     group_matters = (old.st_mode >> 3) & 0o7 != old.st_mode & 0o7
     for differs, ids, matters in (
         (old.st_gid != new.st_gid, (-1, old.st_gid), group_matters),
@@ -205,15 +217,18 @@ def _copy_access_rights(source: Path, fd: int) -> None:
             if differs:
                 os.fchown(fd, *ids)
         except OSError as error:
-            if error.errno not in (errno.EPERM, errno.EACCES, errno.EINVAL):  # EINVAL: outside this user namespace.
+            # EINVAL means that the user or group ID is not mapped in this user namespace.
+            if error.errno not in (errno.EPERM, errno.EACCES, errno.EINVAL):
                 raise
             if matters:
                 reason = f"user {os.geteuid()} cannot preserve the owner and group {old.st_uid}:{old.st_gid}"
                 raise OSError(errno.EPERM, f"{reason}; make that user and its group the file's owner") from None
     wanted, inherited = _read_attributes(source), _read_attributes(fd)
-    for name in inherited.keys() - wanted.keys():  # The directory's default ACL.
+    # Remove attributes that only the new file has, such as an ACL inherited from the directory.
+    for name in inherited.keys() - wanted.keys():
         os.removexattr(fd, name)
-    for name, value in sorted(wanted.items(), reverse=True):  # `user.` first: the ACL can make the file read-only.
+    # Reverse order sets the `user.*` attributes before the ACL (`system.*`), which may make the file read-only.
+    for name, value in sorted(wanted.items(), reverse=True):
         if inherited.get(name) != value:
             os.setxattr(fd, name, value)
     if os.fstat(fd).st_mode != old.st_mode:

@@ -1,4 +1,4 @@
-# The WebSocket clients of one process, for other compiled modules.
+# Cython declarations of the WebSocket fan-out (fc/net/fanout.h), for other compiled modules.
 cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 

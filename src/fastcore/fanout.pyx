@@ -86,7 +86,7 @@ cdef class ConnectionOptions:
 
 
 @cython.final
-@cython.no_gc_clear   # __dealloc__ needs the channels
+@cython.no_gc_clear   # __dealloc__ uses `channels`, so the garbage collector must not clear that reference.
 cdef class Fanout:
     """Delivers channel messages to the clients of this process. Create it after forking.
 
@@ -106,7 +106,10 @@ cdef class Fanout:
         if not 0 <= budget < 1e6:
             raise ValueError(f"budget is {budget}; it must be at least 0 and below 1e6 seconds")
         if channels.c.reader >= 0:
-            raise ValueError("these channels already have a fan-out in this process")
+            raise ValueError(
+                "these channels already have a fan-out in this process; close that Fanout before creating "
+                "another"
+            )
         cdef int rc = fc_channels_join(&channels.c)
         if rc < 0:
             fail(rc, "channels")
@@ -117,14 +120,14 @@ cdef class Fanout:
         self.f = fc_fanout_new(reactor.loop, &channels.c, &OPS, <void *>self, <uint64_t>(budget * 1e9))
         if self.f is NULL:
             fc_channels_leave(&channels.c)
-            raise MemoryError("no memory for the fan-out")
+            raise MemoryError("no memory for the fan-out's state")
         if latency is not None:
             fc_fanout_measure(self.f, latency.metrics.row() + latency.cell)
         if compress is not None:
             fc_fanout_compress(self.f, compress)
 
     def close(self):
-        """Stop reading the channels.
+        """Stop delivering channel messages in this process, and free the fan-out.
 
         Raises:
             RuntimeError: Clients are still connected, or this was called from a fan-out callback.
@@ -140,7 +143,7 @@ cdef class Fanout:
         self.stop()
 
     def __dealloc__(self):
-        self.stop()   # Clients hold references to the fan-out, so none can remain.
+        self.stop()   # Stopping is safe: each client holds a reference to the fan-out, so no client is left.
 
     cdef void stop(self) noexcept:
         # A forked child must not modify the epoll set that it shares with its parent.
@@ -151,7 +154,7 @@ cdef class Fanout:
 
     cdef fc_fanout *require_open(self) except NULL:
         if self.f is NULL:
-            raise RuntimeError("the fan-out is closed")
+            raise RuntimeError("the fan-out is closed and cannot be used after Fanout.close()")
         return self.f
 
     cdef int check_slot(self, uint32_t slot) except -1:
@@ -180,14 +183,14 @@ cdef class Fanout:
             fc_fanout_unlisten(self.f, slot)
 
     def subscribers(self, uint32_t slot):
-        """Return the sessions of this process's clients that subscribe to the channel in `slot`."""
+        """Return the sessions of this process's subscribers to a channel. `slot` is the channel's `Position.slot`."""
         found = []
         self.check_slot(slot)
         fc_fanout_each(self.require_open(), slot, add_session, <void *>found)
         return found
 
     def count(self, uint32_t slot):
-        """Return the number of this process's clients that subscribe to the channel in `slot`."""
+        """Return the number of this process's subscribers to a channel. `slot` is the channel's `Position.slot`."""
         self.check_slot(slot)
         return fc_fanout_subscribers(self.require_open(), slot)
 
@@ -287,13 +290,21 @@ cdef class Client:
         return position_from(&position)
 
     def follow(self, uint32_t slot, uint64_t ring, uint64_t offset=0):
-        """Start delivering the channel in `slot` from ring position `ring`, skipping publications up to `offset`."""
+        """Start delivering the messages of a subscribed channel to this client.
+
+        Args:
+            slot: The channel's `Position.slot`, as returned by `subscribe`.
+            ring: The position in the shared ring buffer at which delivery starts, usually `Position.ring`.
+            offset: Publications up to this stream offset are skipped.
+        """
         if self.open:
             self.fanout.reactor.sync_clock()
             fc_client_follow(&self.box.client, slot, ring, offset)
 
     def unsubscribe(self, uint32_t slot):
-        """Unsubscribe from the channel in `slot`. Returns False if the client was not subscribed."""
+        """Unsubscribe from the channel whose `Position.slot` is `slot`. Returns False if the client was not
+        subscribed.
+        """
         return bool(self.open and fc_client_unsubscribe(&self.box.client, slot))
 
     def close(self, uint16_t code=1000, str reason=""):
@@ -345,7 +356,9 @@ cdef class Client:
 
     @property
     def lag_bytes(self):
-        """The bytes published to all channels after this client's ring position, or 0 if it is not lagging."""
+        """How far this client is behind in the ring buffer that all channels share, in bytes. 0 if it is not
+        lagging.
+        """
         if not self.lagging:
             return 0
         return fc_channels_written(&self.fanout.channels.c) - self.box.client.cursor

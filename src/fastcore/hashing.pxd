@@ -142,7 +142,9 @@ cdef class Rendezvous(Placement):
 cdef class Maglev(Placement):
     cdef uint16_t *table
     cdef uint32_t size
-    cdef fc_rendezvous_nodes fallback  # Selects replicas, and a fallback if the table's node is full.
+    # Rendezvous hashing state. It selects further replicas, and another node if the one in `table` is at its load
+    # limit.
+    cdef fc_rendezvous_nodes fallback
 
 
 cdef class Jump(Placement):

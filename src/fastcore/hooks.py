@@ -204,7 +204,9 @@ class Request(_Message):
 
     @property
     def method(self) -> str:
-        """Read-only, because retries, caching and response framing depend on the client's method."""
+        """The HTTP method. It is read-only, because retries, caching and response framing depend on the client's
+        method.
+        """
         return self._method
 
     @property

@@ -351,7 +351,7 @@ Event = Request | Response | Data | EndOfMessage
 
 def chunk(data):
     """Encode non-empty `data` as one chunk of the chunked transfer coding. End the body with b"0\\r\\n\\r\\n"."""
-    cdef char head[18]  # FC_CHUNK_HEAD_MAX
+    cdef char head[18]  # The size is FC_CHUNK_HEAD_MAX, the longest chunk-size line.
     cdef Py_buffer view
     cdef bytes out
     cdef char *p
@@ -393,7 +393,7 @@ cdef class Parser:
     cdef uint64_t remaining              # Remaining bytes of a Content-Length body.
     cdef fc_chunked chunks
     cdef uint32_t chunk_ext_max
-    cdef bytearray pending          # an unfinished head or trailer section
+    cdef bytearray pending          # The buffered bytes of an incomplete message head or trailer section.
     cdef bytes rest                 # Bytes received after the message that paused the parser.
 
     def __cinit__(self):
@@ -593,15 +593,15 @@ cdef class Parser:
 
         Raises:
             RemoteProtocolError: The data is invalid, and the parser cannot be used again. The exception's `events`
-                holds
-                the events parsed before the error.
+                holds the events parsed before the error.
             LocalProtocolError: The parser is paused or has already failed.
         """
         cdef Py_buffer view
         if self.state == FAILED or self.state == PAUSED:
             raise LocalProtocolError(
-                "the parser is paused; call resume() first" if self.state == PAUSED else "the parser has failed",
-                                     code="paused" if self.state == PAUSED else "failed", status=500, offset=0)
+                "the parser is paused; call resume() first" if self.state == PAUSED
+                else "the parser has failed on earlier invalid input and cannot be used again",
+                code="paused" if self.state == PAUSED else "failed", status=500, offset=0)
         PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
         try:
             return self.run_events(<const char *>view.buf, view.len)
@@ -651,7 +651,7 @@ cdef class Parser:
     def resume(self):
         """Resume HTTP parsing after a declined upgrade or CONNECT, and return the events in the buffered bytes."""
         if self.state != PAUSED:
-            raise LocalProtocolError("the parser is not paused", code="not_paused", status=500, offset=0)
+            raise LocalProtocolError("cannot resume: the parser is not paused", code="not_paused", status=500, offset=0)
         cdef bytes rest = self.rest
         self.rest = b""
         self.state = HEAD

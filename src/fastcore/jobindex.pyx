@@ -519,14 +519,17 @@ cdef class JobIndex:
         return number >= 0 and fc_jobindex_paused(self.index, <uint32_t>number)
 
     def set_weight(self, str queue not None, weight):
-        """Set the queue's weight for fair claims, from 1 (the default) to 1000. Creates the queue if necessary."""
+        """Set the queue's relative share of the jobs that `claim(order="fair")` returns, from 1 (the default) to 1000.
+
+        Creates the queue if necessary.
+        """
         cdef uint32_t c_weight = <uint32_t>bounded_int(weight, FC_JOB_WEIGHT_MAX, "weight")
         if c_weight == 0:
             raise ValueError(f"weight must be between 1 and {WEIGHT_MAX}, not 0")
         fc_jobindex_set_weight(self.index, self.ensure_queue(queue), c_weight)
 
     def weight(self, str queue not None):
-        """Return the queue's weight for fair claims. The default is 1."""
+        """Return the queue's relative share of the jobs that `claim(order="fair")` returns. The default is 1."""
         cdef int64_t number = self.find_queue(queue)
         return 1 if number < 0 else fc_jobindex_weight(self.index, <uint32_t>number)
 

@@ -78,8 +78,7 @@ cdef class Keyspace:
             now: The time in Unix milliseconds, by default from the system clock. Expired keys do not reappear if it
                 decreases.
             index: The command's log index, which becomes the version of the keys it changes. Defaults to the index of
-                the
-                last write plus 1.
+                the last write plus 1.
             seed: A 64-bit seed for randomized commands such as SPOP, random by default.
             protocol: The RESP version of the reply, 2 or 3.
 

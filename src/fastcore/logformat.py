@@ -61,7 +61,8 @@ class LogFormatter(logging.Formatter):
                 "pid": record.process,
                 "message": record.getMessage(),
             }
-            return _to_json({**standard, **fields, **standard, **stacks})  # Fields cannot replace standard ones.
+            # `standard` appears twice so that its keys come first and custom fields cannot override them.
+            return _to_json({**standard, **fields, **standard, **stacks})
         pairs = "".join(
             f" {name}={value if isinstance(value, str) and _UNQUOTED_VALUE.fullmatch(value) else _to_json(value)}"
             for name, value in fields.items()

@@ -77,12 +77,13 @@ __all__ = [
 BUFFER_BYTES = FC_LOGSTREAM_BUFFER_BYTES
 COUNTER_NAME = "fastcore-log-drops"
 COUNTER_VARIABLE = "FASTCORE_LOG_DROP_COUNTER"
-HELPER_VARIABLE = "FASTCORE_LOG_HELPER"  # Set this for a child process to imply `install(helper=True)`.
+# If this environment variable is set in a child process, `install` behaves as if called with `helper=True`.
+HELPER_VARIABLE = "FASTCORE_LOG_HELPER"
 RESERVE_CAPACITY_VARIABLE = "FASTCORE_LOG_RESERVE_CAPACITY"
 SYSLOG_WAIT_SECONDS = 0.02  # The longest wait for a syslog server.
-SYSLOG_WAIT_SHARE = 0.1  # The largest share of time that such waits may take.
+SYSLOG_WAIT_SHARE = 0.1  # The maximum fraction of wall-clock time that may be spent waiting for a syslog server.
 
-cdef uint64_t *dropped = NULL  # In shared memory. NULL until `install`.
+cdef uint64_t *dropped = NULL  # The number of dropped log lines, in shared memory. NULL until `install` is called.
 cdef bint is_reserving_capacity = False
 cdef object open_blocking = None  # The original FileHandler._open.
 cdef object original_exit = None  # The original os._exit.
@@ -113,7 +114,8 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
             reserve_capacity()
         logging.handlers.SysLogHandler.socket = property(_get_syslog_socket, _set_syslog_socket)
         open_blocking, logging.FileHandler._open = logging.FileHandler._open, _open_log_file
-        original_exit, os._exit = os._exit, _drain_and_exit  # The children of multiprocessing end this way.
+        # Flush buffered log lines in os._exit too, because multiprocessing children exit through it.
+        original_exit, os._exit = os._exit, _drain_and_exit
         os.register_at_fork(after_in_child=_discard_partial_lines)
         for name in ("stdout", "stderr"):
             original = getattr(sys, f"__{name}__")
@@ -121,7 +123,8 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
                 replaced[id(original)] = stream = wrap(original, False)
                 if supervised:
                     stream.buffer._only_output = identify(1)
-                    if name == "stderr":  # Blocking writes must also be whole lines.
+                    # A supervised process writes to stderr directly, so line buffering is needed to keep lines whole.
+                    if name == "stderr":
                         stream.reconfigure(line_buffering=True, write_through=original.write_through)
                 setattr(sys, f"__{name}__", stream)
                 if getattr(sys, name) is original:
@@ -134,8 +137,9 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
             elif isinstance(handler, logging.FileHandler) and type(stream) is io.TextIOWrapper and not stream.closed:
                 handler.stream = wrap(stream, True)
     fc_logstream_catch_abort()
-    # Later, the process may lack the descriptors or the privileges to open these outputs.
-    # The descriptor of a stream that was closed at startup belongs to an unrelated file or socket.
+    # An empty write makes the C writer open each output now. Later, the process may lack the descriptors or the
+    # privileges to do so. Skip a stream that was closed at startup, because its descriptor belongs to an unrelated file
+    # or socket.
     if sys.__stdout__ is not None:
         fc_logstream_write(1, "", 0)
     if sys.__stderr__ is not None and not supervised:
@@ -147,7 +151,10 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
 
 
 def reserve_capacity():
-    """Never fill a pipe or socket completely, because a process that cannot call `install` also writes to it."""
+    """Make log writes leave free space in the kernel buffer of an output pipe or socket.
+
+    Use this if the output is shared with a process that cannot call `install`, and that would block on a full buffer.
+    """
     global is_reserving_capacity
     is_reserving_capacity = True
     os.environ[RESERVE_CAPACITY_VARIABLE] = "1"
@@ -160,7 +167,10 @@ def use_json(bint enabled):
 
 
 def drain():
-    """Wait for buffered lines as an exit does. Call it before exec."""
+    """Flush stdout and stderr, and wait until the buffered log lines are written. Call it before exec.
+
+    Waits for up to five seconds, or one second if the output is stalled.
+    """
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(AttributeError, OSError, ValueError):
             stream.flush()
@@ -196,8 +206,12 @@ class LineWriter(io.BufferedIOBase):
         self.mode = getattr(buffer, "mode", "wb")
         self.raw = getattr(buffer, "raw", buffer)
         self._size = 0  # The size of the file once the buffered lines are written.
-        self._only_output = None  # If set, writes to any other output are ordinary blocking writes.
-        self._blocking = None  # The stream for those writes. Its lock keeps long lines of different threads apart.
+        # If set, the (device, inode) of the only output that gets non-blocking writes. While the descriptor is
+        # redirected elsewhere, writes block.
+        self._only_output = None
+        # The stream for blocking writes, created on first use. Its lock keeps different threads' lines from
+        # interleaving.
+        self._blocking = None
 
     def write(self, data):
         if self.closed:
@@ -228,7 +242,7 @@ class LineWriter(io.BufferedIOBase):
     def flush(self):
         cdef bytearray partial = self._partial
         if partial and self._is_redirected():
-            return  # The incomplete line belongs to the original output.
+            return  # Keep the incomplete line buffered, because it was written before the descriptor was redirected.
         if 0 < <size_t>len(partial) < FC_LOGSTREAM_BUFFER_BYTES:
             write_log(self._fd, <char *>partial, len(partial))
             del partial[:]
@@ -264,7 +278,7 @@ class LineWriter(io.BufferedIOBase):
             self._drain()
             return self.raw.seek(offset, whence)
         if dropped is NULL or fc_logstream_is_idle(self._fd):
-            self._size = 0  # The file may have been truncated.
+            self._size = 0  # Nothing is buffered, so use the file's real size. Log rotation may have truncated it.
         self._size = max(self._size, os.fstat(self._fd).st_size)
         return self._size
 
@@ -280,7 +294,9 @@ class LineWriter(io.BufferedIOBase):
             stream.flush()
         except OSError:
             self._blocking = None
-            stream.raw.close()  # Discard the unwritten bytes, or the next output would receive them.
+            # Discard the unwritten bytes. Otherwise they would go to whichever file the descriptor is redirected to
+            # next.
+            stream.raw.close()
             raise
 
     def _is_redirected(self):
@@ -300,7 +316,7 @@ class _SyslogSocket:
 
     def __init__(self, socket):
         self._socket, self._pid = socket, os.getpid()
-        self._unsent = b""  # The end of a message that a stream socket accepted in part.
+        self._unsent = b""  # The unsent remainder of a message that a stream socket accepted only partly.
         self._wait_budget, self._budget_time = SYSLOG_WAIT_SECONDS, time.monotonic()
 
     def __getattr__(self, name):
@@ -320,7 +336,10 @@ class _SyslogSocket:
     sendall = send
 
     def _send_some(self, bytes data):
-        """Return the number of bytes sent. This waits briefly, because a datagram queue may hold only ten messages."""
+        """Send as much of `data` as possible and return the number of bytes sent.
+
+        If the socket is full, wait briefly, because a Unix datagram queue may hold as few as ten messages.
+        """
         cdef pollfd output
         cdef ssize_t sent
         cdef Py_ssize_t done = 0
@@ -345,7 +364,8 @@ class _SyslogSocket:
 
 def _get_syslog_socket(handler):
     socket = handler.__dict__.get("socket")
-    # A subclass or an application may use another kind of socket, such as one with TLS.
+    # Wrap only the plain socket of an unmodified SysLogHandler. A subclass or an application may use another kind of
+    # socket, such as one with TLS.
     if type(handler) is logging.handlers.SysLogHandler and type(socket).__name__ == "socket":
         socket = handler.__dict__["socket"] = _SyslogSocket(socket)
     return socket
@@ -363,7 +383,7 @@ cdef tuple identify(int fd):
 
 
 cdef extend_line(bytearray line, const char *text, size_t n):
-    """Append to an incomplete line. One that reaches the size of the buffer stops growing, and is later dropped."""
+    """Append `text` to the incomplete `line`, up to the log buffer's size. A line of that size is later dropped."""
     line.extend(text[:min(n, FC_LOGSTREAM_BUFFER_BYTES - <size_t>len(line))])
 
 
@@ -378,12 +398,15 @@ cdef wrap(file, bint owns_file):
 def _open_log_file(handler):
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):
-            if stat.S_ISFIFO(os.stat(handler.baseFilename).st_mode):  # Without a reader, opening it would block.
+            # Opening a FIFO for writing blocks until it has a reader, so open a temporary reader first.
+            if stat.S_ISFIFO(os.stat(handler.baseFilename).st_mode):
                 stack.callback(os.close, os.open(handler.baseFilename, os.O_RDONLY | os.O_NONBLOCK))
         stream = open_blocking(handler)
-        if isinstance(stream, io.TextIOWrapper):  # Dropping lines would corrupt a binary format.
+        # Make only text logs non-blocking, because dropping lines would corrupt a binary format.
+        if isinstance(stream, io.TextIOWrapper):
             stream = wrap(stream, True)
-            fc_logstream_write(stream.fileno(), "", 0)  # As in `install`.
+            # An empty write opens the output now, while the process still has the descriptors and privileges for it.
+            fc_logstream_write(stream.fileno(), "", 0)
     return stream
 
 
@@ -399,13 +422,15 @@ def _discard_partial_lines():
 
 
 cdef map_counter(bint helper):
-    """Map the count of dropped lines. A helper finds that of its parent through the environment."""
+    """Map the shared counter of dropped log lines. If `helper` is true, use the parent process's counter, whose path is
+    in the environment.
+    """
     global dropped
     memory = None
     path = os.environ.get(COUNTER_VARIABLE, "")
     with contextlib.suppress(OSError):
         if helper and COUNTER_NAME in os.readlink(path):
-            # Not durable: the counter is in memory.
+            # Not durable: this file is an in-memory counter (memfd), so it needs no fsync.
             with open(path, "r+b") as file:
                 memory = mmap.mmap(file.fileno(), sizeof(uint64_t))
     if memory is None:
@@ -415,7 +440,8 @@ cdef map_counter(bint helper):
         os.ftruncate(fd, sizeof(uint64_t))
         memory = mmap.mmap(fd, sizeof(uint64_t))
         os.environ[COUNTER_VARIABLE] = f"/proc/{os.getpid()}/fd/{fd}"
-    Py_IncRef(memory)  # The writer threads outlive the interpreter.
+    # Leak a reference to keep the counter mapped, because the C writer threads outlive the interpreter.
+    Py_IncRef(memory)
     cdef unsigned char[::1] view = memory
     dropped = <uint64_t *>&view[0]
 
@@ -435,7 +461,7 @@ cdef void write_record(int fd, const char *level, const char *message) noexcept 
 
 
 cdef void count_drops(size_t lines) noexcept:
-    """Add to the count that `publish_drops` reports."""
+    """Add `lines` to the count of dropped log lines that `publish_drops` reports."""
     if dropped is not NULL:
         __atomic_fetch_add(dropped, lines, __ATOMIC_RELAXED)
 

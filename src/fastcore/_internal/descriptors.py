@@ -1,4 +1,4 @@
-"""The limit on open files, and reports of the connections that a worker had to reject.
+"""Raises the process's limit on open files, and reports the connections that a worker had to reject.
 
 The reactor reserves the highest descriptors for storage, logs, admin ports, peers and upstreams; see fc/net/accept.h.
 """
@@ -19,19 +19,24 @@ if TYPE_CHECKING:
 
 __all__ = ["HOW_TO_RAISE", "INHERITED_FILES_MAX", "RejectionReporter", "describe_file_limit", "raise_file_limit"]
 
-LOG_INTERVAL = 10.0  # seconds
-FILES_MAX = 1 << 20  # Containers often have a hard limit above one billion.
+LOG_INTERVAL = 10.0  # Minimum seconds between two log reports.
+FILES_MAX = 1 << 20  # Cap on the open file limit, because containers often have a hard limit above one billion.
 INHERITED_FILES_MAX = 1 << 16
-"""The ceiling for a process that starts other programs, some of which loop over every possible descriptor."""
+"""Cap on the open file limit of a process that starts other programs. They inherit the limit, and some of them loop
+over every possible descriptor.
+"""
 NR_OPEN = Path("/proc/sys/fs/nr_open")
 HOW_TO_RAISE = "ulimit -Hn, LimitNOFILE= in systemd, --ulimit nofile= in Docker"
 
 
 def raise_file_limit(ceiling: int = FILES_MAX) -> int:
-    """Raise the soft limit on open files to the hard limit or `ceiling`, and return it. It is never lowered."""
+    """Raise the soft limit on open files to the lower of the hard limit and `ceiling`, and return the new soft limit.
+
+    A soft limit that is already higher is left unchanged.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(OSError, ValueError):
-        hard = min(hard, int(NR_OPEN.read_text()))  # The kernel refuses any change that keeps a higher hard limit.
+        hard = min(hard, int(NR_OPEN.read_text()))  # The kernel rejects setrlimit if the hard limit exceeds fs.nr_open.
     if soft < min(hard, ceiling):
         with contextlib.suppress(OSError, ValueError):  # A sandbox may forbid the call.
             resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, ceiling), hard))
@@ -64,7 +69,9 @@ class RejectionReporter:
         self._logged_at = -math.inf
 
     def report(self) -> None:
-        """Update the metrics. Log what has happened since the last message, at most once per LOG_INTERVAL."""
+        """Update the metrics, and log new rejections, accept errors and descriptor shortages at most once per
+        LOG_INTERVAL.
+        """
         stats = self._reactor.stats()
         for name, counter in self._counters.items():
             counter.inc(stats[name] - self._published[name])

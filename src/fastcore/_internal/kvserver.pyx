@@ -168,7 +168,7 @@ def set_fatal_log(int fd):
 
 
 fc_fatal_set_writer(write_record)
-if sys.__stderr__ is None:  # Descriptor 2 belongs to an unrelated file or socket.
+if sys.__stderr__ is None:  # The process started without stderr, so descriptor 2 may be an unrelated file or socket.
     fc_fatal_set_fd(-1)
 
 
@@ -329,9 +329,10 @@ cdef class Node:
         self.sockets.append(socket)
 
     def set_cluster_id(self, str cluster_id not None):
-        """Connect only to nodes with the same ID: 32 hexadecimal digits, or "" (the default) for no cluster.
+        """Set the cluster ID. The node connects only to nodes that have the same cluster ID.
 
-        A change closes all connections to other nodes.
+        The ID has 32 hexadecimal digits, or is "" (the default) for no cluster. A change closes all connections to
+        other nodes.
         """
         cdef bytes raw = bytes.fromhex(cluster_id) if cluster_id else bytes(16)
         if len(raw) != 16:
@@ -339,11 +340,11 @@ cdef class Node:
         fc_kvserver_set_cluster_id(self.started(), raw)
 
     def set_wrong_cluster(self, bint wrong):
-        """While this is set, clients' commands on keys are refused with CLUSTERDOWN."""
+        """Set whether this node belongs to the wrong cluster. While it does, commands on keys fail with CLUSTERDOWN."""
         fc_kvserver_set_wrong_cluster(self.started(), wrong)
 
     def is_connected(self, uint64_t id):
-        """Return whether this node has a connection to the other node."""
+        """Return whether this node has a connection to the node with ID `id`."""
         return fc_kvserver_is_connected(self.use(), id)
 
     def set_peer(self, uint64_t id, str address, uint16_t port):
@@ -359,7 +360,7 @@ cdef class Node:
         """Disconnect from a node and discard its address."""
         fc_kvserver_drop_peer(self.started(), id)
 
-    # --- for fastcore_services.kv.cluster ---
+    # --- Cluster management methods, called by fastcore_services.kv.cluster ---
 
     def send_message(self, uint64_t to, bytes text not None):
         """Send a message to node `to`, or to all connected nodes if it is 0. Delivery is ordered but not guaranteed."""
@@ -384,11 +385,14 @@ cdef class Node:
         check(fc_kvserver_open_group(self.started(), number, ids, count))
 
     def skip_entry(self, uint32_t number, uint64_t index, uint64_t term):
-        """Ignore an entry of a group's log. Every replica must do so, before it opens the group."""
+        """Mark the entry with this index and term in the Raft log of group `number`, so that it is not applied.
+
+        Every replica must mark the same entry before it opens the group.
+        """
         check(fc_kvserver_skip_entry(self.started(), fc_kv_entry_id(number, index, term)))
 
     def exclude_member(self, uint32_t number, uint64_t id):
-        """Make an open group ignore a member, as if it were down."""
+        """Make the local replica of Raft group `number` ignore the member `id`, as if that node were down."""
         check(fc_kvserver_exclude_member(self.started(), number, id))
 
     def drop_group(self, uint32_t number):
@@ -438,9 +442,9 @@ cdef class Node:
         check(fc_kvserver_set_leaderless_nodes(self.started(), all, count))
 
     def set_prefixes(self, policies):
-        """Set how leaderless prefixes are served. Each policy is (prefix, r, w, refusal).
+        """Set the quorums of the leaderless key prefixes. Each policy is (prefix, read quorum, write quorum, refusal).
 
-        If `refusal` is not empty, commands on keys with the prefix fail with CLUSTERDOWN and that text.
+        If the text `refusal` is not empty, commands on keys with the prefix fail with CLUSTERDOWN and that text.
         """
         cdef bytearray memory = bytearray(len(policies) * sizeof(fc_kv_prefix))
         cdef fc_kv_prefix *all = <fc_kv_prefix *><char *>memory
@@ -542,12 +546,14 @@ cdef class Node:
     # --- shutdown ---
 
     def drain(self):
-        """Stop accepting clients, and transfer this node's leaderships."""
+        """Stop accepting clients, and hand the leadership of this node's Raft groups to other nodes."""
         fc_kvserver_drain(self.started())
 
     @property
     def drained(self):
-        """Whether no write is waiting for the disk, and all leaderships that can be transferred have been."""
+        """Whether draining is complete: no write is waiting for the disk, and no leadership transfer remains to be
+        done.
+        """
         return fc_kvserver_is_drained(self.started())
 
     def stop(self):
@@ -634,7 +640,8 @@ cdef class Node:
         cdef fc_wal_report r
         cdef int i
         fc_kvserver_log_report(self.use(), &r)
-        # A bucket's width is at least 1/16 of its lower bound, so this value lies within the bucket.
+        # Report each bucket as 17/16 of its lower bound, in seconds. A bucket's width is at least 1/16 of its lower
+        # bound, so that value lies within the bucket.
         return {fc_hist_floor(FC_WAL_SYNC_US, i) * 17 / 16e6: r.sync_us[FC_HIST_FIRST + i]
                 for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if r.sync_us[FC_HIST_FIRST + i] > 0}
 
@@ -645,8 +652,9 @@ cdef class Node:
 
     cdef fc_kvserver *started(self) except NULL:
         if self.reactor is None or self.stopped:
-            raise ValueError("the node is not running")
-        self.reactor.sync_clock()  # Callers are outside the loop, and TTLs and leases depend on its clock.
+            raise ValueError("the node is not running: start() has not been called, or stop() has")
+        # Refresh the event loop's cached time, which is stale outside the loop. TTLs and leases depend on it.
+        self.reactor.sync_clock()
         return self.s
 
     def __cinit__(self):

@@ -86,7 +86,7 @@ cdef fc_slice checked_state(bytes state) except *:
     for kind in KINDS.values():
         if not state or fc_crdt_check(found, kind, UINT64_MAX) == 0:
             return found
-    raise ValueError("not the state of a leaderless key")
+    raise ValueError("malformed CRDT encoding: the bytes are not the state of a leaderless key")
 
 
 def crdt_merge(bytes first not None, uint64_t first_horizon, bytes second not None, uint64_t second_horizon):
@@ -101,14 +101,14 @@ def crdt_merge(bytes first not None, uint64_t first_horizon, bytes second not No
     cdef int error = fc_crdt_merge(a, b, &out)
     try:
         if error:
-            raise MemoryError if error == FC_CRDT_ENOMEM else ValueError("the states have different kinds")
+            raise MemoryError if error == FC_CRDT_ENOMEM else ValueError("the CRDT states have different kinds")
         return PyBytes_FromStringAndSize(out.p, out.len)
     finally:
         free(out.p)
 
 
 def crdt_is_permanent(bytes state not None):
-    """Return whether a state has a value that never expires. Raises ValueError if it is malformed."""
+    """Return whether the encoded CRDT `state` has a value that never expires. Raises ValueError if it is malformed."""
     return fc_crdt_exists(checked_state(state), UINT64_MAX // FC_HLC_MS)
 
 
@@ -197,19 +197,23 @@ cdef class RaftJournal:
             raise MemoryError
 
     def add(self, uint8_t type, bytes payload not None):
-        """Add the next record. Raises OSError, with ENOTSUP if it has another format."""
+        """Add the next record of the write-ahead log. Raises OSError, with ENOTSUP if the record's format is
+        unsupported.
+        """
         cdef scanned_record record = scanned_record(0, type, fc_slice(payload, len(payload)))
         check_log(fc_raft_journal_add(self.journal, &record))
 
     def has_group(self, uint32_t group):
-        """Return whether the log mentions a group."""
+        """Return whether the records added so far contain any data for the Raft group `group`."""
         return fc_raft_journal_has(self.journal, group + 1)
 
     def entries(self, uint32_t group, uint64_t index, uint64_t term):
-        """Return the entries of a group that follow a snapshot, including any that are not known to be committed.
+        """Return a Raft group's log entries after the snapshot at `index` and `term`, including possibly uncommitted
+        ones.
 
         Returns:
-            Whether entries are missing after the snapshot, and the index, term and payload of each entry with commands.
+            A tuple (has_gap, entries). `has_gap` is true if entries are missing after the snapshot. `entries` lists
+            (index, term, payload) for each entry that contains commands.
         """
         cdef uint64_t i, number = group + 1
         cdef fc_raft_entry e
@@ -263,7 +267,7 @@ cdef class Replay:
         return fc_kv_replay_status_of(self.replay)
 
     def metadata(self):
-        """Return the cluster metadata that group 0 holds, or None."""
+        """Return the encoded cluster metadata, which is stored in Raft group 0, or None if there is none."""
         cdef fc_slice value = fc_kv_replay_metadata(self.replay)
         return None if value.p == NULL else value.p[:value.n]
 

@@ -226,7 +226,7 @@ cdef class Generator:
         if pipeline > 1 and not keepalive:
             raise ValueError(f"pipeline must be 1 without keep-alive, not {pipeline}")
         if timeout <= 0 or connect_timeout <= 0:
-            raise ValueError("timeouts must be more than 0")
+            raise ValueError("timeouts must be more than 0 seconds; check timeout and connect_timeout")
         cdef bytes request = _request(method, target, authority, list(headers), body, keepalive)
         cdef bytes name = method.encode()
         o.connections = connections
@@ -342,7 +342,7 @@ cdef _latency(const fc_load_counts *counts):
         return None
     summary = {"min": counts.latency_min / 1e3, "mean": counts.latency[FC_HIST_SUM] / 1e3 / counts.responses}
     for name, q in QUANTILES.items():
-        # a quantile is the upper edge of its bucket, which may lie above the largest value seen
+        # A quantile is the upper edge of its histogram bucket, so cap it at the largest latency seen.
         summary[name] = min(fc_hist_quantile(FC_LOAD_LATENCY, counts.latency, q), counts.latency_max) / 1e3
     summary["max"] = counts.latency_max / 1e3
     return summary

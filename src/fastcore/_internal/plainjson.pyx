@@ -57,7 +57,7 @@ cdef bint all_match(values, tuple shapes, bint must_be_plain) except -1:
 
 
 cdef bint matches(value, shape) except -1:
-    """The recursion is bounded by the depth of the shape, whatever the value."""
+    """Return whether `value` has `shape` (see `has_shape`). The shape's nesting depth bounds the recursion."""
     if shape is object or shape is type(value):
         return True
     kind = type(shape)

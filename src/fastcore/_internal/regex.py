@@ -21,7 +21,9 @@ from fastcore._internal import pikevm
 __all__ = ["PROGRAM_MAX", "Regex", "RegexError", "compile"]
 
 PROGRAM_MAX = 10_000
-"""Default bound on a program's instructions. One match examines at most (instructions x (bytes + 1))."""
+"""Default limit on the instructions of a compiled pattern. Matching n bytes takes at most instructions * (n + 1)
+steps.
+"""
 
 ASSERTIONS = {
     sre.AT_BEGINNING: pikevm.AT_START,
@@ -91,21 +93,25 @@ class Regex:
     ignore_case: bool
     program: bytes = field(repr=False, compare=False)
     literal: bytes = field(repr=False, compare=False)
-    """The literal prefix of every match."""
+    """The literal bytes with which every match must start. May be empty."""
     names: tuple[str, ...] = field(repr=False, compare=False)
     """Name of each group in order, "" for a group without one."""
     _machine: pikevm.Machine = field(repr=False, compare=False)
 
     def fullmatch(self, text: bytes) -> list[tuple[int, int] | None] | None:
-        """Match the whole text."""
+        """Match the pattern against all of `text`. Return the (start, end) offsets of the match and its groups, or
+        None.
+        """
         return self._machine.run(pikevm.FULL, text)
 
     def match(self, text: bytes) -> list[tuple[int, int] | None] | None:
-        """Match from the start of the text."""
+        """Match the pattern at the start of `text`. Return the (start, end) offsets of the match and its groups, or
+        None.
+        """
         return self._machine.run(pikevm.PREFIX, text)
 
     def search(self, text: bytes) -> list[tuple[int, int] | None] | None:
-        """Find the leftmost match."""
+        """Find the leftmost match in `text`. Return the (start, end) offsets of the match and its groups, or None."""
         return self._machine.run(pikevm.SEARCH, text)
 
     @property

@@ -13,7 +13,7 @@ cdef struct Entry:  # Sized and aligned to 64 bytes, so that an item occupies on
     Py_hash_t hash
     PyObject *key  # Owned reference, or NULL in a free entry.
     PyObject *value  # Owned reference.
-    double at  # Expiry time in timer units. Only TTLCache uses this and the last three fields.
+    double at  # Expiry time in timer units. Only TTLCache uses `at`, `sooner`, `later` and `heap_index`.
     uint32_t older, newer  # Links of the LRU list. `newer` also links free and removed entries.
     uint32_t before, after  # Links of the insertion-order list.
     uint32_t sooner, later  # Links of the expiry list.
@@ -35,7 +35,7 @@ cdef struct Table:
     Slot *slots
     Entry *entries  # The first 64-byte-aligned address in `block`.
     void *block
-    double *sizes  # Item sizes by entry index. Allocated only if `sized`.
+    double *sizes  # Item sizes by entry index. Allocated only if the cache has a `getsizeof` function.
     uint32_t *heap  # Expiry heap for entries with a per-item TTL or an out-of-order deadline.
     Cursor *cursors
     uint64_t version  # Incremented on insertion and removal, so that lookups detect changes made by `==`.
@@ -47,13 +47,16 @@ cdef struct Table:
     uint32_t free  # Head of the free list, or 0.
     uint32_t used
     uint32_t heap_used, heap_capacity
-    uint32_t held_chains  # Number of callers holding a Chain. The arrays must not be freed while nonzero.
+    # Number of lists of removed entries (Chain) that are still being released. The arrays must not be freed until it is
+    # 0.
+    uint32_t held_chains
     bint sized, timed
 
 
 cdef class Timer:
     cdef object timer  # The wrapped timer function.
-    cdef object origin  # The first reading, if readings are not exact as doubles. Otherwise None.
+    # The timer's first value, from which later times are measured. None if its values convert to doubles exactly.
+    cdef object origin
     cdef object frozen_value
     cdef double frozen
     cdef Py_ssize_t nesting
@@ -71,7 +74,7 @@ cdef class Cache:
     cdef int overrides  # Bit mask of the methods that a Python subclass overrides.
     cdef bint fractional  # Whether any item had a non-integer size.
     cdef object on_evict
-    cdef Timer clock  # None in an LRUCache.
+    cdef Timer clock  # The time source for expiry. None in an LRUCache.
     cdef object lifetime  # The original `ttl` argument.
     cdef double default_ttl  # Default TTL in timer units, or NaN before first use.
     cdef SingleFlight flights

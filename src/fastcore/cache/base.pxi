@@ -38,7 +38,7 @@ cdef class Cache:
                 raise TypeError("Cache is abstract; use LRUCache or TTLCache")
             self.overrides = find_overrides(type(self), LRUCache if isinstance(self, LRUCache) else TTLCache)
         self.t.timed = isinstance(self, TTLCache)
-        if self.t.timed:   # These defaults protect subclasses that never call __init__.
+        if self.t.timed:   # Set a default timer and TTL, in case a subclass never calls __init__.
             self.clock = Timer(SYSTEM_MONOTONIC)
             self.lifetime = 0
         self.bound = 0
@@ -65,7 +65,9 @@ cdef class Cache:
         if on_evict is not None and not callable(on_evict):
             raise TypeError(f"on_evict must be callable, not {type(on_evict).__name__}")
         if self.t.held_chains > 0:
-            raise RuntimeError("a cache cannot be initialised from its own callback")
+            raise RuntimeError(
+                "a cache cannot be initialised from its own callback; do not call __init__ from on_evict"
+            )
         self.empty()
         if getsizeof is not None:
             (<object>self).getsizeof = getsizeof

@@ -2,7 +2,7 @@ cdef enum:
     RUNNING
     SUCCEEDED  # `value` holds the result.
     FAILED  # `error` holds an Exception that is raised in all waiters.
-    ABANDONED  # The owner was killed or interrupted, so a waiter must take over.
+    ABANDONED  # The computing greenlet or thread was killed or interrupted, so a waiter must take over.
 
 
 cdef class Flight:

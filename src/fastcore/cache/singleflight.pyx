@@ -19,7 +19,8 @@ cimport cython
 
 __all__ = ["SingleFlight"]
 
-# Cython's own declaration checks for exceptions on return, but the GIL is not held here.
+# Redeclare this function as noexcept. Cython's own declaration checks for exceptions on return, which needs the GIL,
+# and the function is called without it.
 cdef extern from "pythread.h" nogil:
     ctypedef enum PyLockStatus:
         PY_LOCK_INTR
@@ -90,7 +91,7 @@ cdef class _HubWaiter:
 
 @cython.final
 cdef class Flight:
-    """A computation in progress."""
+    """One running computation of a SingleFlight, with its result and the callers that wait for it."""
 
     def __cinit__(self):
         self.owner = current()
@@ -134,7 +135,9 @@ cdef class SingleFlight:
         self.in_flight = {}
 
     cdef Flight join(self, object key, bint *first):
-        """Find or create the Flight for `key`. If `first` is set, the caller must call `succeed` or `fail`."""
+        """Find or create the Flight for `key`. `first[0]` is set if it was created, in which case the caller must run
+        the computation and then call `succeed` or `fail`.
+        """
         cdef Flight new_flight = Flight(), flight = None
         while True:
             flight = self.in_flight.setdefault(key, new_flight)
@@ -170,7 +173,9 @@ cdef class SingleFlight:
         return self.finish(key, flight)
 
     cdef int fail(self, object key, Flight flight, object error) except -1:
-        """Finish with an error. Waiters receive an Exception, but retry after any other BaseException."""
+        """End the computation with `error`. An Exception is raised in all waiters. After any other BaseException, such
+        as GreenletExit, the waiters retry instead.
+        """
         flight.error = error
         flight.state = FAILED if isinstance(error, Exception) else ABANDONED
         return self.finish(key, flight)

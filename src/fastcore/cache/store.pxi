@@ -55,7 +55,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         now = self.clock.read()
         at = now + self.ttl_units(ttl)
         if isnan(at):   # The sum of -inf and inf is NaN.
-            raise ValueError("the time must not be NaN")
+            raise ValueError("the time must not be NaN, but the timer's value plus the ttl is NaN")
         if self.overrides & EXPIRE:
             self.purge_expired()
     hash = hash_of(<PyObject *>key)
@@ -120,7 +120,9 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         kept[0] = t.entries[i].value
         Py_INCREF(<object>kept[0])
     if old_value != NULL:
-        t.held_chains += 1   # A finalizer must not free the arrays while both chains are held.
+        # Releasing the old value may run a finalizer that clears the cache. Prevent it from freeing the entry array,
+        # which `expired` and `evicted` still refer to.
+        t.held_chains += 1
         Py_XDECREF(old_key)
         Py_DECREF(<object>old_value)
         t.held_chains -= 1

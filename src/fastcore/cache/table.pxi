@@ -81,7 +81,8 @@ cdef enum:
     END = 0                    # The sentinel entry of all lists.
     FIRST = 1
     CAPACITY_MIN = 8
-    SPARSE_MAX = 4096          # With more entries, an index of four slots per entry exceeds the L2 cache.
+    # Up to this many entries, the index has four slots per entry. A larger one would exceed the L2 cache.
+    SPARSE_MAX = 4096
     SLOTS_MIN_BITS = 4
     RETRIES_MAX = 1000         # Maximum lookup restarts caused by an `==` that modifies the cache.
 
@@ -420,8 +421,8 @@ cdef int grow(Table *t) except -1:
     cdef uint64_t capacity = max(2 * <uint64_t>t.capacity, <uint64_t>CAPACITY_MIN)
     cdef void *moved
     cdef Entry *entries
-    # Allocate one spare entry, because a new item is inserted before the evicted one is released. Chains held up the
-    # stack can require more.
+    # Allocate one spare entry, because a new item is inserted before the evicted one is released. The array may grow
+    # beyond that if callers still hold removed entries that they have not released.
     if t.limit + FIRST + 1 > t.capacity:
         capacity = min(capacity, t.limit + FIRST + 1)
     if capacity > ENTRIES_MAX:

@@ -43,11 +43,14 @@ cdef class Timer:
             passed = instant - self.origin
             found = passed / MICROSECOND if isinstance(passed, timedelta) else passed
         if isnan(found):
-            raise ValueError("the time must not be NaN")
+            raise ValueError("the time must not be NaN; check the cache's timer function")
         return found
 
     cdef double span(self, object ttl) except? -1.0:
-        """Convert `ttl` to the unit of `number`, which must have been called. Raises TypeError if incompatible."""
+        """Convert `ttl` to a double in the cache's internal time unit. The timer must have been read at least once.
+
+        Raises TypeError if `ttl` cannot be added to the timer's values.
+        """
         cdef double found
         if self.plain or (isinstance(ttl, (int, float)) and isinstance(self.origin, int)):
             found = ttl

@@ -126,7 +126,7 @@ cdef tuple as_tuple(RateLimitResult result):
 cdef inline object seconds(uint64_t ns):
     if ns >> 53 == 0:
         return PyFloat_FromDouble(ns / NS)
-    # Python's int division avoids rounding twice.
+    # Above 2**53, divide as Python ints. Converting to a double first would round twice.
     return INFINITE if ns == FC_GCRA_NEVER else <object>ns / 1_000_000_000
 
 
@@ -176,7 +176,10 @@ cdef int init_gcra(fc_gcra *gcra, quota) except -1:
 
 cdef int check_times(uint64_t tat_ns, uint64_t now_ns) except -1:
     if now_ns >= FC_GCRA_TIME_MAX or tat_ns >= 2 * FC_GCRA_TIME_MAX:
-        raise ValueError(f"now_ns {now_ns} or tat_ns {tat_ns} is out of range")
+        raise ValueError(
+            f"now_ns {now_ns} or tat_ns {tat_ns} is out of range; now_ns must be below 2**62 and tat_ns below "
+            "2**63"
+        )
     return 0
 
 
@@ -193,7 +196,9 @@ cdef class Gcra:
 
     @property
     def span_ns(self):
-        """The nanoseconds needed to refill the whole burst. The state is never further ahead of the current time."""
+        """The nanoseconds needed to refill the whole burst. A key's theoretical arrival time is at most this far in the
+        future.
+        """
         return self.gcra.span
 
     def decide(self, uint64_t tat_ns, uint64_t now_ns, cost=1):
@@ -328,7 +333,9 @@ cdef class RateLimiter:
         memcpy(&random, PyBytes_AS_STRING(seed), 16)
         cdef int error = fc_limiter_open(&self.table, self.base, self.size, capacity, &random, WHEN_FULL[when_full])
         if error == FC_LIMITER_EBUSY:
-            raise TimeoutError(f"section {section!r}: another live process holds the lock of the limiter table")
+            raise TimeoutError(
+                f"shared memory section {section!r}: another live process holds the lock of the limiter table"
+            )
         if error:
             raise RegionError(
                 f"section {section!r} does not hold a limiter table with a compatible layout and capacity"
@@ -553,7 +560,9 @@ cdef class RateLimits:
         return make_results(limits, n)
 
     def peek(self, key, cost=1, now=None):
-        """Return the RateLimitResults for a request without charging it."""
+        """Check whether each limit would allow `cost` units for `key`, without using any quota. Returns
+        RateLimitResults.
+        """
         return RateLimitResults([limiter.peek(key, cost, now) for limiter in self.limiters])
 
     def test(self, key, cost=1, now=None):

@@ -47,7 +47,8 @@ cdef extern from "fc/base/adaptive.h" nogil:
 
 @cython.final
 cdef class ConcurrencyLimiter:
-    cdef fc_concurrency shared  # Without a region, only `permits` is set.
+    # Handle of the permit table in shared memory. For a process-local limiter, only its `permits` field is set.
+    cdef fc_concurrency shared
     cdef Region region
     cdef uint32_t maximum
     cdef uint32_t pid  # The process that owns the held permits.

@@ -93,7 +93,10 @@ cdef class ConcurrencyLimiter:
         self.region = region
         error = fc_concurrency_open(&self.shared, base, size, max_permits)
         if error == FC_CONCURRENCY_EBUSY:
-            raise TimeoutError(f"section {section!r}: another live process holds its lock")
+            raise TimeoutError(
+                f"cannot open the concurrency limiter in section {section!r}: another live process holds its "
+                "lock"
+            )
         if error:
             raise RegionError(f"section {section!r} does not hold a concurrency limiter with a compatible layout")
 
@@ -267,7 +270,9 @@ cdef class AdaptiveLimiter:
 
     @property
     def probing(self):
-        """Whether the limit is temporarily lowered to `minimum` to measure the baseline latency."""
+        """Whether a probe is running: the limit is temporarily lowered to `minimum` to measure the latency without
+        load.
+        """
         return self.a.probing
 
     def acquire(self, now=None):

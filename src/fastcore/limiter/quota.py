@@ -63,7 +63,7 @@ class Quota:
             object.__setattr__(self, "burst", max(1, math.ceil(self.rate)))
 
     def as_ratio(self) -> tuple[int, int]:
-        """Return the rate as a pair of ints, (units, nanoseconds)."""
+        """Return the rate as a pair of ints (units, nanoseconds), meaning that many units per that many nanoseconds."""
         rate = Fraction(self.rate)
         if isinstance(self.rate, float):
             rate = rate.limit_denominator(_DENOMINATOR_MAX)

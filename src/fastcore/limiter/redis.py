@@ -83,7 +83,7 @@ return reply
 _SHA = hashlib.sha1(_SCRIPT.encode(), usedforsecurity=False).hexdigest()
 
 _NS = 1_000_000_000
-_MAX_CLOCK_STEP_S = 60  # Must match FC_GCRA_BACK_NS.
+_MAX_CLOCK_STEP_S = 60  # Largest backward step of the clock that is tolerated. Must match FC_GCRA_BACK_NS.
 # Keys expire by Redis's clock. This extra TTL keeps them alive when the caller supplies the time (tests, replays).
 _EXPLICIT_TIME_TTL_S = 3600
 _TIME_MAX_S = (1 << 62) // _NS
@@ -192,7 +192,8 @@ class _Limits:
             begin = self._timer()
             if begin < self._bypass_until:
                 return None
-            self._bypass_until = begin + self._cooldown  # Only this request probes Redis.
+            # The cooldown has ended. Extend it, so that other requests keep bypassing Redis while this one tries it.
+            self._bypass_until = begin + self._cooldown
         try:
             reply: list[int] = self._eval(keys, arguments)
         except UNAVAILABLE_ERRORS as error:
@@ -281,7 +282,7 @@ class RedisRateLimiter(_Limits):
         return results[0]
 
     def peek(self, key: Key, cost: int = 1, now: float | None = None) -> RateLimitResult:
-        """Return the RateLimitResult for a request without charging it."""
+        """Check whether the limit would allow `cost` units for `key`, without using any quota."""
         results = self._results("peek", key, cost, now)
         if results is None:
             self.degraded += 1
@@ -293,7 +294,7 @@ class RedisRateLimiter(_Limits):
         return self.peek(key, cost, now).allowed
 
     def reset(self, key: Key, now: float | None = None) -> bool:
-        """Restore the key's full quota in Redis and in `local`. Return True if the key had used any of it."""
+        """Restore the key's full quota in Redis and in the local fallback limiter. Return True if it had used any."""
         existed = self._reset(key, now)
         return (self.local is not None and self.local.reset(key)) or existed
 
@@ -336,7 +337,7 @@ class RedisRateLimits(_Limits):
         return RateLimitResults(results)
 
     def peek(self, key: Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
-        """Return the RateLimitResults for a request without charging it."""
+        """Check whether each quota would allow `cost` units for `key`, without using any of them."""
         results = self._results("peek", key, cost, now)
         if results is None:
             self.degraded += 1
@@ -348,7 +349,9 @@ class RedisRateLimits(_Limits):
         return self.peek(key, cost, now).allowed
 
     def reset(self, key: Key, now: float | None = None) -> bool:
-        """Restore all of the key's quotas in Redis and in `local`. Return True if the key had used any of them."""
+        """Restore all of the key's quotas in Redis and in the local fallback limiter. Return True if it had used
+        any.
+        """
         existed = self._reset(key, now)
         return (self.local is not None and self.local.reset(key)) or existed
 

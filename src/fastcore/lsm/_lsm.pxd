@@ -181,14 +181,14 @@ cdef class Core:
     cdef fc_store *s
     cdef fc_pool *pool
     cdef Disk disk
-    cdef uint32_t generation     # Fork generation of the process that opened the store.
+    cdef uint32_t generation     # Value of the fork counter when the store was opened. It differs in a forked child.
     cdef bint threaded, closed
     cdef str display_path
     cdef object clock            # User-supplied clock, or None.
     cdef uint64_t clock_ms       # Most recent reading of `clock`.
     cdef fc_batch scratch        # Reused for single writes; protected by the GIL.
     cdef uint64_t pending_delay_ns        # Throttling delay that no writer has slept for yet.
-    cdef uint64_t resume_ns      # Monotonic time at which the scheduled delays end.
+    cdef uint64_t resume_ns      # Monotonic time until which throttled writers sleep.
 
     cdef fc_store *use(self) except NULL
     cdef fc_store *use_slow_path(self) except NULL
@@ -232,7 +232,8 @@ cdef class Job:
     cdef Work work
     cdef HubNotifier notifier
     cdef object keepalive        # Keeps the memory that `work` points to alive.
-    cdef Exclusive resource          # Released on completion if the waiting greenlet was killed.
+    # The iterator or batch that the job uses. Set if the waiting greenlet was killed, so that the job releases it.
+    cdef Exclusive resource
     cdef list waiters            # gevent Waiter objects.
     cdef bint done
     cdef uint32_t generation
@@ -337,7 +338,7 @@ cdef class Iterator(Exclusive):
     cdef int anchor
     cdef bytes target
     cdef bytes first, last       # First and last keys of `items`.
-    cdef int view_at             # The end of `items` at which the C iterator is positioned.
+    cdef int view_at             # Whether the C iterator is at the first or the last of `items` (a VIEW_* value).
     cdef bint ended              # The C iterator has reached the end of the range.
     cdef Py_ssize_t chunk
     cdef char *key               # Copy of the last collected key.

@@ -40,7 +40,9 @@ __all__ = ["Backup", "backup", "backups", "purge", "restore"]
 FORMAT = 1
 METADATA = "backup.json"
 TABLES = "tables"
-CHECKPOINT = "backup.leaving"  # Created inside the store's directory, because hard links cannot cross filesystems.
+# The temporary checkpoint from which a backup is copied. It is inside the store's directory, because hard links cannot
+# cross filesystems.
+CHECKPOINT = "backup.leaving"
 COPY_BYTES = 1 << 20
 # Bytes hashed from the end of a table, which holds its index and properties. Together with size and modification time,
 # they distinguish tables with the same number, which occur when a restored store diverges from the original.
@@ -178,7 +180,8 @@ def backup(store: Store, path: StrPath, *, progress: Progress | None = None) -> 
     root, checkpoint = Path(path), Path(os.fsdecode(store.path)) / CHECKPOINT
     directories.require(root, directories.Format.STORE_BACKUPS, FormatError)
     if not root.is_dir():
-        root.mkdir(0o700)  # Without parents: a missing one can mean that the backup volume is not mounted.
+        # Do not create parent directories: a missing parent can mean that the backup volume is not mounted.
+        root.mkdir(0o700)
     durable.make_directory(root)
     with _locked(root):
         shutil.rmtree(checkpoint, ignore_errors=True)  # A crashed backup may have left its checkpoint.
@@ -207,7 +210,8 @@ def _copy_checkpoint(source: Path, root: Path, progress: Progress | None) -> Bac
     counter = _ProgressCounter(total, progress)
     for table, target, _ in missing:
         _copy(table, target, counter)
-    durable.sync(shared)  # An interrupted backup may have left tables that this one reuses.
+    # Sync even if nothing was copied: this backup may reuse tables that an interrupted one left unsynced.
+    durable.sync(shared)
     number = max(_backup_numbers(root), default=0) + 1
     content = {
         "format": FORMAT,
@@ -259,7 +263,8 @@ def restore(
         )
     content = _read_metadata(root, number or numbers[-1])
     existed = destination.exists()
-    staging = destination / directories.RESTORING  # Inside the target, which may be a mount point.
+    # Stage the files inside the target directory, because it may be a mount point and rename cannot cross filesystems.
+    staging = destination / directories.RESTORING
     with _reserve(destination):
         shutil.rmtree(staging, ignore_errors=True)
         durable.make_directory(staging)

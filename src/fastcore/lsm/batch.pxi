@@ -28,7 +28,9 @@ cdef class WriteBatch(Exclusive):
         if not isinstance(keyspace, Writer):
             raise TypeError(f"keyspace must be a Keyspace or Store, not {type(keyspace).__name__}")
         if (<Writer>keyspace).core is not self.writer.core:
-            raise ValueError("the keyspace belongs to another store")
+            raise ValueError(
+                "the keyspace belongs to another store than this batch; a batch must write to a single store"
+            )
         return <Writer>keyspace
 
     cdef int check(self) except -1:
@@ -87,7 +89,7 @@ cdef class WriteBatch(Exclusive):
         """Append the operations and conditions of another batch of the same store."""
         cdef fc_batch *b = self.use()
         if other.writer.core is not self.writer.core:
-            raise ValueError("the batch belongs to another store")
+            raise ValueError("cannot append: the batch belongs to another store")
         if other is self:
             raise ValueError("a batch cannot be appended to itself")
         fc_batch_append(b, other.use())

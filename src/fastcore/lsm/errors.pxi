@@ -28,7 +28,7 @@ class LockedError(StoreError):
 
 
 class FormatError(StoreError):
-    """The directory has another format, or a later version of fastcore wrote it."""
+    """The directory does not contain a fastcore store, or a later version of fastcore wrote it."""
 
 
 class MissingError(StoreError):

@@ -5,7 +5,7 @@ cdef enum:
     CHUNK_FIRST = 8
     CHUNK_MAX = 256
     CHUNK_BYTES = 65536
-    SKIP_MAX = 4096           # Maximum entries to skip while holding the GIL.
+    SKIP_MAX = 4096           # Maximum deleted or obsolete entries to skip while holding the GIL.
 
 cdef enum:
     AT_START
@@ -105,7 +105,8 @@ cdef class Iterator(Exclusive):
         cdef bytes skip = None
         if self.items:
             if self.view_at == (VIEW_LAST if forward else VIEW_FIRST):
-                if forward:   # This also resumes a step that stopped at an uncached block.
+                # If the previous move stopped at a block that was not cached, these calls resume that move.
+                if forward:
                     fc_view_next(v)
                 else:
                     fc_view_prev(v)
@@ -129,7 +130,9 @@ cdef class Iterator(Exclusive):
         return skip
 
     cdef int step(self, bint forward) except -1:
-        """Finish a step without the GIL after it hit an uncached block or the limit on skipped entries."""
+        """Finish moving the C iterator, without the GIL, after it stopped at an uncached block or after SKIP_MAX
+        entries.
+        """
         cdef Job job = Job.__new__(Job)
         job.keepalive = self
         job.work.kind = STEP
@@ -160,11 +163,12 @@ cdef class Iterator(Exclusive):
         cdef size_t used = 0
         cdef Py_ssize_t n = 0, max_entries
         cdef int this_end = VIEW_LAST if forward else VIEW_FIRST
-        # If items contain full keys, the boundary keys need no separate copy.
+        # If the items contain full keys, the chunk's first and last keys can be taken from them instead of being
+        # copied.
         cdef bint has_full_keys = self.include_key and self.strip == 0
         if self.items:
             if self.view_at != this_end:
-                self.chunk = CHUNK_FIRST   # The direction changed.
+                self.chunk = CHUNK_FIRST   # The scan changed direction, so start again with a small chunk.
             elif self.ended:
                 return 0
         elif self.anchor == (AT_END if forward else AT_START):

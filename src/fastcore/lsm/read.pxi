@@ -84,7 +84,9 @@ cdef class Reader:
         return found
 
     cdef int lookup_on_disk(self, bytes key, fc_read *r, fc_value *v) except? -1:
-        """Finish a lookup that needs disk I/O. If this raises, the job owns `r`, as a pool thread may be using it."""
+        """Finish a lookup that needs disk I/O. If this raises, the caller must not end the read `r`: a pool thread may
+        still be using it, and the pool job ends it.
+        """
         cdef Job job
         cdef int found
         cdef fc_slice k = slice_of(key)
@@ -257,7 +259,7 @@ cdef class Snapshot(Reader):
         if not isinstance(other, Reader):
             raise TypeError(f"other must be a Keyspace from Store.keyspace(), not {type(other).__name__}")
         if (<Reader>other).core is not self.core:
-            raise ValueError("the keyspace belongs to another store")
+            raise ValueError("the keyspace belongs to another store than this snapshot")
         (<Reader>other).copy_to(snapshot)
         snapshot.snapshot_handle = self.snapshot_handle
         return snapshot

@@ -245,7 +245,7 @@ cdef class Store(Writer):
         fc_wal_hold(fc_store_log(self.core.use()))
 
     def release(self):
-        """End the matching `hold()`. Log syncs resume when no hold remains."""
+        """Undo one call of `hold()`, which defers write-ahead log syncs. Syncs resume once every hold is released."""
         fc_wal_release(fc_store_log(self.core.use()))
 
     def sync(self, timeout=None):
@@ -299,7 +299,10 @@ cdef class Store(Writer):
         return integrity.verify(self, progress=progress)
 
     def step(self):
-        """Run one unit of background work, or return False if none is pending. Requires `threaded=False`."""
+        """Run one step of memtable flushing or compaction, and return False if none is pending.
+
+        Requires a store that was opened with `threaded=False`.
+        """
         cdef fc_store *s = self.core.use()
         cdef int error
         if self.core.threaded:
@@ -338,9 +341,9 @@ cdef class Store(Writer):
         if core.generation != generation:
             return
         if self.owns_disk:
-            core.disk.close()  # The disk closes when `stop` unpins it.
+            core.disk.close()  # Closing is deferred until `stop` below releases the store's reference to the disk.
         error = run_blocking(core.threaded, lambda: stop(core))
-        # Each notifier has an eventfd, which is closed when its last waiter returns.
+        # Drop the gevent notifiers, so that each one closes its eventfd once its last waiting greenlet returns.
         self.scheduler.notifier = self.scheduler.notifiers = None
         self.scheduler.log.notifier = self.scheduler.log.notifiers = None
         if error < 0:

@@ -34,7 +34,9 @@ cdef enum:
     READ_THREADS = 4
     SIGNAL_CHECK_NS = 50000000  # How often a blocked thread checks for signals such as Ctrl-C.
     MIN_SLEEP_NS = 200000         # Write delays accumulate up to this value, because a sleep costs more than a write.
-    CREDIT_NS = 2000000          # Maximum oversleep credited against later delays. Event loops oversleep by about 1 ms.
+    # If a throttled writer sleeps too long, up to this much is deducted from later delays. Event loops oversleep by
+    # about 1 ms.
+    CREDIT_NS = 2000000
 
 cdef int again = errno.EAGAIN
 cdef int timed_out = errno.ETIMEDOUT
@@ -114,13 +116,14 @@ cdef class Core:
         cdef double seconds = ttl
         if not 0 < seconds < 1e12:
             raise ValueError(f"ttl must be None or a positive number of seconds below 1e12, not {ttl}")
-        self.use()   # Refreshes clock_ms.
+        self.use()   # Refresh `clock_ms` from the user-supplied clock, if there is one.
         return (fc_wall_ns() // 1000000 if self.clock is None else self.clock_ms) + <uint64_t>ceil(seconds * 1000)
 
     def __dealloc__(self):
         fc_batch_free(&self.scratch)
         if self.s == NULL or self.generation != generation:
-            return   # A forked child has no threads to join and may have inherited a held lock.
+            # Do not close the store in a forked child, which has no threads to join and may have inherited a held lock.
+            return
         with nogil:
             fc_pool_close(self.pool)
             fc_store_close(self.s)
@@ -135,7 +138,7 @@ cdef inline fc_slice slice_of(bytes data) noexcept:
     return fc_slice(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
 
 
-# --- work for the pool -----------------------------------------------------------------------------------------------
+# --- Jobs for the I/O thread pool ---
 
 cdef enum WorkKind:
     LOOK_UP
@@ -196,7 +199,9 @@ cdef class Job:
     def __dealloc__(self):
         cdef size_t i
         if self.generation != generation:
-            return   # A thread of the parent process was running the job at the time of the fork.
+            # Free nothing in a forked child, because a thread of the parent may have been running the job during the
+            # fork.
+            return
         if self.work.lookups != NULL:
             for i in range(self.work.n):
                 if self.work.lookups[i].found == FC_FOUND:
@@ -325,7 +330,9 @@ cdef class Scheduler:
             raise
 
     cdef int wait_written(self, fc_wal_pos pos) except -1:
-        """Hand the log up to `pos` to the operating system."""
+        """Block until the write-ahead log up to position `pos` has been written to the operating system, without
+        fsync.
+        """
         cdef fc_wal *log = fc_store_log(self.core.s)
         cdef int error
         with nogil:
@@ -397,7 +404,7 @@ cdef class Scheduler:
 
 
 cdef int await_written(Core core, fc_wal_pos pos) except? -1:
-    """Wait for the log thread, which writes large records and starts new segments."""
+    """Block until the log's background thread has written up to `pos`. It handles large records and new segments."""
     def wait():
         cdef int error
         with nogil:

@@ -81,7 +81,9 @@ cdef class Writer(Reader):
         return self.finish_write(&result, level)
 
     cdef int commit(self, WriteBatch batch, unsigned int flags, fc_write_result *result) except? -1:
-        """Write the batch, retrying on stalls, and return fc_store_write's result. The batch is busy meanwhile."""
+        """Write the batch, retrying after write stalls, and return fc_store_write's result. Other threads and greenlets
+        cannot use the batch meanwhile.
+        """
         cdef fc_store *s = self.core.use()
         cdef fc_batch *b = &batch.c
         cdef Job job
@@ -168,7 +170,7 @@ cdef class Writer(Reader):
         cdef fc_write_result result
         cdef int error
         if batch.writer.core is not self.core:
-            raise ValueError("the batch belongs to another store")
+            raise ValueError("the batch belongs to another store; it must be written to the store that created it")
         batch.use()
         batch.check()
         if batch.c.operations == 0 and batch.c.expectations == 0:

@@ -49,7 +49,8 @@ _label_name = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*").fullmatch
 _label_pairs = re.compile(r'([a-zA-Z_][a-zA-Z0-9_]*)="((?:[^"\\]|\\.)*)"').findall
 _unescape = re.compile(r"\\(.)").sub
 
-# Each process writes to its own row. Instances are tracked so that a forked child can drop its parent's row.
+# Each process records into its own row of values in shared memory. Metrics objects are tracked here so that a forked
+# child can stop using its parent's row.
 _instances = weakref.WeakSet()
 
 
@@ -257,7 +258,10 @@ cdef class Metrics:
         cdef Histogram instrument = Histogram.__new__(Histogram)
         sub, min_log2, max_log2 = layout or (LATENCY if unit == "seconds" else SIZE)
         if not (0 <= sub <= 6 and 0 <= min_log2 <= 63 and 0 <= max_log2 <= 63):
-            raise ValueError(f"metric {name!r}: histogram layout {layout} out of range")
+            raise ValueError(
+                f"metric {name!r}: histogram layout {layout} out of range; sub must be 0 to 6, and min_log2 and "
+                "max_log2 0 to 63"
+            )
         instrument.layout = fc_hist_layout(sub, min_log2, max_log2)
         instrument.scale = 1000000 if unit == "seconds" else 1
         cdef int family = self.family(FC_METRICS_HISTOGRAM, name, help, unit, instrument.scale, instrument.layout)
@@ -267,7 +271,8 @@ cdef class Metrics:
         return instrument
 
     def claim(self) -> int:
-        """Claim a worker slot for this process, if it has none, and return its index.
+        """Reserve this process's worker slot (its own set of metric values), if it has none, and return the slot's
+        index.
 
         Raises:
             RuntimeError: All slots are in use.
@@ -282,7 +287,10 @@ cdef class Metrics:
         fc_metrics_release(&self.m, pid)
 
     def is_leader(self) -> bool:
-        """Return whether this process has the lowest slot of all live ones. Use it to run a task in one worker."""
+        """Return whether this process has the lowest worker slot among the live processes.
+
+        Use it to run a periodic task in only one worker.
+        """
         return fc_metrics_is_leader(&self.m) != 0
 
     def collect(self) -> list[Family]:
@@ -389,7 +397,7 @@ cdef class Gauge(Instrument):
 
     @property
     def value(self) -> int:
-        """The sum over live processes."""
+        """The gauge's current value, summed over all live processes."""
         return <int64_t>fc_metrics_sum(&self.metrics.m, self.cell)
 
 
@@ -404,7 +412,7 @@ cdef class Histogram(Instrument):
         """
         cdef double units = value * self.scale + 0.5
         if not (value >= 0 and units < 9007199254740992.0):
-            raise ValueError(f"value {value} is negative, not a number or too large")
+            raise ValueError(f"histogram value {value} is negative, not a number or too large")
         fc_hist_record_many(self.layout, self.metrics.row() + self.cell, <uint64_t>units, times)
 
     @property
@@ -451,7 +459,8 @@ cdef class HistogramValue:
     def quantile(self, double q) -> float:
         """Estimate the quantile `q` (0 to 1), or return 0 if the histogram is empty.
 
-        Within the layout's range, the estimate is never too low and has a relative error of at most 2**-sub.
+        Within the range of the histogram's Layout, the estimate is never too low, and its relative error is at most `2
+        ** -Layout.sub`.
         """
         return fc_hist_quantile(self.layout, <const uint64_t *><const char *>self.cells, q) / <double>self.scale
 

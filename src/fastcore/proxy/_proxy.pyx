@@ -93,8 +93,8 @@ BALANCE = {
 
 RETRY_ON = {"reset": FC_RETRY_RESET, "timeout": FC_RETRY_TIMEOUT}
 
-# Capacity of the shared health table (1 MB), in upstreams and endpoints of all live worker generations. When it is
-# full, each worker tracks further entries locally.
+# Capacity of the shared health table (1 MB). Each upstream and endpoint takes one entry, including those of old workers
+# during a reload. When the table is full, each worker tracks further entries locally.
 cdef uint32_t HEALTH_CELLS = 8192
 HEALTH_SECTION = "gateway.health"
 
@@ -138,7 +138,7 @@ CELLS = (
     ("hook_calls", "Calls of Python hooks and JSON transforms"),
 )
 
-#: Status classes of a route's counter, in the order of its cells.
+# The status classes by which a route's requests are counted, in the order of fc_route.cells.
 CLASSES = ("1xx", "2xx", "3xx", "4xx", "5xx", "none")
 
 
@@ -348,7 +348,7 @@ cdef class Proxy:
     cdef fc_health_table health
     cdef readonly Authenticator authenticator
     cdef list contexts  # The listeners' TLS contexts, kept alive for the C server.
-    cdef dict cells     # Metric cells by route name.
+    cdef dict cells     # Maps a route name to the indexes of its metrics in shared memory.
     cdef list retired   # Route tables that no request uses any more.
     cdef readonly SharedCache cache
     cdef readonly SpanQueue spans
@@ -545,7 +545,9 @@ cdef class Proxy:
         return histogram.cell
 
     cdef int register_route_metrics(self, fc_route *r, str route, Upstream upstream) except -1:
-        """Assign a route's metric cells. Lookups are cached by name, because a reload changes few of the routes."""
+        """Register a route's metrics and store their indexes in `r`. They are cached by route name to speed up
+        reloads.
+        """
         cdef Histogram histogram
         cdef int i
         if route not in self.cells:
@@ -674,7 +676,8 @@ cdef class Proxy:
 
     def open_log(self, path, buffer_bytes=1 << 20):
         """Write the access log to `path`; "-" is standard output. Raises OSError if it cannot be opened."""
-        if path in ("-", "/dev/stdout"):  # A socket cannot be opened by its path.
+        # Write to the descriptor directly, because /dev/stdout cannot be opened if it is a socket.
+        if path in ("-", "/dev/stdout"):
             path = os.devnull if sys.__stdout__ is None else "-"
         cdef bytes encoded = os.fsencode(path)
         cdef fc_logfile *log = fc_logfile_open(encoded, buffer_bytes)
@@ -711,7 +714,9 @@ cdef class Proxy:
     # --- Shutdown and statistics ---
 
     def drain(self):
-        """Stop accepting, add `Connection: close` to responses, and close idle connections after `drain_idle`."""
+        """Begin a graceful shutdown: stop accepting connections, add `Connection: close` to responses, and close idle
+        connections after `drain_idle` seconds.
+        """
         self.reactor.sync_clock()
         fc_http_server_drain(&self.handle.server)
 

@@ -1,4 +1,4 @@
-# The engine's side of authentication. The caller verifies the credentials.
+# Authentication support in the proxy: cache lookups, and a queue of credentials for Python code to verify.
 
 # Authentication outcomes, in the order of fc_auth_reason. They label the counter of rejected requests.
 REASONS = ("ok", "missing", "malformed", "algorithm", "unknown_key", "signature", "critical", "issuer", "audience", "expired",
@@ -118,13 +118,16 @@ cdef class Authenticator:
         self.owned.auth.wake = _wake_authenticator
 
     def __dealloc__(self):
-        # The loop points to the struct while a callback is posted. In that case it is leaked; the process is exiting.
+        # The event loop points to the struct while a wake-up callback is scheduled. It is then leaked, which is
+        # harmless because the process is exiting.
         if self.owned is not NULL and not self.owned.auth.posted:
             fc_auth_close(&self.owned.auth)
             free(self.owned)
 
     def take(self):
-        """Return the next credential to verify as (provider ID, key, credential), or None if the queue is empty."""
+        """Return the next credential to verify as (provider ID, auth cache key, credential), or None if none is
+        queued.
+        """
         cdef uint32_t provider
         cdef const unsigned char *key
         cdef fc_slice credential

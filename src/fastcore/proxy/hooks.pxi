@@ -1,4 +1,5 @@
-# The engine's side of user-defined hooks. The caller runs the hooks and enforces their timeouts.
+# The queue through which the proxy passes messages to user-defined hooks. The queue's consumer runs the hooks and
+# enforces their timeouts.
 
 @dataclass(frozen=True)
 class RouteHooks:
@@ -55,7 +56,9 @@ cdef class HookCall:
         cdef fc_slice h, b
         cdef fc_hook_call *call = self.call
         if call is NULL:
-            raise RuntimeError("the hook call has already been completed")
+            raise RuntimeError(
+                "the hook call has already been completed; call only one of proceed, change, respond and fail"
+            )
         self.call = NULL
         h.p, h.n = PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head)
         b.p, b.n = PyBytes_AS_STRING(body), PyBytes_GET_SIZE(body)
@@ -78,7 +81,7 @@ cdef class HookCall:
         self._complete(FC_HOOK_RESPOND, head, body)
 
     def fail(self):
-        """Report that the hook failed."""
+        """Report that the hook failed. The request then fails too, unless the route sets `fail_open`."""
         self._complete(FC_HOOK_FAILED, b"", b"")
 
     cdef fc_hook_call *waiting(self) except NULL:
@@ -93,12 +96,12 @@ cdef class HookCall:
 
     @property
     def cancelled(self):
-        """Whether the request has ended, so that the result would be discarded."""
+        """Whether the client's request has already ended, so that the hook's result would be discarded."""
         return self.waiting().owner is NULL
 
     @property
     def response(self):
-        """True for a response, False for a request."""
+        """Whether the message that waits for the hook is a response (True) or a request (False)."""
         return bool(self.waiting().response)
 
     @property
@@ -150,8 +153,8 @@ cdef class Hooks:
         self.owned.hooks.wake = _wake_hooks
 
     def __dealloc__(self):
-        # The loop or a request points to the struct while calls are pending. In that case it is leaked; the process is
-        # exiting.
+        # The event loop or a request points to the struct while hook calls are pending. It is then leaked, which is
+        # harmless because the process is exiting.
         if self.owned is not NULL and not self.owned.hooks.waiting and not self.owned.hooks.posted:
             free(self.owned)
 

@@ -49,12 +49,13 @@ __all__ = [
 cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 
-# Default maximum number of live keys. Each takes 32 bytes; untouched pages use no memory.
+# Default number of rate limit keys that can be tracked at once. Each takes 32 bytes; untouched pages use no memory.
 CAPACITY = 65536
-CAPACITY_MAX = 524288  # 16 MB of the 64 MB region.
+CAPACITY_MAX = 524288  # A table of this many keys takes 16 MB of the 64 MB shared memory region.
 CONCURRENT_MAX = FC_INFLIGHT_WAYS
 LIMITS_MAX = FC_LIMITS_MAX
-# Maximum units per second of a distributed limit, whose emission interval is in whole nanoseconds.
+# Maximum rate of a distributed limit, in units per second. The time per unit is kept in whole nanoseconds, so higher
+# rates would be inaccurate.
 SHARED_RATE_MAX = 1_000_000
 PARTS_MAX = FC_LIMIT_PARTS_MAX
 
@@ -155,7 +156,7 @@ class Limit:
 
 
 cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint has_shared) except 0:
-    """Open the limiter tables and return the number of region sections that were pinned."""
+    """Open the rate limit tables in `region`. Return how many times the caller must later call `region.unpin()`."""
     cdef bytes seed = os.urandom(16)
     cdef fc_hash_key random
     cdef str section = f"limits.{FC_LIMITER_VERSION}"
@@ -206,17 +207,26 @@ cdef class QuotaRequest:
     """
 
     def grant(self, uint64_t units, uint64_t until, uint64_t debt):
-        """Grant `units` until the time `until` (`time.monotonic_ns`), and record the key's current `debt`.
+        """Allow this machine to use `units` of the key's quota, which were obtained from Redis.
+
+        Args:
+            until: The `time.monotonic_ns` value at which unused units expire.
+            debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
 
         Returns:
-            False if the allowance table is full.
+            False if the table of granted units is full.
         """
         cdef uint64_t now = fc_monotonic_ns()
         self.record_debt(now, debt)
         return fc_allowance_grant(&self.queue.held.allowances, self.fingerprint, now, units, until)
 
     def refuse(self, uint64_t until, uint64_t debt):
-        """Reject the key's requests until the time `until` (`time.monotonic_ns`), and record its current `debt`."""
+        """Reject the key's requests on this machine, because its quota in Redis is exhausted.
+
+        Args:
+            until: The `time.monotonic_ns` value at which the rejection ends.
+            debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
+        """
         cdef uint64_t now = fc_monotonic_ns()
         self.record_debt(now, debt)
         fc_allowance_refuse(&self.queue.held.allowances, self.fingerprint, now, until)
@@ -233,9 +243,9 @@ cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
 @cython.final
 @cython.no_gc_clear  # __dealloc__ needs the queue to resume the waiting requests.
 cdef class Batch:
-    """HTTP requests that were dequeued together.
+    """A batch of HTTP requests that wait for quota from a distributed rate limit, returned by `QuotaQueue.take`.
 
-    `requests` has one QuotaRequest per key and cost. Call `done` after resolving them.
+    `requests` has one QuotaRequest per key and cost. Call `grant` or `refuse` on each, and then `done`.
     """
 
     cdef fc_quota_wait *waits
@@ -289,8 +299,8 @@ cdef class QuotaQueue:
         self.owned.queue.wake = _wake_queue
 
     def __dealloc__(self):
-        # The loop or a request points to the struct while requests wait. In that case it is leaked; the process is
-        # exiting.
+        # The event loop or a request points to the struct while requests wait. It is then leaked, which is harmless
+        # because the process is exiting.
         if self.owned is not NULL and not self.owned.queue.waiting and not self.owned.queue.posted:
             free(self.owned)
         while self.pinned:
@@ -334,20 +344,30 @@ cdef class QuotaQueue:
 
     @property
     def epoch(self):
-        """A counter that changes whenever `unreachable` does. Requests from another epoch must not be granted."""
+        """A counter that increases whenever Redis is marked as reachable or unreachable.
+
+        Quota that was requested from Redis under an earlier value must not be granted.
+        """
         return fc_quota_epoch(&self.owned.queue)
 
     def mark_unreachable(self, uint64_t epoch):
-        """Mark Redis as unreachable for all processes. Return False if `epoch` has already ended."""
+        """Mark Redis as unreachable for all processes, and return whether this changed the state.
+
+        `epoch` is the value of `self.epoch` before the failed Redis call. If that has changed since, nothing happens.
+        """
         return not epoch & 1 and fc_quota_advance_epoch(&self.owned.queue, epoch)
 
     def mark_reachable(self, uint64_t epoch):
-        """Mark Redis as reachable for all processes, unless `epoch` has already ended."""
+        """Mark Redis as reachable for all processes, and return whether this changed the state.
+
+        `epoch` is the value of `self.epoch` before the successful Redis call. If that has changed since, nothing
+        happens.
+        """
         return epoch & 1 and fc_quota_advance_epoch(&self.owned.queue, epoch)
 
     @property
     def waiting(self):
-        """The number of requests that are queued or in an unfinished batch."""
+        """The number of HTTP requests that wait for quota, either in the queue or in a Batch that is not yet done."""
         return self.owned.queue.waiting
 
 
@@ -420,7 +440,9 @@ cdef class Limits:
                 "a-z 0-9 _ - ."
             )
         if len(spec.by) > FC_LIMIT_PARTS_MAX:
-            raise ValueError(f"{spec.name}: a key must have at most {FC_LIMIT_PARTS_MAX} parts")
+            raise ValueError(
+                f"{spec.name}: a key must have at most {FC_LIMIT_PARTS_MAX} parts, but `by` lists {len(spec.by)}"
+            )
         if not (0 <= spec.ipv4_prefix <= 32 and 0 <= spec.ipv6_prefix <= 128):
             raise ValueError(f"{spec.name}: a prefix must have 0 to 32 bits for IPv4 and 0 to 128 for IPv6")
         limit.name = self.slice(spec.name)
@@ -465,7 +487,8 @@ cdef class Limits:
         if not (period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.burst < 1 << 64
                 and fc_gcra_init(&limit.quota, rate, period_ns, quota.burst)):
             raise ValueError(f"{spec.name}: the period and the time to replenish the burst must be at most 146 years")
-        limit.quota.back_ns = <uint64_t>-1  # The monotonic clock never steps backwards.
+        # Disable the handling of backward clock steps, because the monotonic clock has none.
+        limit.quota.back_ns = <uint64_t>-1
         limit.cost = spec.cost
         limit.table = &self.held.rates[1 if limit.reject_when_full else 0]
         return 0
@@ -525,9 +548,11 @@ cdef class Limits:
         return fc_limiter_reset(limit.table, key, fc_monotonic_ns())
 
     def shared_key(self, str name, values):
-        """Return (name, key, span), as in QuotaRequest, for resetting a key in Redis; None for a local limit.
+        """Return the data that is needed to reset a rate limit key in Redis. Arguments and errors are those of `reset`.
 
-        The arguments and errors are those of `reset`.
+        Returns:
+            (the limit's name in Redis, the encoded key, nanoseconds to replenish the whole burst), or None if the limit
+            is not distributed.
         """
         cdef fc_limit *limit = &self.limits[<uint32_t>self.indexes[name]]
         if limit.allowances is NULL:
@@ -562,11 +587,15 @@ cdef class Limits:
 
     @property
     def capacity(self):
-        """The maximum number of live keys in the shared table."""
+        """The maximum number of rate limit keys that the shared table can track at once."""
         return self.held.rates[0].keys
 
     def table(self):
-        """Return the shared table's capacity, live keys and requests in flight, and this process's `full` count."""
+        """Return usage statistics of the shared limit tables.
+
+        `capacity` and `live` are the maximum and current numbers of tracked keys. `in_flight` counts held concurrency
+        permits. `full` counts this process's requests that found no free table entry.
+        """
         cdef fc_limiter_counts counts
         with nogil:
             fc_limiter_count(&self.held.rates[0], fc_monotonic_ns(), &counts)
@@ -579,7 +608,7 @@ cdef class Limits:
 
     @property
     def full(self):
-        """The number of requests in this process that found the table full."""
+        """The number of requests in this process whose key could not be tracked because a limit table was full."""
         return self.held.rates[0].full + self.held.rates[1].full + self.inflight.full
 
     def reclaim(self):

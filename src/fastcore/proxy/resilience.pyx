@@ -82,7 +82,8 @@ class Health:
     breaker: Breaker | None = None
     target_breaker: Breaker | None = None
     budget: RetryBudget | None = None
-    failures: tuple[int, ...] = (500, 502, 503, 504, *range(506, 600))  # Any client can provoke 501 and 505.
+    # 501 and 505 do not count as failures, because any client can provoke them.
+    failures: tuple[int, ...] = (500, 502, 503, 504, *range(506, 600))
     panic_percent: int = 50
     slow_start: float = 0.0
 

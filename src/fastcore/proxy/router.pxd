@@ -149,7 +149,8 @@ cdef extern from "fc/proxy/router.h" nogil:
 
 
 cdef class Router:
-    cdef fc_router *table  # Other holders must take their own reference with fc_router_ref.
+    # This object owns one reference. Code that keeps the pointer must take its own with fc_router_ref.
+    cdef fc_router *table
     cdef fc_router_scratch *scratch
 
 

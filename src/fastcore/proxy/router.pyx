@@ -29,7 +29,7 @@ METHOD_IDS = {
 }
 # All visible ASCII characters. In a route's path, only characters that a client must escape are percent-encoded.
 VISIBLE = "".join(map(chr, range(0x21, 0x7F)))
-# An encoded slash that would not be merged with another slash, or become a trailing one, if it were decoded.
+# Matches an encoded slash (%2F) that is neither next to another slash nor at the end of the path.
 _INNER_ENCODED_SLASH = re.compile(rb"(?i)(?<!/)(?<!%2f)%2f(?!/|%2f|$)")
 
 
@@ -66,7 +66,8 @@ cdef object _compile_for_paths(pattern):
     try:
         return regex_module.compile("(?s)" + pattern)
     except regex_module.RegexError:
-        regex_module.compile(pattern)  # Raises the error with its position in the original pattern.
+        # Compile again without the "(?s)" prefix, so that the error has the position in the user's pattern.
+        regex_module.compile(pattern)
         raise
 
 
@@ -399,6 +400,9 @@ cdef class Router:
 
     @property
     def stats(self):
-        """The table's sizes, and `visits_worst`: the most nodes, rules and regexes that one match can visit."""
+        """A dict of the route table's sizes, such as `rules`, `nodes` and `bytes`.
+
+        `visits_worst` is the largest number of nodes, rules and regexes that matching one request can visit.
+        """
         cdef fc_router_stats stats = fc_router_get_stats(self.table)
         return dict(stats)

@@ -106,9 +106,9 @@ cdef class SpanQueue:
         self.region = region
         error = fc_records_open(&self.q, region.address(section, size, 64), slots, sizeof(fc_trace_span))
         if error == FC_RECORDS_EBUSY:
-            raise RegionError(f"section {section!r}: another process holds its lock")
+            raise RegionError(f"cannot open the span queue in section {section!r}: another process holds its lock")
         if error:
-            raise RegionError(f"section {section!r} has an incompatible layout")
+            raise RegionError(f"the span queue's shared memory section {section!r} has an incompatible layout")
 
     def take(self, uint32_t limit=512):
         """Remove and return up to `limit` of the oldest spans without blocking.

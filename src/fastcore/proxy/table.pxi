@@ -13,14 +13,15 @@ cdef class _Table:
     cdef owned_table owned
     cdef fc_route_table *table
     cdef list references
-    cdef list retired  # The proxy's list, to which this table is added on release.
+    cdef list retired  # The proxy's list of tables to free. This table is added when its last request ends.
     cdef fc_path_part **parts
     cdef _Credentials credentials
     cdef _Policies policies
     cdef fc_split *splits
     cdef fc_split_branch *shares
     cdef fc_mirror *mirrors
-    cdef fc_slice *names  # Identity headers, followed by secret parameters.
+    # Names of the headers to strip from requests, followed by those of query parameters to hide in logs.
+    cdef fc_slice *names
 
     def __cinit__(self):
         memset(&self.owned, 0, sizeof(owned_table))

@@ -56,9 +56,9 @@ cdef class Upstream:
     cdef object __weakref__
     cdef readonly str name
     cdef readonly str balance
-    cdef uint32_t duration_cell  # Cell of the latency histogram; 0 until it is looked up.
+    cdef uint32_t duration_cell  # Index of the latency histogram in the metrics table; 0 until it is registered.
     cdef Reactor reactor
-    cdef Region region  # Keeps the endpoints' health cells mapped.
+    cdef Region region  # Keeps the shared memory with the endpoints' health state mapped.
     cdef readonly Context tls
 
     def __dealloc__(self):
@@ -185,8 +185,9 @@ cdef class Upstream:
         return None
 
     def adaptive(self):
-        """Return this process's adaptive `limit`, `in_flight` and `shed` counts, or None if there is no adaptive
-        limit.
+        """Return the state of this process's adaptive concurrency limit, or None if the upstream has none.
+
+        The dict has the current `limit`, the requests `in_flight`, and the number of requests rejected so far (`shed`).
         """
         if self.handle.adaptive is NULL:
             return None
