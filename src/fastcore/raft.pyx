@@ -135,7 +135,7 @@ cdef class Member:
         cdef fc_raft_options o
         cdef fc_raft_state s
         if not id:
-            raise ValueError("id must be positive, not 0")
+            raise ValueError("the Raft member's id must be positive, not 0")
         if not 0.001 <= heartbeat < election < 1e6:
             raise ValueError(
                 f"heartbeat={heartbeat} and election={election} must satisfy 0.001 <= heartbeat < election < "
@@ -145,7 +145,8 @@ cdef class Member:
         o.heartbeat_ms, o.election_ms = <uint32_t>(heartbeat * 1000), <uint32_t>(election * 1000)
         o.message_bytes, o.uncommitted_max, o.lease, o.seed = message_bytes, uncommitted_bytes, lease, seed
         o.inflight_max, o.inflight_bytes = inflight
-        o.boot_id = o.recovery_timeout_ms = 0  # Disable unsynced entries: every commit waits for fsync.
+        # Zero disables the mode in which entries commit before they are synced, so every commit waits for fsync.
+        o.boot_id = o.recovery_timeout_ms = 0
         if state is None:
             state = State(0, None, 0, 0, 0, members or {})
         s.current_term, s.voted_for, s.commit_index = state.current_term, state.voted_for or 0, state.commit_index
@@ -326,14 +327,17 @@ cdef class Member:
                       s.snapshot_index, s.durable_index)
 
     def to_save(self):
-        """Return the next `Save` to persist, or None if nothing changed or too many saves are in progress."""
+        """Return the next state and log change to write to disk, as a `Save`. Call `saved` once it is durable.
+
+        Returns None if nothing has changed, or if too many earlier saves are still in progress.
+        """
         cdef fc_raft_save s
         if not fc_raft_to_save(self.r, &s):
             return None
         return Save(s.number, state_to(&s.state), s.first, self.entries(s.first, s.last))
 
     def saved(self, uint64_t number):
-        """Report that all saves up to `number` are synced to disk, releasing the messages that depend on them."""
+        """Report that every `Save` up to `number` is on disk, so that the messages that depend on them can be sent."""
         fc_raft_saved(self.r, number)
 
     def entries(self, uint64_t first, uint64_t last):
@@ -381,7 +385,10 @@ cdef class Member:
         return term, members_to(&m)
 
     def needs_snapshot(self, uint64_t index, uint64_t term):
-        """Return whether to install a snapshot: it is newer than the commit index, and the log lacks its last entry."""
+        """Return whether this member must install a received snapshot that ends at `index` and `term`.
+
+        That is the case if the snapshot is newer than the commit index and its last entry is not in the local log.
+        """
         return fc_raft_needs_snapshot(self.r, index, term)
 
     def restore(self, uint64_t index, uint64_t term, members):

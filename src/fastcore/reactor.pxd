@@ -32,7 +32,7 @@ cdef class Reactor:
 
 
 cdef class Transport:
-    cdef fc_transport *state  # NULL once a connection has taken it over
+    cdef fc_transport *state  # The TLS state, or NULL once a connection has taken ownership of it.
 
 
 cdef class Timer:

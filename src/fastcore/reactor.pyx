@@ -72,7 +72,7 @@ cdef class Reactor:
         self.pid = os.getpid()
 
     def __dealloc__(self):
-        # Servers, timers and connections hold references to the reactor, so none of them can remain.
+        # Freeing the loop is safe: servers, timers and connections hold references to the reactor, so none is left.
         if self.loop is not NULL:
             fc_loop_free(self.loop)
 
@@ -199,7 +199,7 @@ cdef class Transport:
 class Protocol:
     """Base class for connection callbacks. A Server creates one instance per connection."""
 
-    connection = None  #: the Connection, from connection_made on
+    connection = None  # The protocol's Connection. It is None until `connection_made` is called.
 
     def connection_made(self, connection):
         """Handle a new connection. The default stores it in `self.connection`."""
@@ -212,7 +212,7 @@ class Protocol:
         """Handle the end of input. Return True to keep the connection open for writing; otherwise it is closed."""
 
     def drained(self):
-        """Resume writing. Called when a full output queue has fallen to its low watermark."""
+        """Called when a full output queue has fallen to its low watermark. Override it to resume writing."""
 
     def deadline_passed(self):
         """Handle the expiry of `Connection.set_deadline`. Return True to keep the connection; otherwise it is reset."""
@@ -582,12 +582,18 @@ cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil
 
 
 def connection_limit(*, proxied=False):
-    """Return how many clients fit into the limit on open files. `proxied` clients also need upstream connections."""
+    """Return the maximum number of client connections that the limit on open files allows.
+
+    If `proxied` is true, descriptors are also set aside for the clients' upstream connections.
+    """
     return fc_fd_clients_max(proxied)
 
 
 def descriptor_share():
-    """Return 1/16 of the limit on open files, at most 1,024. Client connections leave four such shares free."""
+    """Return the unit in which file descriptors are reserved: 1/16 of the limit on open files, at most 1,024.
+
+    Client connections leave four such units free for storage, logs, admin ports, peers and upstreams.
+    """
     return fc_fd_share()
 
 

@@ -123,7 +123,8 @@ cdef class SharedCache:
     cdef bytes fetch(self, fc_slice key, uint64_t now)
     # Return 1 if stored, or 0 if rejected or (with `absent_only`) present. Raises ValueError if the item is too large.
     cdef int store(self, const fc_cache_new *n, bint absent_only, uint64_t now) except -1
-    # Fill `stamp_buffer` from `tags` or a serialized `stamp` and return it. Returns NULL if neither is given.
+    # Fill `stamp_buffer` with the invalidation state of `tags`, or with `stamp` (a result of SharedCache.stamp), and
+    # return it. Returns NULL if neither is given.
     cdef fc_cache_stamp *stamp_of(self, object tags, object stamp, fc_cache_stamp *stamp_buffer) except? NULL
     cdef int put(self, object key, object value, object ttl, object tags, object stale, object flags, object meta,
                  object stamp, object now, bint absent_only) except -1

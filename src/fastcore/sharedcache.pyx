@@ -534,9 +534,12 @@ cdef class SharedCache:
         fc_cache_clear(&self.c)
 
     def expire(self, *, now=None) -> int:
-        """Free expired and invalidated entries and dead processes' unfinished writes. Return the entries freed.
+        """Free expired and invalidated entries and the unfinished writes of dead processes.
 
         Eviction does this lazily, so calling it is only necessary for exact statistics.
+
+        Returns:
+            The number of entries freed.
         """
         cdef uint64_t ns = clock(now), freed
         with nogil:
@@ -587,11 +590,15 @@ cdef class Writer:
             fc_cache_put_abort(&self.cache.c, &self.put)
 
     def write(self, data) -> bool:
-        """Append `data`. Return False if the write was aborted for lack of space, `item_max` or a lock timeout."""
+        """Append `data` to the value, and return whether it was accepted.
+
+        False means that the whole value was discarded: the cache had no space, the value exceeded `item_max`, or a lock
+        timed out.
+        """
         cdef fc_slice s
         cdef int error
         if self.state == CLOSED:
-            raise ValueError("the writer is closed")
+            raise ValueError("the writer is closed: commit() or abort() has already been called")
         _held = hold(data, &s)
         if self.state == OPEN:
             error = fc_cache_put_write(&self.cache.c, &self.put, s.p, s.n, fc_monotonic_ns())
@@ -604,7 +611,7 @@ cdef class Writer:
         """Make the value visible, replacing any existing value, and return whether it was stored."""
         cdef int state = self.state
         if state == CLOSED:
-            raise ValueError("the writer is closed")
+            raise ValueError("the writer is closed: commit() or abort() has already been called")
         self.state = CLOSED
         return state == OPEN and fc_cache_put_commit(&self.cache.c, &self.put, fc_monotonic_ns()) > 0
 

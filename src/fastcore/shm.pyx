@@ -100,7 +100,7 @@ cdef class Region:
         else:
             size = DEFAULT_SIZE if size is None else size
             if not 0 < size < 1 << 63:
-                raise ValueError(f"region of {size} bytes: size out of range")
+                raise ValueError(f"region of {size} bytes: size out of range; it must be between 8 KiB and 1 TiB")
             error = fc_region_create(&self.r, size)
             if error:
                 fail(error, f"region of {size} bytes")
@@ -183,7 +183,10 @@ cdef class Region:
             if size == 0:
                 fail(FC_REGION_ENONE, f"section {name!r}")
         if not 0 < size < 1 << 63 or not 0 < align < 1 << 63:
-            raise ValueError(f"section {name!r}: size {size} or alignment {align} out of range")
+            raise ValueError(
+                f"section {name!r}: size {size} or alignment {align} out of range; both must be positive and "
+                "below 2**63"
+            )
         view.start = self.address(name, size, align)
         self.unpin()
         view.region = self

@@ -103,7 +103,7 @@ cdef object warn_if_torn_tail(fc_wal *w, str display_path)
 cdef class Core:
     cdef fc_wal *w
     cdef Disk disk
-    cdef uint32_t generation     # Fork generation of the process that opened the log.
+    cdef uint32_t generation     # Value of the fork counter when the log was opened. It differs in a forked child.
     cdef bint threaded, closed
     cdef str display_path
     cdef object failure          # Cached exception for the log's permanent error.

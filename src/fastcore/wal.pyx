@@ -192,7 +192,8 @@ cdef class Core:
     def __dealloc__(self):
         if self.w == NULL or self.owner is not None:
             return
-        if self.generation == generation:   # A forked child has no thread to join and may have inherited a held lock.
+        # Do not close the log in a forked child, which has no thread to join and may have inherited a held lock.
+        if self.generation == generation:
             with nogil:
                 fc_wal_close(self.w)
             if not self.closed:
@@ -217,7 +218,8 @@ cdef object run_blocking(bint threaded, object function):
     if hub is None:
         return function()
     from greenlet import getcurrent
-    # After a fork that gevent did not patch, the pool waits forever for the threads of the parent process.
+    # Call the function directly if gevent's thread pool is unusable: in the hub itself, or after a fork that gevent did
+    # not patch, when the pool would wait forever for the parent's threads.
     if getcurrent() is hub or hub.threadpool.pid != os.getpid():
         return function()
     return hub.threadpool.apply(function)
@@ -233,7 +235,7 @@ cdef fc_wal_pos position_of(object position) except? 1:
 
 @cython.final
 cdef class Waiter:
-    """A greenlet and the position it waits for."""
+    """A greenlet that waits for a log position to become durable."""
 
 
 @cython.final
@@ -632,9 +634,10 @@ cdef class Log:
         if core.generation != generation:
             return
         if self.owns_disk:
-            core.disk.close()  # The disk closes when `stop` unpins it.
+            core.disk.close()  # Closing is deferred until `stop` below releases the log's reference to the disk.
         error = run_blocking(core.threaded, lambda: stop(core))
-        self.notifier = self.notifiers = None  # Each notifier's eventfd is closed when its last waiter returns.
+        # Drop the gevent notifiers, so that each one closes its eventfd once its last waiting greenlet returns.
+        self.notifier = self.notifiers = None
         if error < 0 and fc_wal_durable(core.w) < fc_wal_end(core.w):
             core.fail(error)
 

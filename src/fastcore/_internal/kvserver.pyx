@@ -652,7 +652,7 @@ cdef class Node:
 
     cdef fc_kvserver *started(self) except NULL:
         if self.reactor is None or self.stopped:
-            raise ValueError("the node is not running: start() has not been called, or stop() has")
+            raise ValueError("the node is not running: it has not been started, or has already been stopped")
         # Refresh the event loop's cached time, which is stale outside the loop. TTLs and leases depend on it.
         self.reactor.sync_clock()
         return self.s

@@ -29,7 +29,7 @@ cdef class WriteBatch(Exclusive):
             raise TypeError(f"keyspace must be a Keyspace or Store, not {type(keyspace).__name__}")
         if (<Writer>keyspace).core is not self.writer.core:
             raise ValueError(
-                "the keyspace belongs to another store than this batch; a batch must write to a single store"
+                "the keyspace belongs to another store; all of a batch's keyspaces must be in one store"
             )
         return <Writer>keyspace
 

@@ -259,7 +259,7 @@ cdef class Snapshot(Reader):
         if not isinstance(other, Reader):
             raise TypeError(f"other must be a Keyspace from Store.keyspace(), not {type(other).__name__}")
         if (<Reader>other).core is not self.core:
-            raise ValueError("the keyspace belongs to another store than this snapshot")
+            raise ValueError("the keyspace belongs to another store; it must be in the snapshot's store")
         (<Reader>other).copy_to(snapshot)
         snapshot.snapshot_handle = self.snapshot_handle
         return snapshot

@@ -138,8 +138,8 @@ cdef class Reader:
     cdef Frame *frames
     cdef uint32_t depth
     cdef uint32_t capacity
-    cdef PyObject *result          # the complete reply
-    cdef PyObject *blob            # a bytes object that is being filled
+    cdef PyObject *result          # The completely parsed reply, until gets() returns it.
+    cdef PyObject *blob            # The bytes object into which a large or streamed string is being copied.
     cdef size_t blob_used
     cdef uint8_t blob_type
     cdef uint8_t codec
@@ -156,7 +156,7 @@ cdef class Reader:
     cdef const char *errors_text
     cdef readonly dict attributes
 
-    # Feed without a Python object: p[0..n) is copied.
+    # Copy p[0..n) into the input buffer. This is the C-level equivalent of feed().
     cdef int push(self, const char *p, size_t n) except -1
     # C-level equivalent of gets().
     cdef object reply(self, bint decode)

@@ -114,7 +114,8 @@ class PushNotification(list):
     """An out-of-band RESP3 push message, such as a pub/sub message or a key invalidation."""
 
 
-cdef size_t MAXBUF = 16384  # hiredis' REDIS_READER_MAX_BUF
+# Bytes that an empty input buffer may keep allocated. Same as hiredis's REDIS_READER_MAX_BUF.
+cdef size_t MAXBUF = 16384
 
 
 cdef object in_range(str name, value, minimum, maximum):

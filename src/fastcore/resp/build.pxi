@@ -38,7 +38,7 @@ cdef inline int take_token(Reader reader, fc_resp_token *t) noexcept:
             add_part(reader, t.text.p, t.text.n)
             return 0
         value = end_blob(reader)
-    else:  # FC_RESP_END
+    else:  # FC_RESP_END, which terminates a streamed aggregate.
         close_aggregates(reader, t.closes)
         return 0
     put_value(reader, value if value != NULL else store_error(reader))
@@ -97,7 +97,7 @@ cdef int open_aggregate(Reader reader, fc_resp_token *t) noexcept:
     cdef PyObject *container
     cdef Frame *frames
     cdef uint8_t type = t.type
-    # Upper bound on the elements in the buffered input.
+    # Each element takes at least 3 bytes, so this bounds the number of elements in the buffered input.
     cdef size_t max_buffered = (reader.input.end - reader.input.pos) // 3 + 1
     if type == FC_RESP_MAP or type == FC_RESP_ATTRIBUTE:
         container = PyDict_New()

@@ -128,7 +128,9 @@ cdef class Encoding:
 
     cdef int next_depth(self, int depth) except -1:
         if depth == self.max_depth:
-            raise ValueError(f"a value is nested deeper than {self.max_depth}")
+            raise ValueError(
+                f"cannot encode the reply: a value is nested deeper than {self.max_depth} levels (max_depth)"
+            )
         return depth + 1
 
     cdef int put_elements(self, char kind, values, int depth) except -1:
@@ -152,7 +154,7 @@ cdef class Encoding:
 
     cdef int check_count(self, Py_ssize_t announced, Py_ssize_t written) except -1:
         if announced != written:  # A wrong element count would desynchronize the stream permanently.
-            raise RuntimeError("an aggregate changed its size while it was encoded")
+            raise RuntimeError("a list, set or dict changed its size while it was encoded")
         return 0
 
 

@@ -40,7 +40,8 @@ cdef int describe_buffer(fc_resp_arg *arg, value, list keepalive) except -1:
     PyObject_GetBuffer(value, &view, PyBUF_SIMPLE)
     arg.p = <const char *>view.buf
     arg.n = view.len
-    PyBuffer_Release(&view)  # the caller holds the object, and no other code runs before the bytes are copied
+    # The pointer stays valid: the caller holds the object, and no other code runs before the bytes are copied.
+    PyBuffer_Release(&view)
     return 0
 
 

@@ -58,7 +58,7 @@ class Packer:
         name = args[0]
         if isinstance(name, str):
             name = name.encode()
-        if b" " in name:  # "CONFIG GET" is two arguments
+        if b" " in name:  # Split a two-word command name such as "CONFIG GET" into separate arguments.
             args = (*name.split(), *args[1:])
         try:
             return [pack_command(args)]

@@ -114,7 +114,9 @@ cdef class SharedSkipList:
     cdef KeyCodec codec
     cdef Region region
     cdef str name
-    cdef unsigned int writing  # 0 in a reader. In the writer, the fork generation that took the lock, plus 1.
+    # Equals the module's `forks` counter plus 1 while this object holds the write lock, so that a forked child does not
+    # count as the writer. 0 in a reader.
+    cdef unsigned int writing
     cdef char *buffer
     cdef size_t capacity
     cdef object __weakref__

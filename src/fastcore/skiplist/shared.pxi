@@ -70,7 +70,7 @@ cdef class SharedSkipList:
 
     cdef int check_open(self) except -1:
         if self.list.size == 0:
-            raise ValueError("the list is closed")
+            raise ValueError("the list is closed; a SharedSkipList cannot be used after close()")
         return 0
 
     cdef int check_writer(self) except -1:

@@ -62,7 +62,9 @@ cdef class FrameParser:
 
     cdef int check_idle(self) except -1:
         if self.busy:
-            raise RuntimeError("the parser must not be used from inside one of its own hooks")
+            raise RuntimeError(
+                "the parser must not be used from inside one of its own hooks (on_message or on_control)"
+            )
         return 0
 
     def feed(self, data):
@@ -72,8 +74,7 @@ cdef class FrameParser:
 
         Raises:
             RemoteProtocolError: The input is invalid; all later calls raise too. The exception's `events` holds the
-                events
-                parsed before the error.
+                events parsed before the error.
         """
         cdef Py_buffer view
         self.check_idle()
@@ -102,7 +103,8 @@ cdef class FrameParser:
                 except MemoryError:
                     fc_ws_fail(parser, FC_WS_NO_MEMORY, ev.at)
                     raise
-                # Decompression may not have produced any output yet.
+                # Skip an empty part in the middle of a frame, which occurs when decompression has produced no output
+                # yet.
                 if payload is not None and (payload or ev.first or ev.frame_last):
                     ev.first |= self.assemble
                     events.append(message_event(&ev, payload))
@@ -162,7 +164,7 @@ cdef class FrameParser:
         cdef fc_ws_error error = <fc_ws_error>self.reader.parser.error
         cdef uint64_t at = self.reader.parser.error_at
         if error == FC_WS_NO_MEMORY:
-            return MemoryError("no memory for a message")
+            return MemoryError("no memory for a received WebSocket message")
         failed = RemoteProtocolError(f"{fc_ws_error_text(error).decode()} (byte {at})", offset=at,
                                      name=fc_ws_error_name(error).decode(), code=fc_ws_error_code(error))
         failed.events = events

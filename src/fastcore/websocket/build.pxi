@@ -428,7 +428,8 @@ cdef class PreparedMessage:
         fc_grow_init(&out, FRAME_MAX)
         try:
             if fc_deflater_run(shared.deflater, self.payload, n, True, &out) != FC_DEFLATE_OK:
-                COMPRESSORS.clear()  # The failed compressor may be in the middle of a stream.
+                # Discard the cached compressors, because the failed one may be left in the middle of a stream.
+                COMPRESSORS.clear()
                 raise MemoryError
             if out.len >= n:
                 return self.frame()

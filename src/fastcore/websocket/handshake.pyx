@@ -187,7 +187,7 @@ cdef Handshake new_handshake(const fc_ws_handshake *h, list headers):
 def accept_key(key):
     """Return the Sec-WebSocket-Accept value for `key`. Raises ValueError unless it is 16 bytes in base64."""
     cdef bytes text = header_bytes(key)
-    cdef char[28] out  # FC_WS_ACCEPT_SIZE
+    cdef char[28] out  # The size is FC_WS_ACCEPT_SIZE, the length of a Sec-WebSocket-Accept value.
     if not fc_ws_key_valid(text, len(text)):
         raise ValueError("Sec-WebSocket-Key must be 16 bytes in base64")
     fc_ws_accept(text, out)
@@ -210,7 +210,8 @@ def server_handshake(str method not None, headers, *, str http_version not None=
     cdef fc_ws_handshake_options options
     cdef fc_ws_handshake h
     cdef char[28] accept
-    cdef char[160] text  # FC_WS_DEFLATE_TEXT_MAX
+    # The size is FC_WS_DEFLATE_TEXT_MAX, enough for any Sec-WebSocket-Extensions value that is generated.
+    cdef char[160] text
     options.protocols, options.protocols_len = names.items, names.length
     options.deflate = &deflate.params if deflate is not None else NULL
     options.accept = NULL
@@ -234,7 +235,7 @@ def server_handshake(str method not None, headers, *, str http_version not None=
 def client_key():
     """Return a new Sec-WebSocket-Key: 16 random bytes in base64."""
     cdef bytes nonce = os.urandom(16)
-    cdef char[24] out  # FC_WS_KEY_SIZE
+    cdef char[24] out  # The size is FC_WS_KEY_SIZE, the length of a Sec-WebSocket-Key value.
     fc_ws_key_write(<const uint8_t *><const char *>nonce, out)
     return out[:FC_WS_KEY_SIZE]
 

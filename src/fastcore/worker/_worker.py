@@ -104,7 +104,11 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     @classmethod
     def use_region(cls, existing: Region | None) -> None:
-        """Set `region`, `metrics` and `handoff`. Create a region if `existing` is None."""
+        """Set up the shared memory region, with the metrics and the reload handoff state in it, as class attributes.
+
+        Args:
+            existing: The region to use. None creates a new one.
+        """
         FastcoreWorker.region = existing or Region(int(os.environ.get(REGION_BYTES, DEFAULT_SIZE)))
         processes = None if existing else int(os.environ.get(REGION_PROCESSES, SLOTS_MAX))
         FastcoreWorker.metrics = Metrics(FastcoreWorker.region, slots_max=processes)
@@ -135,7 +139,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.reactor: Reactor | None = None
         self.server: WSGIServer | None = None
         self.service: Service | None = None
-        #: A service's `start` may set this, to serve the WSGI application over TLS on the listeners it leaves.
+        # The TLS context for the listeners that serve the WSGI application. A service's `start` may set it.
         self.tls: ServerContext | None = None
         self._stopping = gevent.event.Event()
         self._started = mmap.mmap(-1, 1)  # The master and the worker share this flag across the fork.
@@ -148,14 +152,15 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     # --- Worker process ---
 
     def init_process(self) -> None:
-        logstream.install()  # Must run before gunicorn drops privileges.
+        logstream.install()  # This opens the log outputs, so it must run before gunicorn drops privileges.
         FastcoreWorker.metrics.claim()
         stackchunks.install()
         super().init_process()
 
     def init_signals(self) -> None:
         super().init_signals()
-        logstream.install()  # gunicorn has replaced the handler of SIGABRT.
+        # Reinstall the SIGABRT handler that flushes the logs, because gunicorn has just replaced it.
+        logstream.install()
         if FastcoreWorker._stopped_while_booting:
             sys.exit(0)
         # A signal writes to this pipe: the hub wakes up and handles it at once instead of at the next heartbeat.
@@ -184,9 +189,10 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     @contextlib.contextmanager
     def interruptible(self, before_exit: Callable[[], None] = lambda: None) -> Iterator[None]:
-        """Make a stop signal end the process at once, without cleanup, during a long step of a service's `start`.
+        """Return a context manager within which a stop signal exits the process at once, after calling `before_exit`.
 
-        The step must be safe against a crash, as replaying a log or waiting for a lock is.
+        Use it around a long step of a service's `start`. No other cleanup runs, so the step must be crash-safe, such as
+        replaying a log or waiting for a lock.
         """
 
         def abort() -> None:
@@ -214,7 +220,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.reactor.start()
         listeners: list[socket.socket] = list(self.sockets)
         self.service = getattr(self.wsgi, "fastcore_service", None)
-        # A plain WSGI application may use select(2), which needs low descriptors. Its limit is raised only on request.
+        # A plain WSGI application may use select(2), which fails for descriptors above 1023. So raise the open file
+        # limit only for a service, or if worker_connections is above its default.
         if self.service is not None or self.cfg.worker_connections > self.cfg.settings["worker_connections"].default:
             raise_file_limit()
         rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)
@@ -272,7 +279,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         if self.service is not None:
             self.service.drain()
         if self.service is None or not self.service.exclusive:
-            # Otherwise an address removed by a reload would stay taken, and queue connections that nobody accepts.
+            # Close the listeners now. Otherwise an address that a reload removed would stay bound, and would queue
+            # connections that are never accepted.
             for listener in self.sockets:
                 listener.close()
         while (left := deadline - time.monotonic()) > 0:
@@ -346,7 +354,7 @@ def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[
 
 
 def _client_timeout(variable: str) -> float:
-    """Return the seconds that an environment variable sets. Raises ValueError."""
+    """Read a timeout in seconds from the environment variable, or return the default. Raises ValueError if invalid."""
     text = os.environ.get(variable)
     with contextlib.suppress(ValueError):
         if (seconds := CLIENT_TIMEOUT_SECONDS if text is None else float(text)) >= 0:
@@ -355,7 +363,7 @@ def _client_timeout(variable: str) -> float:
 
 
 class ErrorStream(WSGIErrorsWrapper):  # type: ignore[misc]
-    """`wsgi.errors`. It looks up the error log's streams for each write, because USR1 closes and replaces them."""
+    """The `wsgi.errors` stream. It looks up the error log's streams on each write, because SIGUSR1 reopens them."""
 
     def __init__(self, cfg: Config) -> None:
         self._has_file = cfg.errorlog != "-"
@@ -382,7 +390,7 @@ class RequestView:
 
     @property
     def headers(self) -> list[tuple[str, str]]:
-        """(NAME, value) pairs, in no particular order."""
+        """The request headers as (upper-case name, value) pairs, in no particular order."""
         pairs = [(key[5:].replace("_", "-"), value) for key, value in self.environ.items() if key.startswith("HTTP_")]
         without_prefix = [key for key in ("CONTENT_TYPE", "CONTENT_LENGTH") if key in self.environ]
         return pairs + [(key.replace("_", "-"), self.environ[key]) for key in without_prefix]
@@ -435,7 +443,7 @@ def _restrict_to_owner(listener: socket.socket, log: Any) -> None:
         return
     listener.setblocking(False)
     with contextlib.suppress(OSError):
-        while True:  # Any user may have opened the connections that are already waiting.
+        while True:  # Close the connections in the backlog, because any user may have opened them before the chmod.
             listener.accept()[0].close()
 
 
@@ -459,7 +467,8 @@ def _let_booting_workers_stop() -> None:
             signal.pthread_sigmask(signal.SIG_SETMASK, saved_masks.pop())
 
     def record(number: int, frame: object) -> None:
-        # SystemExit would be ignored here if the signal interrupted a finalizer or a weak reference's callback.
+        # Only set a flag. Python would ignore a SystemExit raised here if the signal interrupted a finalizer or a weak
+        # reference's callback.
         FastcoreWorker._stopped_while_booting = True
 
     def install_handlers() -> None:

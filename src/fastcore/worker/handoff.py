@@ -16,9 +16,9 @@ CURRENT, SERVING, MASTER = range(3)  # Indexes of the section's 32-bit words.
 
 
 class Handoff:
-    """Tracks worker generations in a shared region.
+    """Tracks worker generations in shared memory. A generation is the set of workers of one startup or reload.
 
-    No lock is needed, because only masters begin a generation and each word is written with a single store.
+    No lock is needed, because only masters begin a generation and each value is written with a single store.
     """
 
     def __init__(self, region: Region) -> None:
@@ -31,7 +31,7 @@ class Handoff:
         return self._words[CURRENT]
 
     def current(self) -> int:
-        """Return the latest generation, or 0 before the first."""
+        """Return the number of the latest worker generation, which each startup or reload increments. Initially 0."""
         return self._words[CURRENT]
 
     def mark_serving(self, generation: int) -> None:
@@ -40,7 +40,10 @@ class Handoff:
             self._words[SERVING] = generation
 
     def has_pending_successor(self, generation: int) -> bool:
-        """Return whether a live master has begun a later generation, of which no worker is serving yet."""
+        """Return whether replacements for the workers of `generation` are still starting.
+
+        That is the case if a live gunicorn master has begun a later generation, none of whose workers is serving yet.
+        """
         return self._words[CURRENT] > max(generation, self._words[SERVING]) and _is_alive(self._words[MASTER])
 
 

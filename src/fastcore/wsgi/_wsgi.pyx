@@ -51,7 +51,7 @@ cdef class Listener:
     """A listening socket, its C server, and the environ keys that all its requests share."""
     cdef fc_http_server http
     cdef WSGIServer server
-    cdef dict template          # Copied for each request.
+    cdef dict template          # The initial environ, which is copied for each request.
     cdef bint by_host           # Unix socket: SERVER_NAME and SERVER_PORT come from Host.
     cdef bint running
     cdef object socket
@@ -107,7 +107,8 @@ cdef class WSGIServer:
     cdef dict secure_scheme_headers
     cdef set forwarder_headers
     cdef str header_map
-    cdef fc_addr last_peer               # Cached, because consecutive requests usually have the same peer.
+    # The last client address. Its text and trust are cached, because consecutive requests usually share it.
+    cdef fc_addr last_peer
     cdef str last_peer_text
     cdef bint last_peer_trusted
     cdef object empty_input
@@ -208,7 +209,8 @@ cdef class WSGIServer:
         self.listeners.append(l)
 
     def drain(self, drained=None):
-        """Stop accepting, add `Connection: close` to responses, and close idle connections after `drain_idle`.
+        """Begin a graceful shutdown: stop accepting connections, add `Connection: close` to responses, and close idle
+        connections after `drain_idle` seconds.
 
         Args:
             drained: Called once, when the last connection has closed.
@@ -271,8 +273,10 @@ cdef class WSGIServer:
         return 0
 
 
-cdef uint32_t FIELDS_MAX = 2000     # Headers that fit in one 64 KB block with the request struct.
-cdef uint32_t HEAD_MAX = 65000      # A head must fit in one block (fc/net/http_server.h).
+# Maximum request headers. Their descriptors must fit in one 64 KB buffer with the request struct.
+cdef uint32_t FIELDS_MAX = 2000
+# Maximum bytes of the request line and headers, which must fit in one 64 KB buffer (fc/net/http_server.h).
+cdef uint32_t HEAD_MAX = 65000
 
 
 cdef uint32_t milliseconds(double seconds) noexcept:

@@ -213,7 +213,8 @@ cdef class Request:
                     if close is not None:
                         close()
         except ClientDisconnectedError as error:
-            if self.req is not NULL:   # This client is still connected, so the application raised the error.
+            # This request's client is still connected, so treat the exception as an application error.
+            if self.req is not NULL:
                 self.handle_exception(environ)
             else:
                 log.debug("%s %s: %s", environ["REQUEST_METHOD"], environ["RAW_URI"], error)
@@ -299,7 +300,9 @@ cdef class Request:
         p = <const uint8_t *>PyUnicode_DATA(status)
         if (PyUnicode_KIND(status) != 1 or n < 3 or not (c'0' <= p[0] <= c'9' and c'0' <= p[1] <= c'9' and c'0' <= p[2] <= c'9')
                 or (n > 3 and p[3] != c' ') or not all_allowed(p, n, 2)):
-            raise ValueError(f"Invalid status {status!r}")
+            raise ValueError(
+                f"Invalid status {status!r}: it must be three digits and an optional reason, such as '200 OK'"
+            )
         self.headers = []
         self.headers_bytes = 0
         self.length = -1
@@ -357,7 +360,9 @@ cdef class Request:
         return self.release(NULL)
 
     def take_connection(self):
-        """environ["fastcore.take_connection"]: like take_socket, but also over TLS, for fastcore.fanout.Client.
+        """Transfer the connection to the application like `take_socket`, but also support TLS.
+
+        Available as environ["fastcore.take_connection"]. Pass the results to `fastcore.fanout.Client`.
 
         Returns:
             The socket, the bytes read after the request head, and the opaque TLS state (None without TLS).
@@ -422,8 +427,8 @@ cdef class Request:
         return self.stage.data + self.stage.used
 
     cdef int commit(self, size_t n) except -1:
-        # Consecutive sends from one block merge into one queue segment. This request is the block's only writer, and
-        # only appends.
+        # Only this request writes to the buffer, and it only appends, so the output queue can merge consecutive sends
+        # into one segment.
         cdef char *p = self.stage.data + self.stage.used
         self.stage.used += <uint32_t>n
         if fc_http_send(self.req, self.stage, p, n) < 0:
