@@ -73,7 +73,7 @@ def test_wheel_installs_and_runs_without_a_compiler(installed: Installation, tmp
     assert "ok (1 routes, 1 upstreams)" in installed.fastcore("check", "-c", settings, env=bare, cwd=tmp_path)
 
 
-def test_wheel_installs_only_our_two_packages(built: Path) -> None:
+def test_wheel_installs_only_fastcore_and_fastcore_services(built: Path) -> None:
     (wheel,) = built.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
         top_level = {name.partition("/")[0] for name in archive.namelist() if ".dist-info/" not in name}
@@ -81,10 +81,12 @@ def test_wheel_installs_only_our_two_packages(built: Path) -> None:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_subcommand_prints_help(installed: Installation, command: str) -> None:
+def test_subcommand_prints_help_when_installed_from_the_wheel(installed: Installation, command: str) -> None:
     assert installed.fastcore(command, "--help").startswith(f"usage: fastcore {command}")
 
 
 @pytest.mark.parametrize("service", SERVICE_CHECKS)
-def test_service_serves_a_request(installed: Installation, service: str, tmp_path: Path) -> None:
+def test_service_serves_a_request_when_installed_from_the_wheel(
+    installed: Installation, service: str, tmp_path: Path
+) -> None:
     SERVICE_CHECKS[service](installed, tmp_path)

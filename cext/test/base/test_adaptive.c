@@ -92,7 +92,7 @@ static void test_limit_tracks_server_capacity(void)
     CHECK(a.limit > 400 && a.limit <= 1000);
 }
 
-static void test_unused_limits_do_not_grow(void)
+static void test_concurrency_limit_does_not_grow_while_underused(void)
 {
     fc_adaptive a = new_limiter(options());
     uint64_t now = S;
@@ -108,7 +108,7 @@ static void test_unused_limits_do_not_grow(void)
     CHECK(fc_adaptive_limit(&a) < 10 && a.limit >= 3 && a.inflight == 0);
 }
 
-static void test_probe_measures_baseline_at_minimum_limit(void)
+static void test_probe_measures_baseline_latency_at_minimum_limit(void)
 {
     fc_adaptive_options o = options();
     o.probe_ns = 10 * S;
@@ -147,8 +147,8 @@ int main(void)
     test_init_rejects_invalid_options();
     test_limit_follows_gradient_formula();
     test_limit_tracks_server_capacity();
-    test_unused_limits_do_not_grow();
-    test_probe_measures_baseline_at_minimum_limit();
+    test_concurrency_limit_does_not_grow_while_underused();
+    test_probe_measures_baseline_latency_at_minimum_limit();
     test_limit_stays_in_range_for_random_input();
     return check_done("test_adaptive");
 }

@@ -7,7 +7,7 @@
 
 #define SLAB (256u * 1024u)
 
-static void test_get_selects_size_class_and_respects_limit(void)
+static void test_buffer_allocation_selects_size_class_and_respects_limit(void)
 {
     fc_bufpool *pool = fc_bufpool_new(2 * SLAB);
     fc_buf *a = fc_buf_get(pool, 1), *b = fc_buf_get(pool, FC_BUF_SMALL), *c = fc_buf_get(pool, FC_BUF_SMALL + 1);
@@ -122,7 +122,7 @@ static void test_random_allocations_preserve_contents(void)
 
 int main(void)
 {
-    test_get_selects_size_class_and_respects_limit();
+    test_buffer_allocation_selects_size_class_and_respects_limit();
     test_buffers_in_slab_do_not_overlap();
     test_trim_unmaps_slabs_idle_for_full_interval();
     test_steady_load_maps_no_new_slabs();

@@ -47,7 +47,7 @@ static void test_accepted_lines_are_written_in_order(void)
     unlink(path);
 }
 
-static void test_lines_that_do_not_fit_are_dropped(void)
+static void test_lines_that_do_not_fit_the_buffer_are_dropped(void)
 {
     int fifo_reader;
     CHECK(mkfifo(path, 0600) == 0);
@@ -158,7 +158,7 @@ int main(void)
     snprintf(path, sizeof path, "%s/log", dir);
     snprintf(moved, sizeof moved, "%s/log.1", dir);
     test_accepted_lines_are_written_in_order();
-    test_lines_that_do_not_fit_are_dropped();
+    test_lines_that_do_not_fit_the_buffer_are_dropped();
     test_reopen_writes_to_new_file_after_rotation();
     test_failed_reopen_keeps_old_file();
     test_full_disk_counts_drops_and_still_accepts_lines();

@@ -124,7 +124,7 @@ static void test_fair_claims_are_proportional_to_weights(void)
 }
 
 /* Queue b is empty for the first 1,000 claims. Afterwards it must get only its normal share. */
-static void test_idle_queue_accumulates_no_credit(void)
+static void test_idle_queue_accumulates_no_fair_share_credit(void)
 {
     fc_jobindex *ix = new_index(100000, 0);
     uint32_t queues[2] = {queue(ix, "a"), queue(ix, "b")};
@@ -286,7 +286,7 @@ int main(void)
     test_delayed_job_does_not_block_ready_job();
     test_low_priority_jobs_do_not_starve();
     test_fair_claims_are_proportional_to_weights();
-    test_idle_queue_accumulates_no_credit();
+    test_idle_queue_accumulates_no_fair_share_credit();
     test_strict_order_prefers_first_listed_queue();
     test_invalid_arguments_leave_index_unchanged();
     test_memory_is_limited_and_reclaimed();

@@ -104,7 +104,7 @@ static void test_random_operations_match_model(uint64_t start, uint64_t max_dela
     }
 }
 
-static void test_past_and_maximum_deadlines_fire(void)
+static void test_timers_with_past_and_maximum_deadlines_fire(void)
 {
     fc_wheel w;
     fc_wheel_init(&w, 1000);
@@ -194,7 +194,7 @@ static int visit_timer(fc_timer *timer, void *ctx)
     return ++v->seen == v->stop_after ? 7 : 0;
 }
 
-static void test_each_visits_every_timer_once(void)
+static void test_iteration_visits_every_timer_once(void)
 {
     fc_wheel w;
     fc_timer t[300] = {{0}};
@@ -222,10 +222,10 @@ int main(void)
     test_random_operations_match_model(123456789, 1 << 20);
     test_random_operations_match_model((1ull << 36) - 3000, 1 << 26);    /* The sixth level wraps around. */
     test_random_operations_match_model((1ull << 60) - 3000, 1ull << 50); /* The time carries into the top level. */
-    test_past_and_maximum_deadlines_fire();
+    test_timers_with_past_and_maximum_deadlines_fire();
     test_timers_fire_at_exact_tick_on_every_level();
     test_add_with_past_deadline_is_due_immediately();
     test_timer_added_between_pops_fires_in_order();
-    test_each_visits_every_timer_once();
+    test_iteration_visits_every_timer_once();
     return check_done("test_wheel");
 }

@@ -104,7 +104,7 @@ static void open_plain(peer *p, const fc_client_policy *policy)
     open_peer(&x, p, policy, NULL, 0, (fc_slice){NULL, 0});
 }
 
-static void test_batch_uses_one_send_per_client(void)
+static void test_publication_batch_uses_one_send_per_client(void)
 {
     enum { CLIENTS = 50, MESSAGES = 16 };
     static peer peers[CLIENTS];
@@ -124,7 +124,7 @@ static void test_batch_uses_one_send_per_client(void)
     teardown(peers, CLIENTS);
 }
 
-static void test_shortest_publish_delay_triggers_delivery(void)
+static void test_pending_records_are_delivered_after_the_shortest_publish_delay(void)
 {
     peer p;
     fc_channels_position where;
@@ -333,7 +333,7 @@ static void test_missing_pong_closes_client_unless_paused(void)
 
 /* --- overruns, gaps and memory --- */
 
-static void test_process_overrun_notifies_clients_and_listeners(void)
+static void test_ring_buffer_overrun_of_a_process_notifies_its_clients_and_listeners(void)
 {
     peer peers[2];
     fc_channels_position where;
@@ -414,8 +414,8 @@ static void test_slow_client_buffers_at_most_one_frame(void)
 
 int main(void)
 {
-    test_batch_uses_one_send_per_client();
-    test_shortest_publish_delay_triggers_delivery();
+    test_publication_batch_uses_one_send_per_client();
+    test_pending_records_are_delivered_after_the_shortest_publish_delay();
     test_reply_queue_limit_closes_only_non_reading_client();
     test_paused_client_delivers_messages_after_resume();
     test_close_frames_and_protocol_errors_set_close_code();
@@ -423,7 +423,7 @@ int main(void)
     test_closing_lagging_client_does_not_spin_loop();
     test_write_timeout_closes_only_stalled_client();
     test_missing_pong_closes_client_unless_paused();
-    test_process_overrun_notifies_clients_and_listeners();
+    test_ring_buffer_overrun_of_a_process_notifies_its_clients_and_listeners();
     test_resubscribe_skips_old_records_without_gap();
     test_slow_client_buffers_at_most_one_frame();
     return check_done("test_fanout");

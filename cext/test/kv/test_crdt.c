@@ -182,7 +182,7 @@ static uint32_t count_members(const fc_grow *g, const char *joined)
     return count;
 }
 
-static void concurrent_writes_are_siblings(void)
+static void concurrent_writes_are_kept_as_siblings(void)
 {
     pair p = begin();
     const fc_slice nothing = {0};
@@ -288,7 +288,7 @@ static void value_is_not_resurrected_after_tombstone_purge(fc_crdt_kind kind)
 
 /* A replica has purged two increments and their deletion. Delayed messages restore the first with its deletion, then
  * deliver the second, which must also count as deleted. */
-static void delayed_increment_older_than_horizon_stays_deleted(void)
+static void delayed_increment_older_than_tombstone_horizon_stays_deleted(void)
 {
     pair p = begin();
     fc_grow second;
@@ -339,9 +339,9 @@ int main(void)
         merge_is_idempotent_commutative_and_associative(kind);
         value_is_not_resurrected_after_tombstone_purge(kind);
     }
-    delayed_increment_older_than_horizon_stays_deleted();
+    delayed_increment_older_than_tombstone_horizon_stays_deleted();
     register_keeps_the_latest_write();
-    concurrent_writes_are_siblings();
+    concurrent_writes_are_kept_as_siblings();
     set_add_wins_over_concurrent_remove();
     counter_increment_survives_concurrent_delete();
     invalid_and_oversized_states_are_rejected();

@@ -92,7 +92,7 @@ static void test_command_table_gives_arity_and_key_positions(void)
 }
 
 /* Compare and set, which Redis 7.0 does not have. */
-static void test_ifeq_writes_only_when_value_matches(void)
+static void test_set_ifeq_writes_only_when_value_matches(void)
 {
     calls c = calls_new(3);
     CHECK(replies_with(&c, "set k 2 ifeq 1", "$-1\r\n") && replies_with(&c, "exists k", ":0\r\n"));
@@ -145,7 +145,7 @@ int main(void)
     test_random_set_get_del_match_model();
     test_string_contents_survive_resizing();
     test_command_table_gives_arity_and_key_positions();
-    test_ifeq_writes_only_when_value_matches();
+    test_set_ifeq_writes_only_when_value_matches();
     test_sort_applies_patterns_and_stores_result();
     test_keyspace_is_full_only_above_memory_max();
     return check_done("keyspace");

@@ -187,7 +187,7 @@ static void run_round(calls *tried, calls *plain)
 }
 
 /* A few changes to large values must not save the values. */
-static void test_undo_log_is_small(void)
+static void test_undo_log_stays_small_for_changes_to_large_values(void)
 {
     static const char *const CHANGES[] = {"lmove l0 l1 left right",
                                           "hdel h0 member-with-a-long-name-5",
@@ -229,6 +229,6 @@ int main(void)
     calls_free(&plain);
     free(snapshots[0].p);
     free(snapshots[1].p);
-    test_undo_log_is_small();
+    test_undo_log_stays_small_for_changes_to_large_values();
     return check_done("keyspace_undo");
 }

@@ -253,7 +253,7 @@ static void test_new_node_joins_after_all_clocks_were_ahead(void)
     stop_cluster();
 }
 
-static void test_writes_of_an_isolated_node_with_a_wrong_clock_spread(void)
+static void test_writes_of_an_isolated_node_with_a_wrong_clock_reach_the_other_replicas(void)
 {
     start_cluster(7, 3);
     split_network((uint32_t[NODES]){1, 0, 0});
@@ -269,7 +269,7 @@ static void test_writes_of_an_isolated_node_with_a_wrong_clock_spread(void)
 }
 
 /* The other replicas would treat a write that is older than their horizon as deleted. */
-static void test_write_after_a_restart_is_later_than_the_horizon_of_the_others(void)
+static void test_write_survives_when_an_isolated_node_restarts_after_clocks_were_ahead(void)
 {
     start_cluster(8, 3);
     set_clocks(3, DAY_MS);
@@ -301,7 +301,7 @@ static void test_one_wrong_clock_does_not_delete_values_that_have_not_expired(vo
     stop_cluster();
 }
 
-static void test_only_replica_keeps_values_until_its_clock_has_been_checked(void)
+static void test_sole_replica_does_not_expire_values_until_peers_confirm_its_clock(void)
 {
     settings.spaces[0].quorum.n = 1;
     start_cluster(11, 3);
@@ -325,7 +325,7 @@ static void test_only_replica_keeps_values_until_its_clock_has_been_checked(void
     choose_settings();
 }
 
-static void test_clock_that_is_far_ahead_accepts_a_slightly_later_client_time(void)
+static void test_hybrid_clock_that_is_far_ahead_accepts_a_slightly_later_client_time(void)
 {
     fc_hlc clock = {.last = (uint64_t)DAY_MS * FC_HLC_MS, .ahead_ms = 500};
     CHECK(fc_hlc_observe(&clock, 0, clock.last + 1000) == 0);
@@ -432,7 +432,7 @@ static void test_isolated_node_serves_after_an_upgrade_or_with_lower_quorums(voi
     choose_settings();
 }
 
-static void test_standalone_node_serves_after_n_changes(void)
+static void test_standalone_node_serves_after_replica_count_changes(void)
 {
     start_cluster(14, 1);
     fill(0, 1);
@@ -443,7 +443,7 @@ static void test_standalone_node_serves_after_n_changes(void)
     choose_settings();
 }
 
-static void test_kind_can_change_only_on_a_node_without_keys(void)
+static void test_crdt_kind_of_a_prefix_can_change_only_on_a_node_without_keys(void)
 {
     start_cluster(15, 3);
     stop(0, false);
@@ -470,7 +470,7 @@ static void test_kind_can_change_only_on_a_node_without_keys(void)
     stop_cluster();
 }
 
-static void test_error_during_a_change_of_n_names_the_setting(void)
+static void test_error_during_a_change_of_replica_count_names_the_setting(void)
 {
     start_cluster(16, 3);
     settings.spaces[3].quorum.n = 2;
@@ -508,18 +508,18 @@ int main(void)
     test_keys_are_rebalanced_when_nodes_join_and_leave();
     test_restoring_an_old_disk_does_not_resurrect_deleted_keys();
     test_new_node_joins_after_all_clocks_were_ahead();
-    test_writes_of_an_isolated_node_with_a_wrong_clock_spread();
-    test_write_after_a_restart_is_later_than_the_horizon_of_the_others();
+    test_writes_of_an_isolated_node_with_a_wrong_clock_reach_the_other_replicas();
+    test_write_survives_when_an_isolated_node_restarts_after_clocks_were_ahead();
     test_one_wrong_clock_does_not_delete_values_that_have_not_expired();
-    test_only_replica_keeps_values_until_its_clock_has_been_checked();
-    test_clock_that_is_far_ahead_accepts_a_slightly_later_client_time();
+    test_sole_replica_does_not_expire_values_until_peers_confirm_its_clock();
+    test_hybrid_clock_that_is_far_ahead_accepts_a_slightly_later_client_time();
     test_unresponsive_peer_does_not_starve_anti_entropy();
     test_rolling_secret_change_loses_no_keys();
     test_reads_are_not_stale_after_a_quorum_change();
     test_isolated_node_serves_after_an_upgrade_or_with_lower_quorums();
-    test_standalone_node_serves_after_n_changes();
-    test_kind_can_change_only_on_a_node_without_keys();
-    test_error_during_a_change_of_n_names_the_setting();
+    test_standalone_node_serves_after_replica_count_changes();
+    test_crdt_kind_of_a_prefix_can_change_only_on_a_node_without_keys();
+    test_error_during_a_change_of_replica_count_names_the_setting();
     test_nodes_keep_serving_after_corrupted_peer_messages();
     return check_done("leaderless");
 }

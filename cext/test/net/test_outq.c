@@ -38,7 +38,7 @@ static int temp_file(size_t n, unsigned seed)
     return fd;
 }
 
-static void test_random_segments_arrive_in_order(void)
+static void test_random_output_segments_are_sent_in_order(void)
 {
     int pair[2];
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
@@ -122,7 +122,7 @@ static void test_clear_releases_buffers_and_files(void)
     fc_bufpool_free(pool);
 }
 
-static void test_send_reports_short_file_and_closed_peer(void)
+static void test_send_reports_truncated_file_and_closed_peer(void)
 {
     int pair[2];
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
@@ -142,8 +142,8 @@ static void test_send_reports_short_file_and_closed_peer(void)
 
 int main(void)
 {
-    test_random_segments_arrive_in_order();
+    test_random_output_segments_are_sent_in_order();
     test_clear_releases_buffers_and_files();
-    test_send_reports_short_file_and_closed_peer();
+    test_send_reports_truncated_file_and_closed_peer();
     return check_done("test_outq");
 }

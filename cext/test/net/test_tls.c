@@ -277,7 +277,7 @@ static void test_buffered_records_are_read_after_resume(void)
 }
 
 /* An owner with input in its own buffer sets `readable`. An event that brings no data must not cancel that read. */
-static void test_event_keeps_requested_read(void)
+static void test_write_event_does_not_cancel_a_scheduled_read(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     pair p;
@@ -294,7 +294,7 @@ static void test_event_keeps_requested_read(void)
 }
 
 /* A flood of KeyUpdate messages is processed over several events, and the data after it still arrives. */
-static void test_key_updates_do_not_hold_the_loop(void)
+static void test_tls_key_updates_do_not_block_the_event_loop(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     pair p;
@@ -316,7 +316,7 @@ static void test_key_updates_do_not_hold_the_loop(void)
     finish(&p);
 }
 
-static void test_file_segments_are_sent_and_short_file_fails(void)
+static void test_file_segments_are_sent_and_truncated_file_fails(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     char path[] = "/tmp/fastcore-test-XXXXXX", block[4096];
@@ -627,9 +627,9 @@ int main(void)
     test_bidirectional_data_arrives_intact();
     test_paused_reader_applies_backpressure_without_loss();
     test_buffered_records_are_read_after_resume();
-    test_event_keeps_requested_read();
-    test_key_updates_do_not_hold_the_loop();
-    test_file_segments_are_sent_and_short_file_fails();
+    test_write_event_does_not_cancel_a_scheduled_read();
+    test_tls_key_updates_do_not_block_the_event_loop();
+    test_file_segments_are_sent_and_truncated_file_fails();
     test_client_sees_eof_only_after_close_notify();
     test_session_tickets_do_not_make_connection_readable();
     test_client_verifies_server_name_expiry_and_issuer();

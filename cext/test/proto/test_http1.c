@@ -440,7 +440,7 @@ static void test_size_and_header_count_limits_are_enforced(void)
     }
 }
 
-static void test_lenient_flags_accept_only_their_deviation(void)
+static void test_each_lenient_flag_allows_only_its_own_protocol_deviation(void)
 {
     parsed r;
     expect_valid(REQUEST, FC_HTTP1_LENIENT_BARE_LF, "\nGET / HTTP/1.1\nHost: a\r\nX: y\n\n", &r);
@@ -554,7 +554,7 @@ int main(void)
     test_invalid_host_is_rejected();
     test_ambiguous_framing_is_rejected();
     test_size_and_header_count_limits_are_enforced();
-    test_lenient_flags_accept_only_their_deviation();
+    test_each_lenient_flag_allows_only_its_own_protocol_deviation();
     test_response_status_and_framing_are_validated();
     test_trailers_are_parsed_without_framing_rules();
     guard_free(&page);

@@ -34,7 +34,7 @@ static void test_simple_job_is_parsed_with_defaults(void)
 }
 
 /* These jobs must be left to the Python parser. */
-static void test_invalid_or_complex_job_is_declined(void)
+static void test_fast_parser_declines_invalid_or_complex_job(void)
 {
     static const char *const others[] = {
         "",
@@ -85,7 +85,7 @@ static void test_job_packs_to_expected_msgpack(void)
 int main(void)
 {
     test_simple_job_is_parsed_with_defaults();
-    test_invalid_or_complex_job_is_declined();
+    test_fast_parser_declines_invalid_or_complex_job();
     test_job_packs_to_expected_msgpack();
     return check_done("jobtext");
 }

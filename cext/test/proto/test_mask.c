@@ -12,7 +12,7 @@ static void model(char *dst, const char *src, size_t n, uint32_t key, size_t pha
 }
 
 /* Also checks that the bytes next to the buffer are untouched. */
-static void test_all_simd_levels_match_reference(void)
+static void test_masking_at_all_simd_levels_match_reference(void)
 {
     enum { MAX_LEN = 400 };
     guard from = guard_make(MAX_LEN), to = guard_make(MAX_LEN);
@@ -60,7 +60,7 @@ static void test_rotated_key_resumes_masking_at_any_offset(void)
 
 int main(void)
 {
-    test_all_simd_levels_match_reference();
+    test_masking_at_all_simd_levels_match_reference();
     test_rotated_key_resumes_masking_at_any_offset();
     return check_done("test_mask");
 }

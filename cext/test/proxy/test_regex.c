@@ -62,7 +62,7 @@ static void test_loader_rejects_malformed_programs(void)
     CHECK(is_refused(0, (fc_regex_inst){.op = FC_REGEX_OP_COUNT}));
 }
 
-static void test_regex_reports_captures_in_each_mode_and_rejects_small_scratch(void)
+static void test_regex_reports_captures_in_each_mode_and_rejects_small_scratch_buffer(void)
 {
     /* (a|ab)(b?) with greedy preferences */
     const fc_regex_inst insts[] = {
@@ -114,7 +114,7 @@ static void test_regex_with_empty_loop_terminates(void)
 int main(void)
 {
     test_loader_rejects_malformed_programs();
-    test_regex_reports_captures_in_each_mode_and_rejects_small_scratch();
+    test_regex_reports_captures_in_each_mode_and_rejects_small_scratch_buffer();
     test_regex_with_empty_loop_terminates();
     return check_done("test_regex");
 }

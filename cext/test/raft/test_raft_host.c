@@ -130,7 +130,7 @@ static void reads_are_linearizable_and_fail_without_quorum(void)
 }
 
 /* A node transfers leadership before it stops, so no write waits for an election timeout or has an unknown outcome. */
-static void transfer_before_shutdown_is_fast_and_loses_no_writes(void)
+static void leadership_transfer_before_shutdown_is_fast_and_loses_no_writes(void)
 {
     uint64_t shortest = UINT64_MAX; /* Check only the fastest of three runs, to tolerate a loaded machine. */
     begin(3, 8);
@@ -337,7 +337,7 @@ int main(void)
     crashed_leader_is_replaced_and_catches_up();
     new_member_catches_up_from_snapshot();
     reads_are_linearizable_and_fail_without_quorum();
-    transfer_before_shutdown_is_fast_and_loses_no_writes();
+    leadership_transfer_before_shutdown_is_fast_and_loses_no_writes();
     unsynced_entries_survive_power_loss_of_one_node();
     deposed_leader_rolls_back_uncommitted_entries(false);
     deposed_leader_rolls_back_uncommitted_entries(true);

@@ -124,7 +124,7 @@ static void keepalives_do_not_depend_on_the_election_timeout(void)
 }
 
 /* After a power cut the old connection is silent, but not closed. */
-static void restarted_peer_replaces_its_silent_connection(void)
+static void restarted_peer_replaces_its_stale_connection(void)
 {
     fc_raft_host_options usual = host_options;
     host_options.election_ms = 3600 * 1000;
@@ -454,7 +454,7 @@ int main(void)
     node_of_another_cluster_is_refused();
     excluded_member_neither_votes_nor_leads();
     keepalives_do_not_depend_on_the_election_timeout();
-    restarted_peer_replaces_its_silent_connection();
+    restarted_peer_replaces_its_stale_connection();
     reconnecting_does_not_wait_for_a_long_election_timeout();
     unauthenticated_clients_receive_no_handshake_proof();
     malformed_frames_close_the_connection();

@@ -200,7 +200,7 @@ static int subscribe_nth(fc_channels *c, uint32_t i, fc_channels_position *posit
 }
 
 /* The documented capacity, three quarters of the slots, must not depend on the table's random hash key. */
-static void test_capacity_is_independent_of_hash_key(void)
+static void test_channel_table_capacity_is_independent_of_hash_key(void)
 {
     static const fc_channels_options large_table = {.ring = 65536, .channels = 4096};
     for (int key = 0; key < 100; key++) {
@@ -221,7 +221,7 @@ static void test_capacity_is_independent_of_hash_key(void)
 }
 
 /* Subscriptions to new channels do not evict history, whether they are released or held until the table is full. */
-static void test_subscriptions_keep_history(void)
+static void test_subscription_flood_does_not_evict_channel_history(void)
 {
     static const fc_channels_options large_table = {.ring = 65536, .channels = 1024};
     fixture fx;
@@ -240,7 +240,7 @@ static void test_subscriptions_keep_history(void)
 }
 
 /* A table that is full of history still accepts subscribers and publications. */
-static void test_history_does_not_block_new_channels(void)
+static void test_channels_kept_only_for_history_do_not_block_new_channels(void)
 {
     static const fc_channels_options large_table = {.ring = 65536, .channels = 1024};
     fixture fx;
@@ -620,10 +620,10 @@ int main(void)
     test_external_offset_and_epoch_reach_subscribers();
     test_position_updates_reach_readers_in_order();
     test_records_stay_intact_when_ring_wraps();
-    test_capacity_is_independent_of_hash_key();
+    test_channel_table_capacity_is_independent_of_hash_key();
     test_full_table_keeps_subscribed_channels_and_reclaims_dead_readers();
-    test_subscriptions_keep_history();
-    test_history_does_not_block_new_channels();
+    test_subscription_flood_does_not_evict_channel_history();
+    test_channels_kept_only_for_history_do_not_block_new_channels();
     test_reader_is_notified_again_only_after_rearm_or_for_shorter_delay();
     test_no_notification_is_lost_when_publish_races_with_rearm();
     step_through(act_publish, "news", "publish to subscribers");

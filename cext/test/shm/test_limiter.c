@@ -180,7 +180,7 @@ static void test_full_table_applies_policy(fc_limiter_full when_full)
     close_table(&l);
 }
 
-static void test_hit_all_charges_all_limits_or_none(void)
+static void test_multi_limit_check_charges_all_limits_or_none(void)
 {
     fc_limiter l = table(64, FC_LIMITER_FULL_CLOSED), tiny = table(8, FC_LIMITER_FULL_CLOSED);
     fc_gcra second = quota(10, S, 3), minute = quota(20, 60 * S, 5);
@@ -280,7 +280,7 @@ static void *hit_both_limits(void *arg)
     return NULL;
 }
 
-static void test_concurrent_hit_all_never_exceeds_limits(void)
+static void test_concurrent_multi_limit_check_never_exceeds_limits(void)
 {
     fc_limiter l = table(64, FC_LIMITER_FULL_CLOSED);
     fc_gcra q = quota(1, S, 3000), wide = quota(1, S, 5000);
@@ -419,7 +419,7 @@ static void test_duplicate_insertions_resolve_to_one_entry(void)
 
 /* --- allowances --- */
 
-static void test_allowance_units_are_usable_until_expiry(void)
+static void test_leased_quota_units_are_usable_until_expiry(void)
 {
     fc_limiter l = table(64, FC_LIMITER_FULL_OPEN);
     uint64_t left, until, end = NOW + S, now = NOW;
@@ -480,7 +480,7 @@ static void *grant_and_consume(void *ctx)
     return (void *)(uintptr_t)taken;
 }
 
-static void test_concurrent_threads_use_each_allowance_unit_once(void)
+static void test_concurrent_threads_use_each_leased_quota_unit_once(void)
 {
     fc_limiter l = table(64, FC_LIMITER_FULL_OPEN);
     pthread_t threads[USERS];
@@ -508,13 +508,13 @@ int main(void)
     test_table_holds_configured_keys_and_reuses_expired_entries();
     test_full_table_applies_policy(FC_LIMITER_FULL_OPEN);
     test_full_table_applies_policy(FC_LIMITER_FULL_CLOSED);
-    test_hit_all_charges_all_limits_or_none();
+    test_multi_limit_check_charges_all_limits_or_none();
     test_racing_inserts_allow_exactly_one_burst();
-    test_concurrent_hit_all_never_exceeds_limits();
+    test_concurrent_multi_limit_check_never_exceeds_limits();
     test_table_recovers_from_crash_at_any_instruction();
     test_entries_of_abandoned_insertions_are_reused();
     test_duplicate_insertions_resolve_to_one_entry();
-    test_allowance_units_are_usable_until_expiry();
-    test_concurrent_threads_use_each_allowance_unit_once();
+    test_leased_quota_units_are_usable_until_expiry();
+    test_concurrent_threads_use_each_leased_quota_unit_once();
     return check_done("test_limiter");
 }

@@ -71,7 +71,7 @@ static void test_open_rejects_wrong_size_or_version(void)
     CHECK(fc_metrics_size(&huge) > 50000 * 8);
 }
 
-static void test_definitions_are_validated_and_excess_series_overflow(void)
+static void test_metric_definitions_are_validated_and_excess_series_overflow(void)
 {
     fc_metrics m = open_new(&small);
     int a = counter(&m, "a"), g = gauge(&m, "g_info");
@@ -285,7 +285,7 @@ static void check_directory(fc_metrics *m)
     CHECK(end == fc_metrics_family_count(m) + fc_metrics_series_count(m)); /* Each counter uses one cell. */
 }
 
-static void test_definition_recovers_from_crash_at_any_instruction(void)
+static void test_metric_definition_recovers_from_crash_at_any_instruction(void)
 {
     fc_metrics m = open_new(&small), copy = open_new(&small);
     fc_metrics_series(&m, counter(&m, "first"), S("v=\"0\""));
@@ -355,10 +355,10 @@ static void test_counter_loses_no_increments_when_workers_are_killed(void)
 int main(void)
 {
     test_open_rejects_wrong_size_or_version();
-    test_definitions_are_validated_and_excess_series_overflow();
+    test_metric_definitions_are_validated_and_excess_series_overflow();
     test_reused_worker_slot_keeps_counters_and_resets_gauges();
     test_scrape_renders_openmetrics_and_prometheus_formats();
-    test_definition_recovers_from_crash_at_any_instruction();
+    test_metric_definition_recovers_from_crash_at_any_instruction();
     test_counter_loses_no_increments_when_workers_are_killed();
     return check_done("test_metrics");
 }

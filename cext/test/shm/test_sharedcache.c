@@ -36,7 +36,7 @@ static void test_open_rejects_invalid_options_and_version(void)
         CHECK(strcmp(fc_cache_strerror(e), "unknown error") != 0);
 }
 
-static void test_values_round_trip_up_to_item_max(void)
+static void test_values_round_trip_up_to_maximum_item_size(void)
 {
     fc_cache c = open_new(&large);
     static char value[VALUE_MAX], out[VALUE_MAX], key[1000];
@@ -174,7 +174,7 @@ static void test_invalidation_affects_only_tagged_entries(void)
 }
 
 /* Each entry takes one block, so the shard must evict exactly as the algorithm in the SIEVE paper does. */
-static void test_eviction_matches_reference_sieve(void)
+static void test_eviction_matches_reference_sieve_algorithm(void)
 {
     enum { CAPACITY = 24, KEYS = 60, STEPS = 4000 };
     fc_cache c = open_new(&small);
@@ -328,10 +328,10 @@ static void test_streamed_value_is_visible_only_after_commit(void)
 int main(void)
 {
     test_open_rejects_invalid_options_and_version();
-    test_values_round_trip_up_to_item_max();
+    test_values_round_trip_up_to_maximum_item_size();
     test_entries_become_stale_then_expire();
     test_invalidation_affects_only_tagged_entries();
-    test_eviction_matches_reference_sieve();
+    test_eviction_matches_reference_sieve_algorithm();
     test_eviction_scan_is_bounded_when_all_entries_are_visited();
     test_mixed_value_sizes_always_fit();
     test_streamed_value_is_visible_only_after_commit();

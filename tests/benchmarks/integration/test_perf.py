@@ -61,7 +61,7 @@ def test_cpu_time_includes_running_and_exited_children() -> None:
     assert loadlib.memory_bytes(os.getpid()) > 1 << 20
 
 
-def test_interleaved_rounds_alternate_their_order() -> None:
+def test_interleaved_benchmark_rounds_alternate_the_order_of_contenders() -> None:
     services = [loadlib.Service(name, [], 0) for name in "ab"]
     seen: list[str] = []
     measured = loadlib.interleave(services, 3, lambda service: seen.append(service.name) or len(seen))
@@ -69,7 +69,7 @@ def test_interleaved_rounds_alternate_their_order() -> None:
     assert measured == {"a": [1, 4, 5], "b": [2, 3, 6]}
 
 
-def test_row_reports_medians_and_the_median_ratio() -> None:
+def test_result_row_reports_medians_and_the_median_ratio() -> None:
     faster = loadlib.row("x", "requests", [10.0, 40.0, 90.0], [10.0, 20.0, 30.0])
     assert (faster.ours, faster.peer, faster.ratio) == (40.0, 20.0, 2.0)
     assert str(faster) == "x, requests | 40 | 20 | 2.00"
@@ -77,7 +77,7 @@ def test_row_reports_medians_and_the_median_ratio() -> None:
     assert loadlib.row("x", "bytes", [0.0], [0.0], less_is_better=True).ratio == float("inf")
 
 
-def test_results_of_the_same_day_share_one_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_benchmark_results_of_the_same_day_share_one_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loadlib, "RESULTS", tmp_path)
     row = loadlib.row("x", "ms", [5.0], [10.0])
     one = loadlib.write_results("one", [row], {"runs": [loadlib.Load(1, 1.0, 0, 1.0, 1.0)]}, {"nginx": "1"})
@@ -88,7 +88,7 @@ def test_results_of_the_same_day_share_one_file(tmp_path: Path, monkeypatch: pyt
     assert '"p99_ms": 1.0' in text
 
 
-def test_results_replace_only_the_text_between_the_marks(tmp_path: Path) -> None:
+def test_results_replace_only_the_document_text_between_the_markers(tmp_path: Path) -> None:
     file = tmp_path / "benchmarks.md"
     file.write_text(f"before\n{run.MARKS[0]}\nold\n{run.MARKS[1]}\nafter\n")
     text = run.table("Title", [["what", "ours", "peer", "ratio"], ["a", "1", "2", ""]])

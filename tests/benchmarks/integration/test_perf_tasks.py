@@ -122,7 +122,7 @@ def at(broker: Broker) -> Service:
 
 
 @pytest.mark.parametrize(("n", "pushed"), [(1, 10), (4, 12)])
-def test_each_job_is_sent_and_reported_once(client: Client, broker: Broker, n: int, pushed: int) -> None:
+def test_load_client_pushes_and_acknowledges_each_job_once(client: Client, broker: Broker, n: int, pushed: int) -> None:
     put = client.load(at(broker), "push", c=3, n=n, j=10, s=20)
     assert put["jobs"] == len(set(broker.pushed)) == len(broker.pushed) == pushed
     assert put["requests"] == pushed / n
@@ -131,13 +131,13 @@ def test_each_job_is_sent_and_reported_once(client: Client, broker: Broker, n: i
     assert sorted(broker.done) == sorted(broker.pushed)
 
 
-def test_run_stops_after_its_duration(client: Client, broker: Broker) -> None:
+def test_load_run_stops_after_its_duration(client: Client, broker: Broker) -> None:
     put = client.load(at(broker), "push", c=2, s=0.8)
     assert 0.1 < put["seconds"] < 10
     assert 0 < put["jobs"] <= len(broker.pushed)
 
 
-def test_deliveries_are_timed_from_when_they_are_due(client: Client, broker: Broker) -> None:
+def test_delivery_latency_is_measured_from_the_due_time_of_the_job(client: Client, broker: Broker) -> None:
     broker.late = 0.1
     found = client.load(at(broker), "deliver", c=2, r=100, s=0.2, d=1200)
     assert found["jobs"] == len(broker.done) == 20
@@ -145,19 +145,19 @@ def test_deliveries_are_timed_from_when_they_are_due(client: Client, broker: Bro
     assert 100_000 <= found["latency_us"]["p50"] < 1_200_000
 
 
-def test_job_delivered_early_fails_the_run(client: Client, broker: Broker) -> None:
+def test_job_delivered_early_fails_the_benchmark_run(client: Client, broker: Broker) -> None:
     broker.early = True
     with pytest.raises(RuntimeError, match="arrived too early"):
         client.load(at(broker), "deliver", r=100, s=0.1, d=10_000)
 
 
-def test_broker_error_fails_the_run(client: Client, broker: Broker) -> None:
+def test_broker_error_fails_the_benchmark_run(client: Client, broker: Broker) -> None:
     broker.refuses = True
     with pytest.raises(RuntimeError, match="-ERR not today"):
         client.load(at(broker), "push", j=3, s=20)
 
 
-def test_run_reports_cpu_time_and_fsync_latency(client: Client, broker: Broker) -> None:
+def test_benchmark_run_reports_cpu_time_and_fsync_latency(client: Client, broker: Broker) -> None:
     service = at(broker)
     with subprocess.Popen(["sleep", "60"]) as service.process:
         run = client(service, "push", j=5, s=20)

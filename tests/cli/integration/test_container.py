@@ -164,7 +164,7 @@ def test_service_restarts_after_a_kill_reaps_orphans_rotates_logs_and_stops(
         assert not pid_file.exists() and not list(container.scratch.iterdir())
 
 
-def test_up_restarts_after_a_kill_reaps_orphans_rotates_logs_and_stops(container: Container) -> None:
+def test_fastcore_up_restarts_after_a_kill_reaps_orphans_rotates_logs_and_stops(container: Container) -> None:
     container.environment["FASTCORE_GATEWAY_ACCESS_LOG"] = str(container.volume / "access.log")
     command = [FASTCORE, "up", f"--var={container.volume}", "--workers=1"]
     ready = f"{http_ok(8081)}; {http_ok(8080, '/echo')}; {SERVICES['kv'].ready}"
@@ -185,7 +185,9 @@ def test_up_restarts_after_a_kill_reaps_orphans_rotates_logs_and_stops(container
     ],
     ids=["kv-cluster", "tasks-grpc"],
 )
-def test_other_command_reaps_orphans_survives_usr1_and_stops(container: Container, arguments: str, ready: str) -> None:
+def test_non_service_command_reaps_orphans_survives_sigusr1_and_stops_cleanly(
+    container: Container, arguments: str, ready: str
+) -> None:
     command = [FASTCORE, *arguments.format(volume=container.volume).split()]
     start(container, command, ready.format(volume=container.volume))
     container.leave_orphans(0, 1, 3, 4)
@@ -194,7 +196,9 @@ def test_other_command_reaps_orphans_survives_usr1_and_stops(container: Containe
 
 
 @pytest.mark.parametrize("launcher", ["fastcore", "preload"])
-def test_container_outlives_the_old_master_of_an_upgrade(container: Container, launcher: str) -> None:
+def test_container_keeps_running_when_the_old_master_exits_after_a_binary_upgrade(
+    container: Container, launcher: str
+) -> None:
     pid_file = container.directory / "master.pid"
     pid_file.write_text("1\n")  # left by a container in which the master itself was PID 1
     start(container, service_command(container, "gateway", launcher), http_ok(8081))
@@ -209,7 +213,7 @@ def test_container_outlives_the_old_master_of_an_upgrade(container: Container, l
     assert not pid_file.exists()
 
 
-def test_term_during_an_upgrade_stops_both_masters(container: Container) -> None:
+def test_sigterm_during_a_binary_upgrade_stops_old_and_new_master(container: Container) -> None:
     start(container, service_command(container, "gateway", "fastcore"), http_ok(8081))
     container.send_signal(signal.SIGUSR2)
     container.wait_until(lambda: container.log.count("Booting worker") == 2, "the new master's worker")
@@ -217,7 +221,7 @@ def test_term_during_an_upgrade_stops_both_masters(container: Container) -> None
 
 
 @pytest.mark.parametrize("name", ["tasks", "kv"])
-def test_term_stops_a_worker_that_waits_for_the_data_directory(container: Container, name: str) -> None:
+def test_sigterm_stops_a_worker_that_waits_for_the_data_directory_lock(container: Container, name: str) -> None:
     start(container, service_command(container, name, "fastcore", "timeouts: {drain: 10m}\n"), SERVICES[name].ready)
     (master,) = children(container.init)
     (holder,) = children(master)
@@ -232,7 +236,7 @@ def test_term_stops_a_worker_that_waits_for_the_data_directory(container: Contai
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=["term", "int"])
-def test_tasks_stops_while_its_database_does_not_respond(container: Container, number: int) -> None:
+def test_task_broker_can_be_stopped_while_its_database_does_not_respond(container: Container, number: int) -> None:
     with socket.socket(socket.AF_UNIX) as database:
         database.bind(f"{container.volume}/.s.PGSQL.5432")
         database.listen()

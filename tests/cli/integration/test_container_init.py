@@ -60,13 +60,13 @@ def wait_for_log(container: Container, text: str) -> None:
 @pytest.mark.parametrize(
     ("script", "status"), [("sys.exit(78)", 78), ("os.kill(os.getpid(), signal.SIGKILL)", 137)], ids=["exit", "signal"]
 )
-def test_exit_status_is_that_of_the_command(container: Container, script: str, status: int) -> None:
+def test_init_process_exits_with_the_status_of_its_command(container: Container, script: str, status: int) -> None:
     start_script(container, f"input(); {script}", "env", "--ignore-signal=CHLD", stdin=subprocess.PIPE)
     container.process.communicate(b"\n")
     assert container.wait() == status
 
 
-def test_signals_are_forwarded(container: Container) -> None:
+def test_init_process_forwards_signals_to_its_command(container: Container) -> None:
     start_script(container, REPORT_SIGNALS)
     wait_for_log(container, "ready")
     for number in (*STOP_SIGNALS, *CONTROL_SIGNALS, signal.SIGWINCH):
@@ -75,7 +75,7 @@ def test_signals_are_forwarded(container: Container) -> None:
 
 
 @pytest.mark.parametrize("wrapper", [(), ("setsid", "--ctty")], ids=["unshare", "session-leader"])
-def test_ctrl_c_arrives_once_and_the_terminal_is_readable(container: Container, wrapper: tuple[str, ...]) -> None:
+def test_command_receives_ctrl_c_once_and_can_read_the_terminal(container: Container, wrapper: tuple[str, ...]) -> None:
     keyboard, terminal = os.openpty()
     try:
         attach = None if wrapper else lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0)
@@ -108,7 +108,7 @@ def test_ctrl_z_does_not_leave_the_command_suspended(container: Container) -> No
         os.close(terminal)
 
 
-def test_helper_process_can_finish_after_the_command(container: Container) -> None:
+def test_helper_process_can_finish_after_the_command_has_exited(container: Container) -> None:
     helper = "trap 'echo cleaned up >&2; exit' TERM; echo; while :; do sleep 0.01; done"
     script = f"subprocess.Popen(['sh', '-c', {helper!r}], stdout=subprocess.PIPE).stdout.readline()"
     start_script(container, f"input(); {script}", stdin=subprocess.PIPE)
@@ -116,7 +116,7 @@ def test_helper_process_can_finish_after_the_command(container: Container) -> No
     assert container.wait() == 0 and "cleaned up" in container.log
 
 
-def test_socket_activation_is_passed_on(container: Container) -> None:
+def test_init_process_passes_socket_activation_on_to_its_command(container: Container) -> None:
     container.environment["LISTEN_PID"] = "1"
     start_script(container, f"print('inherited', os.environ['LISTEN_PID'] == str(os.getpid())){REPORT_SIGNALS}")
     wait_for_log(container, "inherited True")
@@ -141,7 +141,9 @@ def test_socket_activation_is_passed_on(container: Container) -> None:
         ),
     ],
 )
-def test_command_stops_during_imports(container: Container, command: list[str], number: int) -> None:
+def test_stop_signal_ends_a_command_that_is_still_importing_modules(
+    container: Container, command: list[str], number: int
+) -> None:
     (container.directory / "sitecustomize.py").write_text(STALL_IMPORTS)
     container.environment["PYTHONPATH"] = f"{container.directory}:{container.environment['PYTHONPATH']}"
     container.start(*command)

@@ -55,7 +55,7 @@ def people(demo: DemoProcess, browsers: list[Browser]) -> Iterator[list[Browser]
     assert [browser.errors for browser in browsers] == [[], []]
 
 
-def test_pinned_modules_match_the_installed_packages(cdn: Cdn) -> None:
+def test_pinned_javascript_modules_match_the_installed_npm_packages(cdn: Cdn) -> None:
     """Browsers verify the checksums, so a mismatch would break every page."""
     listed = json.loads((ROOT / "src/apps/fastcore_services/demo/modules.json").read_text())
     assert modules.read(Path(cdn.modules))._asdict() == listed, (
@@ -125,7 +125,7 @@ def test_chat_renders_html_as_text_and_survives_malformed_publications(
     assert not bob.run("window.owned")
 
 
-def test_invalid_token_prompts_for_a_name_again(people: list[Browser]) -> None:
+def test_chat_prompts_for_a_name_again_when_its_token_is_invalid(people: list[Browser]) -> None:
     ann, bob = people
     ann.run("localStorage.person = JSON.stringify({...JSON.parse(localStorage.person), token: 'a.b.c'})")
     ann.reload()

@@ -76,7 +76,7 @@ def make_unrelated(directory: Path) -> None:
         pytest.param(make_unrelated, "unrelated files such as 'photos'", id="unrelated"),
     ],
 )
-def test_store_and_its_commands_leave_other_formats_untouched(
+def test_store_and_its_commands_do_not_modify_a_directory_of_another_format(
     make: Callable[[Path], object], description: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     other, ours, new = tmp_path / "other", tmp_path / "ours", tmp_path / "new"
@@ -99,7 +99,7 @@ def test_store_and_its_commands_leave_other_formats_untouched(
     assert fingerprint(other) == before and not new.exists()
 
 
-def test_node_leaves_store_untouched(tmp_path: Path) -> None:
+def test_kv_node_does_not_modify_an_lsm_store_directory(tmp_path: Path) -> None:
     lsm.Store(tmp_path, segment_bytes=1 << 16).close()
     before = fingerprint(tmp_path)
     with pytest.raises(OSError, match=r"contains a fastcore\.lsm store"):
@@ -107,7 +107,7 @@ def test_node_leaves_store_untouched(tmp_path: Path) -> None:
     assert fingerprint(tmp_path) == before
 
 
-def test_node_leaves_log_of_another_program_untouched(tmp_path: Path) -> None:
+def test_kv_node_does_not_modify_the_log_of_another_program(tmp_path: Path) -> None:
     with wal.Log(tmp_path, segment_bytes=1 << 16) as log:
         log.append(b"an event")
     before = fingerprint(tmp_path)
@@ -117,7 +117,7 @@ def test_node_leaves_log_of_another_program_untouched(tmp_path: Path) -> None:
     assert fingerprint(tmp_path) == before
 
 
-def test_node_resumes_first_start_that_only_created_the_log(tmp_path: Path) -> None:
+def test_kv_node_starts_after_an_interrupted_first_start_that_only_created_the_log(tmp_path: Path) -> None:
     wal.Log(tmp_path, segment_bytes=1 << 16).close()
     Node(tmp_path, **SMALL_NODE)
     assert directories.identify(tmp_path) is directories.Format.KV
@@ -133,7 +133,9 @@ def test_node_resumes_first_start_that_only_created_the_log(tmp_path: Path) -> N
         pytest.param(lambda path: DocumentStore(str(path), CollabLimits()).close(), id="documents"),
     ],
 )
-def test_new_volume_may_hold_the_files_of_its_service(use: Callable[[Path], object], tmp_path: Path) -> None:
+def test_new_data_directory_may_already_contain_config_log_and_pid_files(
+    use: Callable[[Path], object], tmp_path: Path
+) -> None:
     names = ["kv.yaml", "collab.yml", "collab.log", "tasks.log.1", "tasks.pid", "nohup.out", "peers.secret", "tls.pem"]
     (tmp_path / "lost+found").mkdir()
     (tmp_path / "logs").mkdir()
@@ -149,7 +151,7 @@ def test_kv_init_accepts_a_new_volume(tmp_path: Path) -> None:
     assert main(["kv", "init", "--dir", str(tmp_path)]) == 0
 
 
-def test_leveldb_log_is_not_taken_for_a_log_file(tmp_path: Path) -> None:
+def test_leveldb_write_ahead_log_is_not_mistaken_for_a_text_log(tmp_path: Path) -> None:
     with plyvel.DB(str(tmp_path), create_if_missing=True) as db:
         db.put(b"key", b"value")
     for name in ("CURRENT", "LOG"):
@@ -158,7 +160,7 @@ def test_leveldb_log_is_not_taken_for_a_log_file(tmp_path: Path) -> None:
         lsm.Store(tmp_path)
 
 
-def test_mount_point_is_empty_and_stray_files_do_not_hide_a_store(tmp_path: Path) -> None:
+def test_fresh_mount_point_counts_as_empty_and_store_is_identified_despite_stray_files(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     (tmp_path / ".keep").touch()
     lsm.Store(tmp_path, segment_bytes=1 << 16).close()
@@ -179,7 +181,9 @@ def test_mount_point_is_empty_and_stray_files_do_not_hide_a_store(tmp_path: Path
         ),
     ],
 )
-def test_service_leaves_other_format_untouched(service: str, settings: str, tmp_path: Path) -> None:
+def test_service_does_not_modify_a_data_directory_of_another_format(
+    service: str, settings: str, tmp_path: Path
+) -> None:
     data = make_leveldb(tmp_path / "data")
     before = fingerprint(data)
     port, control, peer = free_ports(3)
@@ -195,7 +199,7 @@ def test_service_leaves_other_format_untouched(service: str, settings: str, tmp_
 
 
 @pytest.mark.parametrize("words", ["up --var", "kv cluster --data", "kv init --dir"])
-def test_setup_commands_write_nothing_into_a_database(words: str, tmp_path: Path, capsys) -> None:
+def test_setup_commands_write_nothing_into_an_existing_database_directory(words: str, tmp_path: Path, capsys) -> None:
     data = make_leveldb(tmp_path / "data")
     before = fingerprint(data)
     assert main([*words.split(), str(data)]) == CONFIG

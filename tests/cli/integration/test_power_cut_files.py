@@ -84,7 +84,7 @@ class Node(ServiceProcess):
             return client.execute_command(*command)
 
 
-def test_initialized_and_joined_kv_nodes_and_their_backup_survive(
+def test_initialized_and_joined_kv_nodes_and_their_backup_survive_a_power_cut(
     disk: PowerDisk, cleanup: contextlib.ExitStack
 ) -> None:
     first = Node(disk.path / "srv/kv/first", "init")
@@ -107,7 +107,7 @@ def test_initialized_and_joined_kv_nodes_and_their_backup_survive(
     eventually(lambda: len(first.get("/cluster")["nodes"]) == 2, "the second node has joined")
 
 
-def test_store_backup_and_restore_survive(disk: PowerDisk, tmp_path: Path) -> None:
+def test_store_backup_and_restore_survive_a_power_cut(disk: PowerDisk, tmp_path: Path) -> None:
     with lsm.Store(tmp_path / "store", segment_bytes=1 << 20) as store:
         store.put(b"key", b"value")
         store.backup(disk.path / "backups")
@@ -119,7 +119,7 @@ def test_store_backup_and_restore_survive(disk: PowerDisk, tmp_path: Path) -> No
 
 
 @ONLY_XFS
-def test_secrets_and_settings_of_up_survive(disk: PowerDisk) -> None:
+def test_secrets_and_settings_of_fastcore_up_survive_a_power_cut(disk: PowerDisk) -> None:
     """Only the files are written here, because the syncs of the services would commit the whole journal."""
     script = """
 import sys, pathlib
@@ -184,7 +184,9 @@ def start_gateway(disk: PowerDisk, cleanup: contextlib.ExitStack, settings: str 
     return gateway
 
 
-def test_route_protected_by_put_config_stays_protected(disk: PowerDisk, cleanup: contextlib.ExitStack) -> None:
+def test_route_protected_by_put_config_stays_protected_after_a_power_cut(
+    disk: PowerDisk, cleanup: contextlib.ExitStack
+) -> None:
     gateway = start_gateway(disk, cleanup)
     assert gateway.status() != 401
     gateway.protect_route()
@@ -194,7 +196,9 @@ def test_route_protected_by_put_config_stays_protected(disk: PowerDisk, cleanup:
 
 
 @ONLY_XFS
-def test_unsynced_edit_survives_once_the_gateway_has_applied_it(disk: PowerDisk, cleanup: contextlib.ExitStack) -> None:
+def test_unsynced_config_edit_survives_a_power_cut_once_the_gateway_has_applied_it(
+    disk: PowerDisk, cleanup: contextlib.ExitStack
+) -> None:
     gateway = start_gateway(disk, cleanup)
     (disk.path / "edited").write_text(gateway.open_route + "    auth: login\n")
     (disk.path / "edited").replace(gateway.file)
@@ -205,7 +209,7 @@ def test_unsynced_edit_survives_once_the_gateway_has_applied_it(disk: PowerDisk,
 
 @ONLY_XFS
 @pytest.mark.parametrize("when", ["start", "put"])
-def test_unsynced_key_survives_once_the_gateway_has_loaded_it(
+def test_unsynced_key_file_survives_a_power_cut_once_the_gateway_has_loaded_it(
     disk: PowerDisk, cleanup: contextlib.ExitStack, when: str
 ) -> None:
     gateway = start_gateway(disk, cleanup)
@@ -221,7 +225,7 @@ def test_unsynced_key_survives_once_the_gateway_has_loaded_it(
 
 
 @ONLY_XFS
-def test_copied_revocation_file_survives_once_the_gateway_has_loaded_it(
+def test_copied_revocation_file_survives_a_power_cut_once_the_gateway_has_loaded_it(
     disk: PowerDisk, cleanup: contextlib.ExitStack
 ) -> None:
     gateway = Gateway(disk.path, "")
@@ -233,7 +237,7 @@ def test_copied_revocation_file_survives_once_the_gateway_has_loaded_it(
 
 
 @ONLY_XFS
-def test_switched_directory_link_survives_once_a_service_has_followed_it(
+def test_switched_directory_symlink_survives_a_power_cut_once_a_service_has_followed_it(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     for name in ("releases/old", "releases/new", "links"):
@@ -254,7 +258,7 @@ def test_switched_directory_link_survives_once_a_service_has_followed_it(
 
 
 @ONLY_XFS
-def test_gateway_history_revocations_and_rotated_audit_log_survive(
+def test_gateway_history_revocations_and_rotated_audit_log_survive_a_power_cut(
     disk: PowerDisk, cleanup: contextlib.ExitStack
 ) -> None:
     audit = disk.path / "audit.log"
@@ -281,7 +285,7 @@ def read_document(server: RealtimeProcess, room: str) -> str:
     return text_of(base64.b64decode(server.api("collab_read", room=room)["update"]))
 
 
-def test_backend_write_and_removal_of_a_document_survive(
+def test_backend_write_and_removal_of_a_document_survive_a_power_cut(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     server = start_realtime(disk, cleanup, tmp_path)
@@ -296,7 +300,7 @@ def test_backend_write_and_removal_of_a_document_survive(
 
 
 @ONLY_XFS
-def test_update_of_an_idle_document_is_synced_in_the_background(
+def test_update_of_an_idle_document_is_synced_to_disk_in_the_background(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     command = [sys.executable, "-c", EDITOR_UPDATE, str(disk.path / "new/documents"), Typist().write("typed").hex()]

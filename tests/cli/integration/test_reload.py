@@ -75,7 +75,7 @@ def service(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     started.stop()
 
 
-def test_addresses_are_added_moved_and_removed(service: Service) -> None:
+def test_reload_adds_moves_and_removes_listen_addresses(service: Service) -> None:
     added, control = free_ports(2)
     path, listen = service.directory / "socket", service.settings["listen"]
     assert COMPLETE in service.reload(listen=[*listen, f"127.0.0.1:{added}", f"unix:{path}"])
@@ -87,7 +87,7 @@ def test_addresses_are_added_moved_and_removed(service: Service) -> None:
     assert not service.serves(added) and not service.serves(previous) and not path.exists()
 
 
-def test_impossible_changes_are_refused_and_keep_the_worker(service: Service) -> None:
+def test_reload_with_unusable_settings_is_refused_and_keeps_the_running_worker(service: Service) -> None:
     workers = children(service.process.pid)
     (free,) = free_ports(1)
     listen = [*service.settings["listen"], f"127.0.0.1:{free}"]
@@ -107,7 +107,7 @@ def test_impossible_changes_are_refused_and_keep_the_worker(service: Service) ->
     assert children(service.process.pid) == workers
 
 
-def test_hook_code_is_reloaded_and_cannot_stop_the_master(tmp_path: Path) -> None:
+def test_reload_picks_up_new_hook_code_and_broken_hook_code_cannot_stop_the_master(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         gateway = Service("gateway", tmp_path)
         stack.callback(gateway.stop)
@@ -140,7 +140,7 @@ def test_reload_is_refused_if_an_import_exits_with_a_boot_error_status(
         assert realtime.serves(realtime.port)
 
 
-def test_term_during_a_reload_does_not_wait_for_the_new_workers(
+def test_sigterm_during_a_reload_does_not_wait_for_the_new_workers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     os.mkfifo(gate := tmp_path / "gate")
@@ -158,7 +158,7 @@ def test_term_during_a_reload_does_not_wait_for_the_new_workers(
             eventually(lambda: old_worker not in children(realtime.process.pid), "the old worker has exited")
 
 
-def test_pid_file_follows_the_settings(service: Service) -> None:
+def test_reload_creates_or_removes_the_pid_file_when_its_setting_changes(service: Service) -> None:
     file = service.directory / "pid"
     assert COMPLETE in service.reload(pid_file=str(file))
     assert int(file.read_text()) == service.process.pid
@@ -166,7 +166,7 @@ def test_pid_file_follows_the_settings(service: Service) -> None:
     assert not file.exists()
 
 
-def test_realtime_workers_can_be_added(tmp_path: Path) -> None:
+def test_reload_can_add_realtime_workers(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         server = Service("realtime", tmp_path)
         stack.callback(server.stop)

@@ -159,7 +159,7 @@ def test_request_in_flight_finishes_after_signal(
 
 
 @pytest.mark.full
-def test_put_moves_the_admin_port_and_refuses_a_taken_one_without_replacing_workers(
+def test_put_config_moves_the_admin_port_and_refuses_a_taken_one_without_replacing_workers(
     start: Start, upstream: RawUpstream, tmp_path: Path
 ) -> None:
     port, control, moved = free_ports(3)
@@ -221,7 +221,9 @@ def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
 
 
 @pytest.mark.full
-def test_idle_worker_waits_for_the_running_one_to_restore_a_killed_fd_store(start: Start, tmp_path: Path) -> None:
+def test_surplus_kv_worker_waits_for_the_active_worker_to_restore_a_killed_fd_store(
+    start: Start, tmp_path: Path
+) -> None:
     port, control = free_ports(2)
     node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-b", f"127.0.0.1:{control}")
     (running,) = node.workers()
@@ -292,7 +294,9 @@ def test_reload_to_an_unavailable_address_is_refused(start: Start, tmp_path: Pat
 
 
 @pytest.mark.full
-def test_old_workers_stay_if_no_worker_could_start_any_more(start: Start, tmp_path: Path) -> None:
+def test_reload_is_refused_and_old_workers_keep_serving_if_new_workers_cannot_start(
+    start: Start, tmp_path: Path
+) -> None:
     """The running settings name the same broken files, so new workers cannot fall back on them."""
     port, control = free_ports(2)
     hook = tmp_path / "changing_hook.py"
@@ -353,7 +357,7 @@ def test_bind_address_serves_http_when_it_shares_its_port_with_listen(start: Sta
     assert subprocess.check_output(ping, text=True, timeout=SECONDS) == "PONG\n"
 
 
-def test_workers_of_another_user_bind_unix_sockets_and_refuse_changes_that_need_the_master(
+def test_unprivileged_workers_bind_unix_sockets_and_refuse_config_changes_that_need_the_master(
     upstream: RawUpstream,
 ) -> None:
     command = [sys.executable, "-c", "import fastcore_services"]
@@ -416,7 +420,7 @@ def test_job_enqueued_before_a_reload_runs_after_it(start: Start, tmp_path: Path
             worker.terminate()
 
 
-def test_key_survives_kill_and_reload_and_a_surplus_worker_stays_idle(start: Start, tmp_path: Path) -> None:
+def test_kv_key_survives_kill_and_reload_and_a_surplus_worker_stays_idle(start: Start, tmp_path: Path) -> None:
     port, control = free_ports(2)
     node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-b", f"127.0.0.1:{control}")
 
@@ -456,7 +460,7 @@ def test_start_up_error_goes_to_the_error_log(tmp_path: Path) -> None:
     assert "is in use" in (tmp_path / "error.log").read_text()
 
 
-def test_http_api_off_loopback_requires_the_token(tmp_path: Path) -> None:
+def test_http_api_on_a_non_loopback_address_requires_the_token(tmp_path: Path) -> None:
     """The service must refuse before it accepts anything, so binding every interface exposes nothing."""
     (port,) = free_ports(1)
     output = refusal("tasks", tmp_path, "{}", "-b", f"0.0.0.0:{port}")
@@ -475,7 +479,7 @@ def test_http_api_off_loopback_requires_the_token(tmp_path: Path) -> None:
     ],
     ids=["two workers", "bad setting", "pid file", "TLS", "worker class"],
 )
-def test_unusable_start_is_refused_with_one_message(
+def test_start_with_unusable_settings_is_refused_and_the_error_is_printed_once(
     tmp_path: Path, service: str, settings: str, options: list[str], message: str
 ) -> None:
     (port,) = free_ports(1)

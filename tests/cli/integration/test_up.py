@@ -95,7 +95,7 @@ def test_log_states_the_limits_of_each_service_once(up: Up) -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize("same_address", [True, False])
-def test_second_up_in_the_same_directory_fails_without_writing(up: Up, same_address: bool) -> None:
+def test_second_fastcore_up_in_the_same_directory_fails_without_writing(up: Up, same_address: bool) -> None:
     def config_files() -> dict[Path, tuple[int, str]]:
         return {file: (file.stat().st_mtime_ns, file.read_text()) for file in up.directory.glob("var/*.yaml")}
 
@@ -204,7 +204,7 @@ def test_demos_work_in_a_browser_through_the_gateway(up: Up, tmp_path: Path) -> 
         browser.close()
 
 
-def test_printed_redis_command_works_and_the_store_stays_small(up: Up) -> None:
+def test_printed_redis_cli_command_works_and_kv_data_stays_below_50_mib(up: Up) -> None:
     result = subprocess.run(shlex.split(up.command("redis-cli")), capture_output=True, text=True, check=True)
     assert result.stdout == "OK\n"
     assert sum(file.stat().st_size for file in (up.directory / "var/kv").iterdir()) < 50 << 20

@@ -46,7 +46,7 @@ def test_version_flag_prints_the_version(capsys: pytest.CaptureFixture[str]) -> 
 @pytest.mark.parametrize(
     "args", [["--help"], ["gateway", "--help"], ["up", "-h"], ["check", "-h"], ["bench", "-h"], ["demo", "-h"]]
 )
-def test_help_has_examples_and_statuses(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_examples_and_exit_statuses(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
         main(args)
     assert exit_.value.code == 0
@@ -142,7 +142,7 @@ def test_check_detects_the_service_of_a_valid_file(tmp_path: Path, capsys: pytes
         ("a.yaml", "listen: [\n", []),
     ],
 )
-def test_check_fails_and_suggests_a_service_when_in_doubt(
+def test_check_fails_and_suggests_a_service_when_it_cannot_detect_one(
     name: str, text: str, suggested: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / name).write_text(text)
@@ -150,7 +150,7 @@ def test_check_fails_and_suggests_a_service_when_in_doubt(
     assert re.findall(r"--service (\w+)", capsys.readouterr().err) == suggested
 
 
-def test_check_treats_the_file_in_the_gateway_variable_as_a_gateway_config(
+def test_check_treats_the_file_in_the_gateway_environment_variable_as_a_gateway_config(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     addresses = up.ServiceAddresses()
@@ -204,17 +204,17 @@ def test_bench_rejects_a_non_http_url(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 class TestProbe:
-    def test_probe_releases_the_addresses(self) -> None:
+    def test_bind_probe_releases_the_addresses_that_it_checked(self) -> None:
         [port] = free_ports(1)
         for _ in range(2):
             listeners.probe([Address("127.0.0.1", port)])
 
-    def test_overlapping_addresses_are_rejected(self) -> None:
+    def test_overlapping_listen_addresses_are_rejected(self) -> None:
         [port] = free_ports(1)
         with pytest.raises(CommandError, match="is in use"):
             listeners.probe([Address("127.0.0.1", port), Address("0.0.0.0", port)])
 
-    def test_non_local_address_is_rejected(self) -> None:
+    def test_non_local_listen_address_is_rejected(self) -> None:
         with pytest.raises(CommandError, match="no such address") as error:
             listeners.probe([Address("192.0.2.1", 65000)])
         assert error.value.status == 69

@@ -38,7 +38,9 @@ def check(service: str, text: str) -> int:
 
 @pytest.mark.parametrize("service", SERVICES)
 @pytest.mark.parametrize("text", [*EMPTY.values(), "# comment\n---\n"], ids=[*EMPTY, "comments"])
-def test_empty_config_is_an_error_and_braces_mean_defaults(service: str, text: str, capsys: Any) -> None:
+def test_empty_config_file_is_an_error_but_an_empty_mapping_selects_the_defaults(
+    service: str, text: str, capsys: Any
+) -> None:
     assert check(service, text) == CONFIG
     error = capsys.readouterr().err
     assert "service.yaml: the file must not be empty" in error and "write {}" in error
@@ -72,7 +74,7 @@ def test_every_truncation_of_a_generated_file_is_detected(tmp_path: Path) -> Non
         assert all(find_damage(text[:length]) for length in range(len(text)))
 
 
-def test_generated_file_can_be_extended_and_its_marker_restored(capsys: Any) -> None:
+def test_generated_config_stays_valid_when_extended_or_when_its_end_marker_is_restored(capsys: Any) -> None:
     assert main(["kv", "init", "--dir", "node"]) == 0
     text = Path("node/kv.yaml").read_text()
     assert check("kv", text + "zone: west") == 0
@@ -82,7 +84,7 @@ def test_generated_file_can_be_extended_and_its_marker_restored(capsys: Any) -> 
     assert check("kv", f"{truncated}\n{END_MARKER}\n") == 0
 
 
-def test_up_replaces_an_empty_secret_once_it_is_deleted(tmp_path: Path) -> None:
+def test_up_regenerates_a_secret_after_its_empty_file_is_deleted(tmp_path: Path) -> None:
     files = Files(tmp_path)
     files.api_key.touch()
     with pytest.raises(CommandError, match=r"realtime-api\.secret: the file is empty; .* delete it"):
@@ -135,6 +137,6 @@ def test_leftover_of_an_interrupted_kv_init_does_not_replace_a_later_config_file
     assert [file.read_text() for file in Path("node").iterdir()] == ["zone: mine\n"]
 
 
-def test_ca_bundle_may_be_larger_than_a_secret() -> None:
+def test_ca_bundle_may_exceed_the_size_limit_for_secret_files() -> None:
     Path("bundle").write_bytes(b"# comment\n" * (BYTES_MAX // 5))
     assert check("realtime", "tokens: {jwks_url: 'https://a/b', jwks_ca_file: bundle}") == 0

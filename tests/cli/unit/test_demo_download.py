@@ -93,7 +93,7 @@ def test_only_pinned_files_and_licenses_are_extracted(registry: Path, prefix: Pa
     assert files_in(prefix) == {f"share/fastcore/demo-modules/{name}" for name in expected}
 
 
-def test_current_packages_need_no_registry_and_stale_ones_are_replaced(registry: Path) -> None:
+def test_up_to_date_packages_are_not_downloaded_again_and_stale_ones_are_replaced(registry: Path) -> None:
     tarball = publish(registry, FILES)
     assert download.main([]) == 0
     tarball.unlink()

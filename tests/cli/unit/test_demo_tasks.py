@@ -16,19 +16,19 @@ def broker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
         yield broker
 
 
-def test_send_mail_succeeds_on_the_third_attempt(broker: Broker) -> None:
+def test_send_mail_task_succeeds_on_the_third_attempt(broker: Broker) -> None:
     handle = tasks.send_mail.enqueue("ann@example.com")
     broker.run_until_idle()
     assert handle.state == "failed"
     assert handle.get() == "sent to ann@example.com at attempt 3"
 
 
-def test_report_totals_the_sales_of_all_regions(broker: Broker) -> None:
+def test_report_task_totals_the_sales_of_all_regions(broker: Broker) -> None:
     total = tasks.total.handle(tasks.report.enqueue(2026).get())
     assert total.get() == f"{18 * 2026} pieces"
 
 
-def test_locate_is_limited_to_two_concurrent_jobs(broker: Broker) -> None:
+def test_locate_task_is_limited_to_two_concurrent_jobs(broker: Broker) -> None:
     tasks.locate.enqueue_many([("here",)] * 25)
     assert len(broker.fetch(["default"], 25)) == 2
 

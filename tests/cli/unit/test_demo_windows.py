@@ -42,7 +42,7 @@ def actual_stats(summary: Summary) -> tuple[object, ...]:
 
 
 @given(steps)
-def test_windows_match_a_brute_force_model(steps: list[tuple[str, object]]) -> None:
+def test_windowed_aggregates_match_a_brute_force_model(steps: list[tuple[str, object]]) -> None:
     # `emitted` holds the end times of the emitted windows.
     now, events, emitted = float(START), [], [START - LATE - (START - LATE) % STEP]
     windows = Windows(now, step=STEP, panes=PANES, late=LATE, ahead=AHEAD)

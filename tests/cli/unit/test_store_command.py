@@ -53,7 +53,7 @@ def run(capsys: pytest.CaptureFixture[str]):
 
 
 @pytest.mark.parametrize("args", [["-h"], *([action, "--help"] for action in ACTIONS)])
-def test_help_has_examples_and_statuses(args, capsys):
+def test_help_lists_examples_and_exit_statuses(args, capsys):
     with pytest.raises(SystemExit) as exit_:
         main(["store", *args])
     assert exit_.value.code == 0
@@ -137,7 +137,7 @@ def test_repair_reports_lost_key_ranges(tmp_path, run):
     assert status == 1 and "lost: 0000" in out and "of keyspace default" in out
 
 
-def test_actions_recommend_repair_when_the_manifest_is_damaged(store_dir, run):
+def test_store_subcommands_recommend_repair_when_the_manifest_is_damaged(store_dir, run):
     damage(next(store_dir.glob("MANIFEST-*")), 40)
     for args in (["stats", store_dir], ["dump", store_dir], ["backup", store_dir, store_dir.parent / "backups"]):
         status, out, err = run(*args)

@@ -52,7 +52,7 @@ def increment_version(path: Path, pattern: str, *, update_checksum: bool) -> Cal
 
 
 @pytest.mark.parametrize("pattern", VERSION_FIELDS)
-def test_store_of_later_version_is_refused_untouched(
+def test_store_with_a_newer_format_version_is_refused_and_not_modified(
     pattern: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = create(tmp_path / "store")

@@ -60,7 +60,7 @@ def refuse_then_repair(path: Path, reported: str) -> dict[bytes, bytes]:
 
 
 @pytest.mark.parametrize("index", [0, 1, 3], ids=["first", "middle", "last"])
-def test_missing_segment_is_refused_and_repairable(path: Path, index: int) -> None:
+def test_store_with_a_missing_wal_segment_fails_to_open_and_can_be_repaired(path: Path, index: int) -> None:
     segment = sorted(path.glob("*.wal"))[index]
     content = segment.read_bytes()
     segment.unlink()
@@ -69,13 +69,13 @@ def test_missing_segment_is_refused_and_repairable(path: Path, index: int) -> No
 
 
 @pytest.mark.parametrize("patterns", [["*.wal"], ["*wal*", "*.tmp"]], ids=["segments", "all_log_files"])
-def test_missing_log_is_refused_and_repairable(path: Path, patterns: list[str]) -> None:
+def test_store_with_a_missing_wal_fails_to_open_and_can_be_repaired(path: Path, patterns: list[str]) -> None:
     for file in [file for pattern in patterns for file in path.glob(pattern)]:
         file.unlink()
     assert refuse_then_repair(path, "the write-ahead log is missing") == FLUSHED
 
 
-def test_missing_log_of_store_without_tables_is_refused(tmp_path: Path) -> None:
+def test_store_without_tables_fails_to_open_if_its_wal_is_missing(tmp_path: Path) -> None:
     with lsm.Store(tmp_path, **OPTIONS) as store:
         store.keyspace("users").put(b"k", b"v")
     for file in [*tmp_path.glob("*wal*"), *tmp_path.glob("*.tmp")]:
@@ -84,14 +84,14 @@ def test_missing_log_of_store_without_tables_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("pattern", ["CURRENT", "MANIFEST-*", "*.tbl"])
-def test_missing_metadata_or_table_is_refused_and_repairable(path: Path, pattern: str) -> None:
+def test_store_with_missing_metadata_or_table_fails_to_open_and_can_be_repaired(path: Path, pattern: str) -> None:
     (file,) = path.glob(pattern)
     file.unlink()
     assert refuse_then_repair(path, file.name) == FLUSHED | LOGGED  # The log still has the table's keys.
 
 
 @pytest.mark.parametrize("blocks", [0, 1])
-def test_repair_reports_loss_of_table_cut_between_blocks(blocks: int, tmp_path: Path) -> None:
+def test_repair_reports_loss_of_table_truncated_between_blocks(blocks: int, tmp_path: Path) -> None:
     with lsm.Store(tmp_path, **OPTIONS) as store:
         for key, value in LOGGED.items():
             store.put(key, value)
@@ -106,7 +106,7 @@ def test_repair_reports_loss_of_table_cut_between_blocks(blocks: int, tmp_path: 
     assert (loss.file, loss.offset, loss.last) == (table.name, blocks * second_block, max(LOGGED))
 
 
-def test_truncated_manifest_is_refused_and_repairable(tmp_path: Path) -> None:
+def test_store_with_a_truncated_manifest_fails_to_open_and_can_be_repaired(tmp_path: Path) -> None:
     with lsm.Store(tmp_path, **OPTIONS) as store:
         (manifest,) = tmp_path.glob("MANIFEST-*")
         before = manifest.read_bytes()
@@ -129,7 +129,7 @@ def test_truncated_manifest_does_not_bring_back_a_dropped_keyspace(tmp_path: Pat
 
 
 @pytest.mark.parametrize("damage", ["flipped", "zeroed", "shortened"])
-def test_damaged_last_record_after_clean_stop_is_corruption(path: Path, damage: str) -> None:
+def test_damaged_last_record_after_clean_stop_is_reported_as_corruption(path: Path, damage: str) -> None:
     last = max(LOGGED)
     segment = max(path.glob("*.wal"))
     content = segment.read_bytes()
@@ -142,7 +142,9 @@ def test_damaged_last_record_after_clean_stop_is_corruption(path: Path, damage: 
     assert recovered == {key: value for key, value in (FLUSHED | LOGGED).items() if key != last}
 
 
-def test_tail_cut_after_crash_is_logged_and_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_truncation_of_a_torn_wal_tail_after_a_crash_is_logged_and_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     with lsm.Store(tmp_path / "open", ballast=False, **OPTIONS) as store:
         store.put(b"first", b"1", sync=True)
         offset = store.stats().log.end
@@ -159,7 +161,7 @@ def test_tail_cut_after_crash_is_logged_and_reported(tmp_path: Path, caplog: pyt
     assert f"discarded {size} bytes" in warning and f"at byte {offset} of {segment}" in warning
 
 
-def test_log_with_missing_segment_can_be_salvaged_or_put_back(tmp_path: Path) -> None:
+def test_wal_with_a_missing_segment_opens_with_salvage_or_after_the_segment_is_restored(tmp_path: Path) -> None:
     with wal.Log(tmp_path / "log", segment_bytes=4096) as log:
         log.append_many([b"%d" % i * 1000 for i in range(7)])
     segment = max((tmp_path / "log").glob("*.wal"))
@@ -179,7 +181,9 @@ def test_log_with_missing_segment_can_be_salvaged_or_put_back(tmp_path: Path) ->
         assert len(list(log.read_from())) == 7
 
 
-def test_both_steps_that_verify_prints_work(path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_restore_and_repair_commands_suggested_by_verify_both_work(
+    path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert command("backup", path, tmp_path / "backups") == 0
     min(path.glob("*.tbl")).unlink()
     capsys.readouterr()
@@ -198,7 +202,9 @@ def test_both_steps_that_verify_prints_work(path: Path, tmp_path: Path, capsys: 
     assert lsm.verify(path).ok
 
 
-def test_advice_for_damaged_backups_works(path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_following_the_error_message_recovers_from_damaged_backups(
+    path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     backups = tmp_path / "backups"
     for number in (1, 2, 3):
         with lsm.Store(path, **OPTIONS) as store:
@@ -222,7 +228,9 @@ def test_advice_for_damaged_backups_works(path: Path, tmp_path: Path, capsys: py
     assert read(tmp_path / "new")[b"backup"] == b"2"
 
 
-def test_advice_for_locked_store_works(path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_following_the_error_message_recovers_from_a_locked_store(
+    path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     with lsm.Store(path, **OPTIONS) as store:
         assert command("verify", path) == 2
         assert "stop the program that has it open, or let it call Store.verify()" in capsys.readouterr().err
@@ -231,7 +239,7 @@ def test_advice_for_locked_store_works(path: Path, tmp_path: Path, capsys: pytes
     assert command("verify", path) == 0
 
 
-def test_advice_for_missing_existing_locked_and_closed_store_works(tmp_path: Path) -> None:
+def test_error_messages_for_missing_existing_locked_and_closed_store_give_working_remedies(tmp_path: Path) -> None:
     with pytest.raises(lsm.MissingError, match="open it with create_if_missing=True"):
         lsm.Store(tmp_path, create_if_missing=False, **OPTIONS)
     with lsm.Store(tmp_path, create_if_missing=True, **OPTIONS) as store:

@@ -84,7 +84,7 @@ def test_child_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
     assert stubborn.process.returncode == -signal.SIGKILL
 
 
-def test_started_is_called_only_after_readyz_stops_returning_503(tmp_path: Path) -> None:
+def test_started_callback_is_called_only_after_readyz_stops_returning_503(tmp_path: Path) -> None:
     path, log = tmp_path / "s", tmp_path / "log"
     log.touch()
     address = Address("", 0, str(path))
@@ -128,7 +128,7 @@ def test_child_keeps_an_inherited_lock_after_the_parent_closes_it(tmp_path: Path
     Files(tmp_path).lock().close()
 
 
-def test_signal_mask_is_restored_after_run(tmp_path: Path) -> None:
+def test_signal_mask_is_restored_after_the_supervisor_returns(tmp_path: Path) -> None:
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [])
     test_signal_stops_children_in_reverse_order(tmp_path, signal.SIGTERM)
     assert signal.pthread_sigmask(signal.SIG_BLOCK, []) == before

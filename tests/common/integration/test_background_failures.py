@@ -84,7 +84,7 @@ def test_broker_worker_is_replaced_when_its_commit_greenlet_fails(start: Start) 
         pytest.param("tasks", "data: {data}", "tasks.control.history:History.sample", marks=pytest.mark.full),
     ],
 )
-def test_failing_loop_is_restarted_and_fails_readiness_until_it_recovers(
+def test_failing_background_loop_is_restarted_and_fails_readiness_until_it_recovers(
     start: Start, service: str, settings: str, method: str
 ) -> None:
     server = start(service, settings, method)

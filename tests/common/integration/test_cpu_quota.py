@@ -51,7 +51,9 @@ def quota(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Quota]:
 
 
 @pytest.mark.parametrize("name", ["gateway", "realtime"])
-def test_automatic_worker_count_follows_the_quota_at_start_and_reload(quota: Quota, tmp_path: Path, name: str) -> None:
+def test_automatic_worker_count_follows_the_cpu_quota_at_start_and_reload(
+    quota: Quota, tmp_path: Path, name: str
+) -> None:
     with contextlib.ExitStack() as stack:
         service = LimitedService(name, tmp_path, "workers: auto\n", quota.prefix)
         stack.callback(service.kill)

@@ -186,7 +186,7 @@ def open_streams(stack: contextlib.ExitStack, port: int, path: str) -> list[tupl
     return streams
 
 
-def test_http2_streams_leave_upstream_connections_for_other_clients(
+def test_http2_streams_of_one_client_do_not_use_up_all_upstream_connections(
     stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     released = threading.Event()
@@ -218,7 +218,7 @@ def test_http2_streams_leave_upstream_connections_for_other_clients(
     assert {client.read_response(stream).status for client, stream in streams} == {200}
 
 
-def test_stalled_upstream_leaves_extra_connections_for_other_upstreams(
+def test_stalled_upstream_does_not_use_up_the_spare_connections_of_other_upstreams(
     stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     healthy = RawUpstream()
@@ -231,7 +231,9 @@ def test_stalled_upstream_leaves_extra_connections_for_other_upstreams(
     gateway.wait_log("their part of the limit of 256 open files is in use")
 
 
-def test_mirrors_are_dropped_before_they_delay_streams(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+def test_stalled_mirror_does_not_use_up_the_upstream_connections_that_http2_streams_need(
+    stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
     primary, stalled, healthy = (stack.enter_context(contextlib.closing(RawUpstream())) for _ in range(3))
     settings = (
         f"workers: 1\ntimeouts: {{connect: 1m}}\nupstreams:\n  a: {{targets: ['{primary.serve().address}']}}\n"
@@ -375,7 +377,7 @@ def start_with_client(
 @full
 @EVERY_SERVICE
 @EVERY_LAUNCHER
-def test_service_accepts_clients_beyond_the_default_soft_limit(
+def test_service_accepts_clients_beyond_the_default_soft_file_limit(
     stack: contextlib.ExitStack, tmp_path: Path, name: str, stock: bool
 ) -> None:
     service, connect_client = start_with_client(stack, name, tmp_path, 1024, 16384, stock)
@@ -507,7 +509,9 @@ def test_explicit_connection_limit_is_lowered_with_a_warning(
     service.wait_log(f"limits.{key} is 5000, but the open-file limit allows only {service.connection_limit()}")
 
 
-def test_kv_reports_and_enforces_the_derived_client_limit(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+def test_kv_reports_and_enforces_the_client_limit_derived_from_the_file_limit(
+    stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
     kv = start(stack, "kv", tmp_path, f"data: {tmp_path}/data\n", 256)
     client = stack.enter_context(redis.Redis(port=kv.port, retry=None, socket_timeout=SECONDS))
     with pytest.raises(redis.ResponseError, match="limit on open files"):

@@ -89,7 +89,9 @@ def gateway(pki: Pki, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tupl
 
 
 @pytest.mark.parametrize("path", ["/", "/h2/"])
-def test_gateway_relays_http1_bodies(gateway: tuple[Gateway, int], pki: Pki, path: str, transfers: int) -> None:
+def test_gateway_relays_http1_bodies_over_fragmented_tls(
+    gateway: tuple[Gateway, int], pki: Pki, path: str, transfers: int
+) -> None:
     with FragmentingRelay(gateway[1], pki.client()) as relay, requests.Session() as session:
         session.trust_env = False
         for number, text in enumerate(payloads(transfers)):
@@ -97,7 +99,9 @@ def test_gateway_relays_http1_bodies(gateway: tuple[Gateway, int], pki: Pki, pat
             assert session.post(f"http://127.0.0.1:{relay.port}{path}", body, timeout=SECONDS).text == text
 
 
-def test_gateway_responds_to_pipelined_requests(gateway: tuple[Gateway, int], pki: Pki, transfers: int) -> None:
+def test_gateway_responds_to_pipelined_requests_over_fragmented_tls(
+    gateway: tuple[Gateway, int], pki: Pki, transfers: int
+) -> None:
     with fragmented(gateway[0], pki, port=gateway[1]), gateway[0].connect() as client:
         for text in payloads(transfers // 4):
             parts = pieces(text, 4)
@@ -106,7 +110,9 @@ def test_gateway_responds_to_pipelined_requests(gateway: tuple[Gateway, int], pk
             assert [client.read_response().body.decode() for _ in parts] == parts
 
 
-def test_gateway_relays_http2_bodies(gateway: tuple[Gateway, int], pki: Pki, transfers: int) -> None:
+def test_gateway_relays_http2_bodies_over_fragmented_tls(
+    gateway: tuple[Gateway, int], pki: Pki, transfers: int
+) -> None:
     with fragmented(gateway[0], pki, "h2", port=gateway[1]), http2_frames.Client(gateway[0].connect()) as client:
         client.wire.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for text in payloads(transfers):
@@ -115,7 +121,9 @@ def test_gateway_relays_http2_bodies(gateway: tuple[Gateway, int], pki: Pki, tra
             assert client.read_response(stream).body.decode() == text
 
 
-def test_gateway_relays_websocket_messages(gateway: tuple[Gateway, int], pki: Pki, transfers: int) -> None:
+def test_gateway_relays_websocket_messages_over_fragmented_tls(
+    gateway: tuple[Gateway, int], pki: Pki, transfers: int
+) -> None:
     with FragmentingRelay(gateway[1], pki.client()) as relay, connect(f"ws://127.0.0.1:{relay.port}/ws") as client:
         for text in payloads(transfers):
             for piece in (sent := pieces(text, 3)):
@@ -123,7 +131,7 @@ def test_gateway_relays_websocket_messages(gateway: tuple[Gateway, int], pki: Pk
             assert [client.recv(SECONDS) for _ in sent] == sent
 
 
-def test_kv_replies_to_pipelined_commands(pki: Pki, tmp_path: Path, transfers: int) -> None:
+def test_kv_replies_to_pipelined_commands_over_fragmented_tls(pki: Pki, tmp_path: Path, transfers: int) -> None:
     kv = KvProcess(tmp_path, f"tls: {pki.block()}\nwrite: memory\n")
     try:
         with fragmented(kv, pki), kv.client(host="127.0.0.1") as client:
@@ -136,7 +144,7 @@ def test_kv_replies_to_pipelined_commands(pki: Pki, tmp_path: Path, transfers: i
         kv.stop()
 
 
-def test_kv_cluster_replicates_over_peer_links(pki: Pki, tmp_path: Path, transfers: int) -> None:
+def test_kv_cluster_replicates_over_fragmented_tls_peer_links(pki: Pki, tmp_path: Path, transfers: int) -> None:
     """The relays carry no UDP gossip, which replication does not need. A stalled link would have to reconnect."""
     relays: list[FragmentingRelay] = []
     with contextlib.ExitStack() as stack:
@@ -157,7 +165,7 @@ def test_kv_cluster_replicates_over_peer_links(pki: Pki, tmp_path: Path, transfe
         assert [relay.connections for relay in relays] == connections
 
 
-def test_broker_delivers_jobs(pki: Pki, tmp_path: Path, transfers: int) -> None:
+def test_broker_delivers_jobs_over_fragmented_tls(pki: Pki, tmp_path: Path, transfers: int) -> None:
     broker = BrokerProcess(tmp_path / "jobs", f"tls: {pki.block()}\n")
     try:
         with fragmented(broker, pki), broker.connect("worker") as peer:
@@ -170,7 +178,7 @@ def test_broker_delivers_jobs(pki: Pki, tmp_path: Path, transfers: int) -> None:
         broker.stop()
 
 
-def test_realtime_delivers_publications(pki: Pki, tmp_path: Path, transfers: int) -> None:
+def test_realtime_delivers_publications_over_fragmented_tls(pki: Pki, tmp_path: Path, transfers: int) -> None:
     """Every tenth publication goes through the HTTP API, which the WSGI server serves."""
     server = RealtimeProcess(tmp_path, f"{OPEN}tls: {pki.block()}\n", workers=1)
     try:

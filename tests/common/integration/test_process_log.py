@@ -93,7 +93,7 @@ def assert_all_lines_are_json(service: Service) -> None:
 
 
 @pytest.mark.parametrize("name", SETTINGS)
-def test_every_line_is_json_by_default(service: Service, name: str) -> None:
+def test_every_log_line_is_json_by_default(service: Service, name: str) -> None:
     service.start(name)
     assert_all_lines_are_json(service)
 
@@ -119,7 +119,7 @@ def test_log_level_suppresses_lower_levels_but_not_audit_entries(service: Servic
     assert [json.loads(line)["logger"] for line in service.lines()] == ["fastcore.audit"]
 
 
-def test_reload_changes_the_level_and_the_format(service: Service) -> None:
+def test_reload_changes_the_log_level_and_log_format(service: Service) -> None:
     service.start("realtime", "log_level: error")
     service.write_settings("realtime", "log_format: console")
     service.processes[0].send_signal(signal.SIGHUP)
@@ -129,7 +129,7 @@ def test_reload_changes_the_level_and_the_format(service: Service) -> None:
         assert re.match(r"\d{4}-\d\d-\d\dT[\d:.]{12}Z \[\d+\] [A-Z]+ ", line)
 
 
-def test_hook_failure_has_the_request_and_trace_id(service: Service) -> None:
+def test_hook_failure_is_logged_with_the_request_and_trace_id(service: Service) -> None:
     (service.directory / "failing.py").write_text("def hook(request):\n    raise KeyError('two\\nlines')\n")
     upstreams = f"upstreams: {{app: {{targets: ['127.0.0.1:{service.spare_port}']}}}}"
     routes = "routes: [{path: /, upstream: app, hooks: {on_request: 'failing:hook'}}]"
@@ -170,7 +170,7 @@ def test_report_of_dropped_lines_is_json(service: Service) -> None:
     assert abs(datetime.now(UTC) - datetime.fromisoformat(record["time"])) < timedelta(minutes=10)
 
 
-def test_invalid_format_variable_is_a_configuration_error(service: Service) -> None:
+def test_invalid_log_format_environment_variable_is_a_configuration_error(service: Service) -> None:
     service.spawn([*FASTCORE, "kv"], FASTCORE_LOG_FORMAT="xml")
     assert service.processes[0].wait(SECONDS) == CONFIG
     assert service.lines() == ["fastcore: FASTCORE_LOG_FORMAT must be auto, json or console, not 'xml'"]

@@ -187,7 +187,9 @@ def test_gateway_shows_no_secret_in_admin_responses_or_logs(gateway: Service) ->
 
 
 @pytest.mark.parametrize(("secret", "masked"), [("CANARY-12", f"'{MASK}'"), ("k=CANARY-7", f"k={MASK}")])
-def test_put_config_rejects_the_mask_as_a_secret(gateway: Service, secret: str, masked: str) -> None:
+def test_put_config_rejects_the_redaction_placeholder_as_a_secret_value(
+    gateway: Service, secret: str, masked: str
+) -> None:
     status, body = gateway.admin("PUT", "/config", gateway.file.read_text().replace(secret, masked))
     assert status == 422 and "write the real value" in body
 
@@ -203,7 +205,7 @@ def test_put_config_without_a_token_cannot_read_files_or_load_code(gateway: Serv
     assert not (tmp_path / "imported").exists()
 
 
-def test_admin_port_rejects_cross_site_requests_and_rebound_names(gateway: Service) -> None:
+def test_admin_port_rejects_cross_site_requests_and_dns_rebinding(gateway: Service) -> None:
     assert gateway.admin("GET", "/config", Host="evil.example")[0] == 421
     for path, methods in gateway.get("/openapi.json")["paths"].items():
         if "post" in methods:
@@ -244,7 +246,7 @@ def test_broker_password_protects_the_admin_port(stack: contextlib.ExitStack, tm
     assert_private(tmp_path / "data")
 
 
-def test_kv_data_and_backups_are_private(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+def test_kv_data_and_backups_are_accessible_only_to_their_owner(stack: contextlib.ExitStack, tmp_path: Path) -> None:
     (peer,) = free_ports(1)
     settings = (
         f"data: {tmp_path}/data\npassword: CANARY-1\nlimits: {{request: 256KB, segment: 1MB}}\ngroups: 1\n"
@@ -264,7 +266,7 @@ def test_kv_data_and_backups_are_private(stack: contextlib.ExitStack, tmp_path: 
     assert_private(tmp_path / "backup")
 
 
-def test_admin_unix_socket_is_private(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+def test_admin_unix_socket_is_accessible_only_to_its_owner(stack: contextlib.ExitStack, tmp_path: Path) -> None:
     admin, data = tmp_path / "admin.sock", tmp_path / "data.sock"
     options = ["--listen", f"unix:{data}", "--control", f"unix:{admin}", "--data", str(tmp_path / "data")]
     process = stack.enter_context(

@@ -279,7 +279,9 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Futu
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_only_peers_without_progress_time_out(results: dict[str, Future[None]], scenario: str) -> None:
+def test_stalled_peers_time_out_but_slow_peers_that_make_progress_do_not(
+    results: dict[str, Future[None]], scenario: str
+) -> None:
     results[scenario].result()
 
 

@@ -148,7 +148,7 @@ def use_data_plane(service: str, port: int) -> None:
             assert client.incr("requests")
 
 
-def test_gateway_serves_after_a_breaker_opens_while_the_pipe_is_full(command: Command) -> None:
+def test_gateway_serves_after_a_breaker_opens_while_the_log_pipe_is_full(command: Command) -> None:
     logged = command.flooder.watch("breaker opened")
     command.start_service("gateway")
     command.output.fill()
@@ -163,7 +163,7 @@ def test_gateway_serves_after_a_breaker_opens_while_the_pipe_is_full(command: Co
 @pytest.mark.full
 @pytest.mark.parametrize("options", [None, ()], ids=["fastcore", "gunicorn"])
 @pytest.mark.parametrize("service", SETTINGS)
-def test_service_serves_with_bounded_memory_while_nothing_reads_its_errors(
+def test_service_serves_with_bounded_memory_while_nothing_reads_its_stderr(
     command: Command, service: str, options: Sequence[str] | None
 ) -> None:
     command.start_service(service, options)
@@ -269,7 +269,9 @@ def open_files(pid: int) -> list[str]:
 
 @pytest.mark.full
 @pytest.mark.parametrize("pool", ["processes", "greenlets"])
-def test_task_worker_runs_jobs_that_log_while_nothing_reads(command: Command, tmp_path: Path, pool: str) -> None:
+def test_task_worker_runs_jobs_that_log_while_nothing_reads_its_output(
+    command: Command, tmp_path: Path, pool: str
+) -> None:
     with contextlib.closing(Command(tmp_path / "broker")) as broker:
         broker.start_service("tasks")
         (command.directory / "jobs.py").write_text(JOBS)
@@ -288,7 +290,7 @@ def test_task_worker_runs_jobs_that_log_while_nothing_reads(command: Command, tm
 
 
 @pytest.mark.full
-def test_up_starts_counts_its_drops_and_stops_with_a_full_pipe(command: Command) -> None:
+def test_fastcore_up_starts_counts_dropped_lines_and_stops_while_its_log_pipe_is_full(command: Command) -> None:
     command.output.fill()
     command.start(up_command(command.port, command.control))
     assert command.dropped() == 0

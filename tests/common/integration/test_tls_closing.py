@@ -108,7 +108,7 @@ def test_response_of_a_tls_upstream_that_closes_during_the_upload_is_relayed(set
 
 
 @pytest.mark.parametrize("end", ["close_notify", "fin"])
-def test_gateway_responds_after_half_close(setup: Setup, end: str) -> None:
+def test_gateway_responds_after_client_tls_half_close(setup: Setup, end: str) -> None:
     client = Client(setup.port, setup.pki)
     client.send(get("/"), end)
     assert client.read_rest().endswith(b"end")
@@ -122,7 +122,7 @@ def test_late_close_notify_does_not_reset_the_last_response(setup: Setup) -> Non
     assert client.read_rest().endswith(b"end")
 
 
-def test_kv_replies_after_half_close(setup: Setup, tmp_path: Path) -> None:
+def test_kv_replies_after_client_tls_half_close(setup: Setup, tmp_path: Path) -> None:
     kv = KvProcess(tmp_path, f"tls: {setup.pki.block()}\n")
     try:
         for end in ("close_notify", "fin"):
@@ -133,7 +133,7 @@ def test_kv_replies_after_half_close(setup: Setup, tmp_path: Path) -> None:
         kv.stop()
 
 
-def test_broker_replies_after_half_close(setup: Setup, tmp_path: Path) -> None:
+def test_broker_replies_after_client_tls_half_close(setup: Setup, tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path / "jobs", f"tls: {setup.pki.block()}\n")
     try:
         for end in ("close_notify", "fin"):

@@ -46,7 +46,7 @@ def problems(service: str, text: str) -> str:
 
 
 @pytest.mark.parametrize(("service", "template"), LISTENERS)
-def test_every_listener_accepts_the_shared_tls_block(pki: Pki, service: str, template: str) -> None:
+def test_every_listener_accepts_the_shared_tls_settings_block(pki: Pki, service: str, template: str) -> None:
     short, ca = f"certificate: {pki.pem}, key: {pki.pem}", f"ca_file: {pki.ca_file}"
     long = f"certificates: [{{file: {pki.pem}, key: {pki.pem}}}], client_certificates: {{{ca}}}, reload_interval: 1s"
     assert problems(service, template % f"{short}, {ca}") == ""
@@ -61,7 +61,7 @@ def test_every_listener_accepts_the_shared_tls_block(pki: Pki, service: str, tem
         assert message in problems(service, template % keys)
 
 
-def test_settings_that_cannot_take_effect_are_rejected(pki: Pki) -> None:
+def test_tls_settings_that_cannot_take_effect_are_rejected(pki: Pki) -> None:
     assert "requires a TCP address" in problems("kv", f"control: 'unix:/tmp/c'\ncontrol_tls: {pki.block()}")
     assert "ca_file is missing" in problems("kv", f"peer_tls: {pki.block()}")
     block = pki.block("minimum_version: '1.3'")

@@ -19,7 +19,7 @@ def audited_client(path: object) -> falcon.testing.TestClient:
     return falcon.testing.TestClient(falcon.App(middleware=[audit.AuditTrail(str(path))]))
 
 
-def test_entries_go_to_a_pipe_until_it_is_full_and_then_to_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_audit_entries_go_to_the_server_log_once_the_audit_pipe_is_full(caplog: pytest.LogCaptureFixture) -> None:
     read_end, write_end = os.pipe2(os.O_NONBLOCK)
     with os.fdopen(read_end, "rb", 0) as reader, os.fdopen(write_end, "wb", 0) as writer:
         client = audited_client(f"/proc/self/fd/{write_end}")
@@ -33,7 +33,7 @@ def test_entries_go_to_a_pipe_until_it_is_full_and_then_to_the_log(caplog: pytes
         assert '"path": "/second"' in caplog.text
 
 
-def test_hung_disk_occupies_one_thread_and_entries_go_to_the_log(
+def test_hung_disk_blocks_only_one_thread_and_audit_entries_go_to_the_server_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     resumed, written = threading.Event(), []

@@ -32,7 +32,9 @@ def test_no_endless_loop_is_started_without_supervision() -> None:
     assert [location for location in unsupervised if not location.startswith(background.__file__)] == []
 
 
-def test_loop_is_restarted_after_a_gevent_timeout_but_not_after_kill(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_background_loop_is_restarted_after_a_gevent_timeout_but_not_after_kill(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(background, "RESTART_DELAY", 0)
     runs = []
 

@@ -17,12 +17,16 @@ def test_working_directory_is_omitted_from_the_search_path(monkeypatch: pytest.M
     assert search_path(monkeypatch, "", ".", tmp_path, "/packages") == "/packages"
 
 
-def test_working_directory_is_kept_if_fastcore_is_installed_there(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_working_directory_is_kept_in_the_search_path_if_fastcore_is_installed_there(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.chdir(helper_process.PACKAGE_ROOT)
     assert search_path(monkeypatch, helper_process.PACKAGE_ROOT) == str(helper_process.PACKAGE_ROOT)
 
 
-def test_working_directory_may_have_been_deleted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_helper_process_starts_when_the_working_directory_was_deleted(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     """A deployment tool can remove an old release directory while the service still runs in it."""
     release = tmp_path / "release"
     release.mkdir()

@@ -28,7 +28,9 @@ def listener(text: str) -> Any:
     ],
 )
 @pytest.mark.parametrize("order", [list, reversed])
-def test_each_address_gets_its_listener(expected: dict[str, str], order: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_configured_address_is_assigned_its_listening_socket(
+    expected: dict[str, str], order: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("socket.gethostbyname", {"localhost": "127.0.0.1"}.get)
     assigned = assign_addresses([listener(text) for text in order(expected.values())], map(parse_address, expected))
     assert {found.text: address for found, address in assigned.items()} == {
@@ -37,7 +39,9 @@ def test_each_address_gets_its_listener(expected: dict[str, str], order: Any, mo
 
 
 @pytest.mark.parametrize("configured", ["127.0.0.1:1", "localhost:1", "0.0.0.0:2", "unix:/run/a"])
-def test_listener_without_a_setting_stops_the_service(configured: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_listening_socket_that_matches_no_configured_address_stops_the_service(
+    configured: str, caplog: pytest.LogCaptureFixture
+) -> None:
     with pytest.raises(SystemExit) as stopped:
         assign_addresses([listener("0.0.0.0:1")], [parse_address(configured)])
     assert stopped.value.code == Arbiter.WORKER_BOOT_ERROR

@@ -70,7 +70,7 @@ def test_validation_errors_do_not_quote_secrets(service: str, text: str) -> None
 
 
 @pytest.mark.parametrize("command", ["'AUTH'", "`HELLO`"])
-def test_login_that_redis_echoes_is_masked(command: str) -> None:
+def test_credentials_echoed_in_a_redis_error_are_masked(command: str) -> None:
     error = f"unknown command {command}, with args beginning with: "
     assert mask_text(f"{error}'user' 'a' secret' \nnext line") == f"{error}{MASK}\nnext line"
 
@@ -83,7 +83,7 @@ def test_secret_that_yaml_reads_as_null_is_rejected(service: str, key: str, valu
     assert f"{key}: has no value" in str(problem)
 
 
-def test_tracebacks_are_masked() -> None:
+def test_secrets_in_tracebacks_are_masked() -> None:
     program = """\
 import logging, threading, gevent
 from fastcore_services.common.runtime import process_log
@@ -136,12 +136,12 @@ routes:
         "redis: {url: 'rediss://h?ssl_keyfile=/x'}",
     ],
 )
-def test_change_that_involves_local_resources_needs_a_token(text: str) -> None:
+def test_config_change_that_involves_local_resources_needs_a_token(text: str) -> None:
     with pytest.raises(TokenRequiredError):
         check_unprivileged(text, ACTIVE)
 
 
-def test_change_without_local_resources_needs_no_token() -> None:
+def test_config_change_without_local_resources_needs_no_token() -> None:
     route = "  - {path: /new, upstream: web, request_query: {set: {file: x}}, respond: {json: {key: '{{env.X}}'}}}\n"
     check_unprivileged(ACTIVE.replace("web:1", "web:2").replace("routes:\n", f"routes:\n{route}"), ACTIVE)
     check_unprivileged("access_log: '-'", ACTIVE)

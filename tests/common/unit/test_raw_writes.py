@@ -45,12 +45,12 @@ def unjustified_writes(source: str, is_python: bool = True) -> Iterator[int]:
 @pytest.mark.parametrize(
     "call", ["p.write_text(t)", 'open(p, "w")', 'p.open("ab")', "p.mkdir()", "p.replace(q)", "os.rename(p, q)"]
 )
-def test_scan_finds_a_raw_write(call: str) -> None:
+def test_source_scan_finds_a_file_write_that_bypasses_the_durable_module(call: str) -> None:
     assert list(unjustified_writes(f"def f():\n    {call}\n")) == [2]
     assert not list(unjustified_writes(f"def f():\n    {call}  # Not durable: a cache.\n"))
 
 
-def test_every_raw_write_is_synced_or_has_a_reason() -> None:
+def test_every_direct_file_write_is_synced_or_has_a_documented_exemption() -> None:
     found = [
         f"{file.relative_to(ROOT)}:{number}"
         for pattern in ("*.py", "*.pyx", "*.pxi")

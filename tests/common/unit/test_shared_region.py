@@ -25,6 +25,6 @@ print(sum(len(os.read(claimed, 1)) for _ in range(2 * {WORKERS})))
 """
 
 
-def test_region_has_slots_for_two_generations_of_many_workers() -> None:
+def test_shared_region_has_slots_for_old_and_new_workers_during_a_reload_with_many_workers() -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=20)
     assert (done.stdout, done.stderr) == (f"{2 * WORKERS}\n", "")

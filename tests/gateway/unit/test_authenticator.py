@@ -190,7 +190,7 @@ def test_credential_is_accepted_even_if_caching_it_fails(monkeypatch: pytest.Mon
     assert reason(engine.settled[0][1]) == "ok"
 
 
-def test_changing_auth_memory_on_reload_keeps_existing_cache(caplog: pytest.LogCaptureFixture) -> None:
+def test_changing_auth_memory_setting_on_reload_keeps_existing_cache(caplog: pytest.LogCaptureFixture) -> None:
     region = Region()
     service(region)[0]._dispatch(0, KEY, b"key")
     worker, _ = service(region, TEXT.replace("memory: 1MB", "memory: 2MB"))
@@ -229,7 +229,7 @@ def test_second_revocation_of_a_subject_survives_a_restart(tmp_path: Path) -> No
     assert restarted.revocations._table.find(mark).ttl > 600
 
 
-def test_second_revocation_does_not_shorten_the_first(tmp_path: Path) -> None:
+def test_second_revocation_of_a_subject_does_not_shorten_the_first(tmp_path: Path) -> None:
     first = with_revocation_file(tmp_path / "revoked")
     first.revoke(sub="alice", seconds=6000)
     first.revoke(sub="alice", seconds=600)
@@ -257,7 +257,7 @@ def test_saved_revocation_is_enforced_although_the_table_has_an_older_one(tmp_pa
     assert with_revocation_file(tmp_path / "revoked", region).revocations.covers([], mark, 2000.0)
 
 
-def test_revocation_waits_for_the_lock_of_the_table() -> None:
+def test_revocation_waits_for_the_lock_of_the_revocation_table() -> None:
     worker, _ = service()
     worker.revocations._table = table = LockedTable(worker.revocations._table)  # type: ignore[assignment]
     gevent.spawn(table.unlock)

@@ -9,7 +9,7 @@ from fastcore_services.gateway.auth.background_thread import BackgroundThread
 SECONDS = 20
 
 
-def test_results_are_delivered_on_the_hub_in_submission_order() -> None:
+def test_results_are_delivered_on_the_gevent_hub_in_submission_order() -> None:
     results: list[tuple[int, int]] = []
     finished = gevent.event.Event()
     threads: set[int] = set()
@@ -33,7 +33,7 @@ def test_results_are_delivered_on_the_hub_in_submission_order() -> None:
     thread.stop()
 
 
-def test_hub_runs_during_job_and_no_result_is_delivered_after_stop() -> None:
+def test_gevent_hub_runs_during_job_and_no_result_is_delivered_after_stop() -> None:
     started = gevent.event.Event()
     wakeup = gevent.get_hub().loop.async_()
     wakeup.start(started.set)

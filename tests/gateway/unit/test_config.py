@@ -264,7 +264,7 @@ def test_precedence_is_flag_then_environment_then_file_then_default() -> None:
     assert "0123" not in str(described)
 
 
-def test_errors_name_the_variable_or_flag() -> None:
+def test_config_errors_name_the_environment_variable_or_flag() -> None:
     assert problems(MINIMAL, {"FASTCORE_GATEWAY_TIMEOUTS_CONNECT": "soon"})[0].startswith(
         "environment FASTCORE_GATEWAY_TIMEOUTS_CONNECT: timeouts.connect: 'soon' is not a valid duration"
     )
@@ -275,7 +275,7 @@ def test_errors_name_the_variable_or_flag() -> None:
     assert str(loaded.problems[0]).startswith("flag --control: control: 'nowhere' has no port")
 
 
-def test_unknown_variable_is_a_warning() -> None:
+def test_unknown_environment_variable_is_a_warning() -> None:
     loaded = load(
         MINIMAL,
         {
@@ -299,7 +299,7 @@ def test_missing_or_non_utf8_config_file_raises_file_error(tmp_path: Path) -> No
         load_settings(str(tmp_path / "latin.yaml"), environ={})
 
 
-def test_ten_thousand_routes_load() -> None:
+def test_config_with_ten_thousand_routes_loads() -> None:
     text = MINIMAL + "".join(f"  - {{path: /p/{number}, upstream: hello}}\n" for number in range(10_000))
     loaded = load(text)
     assert len(loaded.settings.routes) == 10_001

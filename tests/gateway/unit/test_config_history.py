@@ -64,7 +64,7 @@ def test_history_tracks_config_version_of_live_workers_only(history: History) ->
     assert history.running() == {}
 
 
-def test_worker_from_before_a_crash_is_not_confused_with_a_process_that_has_its_id(history: History) -> None:
+def test_dead_worker_is_not_confused_with_a_new_process_that_reuses_its_pid(history: History) -> None:
     history.record_running(1)
     (history.directory / f"running-{os.getpid()}").rename(history.directory / "running-1")
     history.record_running(2)
@@ -126,7 +126,7 @@ def test_config_digest_ignores_comments_but_not_values() -> None:
     assert compile_text(TEXT.replace("secret", "other"), "g.yaml").digest != compiled().digest
 
 
-def test_routes_that_did_not_change_are_the_same_objects() -> None:
+def test_unchanged_routes_reuse_their_objects_across_config_versions() -> None:
     before, known = compiled().settings({}, no_yield)
     yields: list[int] = []
     after, _ = compiled("  - {path: /c, upstream: u}\n").settings(known, lambda: yields.append(1))

@@ -81,7 +81,7 @@ def test_metrics_are_served_in_prometheus_and_openmetrics_formats() -> None:
     }
 
 
-def test_config_masks_secrets_and_names_origins() -> None:
+def test_config_endpoint_masks_secrets_and_names_the_source_of_each_setting() -> None:
     api = client(TEXT + "control_token: tops3cret\n")
     response = api.simulate_get("/config", headers={"Host": "localhost", "Authorization": "Bearer tops3cret"})
     assert "tops3cret" not in response.text
@@ -289,7 +289,7 @@ def test_cross_site_request_cannot_revoke() -> None:
     assert running.calls == []
 
 
-def test_providers_are_listed() -> None:
+def test_auth_providers_are_listed() -> None:
     text = (
         TEXT + "auth: {providers: {p: {api_keys: {header: X-K, keys: [{sha256: '" + "0" * 64 + "', subject: a}]}}}}\n"
     )

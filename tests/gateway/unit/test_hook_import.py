@@ -10,14 +10,16 @@ from fastcore_services.gateway.config import hook_import
 from tests.support.waiting import eventually
 
 
-def test_import_that_hangs_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hook_module_import_that_hangs_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hook_import, "IMPORT_SECONDS", 0.2)
     (tmp_path / "hanging.py").write_text("import signal\nsignal.pause()\n")
     errors = hook_import.find_import_errors(["hanging:run"], str(tmp_path))
     assert errors == {"hanging:run": "hanging:run: the import must finish within 0.2 s"}
 
 
-def test_module_may_print_and_start_threads(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_hook_module_may_print_and_start_threads_during_import(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "noisy.py").write_text(
         "import signal, threading\nthreading.Thread(target=signal.pause).start()\nprint('hi', flush=True)\nrun = print\n"
     )
@@ -27,7 +29,7 @@ def test_module_may_print_and_start_threads(tmp_path: Path, capfd: pytest.Captur
 
 
 @pytest.mark.parametrize(("ending", "errors"), [("run = print", 0), ("os._exit(3)", 1)])
-def test_process_forked_by_a_module_is_killed_and_not_awaited(tmp_path: Path, ending: str, errors: int) -> None:
+def test_process_forked_by_a_hook_module_is_killed_and_not_awaited(tmp_path: Path, ending: str, errors: int) -> None:
     pid_file = tmp_path / "pid"
     (tmp_path / "forking.py").write_text(
         "import os, pathlib, time\nif not (pid := os.fork()):\n    time.sleep(120)\n    os._exit(0)\n"

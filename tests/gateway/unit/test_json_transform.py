@@ -43,7 +43,7 @@ def user() -> Any:
     return json.loads(json.dumps(USER))
 
 
-def test_project_keeps_only_listed_members() -> None:
+def test_project_operation_keeps_only_listed_members() -> None:
     assert edited(user(), project=["/id", "/home/city", "/missing", "/name/deeper"]) == {
         "id": 7,
         "home": {"city": "Rome"},
@@ -110,7 +110,7 @@ def test_every_operation_descends_into_arrays(shape: str, changes: dict[str, Any
     assert forwarded(document.replace("X", r'{"a":1,"b":2}'), **changes) == document.replace("X", result)
 
 
-def test_untouched_values_keep_their_text() -> None:
+def test_untouched_values_keep_their_original_json_text() -> None:
     kept = r'"n":[1234567890.123456789012,1e400,-0,1.10,1E+2,%s],"\u00e9\/":"\ud83d\\\"\\u0041é\t"' % ("9" * 5000)
     assert forwarded(rf'{{"p\u0061ssword":1,{kept}}}', remove="/password") == f"{{{kept}}}"
 
@@ -130,7 +130,7 @@ FRAGMENTS = [*'[]{},:" \n\0\f\\-+.e01é', "null", "true", "fals", '"a"', '"b":',
 @given(
     st.lists(st.sampled_from(FRAGMENTS), min_size=1, max_size=8).map("".join), st.sampled_from(["%s", "[%s]", '"%s"'])
 )
-def test_grammar_agrees_with_the_standard_library(text: str, frame: str) -> None:
+def test_parser_accepts_the_same_json_as_the_standard_library(text: str, frame: str) -> None:
     try:
         expected = json.loads(frame % text)
     except ValueError:
@@ -168,12 +168,12 @@ def test_nesting_is_limited_to_512_levels() -> None:
 @pytest.mark.parametrize(
     "changes", [{"set": {"/a": "x" * 1000}}, {"rename": {"/b": "x" * 1000}}], ids=["set", "rename"]
 )
-def test_array_cannot_multiply_the_added_text_without_bound(changes: dict[str, Any]) -> None:
+def test_transform_that_grows_every_element_of_a_large_array_gives_413(changes: dict[str, Any]) -> None:
     assert "x" * 1000 in str(forwarded('[{"b":0}]', max_bytes=10, **changes))
     assert forwarded("[" + '{"b":0},' * 10_000 + "{}]", **changes) == 413
 
 
-def test_python_work_does_not_grow_with_the_document() -> None:
+def test_amount_of_python_code_executed_does_not_grow_with_document_size() -> None:
     """Python code holds the GIL, and so delays the worker's other clients."""
 
     def count_calls(elements: int) -> int:
@@ -199,7 +199,9 @@ def test_python_work_does_not_grow_with_the_document() -> None:
         ({"set": {"/role": "guest"}}, '{"role":"","Role":"admin"}'),
     ],
 )
-def test_named_member_in_another_letter_case_refuses_a_request(changes: dict[str, Any], document: str) -> None:
+def test_request_is_rejected_if_a_transformed_member_appears_in_another_letter_case(
+    changes: dict[str, Any], document: str
+) -> None:
     assert forwarded(document, **changes) == 400
     assert forwarded(document, other_case="pass", **changes) == transformed(document.encode(), **changes).decode()
     with pytest.raises(ValueError, match="letter case"):
@@ -277,7 +279,7 @@ def test_set_stores_value_at_pointer(value: Any, parts: list[str]) -> None:
 
 
 @given(JSON, PATHS)
-def test_project_preserves_value_at_pointer(value: Any, parts: list[str]) -> None:
+def test_project_operation_preserves_value_at_pointer(value: Any, parts: list[str]) -> None:
     original = lookup(value, parts)
     ancestors = [lookup(value, parts[:n]) for n in range(len(parts))]
     if original and all(isinstance(step[0], dict) for step in ancestors):

@@ -84,7 +84,7 @@ def test_rotation_reports_withdrawn_keys(issuer: Issuer) -> None:
 @pytest.mark.parametrize(
     "failure", [OSError("refused"), ValueError("odd"), [], [{"kty": "oct", "k": "AAAA", "alg": "HS256"}]]
 )
-def test_old_keys_stay_while_fetching_fails(issuer: Issuer, failure: Any) -> None:
+def test_old_keys_stay_in_use_while_fetching_fails(issuer: Issuer, failure: Any) -> None:
     keys = issuer.keys()
     keys.fetch()
     for number in range(1, 4):
@@ -114,7 +114,9 @@ def test_concurrent_callers_share_one_fetch(issuer: Issuer) -> None:
     assert issuer.fetches == 1
 
 
-def test_keys_are_fetched_again_and_sooner_after_a_failure(issuer: Issuer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_are_refreshed_periodically_and_sooner_after_a_failed_fetch(
+    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pauses: list[float] = []
     done = gevent.event.Event()
 

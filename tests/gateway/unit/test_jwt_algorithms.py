@@ -135,7 +135,7 @@ def test_token_without_kid_does_not_cost_a_verification_for_every_key() -> None:
 
 
 @pytest.mark.parametrize("alg", ["HS256", "HS384", "HS512"])
-def test_short_secrets_are_refused(alg: str) -> None:
+def test_short_hmac_secrets_are_refused(alg: str) -> None:
     """RFC 8725, 3.5: "human-memorizable passwords MUST NOT be directly used as the key to a keyed-MAC algorithm"."""
     size = int(alg[2:]) // 8
     with pytest.raises(ValueError, match=f"at least {size} bytes"):
@@ -143,7 +143,7 @@ def test_short_secrets_are_refused(alg: str) -> None:
     keys.from_secret(SECRET[:size], alg)
 
 
-def test_keys_of_the_wrong_kind_are_refused() -> None:
+def test_key_whose_type_does_not_match_the_algorithm_is_rejected() -> None:
     with pytest.raises(ValueError, match="at least 2048 bits"):
         keys.from_pem(pem(rsa_key(0, 1024)), "RS256")
     for alg, other in (("ES256", "ES384"), ("ES384", "RS256"), ("RS256", "EdDSA"), ("EdDSA", "ES256")):

@@ -19,7 +19,7 @@ from tests.support.tokens import SECRET, b64, claims, pem, private, raw, sign, t
 
 
 @pytest.mark.parametrize("alg", ALGORITHMS)
-def test_every_algorithm_verifies(alg: str) -> None:
+def test_valid_token_is_accepted_for_every_algorithm(alg: str) -> None:
     key = keys.from_secret(SECRET, alg) if alg.startswith("HS") else keys.from_pem(pem(private(alg)), alg)
     identity = accepted(token(alg, scope="read write", jti="1"), jwt_verifier(key))
     assert (identity.subject, identity.scopes, identity.jti) == ("alice", {"read", "write"}, "1")
@@ -117,7 +117,7 @@ def test_malformed_token_is_rejected(credential: bytes) -> None:
     assert reason(credential) == "malformed"
 
 
-def test_base_tokens_of_malformed_cases_are_valid() -> None:
+def test_tokens_from_which_the_malformed_cases_derive_are_valid() -> None:
     assert reason(GOOD) == "ok"
     assert reason(resigned(SPARE_HEADER, SPARE_PAYLOAD)) == "ok"
     assert reason(raw(HEADER, PAYLOAD[:-1] + b',"x":[{"a":1},{"a":1}]}')) == "ok"
@@ -140,7 +140,7 @@ def test_base_tokens_of_malformed_cases_are_valid() -> None:
         '{"alg":"HS256","b64":true}',
     ],
 )
-def test_critical_extensions_are_refused(header: str) -> None:
+def test_token_with_crit_header_extensions_is_rejected(header: str) -> None:
     assert reason(raw(header.encode(), PAYLOAD)) == "critical"
 
 
@@ -163,6 +163,6 @@ def test_arbitrary_signed_claims_raise_no_unexpected_exception(changes: dict[str
 
 
 @given(st.integers(0, len(GOOD) - 1), st.integers(0, 255))
-def test_one_changed_byte_is_never_accepted(index: int, byte: int) -> None:
+def test_token_with_one_changed_byte_is_never_accepted(index: int, byte: int) -> None:
     changed = GOOD[:index] + bytes((byte,)) + GOOD[index + 1 :]
     assert changed == GOOD or reason(changed) != "ok"

@@ -84,7 +84,7 @@ def test_invalid_shared_limit_settings_are_rejected() -> None:
         (Limit("a", rate=100, burst=10, shared=True, lease=0), 10, 0),
     ],
 )
-def test_lease_is_subtracted_from_burst(limit: Limit, burst: int, lease_ms: int) -> None:
+def test_redis_lease_size_is_subtracted_from_burst(limit: Limit, burst: int, lease_ms: int) -> None:
     quota, lease = limit.quota_and_lease()
     assert (quota.burst, lease) == (burst, lease_ms * 1_000_000)
     assert lease * limit.rate / 1e9 <= limit.burst - quota.burst
@@ -245,7 +245,7 @@ def test_reset_rejects_unknown_limit_invalid_key_and_concurrency_limit(region: R
         limits.reset("c", {})
 
 
-def test_without_limits_there_is_no_table(region: Region) -> None:
+def test_key_table_is_not_created_without_rate_limits(region: Region) -> None:
     metrics = Metrics(region)
     metrics.claim()
     settings = load("{}").settings
@@ -266,7 +266,7 @@ def client(text: str = ROUTES) -> falcon.testing.TestClient:
     return falcon.testing.TestClient(app, headers={"Host": "localhost:8081"})
 
 
-def test_limits_are_shown_without_a_data_plane() -> None:
+def test_admin_api_lists_limits_without_a_running_data_plane() -> None:
     assert client().simulate_get("/limits").json == {
         "limits": [
             {"name": "one", "rate": 100, "period": "1m", "burst": 20, "by": ["ip"], "routes": ["#0", "#1"]},

@@ -43,7 +43,7 @@ def test_route_hidden_by_several_routes_is_reported() -> None:
     assert "routes[0] or routes[1]" in warning
 
 
-def test_template_that_takes_the_path_of_a_protected_prefix_is_a_warning() -> None:
+def test_template_route_that_shadows_the_path_of_a_protected_prefix_gives_a_warning() -> None:
     errors, [warning] = check("template: '/t/{id}'", "path: /t/admin, rate_limits: [strict]")
     assert not errors and "requests for /t/admin itself go to routes[0]" in warning
 

@@ -134,7 +134,7 @@ def test_binary_garbage_is_skipped_and_other_records_load(path: Path, caplog: py
     assert f"{path}:1: invalid revocation record" in caplog.text
 
 
-def test_settings_are_refused_if_the_file_exists_but_cannot_be_read(tmp_path: Path) -> None:
+def test_settings_are_refused_if_the_revocation_file_exists_but_cannot_be_read(tmp_path: Path) -> None:
     text = f"access_log: 'off'\nauth: {{revocations: {tmp_path}/revoked}}\n"
     compile_text(text, None)
     (tmp_path / "revoked").mkdir()  # Unlike missing permissions, this also stops root.
@@ -143,7 +143,7 @@ def test_settings_are_refused_if_the_file_exists_but_cannot_be_read(tmp_path: Pa
 
 
 @pytest.mark.parametrize("name", ["unmounted/revoked", "link"])
-def test_settings_are_refused_until_the_directory_exists(tmp_path: Path, name: str) -> None:
+def test_settings_are_refused_until_the_revocation_file_directory_exists(tmp_path: Path, name: str) -> None:
     (tmp_path / "link").symlink_to("unmounted/revoked")
     text = f"access_log: 'off'\nauth: {{revocations: {tmp_path / name}}}\n"
     with pytest.raises(InvalidSettingsError, match=r"auth\.revocations: cannot read .*/unmounted: No such"):

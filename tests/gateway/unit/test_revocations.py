@@ -81,7 +81,9 @@ def test_revocation_can_be_extended_while_the_table_is_full() -> None:
     assert revoked.covers([], b"0", 1500.0)
 
 
-def test_locked_table_is_an_error_and_keeps_the_earlier_revocation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_revoking_fails_while_the_table_is_locked_and_keeps_the_earlier_revocation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(revocations, "LOCK_SECONDS", 0.0)
     revoked = make_revocations()
     revoked.add(b"earlier", 60)

@@ -50,7 +50,9 @@ def exporter(monkeypatch: pytest.MonkeyPatch) -> Iterator[Exporter]:
     [(REPORT + REPORT[:-1], b"\n"), (REPORT * 2, REPORT[:5])],
     ids=["stop arrives in the middle of a report", "exporter dies in the middle of a report"],
 )
-def test_stop_counts_every_complete_report(exporter: Exporter, before_stop: bytes, after_stop: bytes) -> None:
+def test_stopping_the_tracer_counts_the_spans_of_every_complete_exporter_report(
+    exporter: Exporter, before_stop: bytes, after_stop: bytes
+) -> None:
     region = Region(64 << 20)
     metrics = Metrics(region)
     metrics.claim()

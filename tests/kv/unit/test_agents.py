@@ -73,7 +73,7 @@ def test_bootstrap_requires_every_peer():
         world.running[1].agent.bootstrap()
 
 
-def test_bootstrap_requires_equal_settings():
+def test_bootstrap_requires_equal_settings_on_all_nodes():
     world = World(2)
     world.start_peers(3, groups=4)
     world.kill(3)
@@ -133,7 +133,7 @@ def test_wiped_node_rejoins_under_a_new_id(seconds):
         assert world.latest().nodes[node].alias == 2 and len(world.running[node].host.open) == 5
 
 
-def test_second_machine_with_the_number_of_a_live_node_does_not_evict_it():
+def test_second_machine_with_the_node_number_of_a_live_node_does_not_evict_it():
     world = World(4)
     world.start_cluster(3, groups=4)
     settle(world)

@@ -62,7 +62,7 @@ def test_checksum_ignores_encoding_and_expired_keys(direct: list[Any], indirect:
     assert checksum(build(*direct), NOW + 5) == checksum(build(*indirect), NOW + 5)
 
 
-def test_checksum_describes_its_starting_point_while_commands_continue() -> None:
+def test_checksum_covers_the_data_at_its_start_despite_concurrent_writes() -> None:
     keys, collections, rng = KeyCommands(SEED), CollectionCommands(SEED), random.Random(SEED)
     large = [("RPUSH", "L", *MANY), ("SADD", "S", *MANY), ("HSET", "H", *PAIRS), ("ZADD", "Z", *PAIRS)]
 
@@ -98,7 +98,7 @@ def report(checksums: Checksums, now: float, results: dict[int, tuple[int, int]]
     checksums.tick(Cluster(epoch=1, replicas=3, nodes={}, groups={1: Group(voters, voters)}), 1, statuses, now)
 
 
-def test_mismatch_lasts_until_the_replica_agrees_or_leaves() -> None:
+def test_checksum_mismatch_is_reported_until_the_replica_matches_or_is_removed() -> None:
     checksums = Checksums(Mock())
     report(checksums, 0, {1: (5, 10), 2: (5, 10), 3: (4, 77)})
     assert not checksums.diverged, "different indexes are not comparable"

@@ -23,5 +23,5 @@ def test_all_nodes_identify_the_node_with_the_skewed_clock(skew: float) -> None:
     assert exchange({1: 1e9, 2: 1e9 + skew, 3: 1e9}, delay=0) == [{1: 0, 2: skew, 3: 0}] * 3
 
 
-def test_delayed_messages_are_not_skew() -> None:
+def test_message_delay_is_not_mistaken_for_clock_skew() -> None:
     assert exchange({1: 1e9, 2: 1e9, 3: 1e9}, delay=60) == [{1: 0, 2: 0, 3: 0}] * 3

@@ -3,7 +3,7 @@
 from fastcore_services.kv.cluster.metadata.changelog import describe_skew
 
 
-def test_skew_is_logged_when_it_starts_reverses_and_ends() -> None:
+def test_clock_skew_is_logged_when_it_starts_changes_sign_and_ends() -> None:
     skewed: dict[int, float] = {}
     offsets = (0, 600, 601, -600, -601, 0, 0)
     assert [text for offset in offsets for _, _, text in describe_skew(skewed, {2: offset})] == [

@@ -9,7 +9,9 @@ INT64_MAX = 2**63 - 1
 
 @pytest.mark.parametrize("reverse", [[], ["REV"]], ids=["forward", "reverse"])
 @pytest.mark.parametrize("ranks", [(INT64_MAX, -10), (INT64_MAX, -INT64_MAX - 1), (2**32, -(2**32))], ids=str)
-def test_extreme_ranks_select_nothing(ranks: tuple[int, int], reverse: list[str]) -> None:
+def test_sorted_set_range_commands_with_extreme_ranks_select_no_members(
+    ranks: tuple[int, int], reverse: list[str]
+) -> None:
     keyspace = Keyspace()
     keyspace.run("ZADD", "z", 1, "a", 2, "b")
     assert keyspace.run("ZRANGESTORE", "d", "z", *ranks, *reverse) == b":0\r\n"
@@ -23,7 +25,7 @@ def test_extreme_ranks_select_nothing(ranks: tuple[int, int], reverse: list[str]
     [["GET", "big*", "STORE", "d"], ["GET", "big*"], ["BY", "big*", "ALPHA"], ["GET", "#"] * 100_000],
     ids=["store", "get", "by", "many-gets"],
 )
-def test_sort_rejects_patterns_that_multiply_the_data(options: list[str]) -> None:
+def test_sort_rejects_by_and_get_patterns_that_would_load_too_much_data(options: list[str]) -> None:
     keyspace = Keyspace()
     keyspace.run("RPUSH", "list", *[1] * 1100)
     keyspace.run("SETRANGE", "big1", 1 << 20, "x")

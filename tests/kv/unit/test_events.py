@@ -14,7 +14,7 @@ def capture_info(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(INFO)
 
 
-def test_same_event_in_many_groups_is_one_line(caplog: pytest.LogCaptureFixture) -> None:
+def test_same_event_in_many_groups_is_logged_as_one_line(caplog: pytest.LogCaptureFixture) -> None:
     log_events([(INFO, group, f"elected (term {group})") for group in (*range(1000), 1002)] + [(INFO, 7, "sent (x)")])
     assert caplog.messages == ["groups 0-999, 1002: elected", "group 7: sent (x)"]
 
@@ -24,6 +24,8 @@ def test_events_of_one_group_stay_in_order(caplog: pytest.LogCaptureFixture) -> 
     assert caplog.messages == ["group 1: elected", "groups 1-2: deposed", "group 1: elected"]
 
 
-def test_excess_lines_are_counted_but_errors_are_kept(caplog: pytest.LogCaptureFixture) -> None:
+def test_event_lines_over_the_limit_are_dropped_and_counted_but_errors_are_kept(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     log_events([(INFO, None, str(i)) for i in range(LINES_MAX + 5)] + [(logging.ERROR, None, "failed")])
     assert caplog.messages[LINES_MAX:] == ["failed", "suppressed 5 more log lines"]

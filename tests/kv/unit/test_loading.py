@@ -15,7 +15,7 @@ from tests.support.waiting import SECONDS
 FD_SETSIZE = 1024
 
 
-def test_client_with_a_high_descriptor_receives_the_loading_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_with_a_high_file_descriptor_number_receives_the_loading_error(monkeypatch: pytest.MonkeyPatch) -> None:
     if resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= FD_SETSIZE:
         pytest.skip("needs more than 1,024 open files")
     monkeypatch.setattr(loading, "GRACE_PERIOD", 0)

@@ -180,13 +180,13 @@ def test_ping_addressed_to_another_node_id_is_ignored():
     assert not single_member().step(0, Ping(2, 7, [], 9), ("h2", 1))
 
 
-def test_profile_change_reaches_all_members():
+def test_node_profile_change_reaches_all_members():
     net = network(1, 20)
     net.members[7].set_profile(Profile("h7", 1, joined=True, load=80))
     assert net.run(10, lambda: all(member.members[7].profile.load == 80 for member in net.members.values())) < 10
 
 
-def test_a_message_fits_into_a_packet():
+def test_gossip_message_fits_into_one_udp_packet():
     member = single_member()
     for node in range(2, 500):
         profile = Profile("192.168.100.200", 65535, 10**6, 100)
@@ -213,7 +213,7 @@ def test_merging_updates_is_commutative_associative_and_idempotent(a, b, c):
     assert merge_updates(a, a) is a
 
 
-def test_new_updates_are_sent_first_and_none_is_starved():
+def test_new_gossip_updates_are_sent_first_and_none_is_starved():
     table = MemberTable()
     for node in range(1, 101):
         table.merge(make_update(node))

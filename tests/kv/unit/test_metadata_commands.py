@@ -81,7 +81,7 @@ def test_join_with_an_invalid_host_name_is_rejected(host):
         commands.decode(commands.encode(Join(Node(4, host, 1))))
 
 
-def test_every_slot_has_one_group():
+def test_every_hash_slot_belongs_to_exactly_one_group():
     cluster = initial_metadata(NODES, groups=100)
     ranges = sorted(group.slots for group in cluster.groups.values() if group.slots)
     assert [slot for first, last in ranges for slot in range(first, last + 1)] == list(range(SLOTS))
@@ -90,7 +90,7 @@ def test_every_slot_has_one_group():
         assert first <= crc16_slot(key) <= last
 
 
-def test_failed_member_that_missed_a_skip_is_excluded_until_it_is_removed():
+def test_failed_node_cannot_rejoin_after_a_log_entry_was_skipped_without_it_until_removed():
     cluster = small_cluster()
     for command in Move(1, 0, (1, 2), (3,)), Fail(3), SkipEntry(1, 9, 2, (1, 2)), Move(1, 1, (1, 2)):
         cluster = apply(cluster, command)

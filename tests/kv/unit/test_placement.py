@@ -246,7 +246,7 @@ def test_groups_without_a_quorum_do_not_block_the_repair_of_others(seed, dying, 
     world.check_settled()
 
 
-def test_move_is_postponed_if_most_new_voters_are_down():
+def test_replica_move_is_postponed_if_most_new_voters_are_down():
     group = Group((1, 2, 3, 4, 5), (1, 2, 3))
     report = Report(leader=1, term=1, version=0, up=(1, 4, 5))
     assert next_move(1, group, report, {1, 4, 5}) is None

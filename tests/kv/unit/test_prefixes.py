@@ -26,23 +26,25 @@ def reconcile(me: Node, *others: Node) -> list[PrefixPolicy]:
     ],
     ids=["missing", "n", "kind"],
 )
-def test_only_the_minority_refuses_a_prefix(own: tuple[Leaderless, ...], described: str) -> None:
+def test_only_nodes_with_the_minority_config_reject_a_leaderless_prefix(
+    own: tuple[Leaderless, ...], described: str
+) -> None:
     odd, two, three = make_node(1, *own), make_node(2, REGISTER), make_node(3, REGISTER)
     [policy] = reconcile(odd, two, three)
     assert policy.refusal.endswith(f"'a:' is {described} on node 1, but {{kind: register, n: 3}} on node 2")
     assert reconcile(two, odd, three) == [PrefixPolicy("a:", 1, 1)]
 
 
-def test_both_halves_of_a_tie_refuse_a_prefix() -> None:
+def test_all_nodes_reject_a_leaderless_prefix_when_their_configs_are_evenly_split() -> None:
     one, two = make_node(1, REGISTER), make_node(2)
     assert reconcile(one, two)[0].refusal and reconcile(two, one)[0].refusal
 
 
-def test_the_largest_quorums_apply() -> None:
+def test_prefix_uses_the_largest_read_and_write_quorums_configured_on_any_node() -> None:
     nodes = make_node(1, REGISTER), make_node(2, replace(REGISTER, r=2)), make_node(3, replace(REGISTER, w=3))
     assert reconcile(*nodes) == [PrefixPolicy("a:", 2, 3)]
 
 
-def test_failed_nodes_and_older_versions_do_not_count() -> None:
+def test_prefix_reconciliation_ignores_failed_nodes_and_older_versions() -> None:
     others = replace(make_node(2), failed=True), replace(make_node(3), leaderless=None)
     assert reconcile(make_node(1, REGISTER), *others) == [PrefixPolicy("a:", 1, 1)]

@@ -36,11 +36,11 @@ def test_missing_compiler_is_reported(tmp_path: Path) -> None:
     assert "cannot run the C compiler /nonexistent" in fail_to_build(tmp_path, CC="/nonexistent")
 
 
-def test_unknown_module_is_an_error(tmp_path: Path) -> None:
+def test_selecting_an_unknown_module_fails_the_build(tmp_path: Path) -> None:
     assert "does not have: cahce. Each name" in fail_to_build(tmp_path, FASTCORE_MODULES="shm,cahce")
 
 
-def test_unknown_build_is_an_error(tmp_path: Path) -> None:
+def test_unknown_build_type_is_an_error(tmp_path: Path) -> None:
     assert "must be 'full' or 'toolkit', not 'tools'" in fail_to_build(tmp_path, FASTCORE_BUILD="tools")
 
 

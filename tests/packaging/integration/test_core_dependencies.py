@@ -23,19 +23,21 @@ def installation(tmp_path_factory: pytest.TempPathFactory) -> Installation:
     return installation
 
 
-def test_extras_and_development_packages_are_not_importable(installation: Installation) -> None:
+def test_extras_and_development_packages_are_not_importable_in_a_core_install(installation: Installation) -> None:
     script = "import importlib.util, sys; print(*filter(importlib.util.find_spec, sys.argv[1:]))"
     names = "gevent", "redis", "grpc", "psycopg", "pycrdt", "pytest", "setuptools", "Cython"
     assert installation.run("-c", script, *names).split() == ["gevent"]
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_subcommand_prints_help(installation: Installation, command: str) -> None:
+def test_subcommand_prints_help_with_only_core_dependencies(installation: Installation, command: str) -> None:
     assert installation.fastcore(command, "--help").startswith(f"usage: fastcore {command}")
 
 
 @pytest.mark.parametrize("service", SERVICE_CHECKS)
-def test_service_serves_a_request(installation: Installation, service: str, tmp_path: Path) -> None:
+def test_service_serves_a_request_with_only_core_dependencies(
+    installation: Installation, service: str, tmp_path: Path
+) -> None:
     SERVICE_CHECKS[service](installation, tmp_path)
 
 

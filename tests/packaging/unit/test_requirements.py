@@ -15,7 +15,7 @@ def read_constraints() -> dict[str, str]:
     return {canonicalize_name(name): version for name, version in (line.split("==") for line in lines)}
 
 
-def test_all_is_the_union_of_the_feature_extras() -> None:
+def test_extra_named_all_is_the_union_of_the_feature_extras() -> None:
     features = EXTRAS.keys() - {"all", "test", "docs", "bench"}
     assert set(EXTRAS["all"]) == {requirement for name in features for requirement in EXTRAS[name]}
 

@@ -128,7 +128,7 @@ class TestTokens:
         assert token_outcome(server, command, wrong) == (4401 if command == "collab" else 3500)
 
     @pytest.mark.parametrize("command", [*CONNECTION_COMMANDS, *SUBSCRIPTION_COMMANDS])
-    def test_past_expire_at_is_rejected_at_once(self, server: RealtimeProcess, command: str) -> None:
+    def test_token_with_past_expire_at_is_rejected(self, server: RealtimeProcess, command: str) -> None:
         claims = {"channel": "$news"} if command in SUBSCRIPTION_COMMANDS else {}
         for expire_at in (time.time() - 1000, time.time() - 1, 0.5, -1):
             token = signed(sub="ann", expire_at=expire_at, **claims)
@@ -138,11 +138,13 @@ class TestTokens:
         assert connect_outcome(server, token=signed(sub="ann", subs={"$news": {"expire_at": 1}})) == 110
 
     @pytest.mark.parametrize("user", ["bob", None])
-    def test_refresh_cannot_change_the_user(self, server: RealtimeProcess, user: str | None) -> None:
+    def test_token_refresh_cannot_change_the_user(self, server: RealtimeProcess, user: str | None) -> None:
         assert token_outcome(server, "refresh", signed(sub=user)) == 3500
         assert token_outcome(server, "sub_refresh", signed(sub=user, channel="$news")) == 3500
 
-    def test_webhook_receives_the_refreshed_meta(self, server: RealtimeProcess, webhooks: WebhookBackend) -> None:
+    def test_webhook_receives_the_meta_claim_of_the_refreshed_token(
+        self, server: RealtimeProcess, webhooks: WebhookBackend
+    ) -> None:
         with server.connect(token=signed(sub="ann", meta={"role": "admin"})) as client:
             client.command("refresh", token=signed(sub="ann", meta={"role": "guest"}))
             client.subscribe("hooked:x")
@@ -153,7 +155,7 @@ class TestWebhooks:
     @pytest.mark.parametrize(
         "reply", [{"detail": "not authenticated"}, {"allowed": False}, {"result": None}, {}, {"result": False}], ids=str
     )
-    def test_reply_without_result_grants_nothing(
+    def test_webhook_response_without_result_denies_access(
         self, server: RealtimeProcess, webhooks: WebhookBackend, reply: Any
     ) -> None:
         webhooks.responses = dict.fromkeys(webhooks.responses, reply)
@@ -164,14 +166,14 @@ class TestWebhooks:
             assert editor_outcome(ws) == 4503
 
     @pytest.mark.parametrize(("result", "code"), [({}, 100), ({"user": None}, 100), ({"user": ""}, 3501)], ids=str)
-    def test_connect_result_without_user_is_rejected(
+    def test_connect_webhook_result_without_user_is_rejected(
         self, server: RealtimeProcess, webhooks: WebhookBackend, result: Any, code: int
     ) -> None:
         webhooks.responses["/connect"] = {"result": result}
         assert connect_outcome(server) == code
 
     @pytest.mark.parametrize("expire_at", [1, 0.5, -1])
-    def test_past_expire_at_is_rejected_at_once(
+    def test_webhook_result_with_past_expire_at_is_rejected(
         self, server: RealtimeProcess, webhooks: WebhookBackend, expire_at: float
     ) -> None:
         for reply in webhooks.responses.values():
@@ -185,7 +187,9 @@ class TestWebhooks:
 
 class TestChannelPermissions:
     @pytest.mark.parametrize("command", ["publish", "history", "presence", "presence_stats"])
-    def test_client_wide_permission_excludes_restricted_channels(self, server: RealtimeProcess, command: str) -> None:
+    def test_permission_for_all_clients_does_not_cover_private_or_user_limited_channels(
+        self, server: RealtimeProcess, command: str
+    ) -> None:
         with server.connect(token=signed(sub="ann")) as client:
             for channel in ("$secret", "team#bob,eve", "personal#bob"):
                 assert outcome(client, command, channel=channel, data=1) == 103
@@ -193,7 +197,7 @@ class TestChannelPermissions:
             for channel in ("$secret", "team#bob,ann", "personal#ann", "public"):
                 assert outcome(client, command, channel=channel, data=1) == 0
 
-    def test_join_leave_requires_the_presence_permission(self, server: RealtimeProcess) -> None:
+    def test_join_and_leave_events_require_the_presence_permission(self, server: RealtimeProcess) -> None:
         with (
             server.connect(token=signed(sub="ann")) as subscriber,
             server.connect(token=signed(channels=["hidden:x"]), subs={"hidden:x": {"join_leave": True}}) as assigned,
@@ -207,7 +211,7 @@ class TestChannelPermissions:
 
 class TestServerApi:
     @pytest.mark.parametrize("path", ["/api/info", "//api/info", "///api/info", "/%2Fapi/info", "/%61pi/info"])
-    def test_every_spelling_of_a_path_requires_the_key(self, server: RealtimeProcess, path: str) -> None:
+    def test_every_spelling_of_a_server_api_path_requires_the_api_key(self, server: RealtimeProcess, path: str) -> None:
         assert status(server, "POST", path, {"Content-Type": "application/json"}, b"{}") == 401
 
     @pytest.mark.parametrize(
@@ -223,7 +227,7 @@ class TestServerApi:
         ],
         ids=str,
     )
-    def test_request_that_cannot_take_effect_is_an_error(
+    def test_server_api_request_that_cannot_take_effect_is_an_error(
         self, server: RealtimeProcess, method: str, request_: Any, code: int
     ) -> None:
         assert server.call(method, request_).get("error", {}).get("code") == code
@@ -232,13 +236,13 @@ class TestServerApi:
         (reply,) = server.call("batch", {"commands": [{"info": {}, "disconnect": {"user": "ann"}}]})["replies"]
         assert reply["error"]["code"] == 107
 
-    def test_client_id_alone_selects_an_authenticated_client(self, server: RealtimeProcess) -> None:
+    def test_server_api_selects_an_authenticated_client_by_client_id_alone(self, server: RealtimeProcess) -> None:
         with server.connect(token=signed(sub="ann")) as client, pytest.raises(ConnectionClosed) as closed:
             server.api("disconnect", client=client.connect_result["client"])
             client.push()
         assert close_code(closed.value) == 3503
 
-    def test_refresh_to_a_past_time_disconnects_at_once(self, server: RealtimeProcess) -> None:
+    def test_api_refresh_with_a_past_expiry_disconnects_the_client_immediately(self, server: RealtimeProcess) -> None:
         with server.connect(token=signed(sub="ann")) as client, pytest.raises(ConnectionClosed) as closed:
             server.api("refresh", user="ann", expire_at=int(time.time()) - 1)
             client.push()
@@ -247,7 +251,7 @@ class TestServerApi:
     @pytest.mark.parametrize(
         ("method", "request_", "code"), [("disconnect", {}, 4403), ("refresh", {"expired": True}, 3005)]
     )
-    def test_revoking_a_user_closes_its_editors(
+    def test_revoking_a_user_closes_its_editor_connections(
         self, server: RealtimeProcess, method: str, request_: Any, code: int
     ) -> None:
         with editor(server, signed(sub="eve")) as ws:
@@ -272,7 +276,9 @@ def status(server: RealtimeProcess, method: str, path: str, headers: dict[str, A
 class TestHandshake:
     @pytest.mark.parametrize("path", ["/connection/websocket", "/collab/plans"])
     @pytest.mark.parametrize("origin", ["http://[", "http://]", "http://[x]", "//[", "://", "", "http://\xe9"])
-    def test_malformed_origin_is_forbidden(self, server: RealtimeProcess, path: str, origin: str) -> None:
+    def test_handshake_with_malformed_origin_is_forbidden(
+        self, server: RealtimeProcess, path: str, origin: str
+    ) -> None:
         assert status(server, "GET", path, {**HANDSHAKE, "Origin": origin}) == 403
 
     def test_empty_subprotocol_header_is_ignored(self, server: RealtimeProcess) -> None:
@@ -290,7 +296,7 @@ class TestHandshake:
         ),
     )
     @example(path="/collab/plans", query="", headers={"Cookie": "\xff"})
-    def test_malformed_header_is_never_a_server_error(
+    def test_malformed_handshake_header_is_never_a_server_error(
         self, server: RealtimeProcess, path: str, query: str, headers: dict[str, str]
     ) -> None:
         assert status(server, "GET", path + query, {**HANDSHAKE, **headers}) < 500

@@ -107,7 +107,9 @@ def test_admin_publish_reaches_subscribers_and_appears_in_channel_details(
             server.get(path)
 
 
-def test_slow_filter_lists_client_that_stopped_reading(server: RealtimeProcess, ann: list[Client]) -> None:
+def test_connection_list_filtered_by_slow_shows_client_that_stopped_reading(
+    server: RealtimeProcess, ann: list[Client]
+) -> None:
     with server.connect() as slow:
         slow.subscribe("heavy")
 

@@ -82,7 +82,7 @@ class TestCluster(EngineContract):
         with running(tmp_path_factory, 2, f"redis: {{urls: '{cluster.url}', cluster: true}}\n") as machines:
             yield machines
 
-    def test_slot_migration_begins_a_new_epoch(self, cluster: RedisCluster, machines: Machines) -> None:
+    def test_redis_slot_migration_starts_a_new_channel_epoch(self, cluster: RedisCluster, machines: Machines) -> None:
         with machines[0].connect() as client:
             client.subscribe("migrated", recoverable=True)
             before = publish_with_retry(machines[1], "migrated", 1)
@@ -94,7 +94,7 @@ class TestCluster(EngineContract):
             assert client.push()["pub"] == {"data": 2, "offset": 1}
 
     @pytest.mark.full
-    def test_channels_follow_their_slot_without_rollback_detection(
+    def test_slot_migration_loses_no_publications_when_rollback_detection_is_off(
         self, cluster: RedisCluster, tmp_path_factory: pytest.TempPathFactory
     ) -> None:
         settings = f"redis: {{urls: '{cluster.url}', cluster: true, detect_rollbacks: false}}\n"

@@ -243,7 +243,7 @@ class TestRecovery:
             assert client.command("subscribe", channel="open:e", **lost)["error"]["code"] == 112
             client.subscribe("open:e")  # The failed attempt left no subscription.
 
-    def test_gap_unsubscribes_only_positioned_subscribers(self, server: RealtimeProcess) -> None:
+    def test_offset_gap_unsubscribes_only_subscribers_that_track_their_position(self, server: RealtimeProcess) -> None:
         """A positioned subscriber must not receive the publications that follow the gap."""
         with server.connect() as positioned, server.connect() as unpositioned:
             assert positioned.subscribe("strict:gap", positioned=True)["positioned"]
@@ -317,7 +317,7 @@ class TestSlowClients:
         stalled.overrun(server, "strict:s")
         assert close_code(stalled.client.socket) == 3008
 
-    def test_latest_policy_skips_slow_client_to_latest_publication(self, server: RealtimeProcess) -> None:
+    def test_slow_client_policy_latest_skips_to_the_latest_publication(self, server: RealtimeProcess) -> None:
         stalled = StalledClient(server, "latest:s", recoverable=True)
         stalled.overrun(server, "latest:s")
         server.api("publish", channel="latest:s", data="last")

@@ -181,7 +181,7 @@ class TestStalledWebhook:
         assert refusal(server) == TEMPORARY
         assert 1.5 <= time.monotonic() - begin < 5
 
-    def test_full_webhook_queue_returns_too_many_requests(
+    def test_full_webhook_queue_returns_too_many_requests_error(
         self, server: RealtimeProcess, webhooks: WebhookBackend
     ) -> None:
         with contextlib.ExitStack() as stack:

@@ -106,7 +106,9 @@ def test_permissions_match_every_combination_of_allow_settings(rules: Rules, act
     ("action", "setting"),
     [("recovery", "allow_recovery"), ("positioning", "allow_positioning"), ("join_leave", "join_leave")],
 )
-def test_subscribe_flag_requires_its_setting(rules: Rules, action: Action, setting: str) -> None:
+def test_subscribe_flag_is_allowed_only_if_its_channel_option_is_enabled(
+    rules: Rules, action: Action, setting: str
+) -> None:
     for channel, is_on in itertools.product(OPEN_TO, FLAGS):
         options = ChannelOptions.model_validate({setting: is_on, "allow_presence_for_subscriber": True})
         assert rules.allows(action, channel, options, "bob", True) == is_on

@@ -77,7 +77,7 @@ def test_subscription_token_must_match_channel_user_and_client() -> None:
         assert channel_token({**token, "client": "c"}, channel, user, client) is None
 
 
-def test_grant_overrides_namespace_options() -> None:
+def test_subscription_grant_overrides_namespace_options() -> None:
     options = ChannelOptions(presence=True)
     assert grant({}).applied_to(options) is options
     changed = grant({"override": {"presence": {"value": False}, "join_leave": None}}).applied_to(options)

@@ -27,7 +27,7 @@ class Table:
         return self.keys.publish_once(channel, key, send).offset
 
 
-def test_key_is_remembered_for_five_minutes() -> None:
+def test_idempotency_key_is_remembered_for_five_minutes() -> None:
     table = Table()
     assert table.publish("a") == 1
     table.now += IDEMPOTENCY_SECONDS - 1
@@ -36,7 +36,7 @@ def test_key_is_remembered_for_five_minutes() -> None:
     assert table.publish("a") == 2
 
 
-def test_keys_of_different_channels_do_not_collide() -> None:
+def test_idempotency_keys_of_different_channels_do_not_collide() -> None:
     table = Table()
     assert [table.publish("bc", "a"), table.publish("c", "ab"), table.publish("k" * 100_000)] == [1, 2, 3]
 

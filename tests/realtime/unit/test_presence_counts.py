@@ -48,7 +48,7 @@ def stopped_worker(work: Callable[[], object]) -> Iterator[None]:
 
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from("xy"), st.sampled_from(["", "a", "b"]), st.integers(0, 2))))
-def test_counts_match_a_model(steps: list[tuple[bool, str, str, int]]) -> None:
+def test_presence_counts_match_a_model(steps: list[tuple[bool, str, str, int]]) -> None:
     with contextlib.ExitStack() as stack:
         engine = new_engine(Region(1 << 20))
         stack.callback(engine.stop)
@@ -66,7 +66,7 @@ def test_counts_match_a_model(steps: list[tuple[bool, str, str, int]]) -> None:
 
 
 @pytest.mark.parametrize("presence_bytes", [SIZE, 8 * SIZE], ids=["presence table", "counters"])
-def test_full_table_rejects_the_client_and_stays_consistent(presence_bytes: int) -> None:
+def test_full_presence_table_rejects_the_client_and_stays_consistent(presence_bytes: int) -> None:
     engine, count = new_engine(Region(1 << 20), presence_bytes), 0
     with pytest.raises(EngineError):
         while True:
@@ -89,7 +89,7 @@ def test_counters_have_capacity_for_workers_that_a_reload_adds() -> None:
     counts.close()
 
 
-def test_successor_removes_the_clients_of_every_dead_worker() -> None:
+def test_replacement_worker_removes_the_presence_of_every_dead_workers_clients() -> None:
     region, on_orphan = Region(1 << 20), MagicMock()
 
     def work(user: str, dies_while_counting: bool) -> EmbeddedEngine:
@@ -111,7 +111,7 @@ def test_successor_removes_the_clients_of_every_dead_worker() -> None:
         successor.stop()
 
 
-def test_changes_are_applied_after_a_stopped_worker_releases_the_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_presence_changes_are_applied_after_a_stopped_worker_releases_the_lock(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(presence_counts, "LOCK_SECONDS", 0.001)
     monkeypatch.setattr(presence_counts, "RETRY_SECONDS", 0.001)
     engine = new_engine(Region(1 << 20))

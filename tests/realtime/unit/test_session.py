@@ -245,7 +245,9 @@ def test_client_is_disconnected_when_work_queue_overflows() -> None:
     harness.node.stop()
 
 
-def test_large_reply_is_rejected_while_the_worker_holds_too_many_unread_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_reply_is_rejected_while_the_worker_buffers_too_many_unread_replies(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     large = b'"%s"' % (b"x" * (2 << 20))
     monkeypatch.setitem(session_module.HANDLERS, "history", lambda session, request: large)  # type: ignore[arg-type]
     slow, second, third = harnesses = [Harness(False) for _ in range(3)]

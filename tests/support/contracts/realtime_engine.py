@@ -131,7 +131,7 @@ class EngineContract:
         for client in clients:
             client.close()
 
-    def test_publication_expires_from_history_while_newer_ones_arrive(self, machines: Machines) -> None:
+    def test_old_publication_expires_from_history_while_newer_ones_arrive(self, machines: Machines) -> None:
         numbers = itertools.count()
 
         def has_first_expired() -> bool:

@@ -72,7 +72,7 @@ def grpc_statuses(port: int, held_method: str, credential: str) -> list[str]:
     return subprocess.check_output(command, text=True, timeout=SECONDS).split()
 
 
-def test_pipeline_does_not_delay_another_client(broker: BrokerProcess) -> None:
+def test_pipelined_commands_do_not_delay_another_client(broker: BrokerProcess) -> None:
     with authenticated(broker) as greedy, authenticated(broker) as other:
         before = executed(other.call("INFO"))
         with stopped_children(broker.process.pid):
@@ -120,7 +120,7 @@ def test_requests_are_not_executed_while_their_replies_are_unread(broker: Broker
         ("/grpc.health.v1.Health/Watch", ["UNAUTHENTICATED", "OK"]),
     ],
 )
-def test_unauthenticated_grpc_calls_do_not_use_up_the_limit(
+def test_unauthenticated_grpc_calls_do_not_use_up_the_concurrent_call_limit(
     broker: BrokerProcess, grpc_port: int, held_method: str, expected: list[str]
 ) -> None:
     statuses = grpc_statuses(grpc_port, held_method, PASSWORD)

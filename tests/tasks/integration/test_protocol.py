@@ -79,7 +79,9 @@ def test_pushed_job_is_fetched_and_removed_by_ack(broker: BrokerProcess) -> None
 
 
 @pytest.mark.parametrize("seconds", [-1e308, -1, 1e13, 1e308])
-def test_duration_out_of_range_does_not_fail_the_other_jobs_of_a_report(broker: BrokerProcess, seconds: float) -> None:
+def test_out_of_range_duration_in_a_bulk_report_does_not_fail_its_other_jobs(
+    broker: BrokerProcess, seconds: float
+) -> None:
     with broker.connect("w") as worker:
         for jid in "abcd":
             worker.push(jid)
@@ -94,7 +96,7 @@ def test_duration_out_of_range_does_not_fail_the_other_jobs_of_a_report(broker: 
         assert "leased" not in counts and sum(counts.values()) == 2
 
 
-def test_extreme_beat_timeout_and_scale_wait_are_rejected_by_name(broker: BrokerProcess) -> None:
+def test_extreme_beat_timeout_or_scale_wait_gives_an_error_naming_the_field(broker: BrokerProcess) -> None:
     with pytest.raises(OSError, match="beat_timeout must be"):
         broker.connect("w", beat_timeout=1e308)
     with broker.connect() as peer, pytest.raises(OSError, match=r"\$\.wait"):

@@ -84,7 +84,7 @@ def worker(app: App) -> Iterator[Client]:
     assert not thread.is_alive()
 
 
-def test_get_returns_result_or_raises_job_failure(app: App, worker: Client) -> None:
+def test_handle_get_returns_result_or_raises_job_failure(app: App, worker: Client) -> None:
     @app.task(track=True)
     def add(a: int, b: int = 2) -> int:
         return a + b
@@ -341,7 +341,7 @@ def test_enqueue_raises_unavailable_after_broker_dies(tmp_path: Path) -> None:
     app.close()
 
 
-def test_enqueue_with_follows_commit_and_rollback() -> None:
+def test_transactional_enqueue_creates_the_job_on_commit_but_not_on_rollback() -> None:
     app = App("tcp://127.0.0.1:1")  # Use a closed port, so that no local broker supplies its schema.
     mail = app.task(name="mail", priority=7)(lambda to: None)
 

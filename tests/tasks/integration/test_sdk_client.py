@@ -454,7 +454,7 @@ def test_tls_supports_concurrent_large_calls_and_verifies_certificate(serve: Cal
         Client(broker.url, timeout=60).call("E")  # A certificate error fails immediately, without retries.
 
 
-def test_greeting_in_the_same_segment_as_the_handshake_is_read(
+def test_broker_greeting_in_the_same_tcp_segment_as_the_tls_handshake_is_read(
     serve: Callable[..., FakeBroker], tmp_path: Path
 ) -> None:
     pki = Pki(tmp_path)

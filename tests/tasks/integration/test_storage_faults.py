@@ -42,7 +42,7 @@ def refuse_then_repair(broker: BrokerProcess, reported: str) -> None:
     broker.start()
 
 
-def test_missing_log_is_refused_until_repaired(broker: BrokerProcess) -> None:
+def test_broker_with_a_missing_wal_refuses_to_start_until_repaired(broker: BrokerProcess) -> None:
     broker.stop()
     (segment,) = broker.data.glob("*.wal")
     segment.unlink()

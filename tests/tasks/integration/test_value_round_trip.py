@@ -73,7 +73,7 @@ def test_results_pass_unchanged_through_workflows(one: Any, two: Any, first: str
     assert received == describe([[one, two], two])
 
 
-def test_unannotated_decimal_is_multiplied_as_a_number() -> None:
+def test_unannotated_decimal_argument_reaches_the_task_as_a_number() -> None:
     assert describe(jobs.double.enqueue(Decimal("9.50")).get(SECONDS)) == describe(Decimal("19.00"))
 
 

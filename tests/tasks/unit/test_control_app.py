@@ -87,7 +87,7 @@ def test_ui_has_strict_csp_and_no_external_resources() -> None:
         assert "<" not in response.headers["content-type"]
 
 
-def test_read_only_store_is_reported_by_writes_readiness_and_metrics() -> None:
+def test_read_only_store_is_reported_by_write_errors_readiness_and_metrics() -> None:
     api = ControlPlane()
     api.push("a")
     api.store.sync()

@@ -60,7 +60,7 @@ def test_only_newest_300_samples_are_kept(api: ControlPlane) -> None:
     assert len(series["at"]) == len(series["ready"]) == 300 and series["at"][-1] == "2027-01-15T08:05:10.000Z"
 
 
-def test_series_starts_and_ends_with_its_queue(api: ControlPlane) -> None:
+def test_time_series_is_created_and_removed_with_its_queue(api: ControlPlane) -> None:
     advance(api, 1)
     api.push("b", queue="b")
     advance(api, 1)

@@ -6,7 +6,7 @@ from fastcore_services.tasks.store.interface import QueueStats
 NOW = 1_800_000_000_000
 
 
-def test_steady_load_needs_littles_law_workers_plus_headroom() -> None:
+def test_steady_load_needs_the_worker_count_from_littles_law_plus_headroom() -> None:
     demand = DemandEstimator()
     for second in range(300):  # Ten jobs per second, 2 s each, without a backlog.
         queue = QueueStats(name="q", leased=20, done=10 * second, service_seconds=2.0)

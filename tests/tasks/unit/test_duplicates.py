@@ -43,7 +43,9 @@ def broker(app: App, task: Any) -> Iterator[Broker]:
         yield broker
 
 
-def test_handle_created_is_false_for_duplicate(app: App, task: Any, broker: Broker, ran: list[Any]) -> None:
+def test_created_attribute_of_job_handle_is_false_for_duplicate(
+    app: App, task: Any, broker: Broker, ran: list[Any]
+) -> None:
     a, b, c = (task.options(id=jid) for jid in "abc")
     assert [handle.created for handle in (task.enqueue(0), a.enqueue(1), a.enqueue(2))] == [True, True, False]
     handles = group(a.job(3), b.job(4), b.job(5), task.job(6)).enqueue()
@@ -97,7 +99,9 @@ def test_resent_request_is_reported_as_created(
 
 
 @pytest.mark.parametrize("mode", ["broker", "eager"])
-def test_dead_id_is_refused_and_finished_id_is_deduplicated(app: App, task: Any, ran: list[Any], mode: str) -> None:
+def test_id_of_dead_job_is_rejected_and_id_of_finished_job_is_deduplicated(
+    app: App, task: Any, ran: list[Any], mode: str
+) -> None:
     with Broker(app) if mode == "broker" else app.eager(raises=False) as broker:
         for jid, value, window in (("dead", "fail", None), ("once", 1, 60), ("again", 2, None)):
             task.options(id=jid, dedupe_for=window).enqueue(value)
@@ -110,7 +114,7 @@ def test_dead_id_is_refused_and_finished_id_is_deduplicated(app: App, task: Any,
         assert [task.options(id=jid).enqueue().created for jid in ("once", "again")] == [False, True]
 
 
-def test_enqueuing_own_id_raises_error_that_suggests_snooze(app: App, broker: Broker) -> None:
+def test_job_enqueuing_own_id_raises_error_that_suggests_snooze(app: App, broker: Broker) -> None:
     errors = []
 
     @app.task
@@ -152,7 +156,7 @@ def push(broker: Broker, command: str, jobs: Any) -> Any:
     return reply if command == "PUSH" else {jid: text.split()[0] for jid, text in json.loads(reply or b"").items()}
 
 
-def test_plain_duplicates_are_reported_to_clients_that_know_the_extensions(broker: Broker) -> None:
+def test_duplicate_push_gets_duplicate_reply_if_client_supports_protocol_extensions(broker: Broker) -> None:
     a, b = {"jid": "a", **JOB}, {"jid": "b", **JOB}
     assert [push(broker, "PUSH", a) for _ in range(2)] == [b"OK", b"DUPLICATE"]
     assert push(broker, "PUSHB", [a, {"jid": "c", **JOB}]) == {"a": "DUPLICATE"}
@@ -160,7 +164,7 @@ def test_plain_duplicates_are_reported_to_clients_that_know_the_extensions(broke
     assert [(job.jid, job.args) for job in broker.jobs()] == [("a", []), ("c", []), ("b", [1])]
 
 
-def test_faktory_client_sees_an_error_only_if_work_would_be_lost(broker: Broker) -> None:
+def test_faktory_client_sees_a_duplicate_error_only_if_work_would_be_lost(broker: Broker) -> None:
     broker._client.supports_extensions = False
     a = {"jid": "a", **JOB}
     assert [push(broker, "PUSH", a), push(broker, "PUSH", a), push(broker, "PUSHB", [a])] == [b"OK", b"OK", {}]
@@ -241,7 +245,7 @@ def test_idempotency_key_applies_to_every_post(api: ControlPlane) -> None:
     assert ready(api) == 1
 
 
-def test_refusal_is_replayed_but_an_invalid_request_frees_its_key(api: ControlPlane) -> None:
+def test_idempotency_key_replays_a_409_but_stays_unused_after_a_400(api: ControlPlane) -> None:
     assert [post(api, body).status_code for body in ({"jobtype": "t"}, JOB)] == [400, 200]
     api.done(api.claim())
     api.create_dead_job("a")

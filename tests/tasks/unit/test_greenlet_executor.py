@@ -131,7 +131,9 @@ def test_job_is_not_released_when_the_connection_closes_after_the_reply(broker: 
 
 
 @pytest.mark.parametrize("reads_before_the_end", [0, 1])
-def test_waiter_wakes_up_if_the_job_ends_while_the_store_is_read(broker: Broker, reads_before_the_end: int) -> None:
+def test_result_waiter_wakes_up_if_the_job_ends_while_the_store_is_read(
+    broker: Broker, reads_before_the_end: int
+) -> None:
     reads = count()
 
     def read(now: int) -> bytes | None:

@@ -82,12 +82,12 @@ def test_job_without_retries_is_dead_lettered(app: App, error: Exception) -> Non
         assert [job.jid for job in broker.jobs("dead")] == [handle.id]
 
 
-def test_discard_dead_letters_another_clients_job_without_retries(api: ControlPlane) -> None:
+def test_failed_job_pushed_with_retry_zero_by_another_client_is_dead_lettered(api: ControlPlane) -> None:
     api.create_dead_job("a", retry=0)
     assert api.get("/jobs/a")["state"] == "dead"
 
 
-def test_track_of_one_second_is_not_treated_as_true(app: App) -> None:
+def test_track_option_of_1_means_one_second_rather_than_true(app: App) -> None:
     task = app.task(name="t", track=1)(lambda: None)
     with Broker(app) as broker:
         handle = task.enqueue()
@@ -100,7 +100,7 @@ def test_track_of_one_second_is_not_treated_as_true(app: App) -> None:
     [{"id": ""}, {"unique_key": "k"}, {"unique_until": "end"}, {"tz": "Asia/Tokyo"}, {"custom": {"a": Decimal(1)}}],
     ids=lambda options: next(iter(options)),
 )
-def test_option_without_effect_is_rejected(app: App, options: dict[str, Any]) -> None:
+def test_task_option_without_effect_is_rejected(app: App, options: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=next(iter(options))):
         app.task(**options)(print)
 
@@ -115,7 +115,7 @@ def test_conflicting_times_and_scheduled_ids_are_rejected(app: App) -> None:
 
 
 @pytest.mark.parametrize("member", ["priority", "delay", "unique_for", "kwargs"])
-def test_http_api_rejects_unknown_job_members(api: ControlPlane, member: str) -> None:
+def test_http_api_rejects_unknown_job_fields(api: ControlPlane, member: str) -> None:
     job = {**JOB, member: 60}
     for method, path, body in [
         ("POST", "/jobs", job),
@@ -132,7 +132,7 @@ def test_http_api_rejects_unknown_job_members(api: ControlPlane, member: str) ->
 
 
 @pytest.mark.parametrize("member", [{"jid": "a"}, {"at": "2030-01-01T00:00:00Z"}], ids=["jid", "at"])
-def test_schedule_rejects_members_that_each_tick_replaces(api: ControlPlane, member: dict[str, str]) -> None:
+def test_schedule_rejects_job_fields_that_each_tick_would_overwrite(api: ControlPlane, member: dict[str, str]) -> None:
     assert api.request("PUT", "/schedules/s", {"every": 60, "job": JOB | member}).status_code == 400
 
 
@@ -149,7 +149,7 @@ def job_with_secret() -> dict[str, Any]:
     return job
 
 
-def test_saving_a_masked_schedule_keeps_its_secret(api: ControlPlane) -> None:
+def test_saving_a_schedule_with_a_masked_secret_keeps_the_original_secret(api: ControlPlane) -> None:
     job = job_with_secret()
     api.request("PUT", "/schedules/s", {"every": 60, "job": job})
     shown = api.get("/schedules/s")
@@ -161,7 +161,7 @@ def test_saving_a_masked_schedule_keeps_its_secret(api: ControlPlane) -> None:
     assert (stored.every, json.loads(bytes(stored.job))) == (5, job)
 
 
-def test_search_cannot_probe_a_secret(api: ControlPlane) -> None:
+def test_job_search_does_not_match_secret_values(api: ControlPlane) -> None:
     job = job_with_secret()
     api.request("POST", "/jobs", job)
     assert len(api.get("/jobs?state=ready&text=SecretStr")) == 1

@@ -52,7 +52,7 @@ class FakeDispatcher:
         return DeferredReply(HOUR, lambda now: b"the job", b"nothing", ("q",))
 
 
-def test_job_due_during_one_iteration_is_delivered_by_the_next() -> None:
+def test_job_that_becomes_due_during_a_loop_iteration_is_delivered_in_the_next_one() -> None:
     store, peer = FakeStore(), FakeConnection()
     executor = InlineExecutor(store, FakeDispatcher(), lambda: store.now)
     executor.start()

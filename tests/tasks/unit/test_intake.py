@@ -58,7 +58,7 @@ def normalize(job: Job) -> dict[str, Any]:
 
 @settings(max_examples=1000)
 @given(job=JOBS, ascii_only=st.booleans(), indent=st.sampled_from([None, 1]))
-def test_fast_path_and_read_job_produce_same_job(
+def test_fast_path_parser_and_full_parser_produce_the_same_job(
     store: EmbeddedStore, job: dict[str, Any], ascii_only: bool, indent: Any
 ) -> None:
     try:
@@ -93,7 +93,9 @@ PLAIN = (
     at=st.integers(0, len(PLAIN) - 1), cut=st.integers(0, 3), put=st.text(max_size=2).map(lambda text: text.encode())
 )
 @example(at=0, cut=0, put=b"")
-def test_fast_path_accepts_only_valid_jobs_after_mutation(store: EmbeddedStore, at: int, cut: int, put: bytes) -> None:
+def test_fast_path_parser_accepts_mutated_input_only_if_it_is_a_valid_job(
+    store: EmbeddedStore, at: int, cut: int, put: bytes
+) -> None:
     text = PLAIN[:at] + put + PLAIN[at + cut :]
     try:
         text.decode()
@@ -108,7 +110,9 @@ def test_fast_path_accepts_only_valid_jobs_after_mutation(store: EmbeddedStore, 
 
 
 @given(jobs=st.lists(JOBS, max_size=6))
-def test_push_array_accepts_same_jobs_as_read_job(store: EmbeddedStore, jobs: list[dict[str, Any]]) -> None:
+def test_bulk_push_accepts_the_same_jobs_as_the_single_job_parser(
+    store: EmbeddedStore, jobs: list[dict[str, Any]]
+) -> None:
     try:
         text = json.dumps(jobs, ensure_ascii=False).encode()
     except UnicodeEncodeError:

@@ -109,7 +109,7 @@ def test_malformed_job_is_rejected(text: bytes) -> None:
 
 
 @pytest.mark.parametrize(("requested", "seconds"), [(0, 1800), (1, 60), (60, 60), (86_400, 86_400), (10**9, 86_400)])
-def test_reserve_for_is_clamped_between_minute_and_day(requested: int, seconds: int) -> None:
+def test_reserve_for_option_is_clamped_between_one_minute_and_one_day(requested: int, seconds: int) -> None:
     assert read(reserve_for=requested).reserve == seconds
 
 

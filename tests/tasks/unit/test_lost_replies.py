@@ -65,7 +65,7 @@ def harness() -> Iterator[Harness]:
     yield Harness()
 
 
-def test_only_leases_granted_just_before_crash_are_released(harness: Harness) -> None:
+def test_only_leases_granted_just_before_a_broker_crash_are_released_on_restart(harness: Harness) -> None:
     worker = harness.worker()
     assert harness.claim(worker) == ["a"]
     harness.advance(S, worker)

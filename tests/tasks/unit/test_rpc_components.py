@@ -75,7 +75,7 @@ def test_grpc_server_settings_are_derived_from_broker_settings() -> None:
     assert (derived["listen"], derived["control_token"], derived["line_bytes"]) == (["0.0.0.0:7"], "t", 1 << 20)
 
 
-def test_full_inbox_applies_backpressure() -> None:
+def test_full_message_inbox_applies_backpressure() -> None:
     async def scenario() -> None:
         inbox = Inbox()
         large = BytesValue(value=bytes(BYTES_MAX))

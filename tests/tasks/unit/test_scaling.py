@@ -129,10 +129,10 @@ class TestLoad:
         assert load.service(_ms(600)) == pytest.approx(0.5)
         assert load.wanted(_ms(600), 0, 0.0, 60.0) == pytest.approx(5, rel=0.25)
 
-    def test_idle_queue_needs_no_slots(self) -> None:
+    def test_idle_queue_needs_no_worker_slots(self) -> None:
         assert Load().wanted(START, 0, 0.0, 5.0) == 0
 
-    def test_backlog_with_unknown_run_time_needs_one_slot(self) -> None:
+    def test_backlog_with_unknown_run_time_needs_one_worker_slot(self) -> None:
         assert Load().wanted(START, 100_000, 0.0, 5.0) == 1
 
     def test_long_running_jobs_raise_service_time_estimate(self) -> None:
@@ -143,12 +143,12 @@ class TestLoad:
         assert load.service(_ms(60)) > 5
         assert load.wanted(_ms(60), 100, 60.0, 5.0) > 20 * before
 
-    def test_older_backlog_needs_more_slots(self) -> None:
+    def test_older_backlog_needs_more_worker_slots(self) -> None:
         load = Load()
         load.finished(START, 1.0, 100)
         assert load.wanted(START, 100, 10.0, 30.0) > load.wanted(START, 100, 0.0, 30.0) > 0
 
-    def test_jobs_longer_than_wait_target_need_spare_slots(self) -> None:
+    def test_jobs_longer_than_wait_target_need_spare_worker_slots(self) -> None:
         load = Load()
         for second in range(600):
             load.arrived(_ms(second), 2)
@@ -163,7 +163,7 @@ class TestLoad:
             load.finished(START, 0.01)
         assert workers(wanted([(load, 1) for load in loads], START, 0.0, 5.0), 1) == 1
 
-    def test_rate_decays_exponentially(self) -> None:
+    def test_rate_estimate_decays_exponentially(self) -> None:
         average = DecayingRate(10_000)
         average.add(START, 100)
         assert average.at(START) == 10
@@ -172,7 +172,7 @@ class TestLoad:
         assert average.at(START) == pytest.approx(20)
 
 
-def test_worker_count_ignores_fraction_below_one_tenth() -> None:
+def test_demand_below_one_tenth_of_a_worker_does_not_add_a_worker() -> None:
     assert [workers(slots, 10) for slots in (0, 0.5, 2, 10.5, 12)] == [0, 0, 1, 1, 2]
 
 
@@ -183,6 +183,6 @@ class TestStabilizer:
         assert size.update(SCALE_DOWN_SECONDS + 1, 2) == 4
         assert size.update(SCALE_DOWN_SECONDS + 5, 2) == 2
 
-    def test_size_is_clamped_to_minimum_and_maximum(self) -> None:
+    def test_worker_count_is_clamped_to_minimum_and_maximum(self) -> None:
         size = Stabilizer(2, 4)
         assert [size.update(now, n) for now, n in ((0, 0), (1, 100), (100, 3))] == [2, 4, 3]

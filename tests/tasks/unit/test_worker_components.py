@@ -134,7 +134,7 @@ def test_recommended_workers_are_split_proportionally_between_machines() -> None
 
 
 class TestJobTable:
-    def test_supervisor_sees_entries_written_by_child(self) -> None:
+    def test_supervisor_sees_job_entries_written_by_child(self) -> None:
         fd = JobTable.create()
         child, supervisor = JobTable(fd), JobTable(fd)
         os.close(fd)
@@ -145,7 +145,7 @@ class TestJobTable:
         assert supervisor.read(CAPACITY - 1) == (CAPACITY - 1, "ä" * 127, (1 << 64) - 1, "t" * 255)
         assert supervisor.count(FREE) == CAPACITY - 2
 
-    def test_reclaim_returns_unclaimed_jobs_and_keeps_sentinels(self, pipe: JobPipe) -> None:
+    def test_reclaiming_the_job_pipe_returns_untaken_jobs_and_leaves_stop_sentinels(self, pipe: JobPipe) -> None:
         assert pipe.take() == []
         pipe.put([3, 1, 2])
         assert pipe.take(1) == [3]
@@ -155,7 +155,7 @@ class TestJobTable:
 
 
 class TestCrashReport:
-    def test_tail_keeps_last_50_lines_and_truncates_long_ones(self) -> None:
+    def test_output_tail_keeps_last_50_lines_and_truncates_long_ones(self) -> None:
         tail = Tail()
         tail.feed(b"".join(b"line %d\n" % n for n in range(100)))
         tail.feed(b"half ")

@@ -10,7 +10,9 @@ from fastcore.tasks._worker.prefetch import Prefetch
 from tests.support.waiting import eventually
 
 
-def test_fetches_again_when_prefetched_jobs_are_released_without_a_wake_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fetcher_fetches_again_when_prefetched_jobs_are_released_without_a_wake_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(fetcher, "Client", Mock())
     inflight = Mock(slots=1)
     # The supervisor frees the two prefetched jobs, from another process, right after the fetcher has counted them.

@@ -96,7 +96,7 @@ def test_reset_restores_full_quota(store: Any) -> None:
     assert limiter.hit("k", now=100)
 
 
-def test_key_recovers_after_clock_steps_back(store: Any) -> None:
+def test_rate_limited_key_recovers_after_clock_steps_back(store: Any) -> None:
     limiter = store.limiter(10, 1.0, 5)
     assert limiter.hit("k", 5, now=1000)
     assert not limiter.hit("k", now=940)  # A step of up to a minute is treated as a delayed request.

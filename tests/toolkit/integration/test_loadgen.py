@@ -186,7 +186,7 @@ def test_responses_are_counted_by_status() -> None:
     assert report["failed"] == 0
 
 
-def test_idle_close_is_not_a_failure() -> None:
+def test_server_closing_an_idle_connection_is_not_counted_as_a_failure() -> None:
     """The server closes after each response without sending Connection: close."""
     with serving(always(OK)) as server:
         server.responds_once = True
@@ -196,7 +196,7 @@ def test_idle_close_is_not_a_failure() -> None:
     assert report["connections"]["closed_idle"] >= 3
 
 
-def test_idle_close_just_before_write_is_not_a_failure() -> None:
+def test_idle_connection_closed_just_before_a_write_is_not_counted_as_a_failure() -> None:
     """The request timer and the server's FIN arrive in one event batch, with the timer first."""
     with serving(always(OK)) as server:
         generator = Generator(server.url, connections=1, rate=1, requests=2)
@@ -396,7 +396,7 @@ def test_counts_match_random_sequence_of_server_behaviours(script: list[str], ke
     assert len(server.requests) == len(script)
 
 
-def test_open_loop_keeps_rate_without_drift() -> None:
+def test_open_loop_mode_keeps_rate_without_drift() -> None:
     arrivals: list[float] = []
 
     def respond(n: int, head: bytes) -> bytes:
@@ -414,7 +414,7 @@ def test_open_loop_keeps_rate_without_drift() -> None:
     assert abs(min(lateness[half:]) - min(lateness[:half])) < 0.02 * 1.5
 
 
-def test_open_loop_avoids_coordinated_omission() -> None:
+def test_open_loop_mode_avoids_coordinated_omission() -> None:
     """A 0.4 s stall at 200 requests/s delays 80 requests in an open loop, but only one in a closed loop."""
 
     def respond(n: int, head: bytes) -> bytes:
@@ -554,12 +554,12 @@ class TestBenchCommand:
         assert server.requests[0].startswith(b"POST / HTTP/1.1\r\n")
         assert b"\r\nA: b\r\n" in server.requests[0]
 
-    def test_5xx_responses_exit_with_1(self, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_command_exits_with_status_1_after_5xx_responses(self, capsys: pytest.CaptureFixture[str]) -> None:
         with serving(always(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n")) as server:
             assert main(["bench", server.url, "-n", "5", "-c", "1"]) == 1
         assert "502: 5" in capsys.readouterr().out
 
-    def test_unreachable_target_exits_with_69(self, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_unreachable_target_exits_with_status_69(self, capsys: pytest.CaptureFixture[str]) -> None:
         assert main(["bench", f"http://127.0.0.1:{free_ports(1)[0]}/"]) == 69
         assert "Connection refused" in capsys.readouterr().err
 

@@ -140,7 +140,7 @@ def test_file_on_a_frozen_filesystem_does_not_block(start: Start, tmp_path: Path
     ],
     ids=["return", "exit", "exception", "_exit", "abort", "faulthandler"],
 )
-def test_slow_reader_gets_a_whole_burst_before_the_end(
+def test_slow_reader_receives_all_buffered_lines_before_the_process_exits(
     start: Start, output: StalledOutput, ending: str, status: int
 ) -> None:
     output.resume(pause=0.01)
@@ -185,7 +185,7 @@ def test_log_file_is_written_when_no_thread_can_be_started(start: Start, tmp_pat
 
 
 @pytest.mark.parametrize("output", ["pipe", "socket"], indirect=True)
-def test_long_line_reserves_capacity_for_a_blocking_writer(start: Start, output: StalledOutput) -> None:
+def test_reserve_capacity_lets_a_line_larger_than_the_pipe_arrive_whole(start: Start, output: StalledOutput) -> None:
     process = start("logstream.reserve_capacity(); print('x' * 2**20); pause()", output.fd)
     assert 0 < output.unread_bytes() <= 128 * 1024
     output.resume()
@@ -247,7 +247,7 @@ def test_syslog_handler_reconnects_to_a_restarted_server(start: Start, output: S
 
 
 @pytest.mark.parametrize("output", ["pipe", "socket"], indirect=True)
-def test_last_line_survives_sigkill(start: Start, output: StalledOutput) -> None:
+def test_last_log_line_survives_sigkill(start: Start, output: StalledOutput) -> None:
     start("lines(2); os.kill(os.getpid(), signal.SIGKILL)", output.fd).wait(SECONDS)
     assert output.finish() == numbered(2)
 
@@ -281,7 +281,7 @@ def test_huge_line_is_dropped_without_being_buffered(start: Start, output: Stall
     assert sorted(NOTICE.sub(r"\1", line) for line in output.finish()) == ["1", "next"]
 
 
-def test_forks_neither_repeat_nor_mix_lines(start: Start, output: StalledOutput) -> None:
+def test_forked_processes_neither_repeat_nor_interleave_log_lines(start: Start, output: StalledOutput) -> None:
     code = """
         lines(200)
         print("unfinished", end="")
@@ -346,7 +346,7 @@ def test_files_can_be_redirected_and_rotated(start: Start, tmp_path: Path) -> No
 
 
 @pytest.mark.full
-def test_importing_changes_no_stream() -> None:
+def test_importing_logstream_does_not_replace_standard_streams() -> None:
     code = "import sys; before = sys.stdout; import fastcore.logstream, fastcore.worker; assert sys.stdout is before"
     subprocess.run([sys.executable, "-c", code], check=True)
 
@@ -378,7 +378,9 @@ def test_streams_support_the_standard_file_interface(start: Start, tmp_path: Pat
     assert (status, (tmp_path / "log").read_text()) == (0, "new")
 
 
-def test_rotation_counts_buffered_lines(start: Start, output: StalledOutput, tmp_path: Path) -> None:
+def test_size_based_rotation_includes_lines_that_are_still_buffered(
+    start: Start, output: StalledOutput, tmp_path: Path
+) -> None:
     code = """
         handler = logging.handlers.RotatingFileHandler("log", maxBytes=2_000_001, backupCount=10)
         logging.root.handlers = [handler]
@@ -434,7 +436,7 @@ def test_supervised_stderr_does_not_block_when_redirected_to_stdout(start: Start
     output.wait_for(b"hello\n")
 
 
-def test_failed_redirected_write_does_not_reach_the_next_capture(
+def test_line_that_failed_on_a_broken_pipe_is_not_written_to_the_next_redirect_target(
     start: Start, output: StalledOutput, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
@@ -453,7 +455,7 @@ def test_failed_redirected_write_does_not_reach_the_next_capture(
 
 
 @pytest.mark.parametrize("fd", [1, 2])
-def test_socket_on_the_descriptor_of_a_closed_stream_is_not_adopted(fd: int) -> None:
+def test_socket_that_reuses_the_descriptor_of_a_closed_stream_receives_no_log_output(fd: int) -> None:
     code = f"""
         import socket
         from fastcore import logstream

@@ -64,7 +64,7 @@ def put_after_memory_writes(store: Store) -> None:
     ],
 )
 @pytest.mark.parametrize("killed", [False, True], ids=["exit", "kill"])
-def test_default_write_survives_process_death(
+def test_write_with_default_durability_survives_process_death(
     write: Callable[[Store], None], expected: list[bytes], killed: bool, tmp_path: Path
 ) -> None:
     gevent.get_hub().threadpool.apply(object)  # The child must cope with a pool whose threads it does not inherit.

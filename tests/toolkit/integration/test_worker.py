@@ -108,7 +108,7 @@ PARITY_CASES = {
 
 
 @pytest.mark.parametrize("raw_request", PARITY_CASES.values(), ids=PARITY_CASES.keys())
-def test_same_bytes_as_gunicorns_gevent_worker(
+def test_response_bytes_match_gunicorns_gevent_worker(
     fastcore_server: Gunicorn, gevent_server: Gunicorn, raw_request: bytes
 ) -> None:
     responses = []
@@ -163,7 +163,7 @@ def environ_lines(server: Gunicorn, raw_request: bytes) -> list[str]:
 
 
 @pytest.mark.parametrize("raw_request", ENVIRONS.values(), ids=ENVIRONS.keys())
-def test_same_environ_as_gunicorns_gevent_worker(
+def test_wsgi_environ_matches_gunicorns_gevent_worker(
     fastcore_server: Gunicorn, gevent_server: Gunicorn, raw_request: bytes
 ) -> None:
     assert environ_lines(fastcore_server, raw_request) == environ_lines(gevent_server, raw_request)
@@ -493,7 +493,7 @@ def test_idle_connections_are_closed_after_keepalive() -> None:
         assert 0.8 < time.monotonic() - started < 5
 
 
-def test_worker_connections_limits_accepted_connections() -> None:
+def test_worker_connections_setting_limits_accepted_connections() -> None:
     with (
         Gunicorn(APP, "--worker-connections", "2") as server,
         Client(server.address) as a,
@@ -535,7 +535,7 @@ def test_certfile_setting_fails_at_startup(tmp_path: Path) -> None:
     assert server.close() == 1
 
 
-def test_max_requests_replaces_the_worker() -> None:
+def test_worker_is_replaced_after_max_requests() -> None:
     with Gunicorn(APP, "--max-requests", "5") as server:
         responses = 1  # Gunicorn.__enter__ has sent one request.
         # A draining worker still serves accepted connections, so its total request count varies.

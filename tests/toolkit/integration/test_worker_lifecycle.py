@@ -148,7 +148,7 @@ def test_killed_worker_is_replaced_while_others_keep_serving() -> None:
             assert client.get("/hello").endswith(b"hello")
 
 
-def test_usr2_upgrade_loses_nothing_and_keeps_shared_memory(tmp_path: Path) -> None:
+def test_sigusr2_upgrade_loses_no_requests_and_keeps_shared_memory(tmp_path: Path) -> None:
     def visits(address: tuple[str, int] | str) -> int:
         with Client(address) as client:
             return int(re.sub(rb"^[0-9A-F]+\r\n", b"", body_of(client.get("/metrics"))).split(b"\r\n")[0])
@@ -242,7 +242,7 @@ def post_worker_init(worker):
     ["os.register_at_fork(after_in_child=stop)", "def post_fork(server, worker): Finalized()"],
     ids=["during the fork", "in a finalizer"],
 )
-def test_worker_exits_on_term_before_it_has_signal_handlers(tmp_path: Path, trigger: str) -> None:
+def test_worker_exits_on_sigterm_before_it_has_signal_handlers(tmp_path: Path, trigger: str) -> None:
     config = tmp_path / "config.py"
     config.write_text(STOP_FIRST_WORKER + trigger)
     with Gunicorn(APP, "-c", str(config)) as server:

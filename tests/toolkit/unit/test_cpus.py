@@ -44,7 +44,7 @@ LAYOUTS = {
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_quota_is_found(tmp_path: Path, layout: str) -> None:
+def test_cpu_quota_is_read_from_cgroup_files(tmp_path: Path, layout: str) -> None:
     assert usable(tmp_path, *LAYOUTS[layout]) == 1
 
 
@@ -54,10 +54,10 @@ def test_quotas_of_other_cgroups_and_controllers_are_ignored(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize(("text", "expected"), [("1000 100000", 1), ("100001 100000", 2), ("50000", 1), ("5 0", 1)])
-def test_quota_is_rounded_up(tmp_path: Path, text: str, expected: int) -> None:
+def test_fractional_cpu_quota_is_rounded_up(tmp_path: Path, text: str, expected: int) -> None:
     assert usable(tmp_path, "0::/\n", V2, {"sys/fs/cgroup/cpu.max": text}) == expected
 
 
 @pytest.mark.parametrize("text", ["max 100000", "-1", "", "0 0", "1x 1", f"{'9' * 30} 1"])
-def test_affinity_mask_applies_without_a_lower_valid_quota(tmp_path: Path, text: str) -> None:
+def test_cpu_count_follows_affinity_mask_unless_a_valid_quota_is_lower(tmp_path: Path, text: str) -> None:
     assert usable(tmp_path, "0::/\n", V2, {"sys/fs/cgroup/cpu.max": text}) == AFFINITY

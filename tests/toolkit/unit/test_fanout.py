@@ -166,7 +166,7 @@ def test_messages_of_a_broken_connection_are_delivered_before_it_closes(fanout: 
 
 
 @pytest.mark.parametrize("is_stalled", [False, True])
-def test_incomplete_messages_are_limited_in_total(fanout: Fanout, is_stalled: bool) -> None:
+def test_total_memory_of_incomplete_messages_is_limited(fanout: Fanout, is_stalled: bool) -> None:
     options = ConnectionOptions(ping=0, write=0.001 if is_stalled else 1000, incomplete=200_000)
     senders = [Peer(fanout, options, message_max=100_000) for _ in range(3)]
     frame = senders[0].encoder.binary(b"x" * 100_000)
@@ -260,7 +260,7 @@ def test_unresponsive_and_slow_clients_are_closed(fanout: Fanout) -> None:
     assert (fanout.stats()["ping_timeouts"], fanout.stats()["slow"]) == (1, 1)
 
 
-def test_slow_client_is_notified_of_overrun_and_continues(fanout: Fanout) -> None:
+def test_slow_client_is_notified_of_ring_buffer_overrun_and_continues(fanout: Fanout) -> None:
     peer = Peer(fanout)
     peer.subscribe("news")
     for _ in range(1000):
@@ -278,7 +278,7 @@ def test_slow_client_is_notified_of_overrun_and_continues(fanout: Fanout) -> Non
     disconnect(peer)
 
 
-def test_skipped_offset_calls_on_gap(fanout: Fanout) -> None:
+def test_skipped_offset_calls_on_gap_callback(fanout: Fanout) -> None:
     peer = Peer(fanout)
     gaps: list[int] = []
     fanout.on_gap = gaps.append

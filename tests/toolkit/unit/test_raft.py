@@ -102,7 +102,7 @@ def test_read_index_waits_for_quorum_confirmation() -> None:
     assert request.index <= leader.status().commit_index
 
 
-def test_lease_expires_without_heartbeat_responses() -> None:
+def test_leader_lease_expires_without_heartbeat_responses() -> None:
     group = Group(THREE, lease=True)
     leader = group.leader()
     assert leader.has_lease(group.now)
@@ -130,7 +130,7 @@ def test_followers_with_a_shorter_timeout_elect_no_leader_during_a_lease(seconds
     assert group.leader() is not leader
 
 
-def test_leader_stays_when_its_heartbeat_interval_exceeds_the_followers_timeout() -> None:
+def test_leader_keeps_leadership_when_its_heartbeat_interval_exceeds_the_followers_timeout() -> None:
     group = Group(THREE, heartbeat=0.8, election=2)
     before = group.leader().status()
     for id in THREE.keys() - {before.id}:

@@ -201,7 +201,7 @@ def test_server_can_write_after_client_half_close(host: Any) -> None:
     run_scenario(host, scenario, Late)
 
 
-def test_write_returns_full_at_high_watermark_until_drained(host: Any) -> None:
+def test_write_returns_full_status_at_high_watermark_until_drained(host: Any) -> None:
     def scenario(harness: Harness) -> None:
         client = harness.dial()
         harness.host.until(lambda: harness.protocols)

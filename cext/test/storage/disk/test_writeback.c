@@ -188,7 +188,7 @@ static void test_regularly_truncated_wal_recycles_segments(void)
     done(disk);
 }
 
-static void test_wal_waits_for_pending_spare_instead_of_allocating_another(void)
+static void test_wal_waits_for_pending_spare_segment_instead_of_allocating_another(void)
 {
     fc_disk *disk = watched_disk();
     fc_wal_options options = small(true);
@@ -241,7 +241,7 @@ static void record_slice(void *ctx, fc_wal_pos pos, int error)
     *(uint64_t *)ctx = slice_ns();
 }
 
-static void test_log_thread_requests_short_time_slice(void)
+static void test_log_thread_requests_short_scheduler_time_slice(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small(true);
@@ -259,10 +259,10 @@ static void test_log_thread_requests_short_time_slice(void)
 
 int main(void)
 {
-    test_log_thread_requests_short_time_slice();
+    test_log_thread_requests_short_scheduler_time_slice();
     test_table_writer_starts_writeback_incrementally();
     test_posix_writeback_preserves_data();
     test_regularly_truncated_wal_recycles_segments();
-    test_wal_waits_for_pending_spare_instead_of_allocating_another();
+    test_wal_waits_for_pending_spare_segment_instead_of_allocating_another();
     return check_done("writeback");
 }

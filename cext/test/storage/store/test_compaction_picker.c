@@ -351,7 +351,7 @@ static void test_level0_pick_includes_all_overlapping_tables(void)
     SAME(picked(&s), "1 0>4 ac ef bd gh dg ");
 }
 
-static void test_picks_table_with_lowest_overlap_ratio(void)
+static void test_compaction_picks_table_with_lowest_overlap_ratio(void)
 {
     small s;
     begin_small(&s);
@@ -380,7 +380,7 @@ static void test_picks_table_with_lowest_overlap_ratio(void)
     SAME(picked(&s), "0");
 }
 
-static void test_picks_tables_with_mostly_deleted_or_expired_entries(void)
+static void test_compaction_picks_tables_with_mostly_deleted_or_expired_entries(void)
 {
     small s;
     begin_small(&s);
@@ -455,8 +455,8 @@ int main(void)
     simulate("three levels", 800000, 3000, 30, 15);
     simulate("compaction too slow", 300000, 2000, 9, 12);
     test_level0_pick_includes_all_overlapping_tables();
-    test_picks_table_with_lowest_overlap_ratio();
-    test_picks_tables_with_mostly_deleted_or_expired_entries();
+    test_compaction_picks_table_with_lowest_overlap_ratio();
+    test_compaction_picks_tables_with_mostly_deleted_or_expired_entries();
     test_manual_compaction_picks_bounded_contiguous_inputs();
     return check_done("pick");
 }

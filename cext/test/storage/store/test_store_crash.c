@@ -72,7 +72,7 @@ static void test_acknowledged_writes_survive_repeated_crashes(unsigned long runs
     }
 }
 
-static void test_crashes_covered_every_kind_of_disk_operation(void)
+static void test_simulated_crashes_hit_every_kind_of_disk_operation(void)
 {
     watch_print();
     CHECK(watch_count("wait", WATCH_LOG, WATCH_WRITE) + watch_count("step", WATCH_LOG, WATCH_WRITE) > 0);
@@ -188,7 +188,7 @@ int main(void)
         return check_done("store_crash");
     }
     test_acknowledged_writes_survive_repeated_crashes(runs);
-    test_crashes_covered_every_kind_of_disk_operation();
+    test_simulated_crashes_hit_every_kind_of_disk_operation();
     test_io_error_blocks_writes_and_keeps_durable_data(1, runs / 5 + 1);
     test_full_disk_rejects_writes_without_data_loss(1, runs / 5 + 1);
     printf("store_crash: %lu runs\n", runs);

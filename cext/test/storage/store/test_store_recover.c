@@ -314,7 +314,7 @@ static void test_manifest_is_rotated_after_edit_hits_full_disk(void)
 
 /* Write throttling */
 
-static void test_write_delay_grows_with_pressure_up_to_limit(void)
+static void test_write_delay_grows_with_compaction_pressure_up_to_limit(void)
 {
     store_pressure p = {.memory = 0.4, .level0 = 7, .level0_soft = 8, .level0_hard = 20};
     p.debt_soft = 100;
@@ -343,6 +343,6 @@ int main(void)
     test_table_moves_and_removals_persist_across_reopen();
     test_flush_drops_versions_that_no_snapshot_needs();
     test_manifest_is_rotated_after_edit_hits_full_disk();
-    test_write_delay_grows_with_pressure_up_to_limit();
+    test_write_delay_grows_with_compaction_pressure_up_to_limit();
     return check_done("store recover");
 }

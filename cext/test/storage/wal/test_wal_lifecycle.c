@@ -119,7 +119,7 @@ static void test_failed_segment_removal_leaves_no_gap(void)
 }
 
 /* After a failed directory sync, it is unknown which entries are durable. */
-static void test_failed_directory_sync_fails_the_log(void)
+static void test_failed_directory_sync_puts_the_log_in_failed_state(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_pos last;
@@ -224,7 +224,7 @@ static void test_rejected_append_triggers_free_space_check(void)
     fc_disk_close(disk);
 }
 
-static void test_urgent_appends_fail_cleanly_when_ballast_is_exhausted(void)
+static void test_urgent_appends_fail_cleanly_when_reserved_disk_space_is_exhausted(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 6 * 4096});
     fc_wal_pos pos, last = 0;
@@ -371,7 +371,7 @@ static uint64_t batches(fc_wal *w)
     return report.batches;
 }
 
-static void test_appends_during_hold_are_committed_in_one_batch(void)
+static void test_appends_made_while_commits_are_held_form_one_batch(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -396,7 +396,7 @@ static void test_appends_during_hold_are_committed_in_one_batch(void)
     fc_disk_close(disk);
 }
 
-static void test_waiting_for_record_overrides_commit_hold(void)
+static void test_waiting_for_a_record_commits_it_even_while_commits_are_held(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -528,16 +528,16 @@ int main(void)
 {
     test_reader_of_recycled_segment_reports_truncation_not_corruption();
     test_failed_segment_removal_leaves_no_gap();
-    test_failed_directory_sync_fails_the_log();
+    test_failed_directory_sync_puts_the_log_in_failed_state();
     test_stale_handle_cannot_modify_log_after_simulated_crash();
     test_appends_resume_after_space_is_freed_externally();
     test_rejected_append_triggers_free_space_check();
-    test_urgent_appends_fail_cleanly_when_ballast_is_exhausted();
+    test_urgent_appends_fail_cleanly_when_reserved_disk_space_is_exhausted();
     test_open_returns_enospc_if_first_segment_does_not_fit();
     test_only_armed_watches_are_signaled();
     test_stop_syncs_pending_records_and_wakes_waiters();
-    test_appends_during_hold_are_committed_in_one_batch();
-    test_waiting_for_record_overrides_commit_hold();
+    test_appends_made_while_commits_are_held_form_one_batch();
+    test_waiting_for_a_record_commits_it_even_while_commits_are_held();
     test_second_open_fails_until_log_is_stopped();
     test_corrupt_log_is_readable_only_up_to_corruption();
     test_log_closes_old_segments_and_its_threads_block_signals();

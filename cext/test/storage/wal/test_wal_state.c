@@ -92,7 +92,7 @@ static void test_each_missing_segment_is_reported(bool clean, uint64_t kept)
     }
 }
 
-static void test_missing_only_segment_is_reported(void)
+static void test_loss_of_the_only_wal_segment_is_reported(void)
 {
     for (int has_state = 0; has_state < 2; has_state++) {
         fc_wal_report report;
@@ -160,7 +160,7 @@ static void test_state_file_survives_one_damaged_slot(void)
     fc_disk_close(disk);
 }
 
-static void test_used_ballast_stays_reserved_after_restart(void)
+static void test_reserved_disk_space_stays_limited_to_urgent_appends_after_restart(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 4 * SEGMENT + 1000});
     fc_wal *w;
@@ -185,10 +185,10 @@ int main(void)
             test_each_missing_segment_is_reported(clean, kept);
             test_any_flip_in_last_record_is_reported(clean, kept);
         }
-    test_missing_only_segment_is_reported();
+    test_loss_of_the_only_wal_segment_is_reported();
     test_stale_bytes_in_recycled_segment_are_not_a_torn_tail();
     test_log_without_state_file_opens_and_gets_one();
     test_state_file_survives_one_damaged_slot();
-    test_used_ballast_stays_reserved_after_restart();
+    test_reserved_disk_space_stays_limited_to_urgent_appends_after_restart();
     return check_done("test_wal_state");
 }

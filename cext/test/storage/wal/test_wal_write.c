@@ -24,7 +24,7 @@ static int put(fc_wal *w, size_t n, bool wait)
     return error;
 }
 
-static void test_one_write_and_no_sync_per_record(void)
+static void test_unsynced_append_costs_one_disk_write_and_no_fsync(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_disk_sim_stats before, after;
@@ -130,7 +130,7 @@ static void test_concurrent_writes_with_mixed_durability_are_all_recovered(void)
 }
 
 /* The caller of a write can be killed between its append and fc_wal_write. */
-static void test_wait_covers_a_record_that_its_caller_never_wrote(void)
+static void test_wait_completes_for_a_record_that_its_appender_reserved_but_never_wrote(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = OPTIONS;
@@ -148,9 +148,9 @@ static void test_wait_covers_a_record_that_its_caller_never_wrote(void)
 
 int main(void)
 {
-    test_one_write_and_no_sync_per_record();
+    test_unsynced_append_costs_one_disk_write_and_no_fsync();
     test_power_loss_during_overlapping_writes_is_not_corruption();
     test_concurrent_writes_with_mixed_durability_are_all_recovered();
-    test_wait_covers_a_record_that_its_caller_never_wrote();
+    test_wait_completes_for_a_record_that_its_appender_reserved_but_never_wrote();
     return check_done("test_wal_write");
 }

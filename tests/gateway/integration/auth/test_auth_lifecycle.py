@@ -260,7 +260,7 @@ def test_worker_accepts_no_credentials_until_it_can_read_the_revocations(
 
 
 @pytest.mark.full
-def test_more_saved_revocations_than_the_table_holds_are_enforced(
+def test_saved_revocations_are_enforced_even_if_they_exceed_the_table_capacity(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
     file, times = tmp_path / "revoked", {"at": time.time(), "until": time.time() + 3600}
@@ -275,7 +275,7 @@ def test_more_saved_revocations_than_the_table_holds_are_enforced(
 
 
 @pytest.mark.full
-def test_revocation_survives_a_restart_after_a_reload_sets_the_file(
+def test_revocation_made_before_a_revocation_file_was_configured_survives_a_restart(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
     gateway = start_gateway(settings(issuer, upstream), workers=1)

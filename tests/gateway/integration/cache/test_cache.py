@@ -103,7 +103,7 @@ def hold_first_response(origin: Origin, path: str) -> tuple[threading.Event, thr
     return began, release
 
 
-def test_stored_response_is_a_hit_in_every_worker(gateway: Gateway, origin: Origin) -> None:
+def test_cached_response_is_served_as_a_hit_by_every_worker(gateway: Gateway, origin: Origin) -> None:
     origin.set_response("/hit", "Cache-Control: max-age=100", "X-Kept: yes", "Connection: X-Hop", "X-Hop: 1", "Age: 7")
     first = fetch(gateway, "/hit")
     assert first["Cache-Status"] == "fastcore; fwd=uri-miss; stored"
@@ -531,7 +531,7 @@ def test_reload_adds_a_cache_but_refuses_to_resize_it(start_gateway: Callable[..
     assert origin.request_count("/late") == 1
 
 
-def test_route_without_cache_always_forwards(gateway: Gateway, origin: Origin) -> None:
+def test_route_without_cache_always_forwards_to_the_upstream(gateway: Gateway, origin: Origin) -> None:
     origin.set_response("/plain", "Cache-Control: max-age=100")
     for _ in range(2):
         assert fetch(gateway, "/plain")["Cache-Status"] is None

@@ -201,7 +201,7 @@ class Model:
 
 
 @pytest.mark.parametrize("steps", [500, pytest.param(4000, marks=pytest.mark.full)])
-def test_cache_is_indistinguishable_from_upstream(
+def test_responses_through_the_cache_are_indistinguishable_from_upstream_responses(
     start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream], steps: int
 ) -> None:
     rng, origin = random.Random(SEED + steps), Origin()

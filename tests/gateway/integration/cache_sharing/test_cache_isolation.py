@@ -69,13 +69,15 @@ def test_vary_on_authorization_separates_users_if_token_is_not_forwarded(
 
 
 @pytest.mark.parametrize(("path", "name"), [("/static", "Cookie"), ("/whole", "Range")])
-def test_vary_on_header_that_is_only_removed_has_one_variant(site: Site, origin: Origin, path: str, name: str) -> None:
+def test_vary_on_a_header_that_the_gateway_removes_stores_a_single_variant(
+    site: Site, origin: Origin, path: str, name: str
+) -> None:
     origin.headers = (SHARED, f"Vary: {name}")
     site.fill(path, f"{name}: a=1")
     assert site.hits(path, f"{name}: a=2")
 
 
-def test_header_removed_by_connection_does_not_poison_variant(site: Site, origin: Origin) -> None:
+def test_header_named_in_connection_header_does_not_poison_cached_variant(site: Site, origin: Origin) -> None:
     origin.headers = (SHARED, "Vary: Accept-Language")
     assert "Accept-Language" not in site.fill("/x", "Accept-Language: de", "Connection: Accept-Language")
     assert site.fill("/x", "Accept-Language: de")["Accept-Language"] == "de"
@@ -103,7 +105,7 @@ def test_request_with_method_override_bypasses_cache(site: Site, path: str, name
     [(b"", (), 200), (gzip.compress(b"abc"), ("Range: bytes=999-",), 416)],
     ids=["empty", "unsatisfiable"],
 )
-def test_hit_without_body_is_not_decompressed(
+def test_cache_hit_without_body_is_not_decompressed(
     site: Site, origin: Origin, body: bytes, lines: tuple[str, ...], status: int
 ) -> None:
     origin.handler = lambda request: build_response(body, SHARED, "Content-Encoding: gzip")
@@ -131,12 +133,12 @@ def test_letter_case_of_host_does_not_poison_entry(site: Site, path: str) -> Non
         assert (seen["Host"], seen["X-Forwarded-Host"]) == (host, host)
 
 
-def test_range_removed_by_transform_does_not_apply_to_hit(site: Site) -> None:
+def test_range_header_removed_by_transform_is_not_applied_to_cached_response(site: Site) -> None:
     site.fill("/whole")
     assert site.request("/whole", "Range: bytes=0-0").status == 200
 
 
-def test_hit_uses_request_id_of_trusted_proxy(site: Site) -> None:
+def test_cache_hit_uses_request_id_of_trusted_proxy(site: Site) -> None:
     site.fill("/id", source=PROXY)
     response = site.request("/id", "X-Request-Id: mine", source=PROXY)
     assert (is_hit(response), response["X-Id"]) == (True, "mine")
@@ -145,16 +147,16 @@ def test_hit_uses_request_id_of_trusted_proxy(site: Site) -> None:
 # --- Keys -------------------------------------------------------------------------------------------------------------
 
 
-def test_routes_for_one_url_do_not_share_entries(site: Site) -> None:
+def test_routes_for_one_url_do_not_share_cache_entries(site: Site) -> None:
     assert site.fill("/version", "X-Version: 2", ANN)["upstream"] == "b"
     assert site.fill("/version")["upstream"] == "a"
 
 
-def test_shares_of_split_do_not_share_entries(site: Site) -> None:
+def test_upstreams_of_a_traffic_split_do_not_share_cache_entries(site: Site) -> None:
     assert {site.fill("/split", f"X-Group: {group}")["upstream"] for group in range(12)} == {"a", "b"}
 
 
-def test_target_set_by_transform_or_hook_is_part_of_key(site: Site) -> None:
+def test_request_target_set_by_transform_or_hook_is_part_of_cache_key(site: Site) -> None:
     for name, key in (("ann", ANN), ("bob", BOB)):
         assert site.fill("/query", key)["target"] == f"/query?who={name}"
         assert site.fill("/tenant", f"X-Tenant: {name}")["target"] == f"/{name}/tenant"
@@ -171,7 +173,7 @@ def test_target_set_by_transform_or_hook_is_part_of_key(site: Site) -> None:
         ("Forwarded", ("for=192.0.2.1;proto=http", "for=192.0.2.1;proto=https")),
     ],
 )
-def test_url_reported_by_trusted_proxy_is_part_of_key(site: Site, name: str, values: tuple[str, str]) -> None:
+def test_url_reported_by_trusted_proxy_is_part_of_cache_key(site: Site, name: str, values: tuple[str, str]) -> None:
     site.fill("/x", f"{name}: {values[0]}", f"Connection: {name}", source=PROXY)
     for value in values:
         assert site.fill("/x", f"{name}: {value}", source=PROXY)[name] == value
@@ -186,12 +188,12 @@ def test_forwarding_header_does_not_poison_other_requests(site: Site, path: str,
         assert line.partition(":")[0] not in site.fill(path, source=other)
 
 
-def test_client_address_is_not_part_of_key(site: Site) -> None:
+def test_client_address_is_not_part_of_cache_key(site: Site) -> None:
     site.fill("/x", "X-Forwarded-For: 192.0.2.1", "Forwarded: for=192.0.2.1;proto=https", source=PROXY)
     assert site.hits("/x", "X-Forwarded-For: 192.0.2.2", "Forwarded: for=192.0.2.2;proto=https", source=PROXY)
 
 
-def test_entries_survive_reload_only_if_route_is_unchanged(
+def test_cache_entries_survive_reload_only_if_route_is_unchanged(
     start_gateway: Callable[..., Gateway], origin: Origin
 ) -> None:
     site = Site(start_gateway(origin.settings()))
@@ -209,7 +211,7 @@ def test_entries_survive_reload_only_if_route_is_unchanged(
     assert site.hits("/x")
 
 
-def test_purge_works_after_reload_makes_parameter_an_api_key(
+def test_purge_by_url_works_after_reload_turns_its_query_parameter_into_an_api_key(
     start_gateway: Callable[..., Gateway], origin: Origin
 ) -> None:
     site = Site(start_gateway(origin.settings()))
@@ -225,7 +227,7 @@ def test_purge_works_after_reload_makes_parameter_an_api_key(
 # --- Access checks and personal responses -----------------------------------------------------------------------------
 
 
-def test_request_hook_runs_before_lookup(site: Site, origin: Origin) -> None:
+def test_request_hook_runs_before_cache_lookup(site: Site, origin: Origin) -> None:
     origin.headers = ("Cache-Control: max-age=600", "Vary: X-Session")
     assert site.request("/session").status == 401
     for name in ("ann", "bob"):
@@ -236,7 +238,7 @@ def test_request_hook_runs_before_lookup(site: Site, origin: Origin) -> None:
         assert site.request("/session/shared", *lines, method=method).status == 401
 
 
-def test_authorization_set_by_transform_prevents_storing(site: Site, origin: Origin) -> None:
+def test_authorization_set_by_transform_prevents_caching(site: Site, origin: Origin) -> None:
     origin.headers = ("Cache-Control: max-age=600",)
     site.request("/token", "X-Token: ann")
     assert json.loads(site.request("/token", "X-Token: bob").body)["Authorization"] == "Bearer bob"
@@ -251,7 +253,7 @@ def test_authorization_set_by_transform_prevents_storing(site: Site, origin: Ori
         ("/x", ('ETag: "1"',)),
     ],
 )
-def test_undeclared_lifetime_is_not_shared_between_cookies(
+def test_response_without_explicit_lifetime_is_not_shared_between_different_cookies(
     site: Site, origin: Origin, path: str, headers: tuple[str, ...]
 ) -> None:
     origin.headers = headers
@@ -261,7 +263,9 @@ def test_undeclared_lifetime_is_not_shared_between_cookies(
 
 
 @pytest.mark.parametrize("credential", ["Cookie: session=ann", "Authorization: Basic YTpi"])
-def test_default_ttl_entry_is_not_served_to_personal_request(site: Site, origin: Origin, credential: str) -> None:
+def test_entry_cached_by_default_ttl_is_not_served_to_request_with_cookie_or_credential(
+    site: Site, origin: Origin, credential: str
+) -> None:
     origin.headers = ()
     site.fill("/ttl")
     assert not site.hits("/ttl", credential)
@@ -275,7 +279,7 @@ def test_default_ttl_entry_is_not_served_to_personal_request(site: Site, origin:
         ("/identify", "X-Id"),
     ],
 )
-def test_heuristic_lifetime_does_not_apply_to_custom_credential(
+def test_heuristic_lifetime_does_not_apply_to_request_with_custom_credential(
     site: Site, origin: Origin, path: str, name: str
 ) -> None:
     origin.headers = ("Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT",)
@@ -289,7 +293,7 @@ def test_hook_that_changes_no_header_keeps_heuristic_lifetime(site: Site, origin
     site.fill("/tenant", "x-tenant: 1", "Accept: a/b", "Accept: c/d", "X-Empty:")
 
 
-def test_ignore_cookies_shares_default_ttl_entry(site: Site, origin: Origin) -> None:
+def test_ignore_cookies_option_lets_users_share_an_entry_cached_by_default_ttl(site: Site, origin: Origin) -> None:
     origin.headers = ()
     site.fill("/assets", "Cookie: a=1")
     assert site.hits("/assets", "Cookie: a=2")
@@ -330,7 +334,7 @@ def test_valid_cdn_cache_control_overrides_cache_control(site: Site, origin: Ori
 
 
 @pytest.mark.parametrize("number", [0, 7, 99, 199])
-def test_every_cache_tag_purges(site: Site, origin: Origin, number: int) -> None:
+def test_entry_can_be_purged_by_any_of_its_cache_tags(site: Site, origin: Origin, number: int) -> None:
     tags = [f"{site.host}-{i}" for i in range(200)]
     origin.headers = (SHARED, f"Cache-Tag: {', '.join(tags[:100])}", f"Cache-Tag: {','.join(tags[100:])}")
     site.fill("/x")
@@ -340,7 +344,7 @@ def test_every_cache_tag_purges(site: Site, origin: Origin, number: int) -> None
     assert not site.hits("/x")
 
 
-def test_response_that_cannot_be_fully_tagged_is_not_stored(site: Site, origin: Origin) -> None:
+def test_response_is_not_cached_if_some_of_its_tags_cannot_be_stored(site: Site, origin: Origin) -> None:
     assert site.request("/d" * 33)["Cache-Status"] == "fastcore; fwd=uri-miss; detail=url"
     origin.headers = (SHARED, f"Cache-Tag: {','.join(map(str, range(300)))}")
     assert site.request("/x")["Cache-Status"] == "fastcore; fwd=uri-miss; detail=too-many-tags"
@@ -353,14 +357,14 @@ def test_response_with_tag_that_no_purge_can_name_is_not_stored(site: Site, orig
     assert site.request("/x")["Cache-Status"] == "fastcore; fwd=uri-miss; detail=tag-encoding"
 
 
-def test_utf8_tag_purges(site: Site, origin: Origin) -> None:
+def test_entry_can_be_purged_by_a_utf8_tag(site: Site, origin: Origin) -> None:
     origin.headers = (SHARED, "Cache-Tag: caf\xc3\xa9")
     site.fill("/x")
     site.purge(tag="caf\xe9")
     assert not site.hits("/x")
 
 
-def test_deep_prefix_purges(site: Site) -> None:
+def test_entry_can_be_purged_by_a_prefix_with_many_path_segments(site: Site) -> None:
     site.fill("/d" * 32)
     site.purge(prefix=f"http://{site.host}{'/d' * 31}/")
     assert not site.hits("/d" * 32)
@@ -423,7 +427,7 @@ def test_purge_reaches_entry_by_forwarded_host(site: Site) -> None:
         ("/link?key=key-of-ann&a=1", "http://{host}/link?a=1"),
     ],
 )
-def test_purge_accepts_equivalent_spelling(site: Site, target: str, url: str) -> None:
+def test_purge_accepts_equivalent_spelling_of_url(site: Site, target: str, url: str) -> None:
     site.fill(target)
     site.purge(url=url.format(host=site.host, HOST=site.host.upper()))
     assert not site.hits(target)
@@ -447,14 +451,14 @@ def test_invalidation_reaches_all_routes_of_url(site: Site, by: str) -> None:
 
 
 @pytest.mark.parametrize(("method", "invalidates"), [("DELETE", True), ("put", True), ("get", False), ("", False)])
-def test_get_with_unsafe_method_override_invalidates(site: Site, method: str, invalidates: bool) -> None:
+def test_get_with_unsafe_method_override_invalidates_cached_entry(site: Site, method: str, invalidates: bool) -> None:
     site.fill("/x")
     assert site.request("/x", f"X-HTTP-Method-Override: {method}").status == 200
     assert site.hits("/x") != invalidates
 
 
 @pytest.mark.parametrize("location", ["/written/2", "2#top", "//{host}:80/written/%32"])
-def test_write_through_uncached_route_invalidates(site: Site, origin: Origin, location: str) -> None:
+def test_write_through_uncached_route_invalidates_cached_entry(site: Site, origin: Origin, location: str) -> None:
     for number in range(1, 4):
         site.fill(f"/written/{number}")
     origin.headers = (f"Location: {location.format(host=site.host)}",)
@@ -491,7 +495,7 @@ def serve_large(origin: Origin) -> bytes:
 
 
 @pytest.mark.parametrize("event", ["replaced", "purged", "evicted"])
-def test_download_finishes_after_its_entry_is_gone(site: Site, origin: Origin, event: str) -> None:
+def test_download_finishes_after_its_cache_entry_is_removed(site: Site, origin: Origin, event: str) -> None:
     body = serve_large(origin)
     site.purge(all=True)
     site.request("/x")
@@ -510,7 +514,9 @@ def test_download_finishes_after_its_entry_is_gone(site: Site, origin: Origin, e
         assert part.read_body(heads[1], to_close=False).body == body[70000:]
 
 
-def test_slow_downloads_share_copies_and_overflow_to_upstream(site: Site, origin: Origin) -> None:
+def test_slow_downloads_share_a_body_buffer_and_bypass_the_cache_when_buffers_run_out(
+    site: Site, origin: Origin
+) -> None:
     def start_download() -> Message:
         wires.append(stack.enter_context(site.send("/x")))
         return wires[-1].read_head()

@@ -26,7 +26,7 @@ def test_vary_added_by_304_applies_to_renewed_entry(site: Site, origin: Origin) 
     assert not site.hits("/x", "X-A: 2")
 
 
-def test_304_with_shorter_vary_does_not_share_entry(site: Site, origin: Origin) -> None:
+def test_304_with_fewer_vary_headers_does_not_share_entry_between_users(site: Site, origin: Origin) -> None:
     """Django's 304 lacks `Vary: Cookie` if only the view, which did not run, reads the session."""
     origin.headers = (SHARED, 'ETag: "1"', "Vary: Accept-Language, Cookie")
     for user in ("ann", "bob"):
@@ -129,7 +129,7 @@ def test_cookie_set_by_304_reaches_only_its_client(site: Site, origin: Origin, l
     [("/x", ("Cache-Control: max-stale",), 401), ("/stale", (), 503)],
     ids=["client", "route"],
 )
-def test_personal_response_without_lifetime_is_never_served_stale(
+def test_personalized_response_without_freshness_lifetime_is_never_served_stale(
     site: Site, origin: Origin, expired: str, path: str, lines: tuple[str, ...], status: int
 ) -> None:
     """Express sends files with `public, max-age=0`, also behind a login."""
@@ -151,7 +151,7 @@ def test_personal_response_without_lifetime_is_never_served_stale(
 )
 @pytest.mark.parametrize(("first", "second"), [("ann", "bob"), ("ann", None), (None, "bob")])
 @pytest.mark.parametrize(("credential", "validator"), [("Cookie", JANUARY), ("Cookie", 'ETag: "1"'), ("X-Id", JANUARY)])
-def test_response_without_lifetime_is_not_revalidated_for_another_user(
+def test_response_without_freshness_lifetime_is_not_revalidated_for_another_user(
     site: Site, origin: Origin, control: str, first: str | None, second: str | None, credential: str, validator: str
 ) -> None:
     """A 304 may only mean that the second user's own document is no newer, or has the same version number."""
@@ -172,7 +172,7 @@ def test_response_that_has_expired_on_arrival_is_not_shared(site: Site, origin: 
     assert b"session=ann" not in site.request("/x", "Cache-Control: max-stale").body
 
 
-def test_response_without_lifetime_is_revalidated_only_by_its_etag(site: Site, origin: Origin) -> None:
+def test_response_without_freshness_lifetime_is_revalidated_only_by_its_etag(site: Site, origin: Origin) -> None:
     origin.headers = ("Cache-Control: no-cache", 'ETag: "1"', JANUARY)
     site.request("/x")
     forwarded = json.loads(site.request("/x").body)
@@ -180,7 +180,9 @@ def test_response_without_lifetime_is_revalidated_only_by_its_etag(site: Site, o
 
 
 @pytest.mark.parametrize("path", ["/host", "/session"])
-def test_validators_replace_client_conditions_in_forwarded_request(site: Site, origin: Origin, path: str) -> None:
+def test_revalidation_sends_cached_validators_instead_of_client_conditional_headers(
+    site: Site, origin: Origin, path: str
+) -> None:
     origin.headers = ("Cache-Control: max-age=10", "Age: 20", 'ETag: "1"')
     site.request(path, "Cookie: session=ann")
     seen = json.loads(site.request(path, "Cookie: session=ann", 'If-None-Match: "0"', "Range: bytes=0-0").body)
@@ -207,7 +209,7 @@ def test_failed_refresh_does_not_make_next_request_wait(site: Site, origin: Orig
     assert [site.request("/wait").status for _ in range(2)] == [200, 200]
 
 
-def test_response_with_only_an_etag_is_not_shared(site: Site, origin: Origin) -> None:
+def test_response_with_only_an_etag_is_not_shared_between_users(site: Site, origin: Origin) -> None:
     """The ETag may be a version number, which is the same in different tenants' documents."""
     origin.handler = lambda request: (
         not_modified() if request["If-None-Match"] else build_response(str(request["X-Tenant"]).encode(), 'ETag: "1"')
@@ -253,7 +255,7 @@ def test_request_neither_waits_for_nor_shares_revalidation_of_response_without_l
 @pytest.mark.parametrize("status", ["404 Not Found", "301 Moved Permanently"])
 @pytest.mark.parametrize("validator", ['ETag: "1"', JANUARY])
 @pytest.mark.parametrize("control", ["no-transform", "no-cache", "max-age=10"])
-def test_304_does_not_renew_error_or_redirect(
+def test_304_does_not_renew_cached_error_or_redirect(
     site: Site, origin: Origin, status: str, validator: str, control: str
 ) -> None:
     """With `error_page 404 /index.html`, nginx sends the same ETag in a 404 and in a 200."""

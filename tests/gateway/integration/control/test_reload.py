@@ -256,7 +256,7 @@ def test_config_versions_can_be_listed_compared_and_rolled_back(gateway: Gateway
 
 
 @pytest.mark.full
-def test_rollback_restores_a_start_without_config_file(tmp_path: Path) -> None:
+def test_rollback_restores_the_initial_config_of_a_gateway_started_without_config_file(tmp_path: Path) -> None:
     listen, admin = free_ports(2)
 
     class WithoutFile(ServiceProcess):

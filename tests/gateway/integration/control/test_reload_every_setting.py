@@ -276,7 +276,9 @@ def test_every_setting_has_a_valid_test_value(placeholders: dict[str, str]) -> N
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_sample_of_settings_changes_under_traffic(tmp_path: Path, placeholders: dict[str, str], method: str) -> None:
+def test_sampled_settings_can_be_changed_by_reload_under_traffic(
+    tmp_path: Path, placeholders: dict[str, str], method: str
+) -> None:
     by_path = {change.path: change for change in CHANGES}
     change_under_traffic(tmp_path, placeholders, method, [by_path[path] for path in SHORT[method]])
 
@@ -284,7 +286,9 @@ def test_sample_of_settings_changes_under_traffic(tmp_path: Path, placeholders: 
 @pytest.mark.full
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("method", METHODS)
-def test_every_setting_changes_under_traffic(tmp_path: Path, placeholders: dict[str, str], method: str) -> None:
+def test_every_setting_can_be_changed_by_reload_under_traffic(
+    tmp_path: Path, placeholders: dict[str, str], method: str
+) -> None:
     """Changes that need new workers use HUP, which is the cheapest way. PUT and the file take turns with the others."""
 
     def load(settings: Settings) -> Any:

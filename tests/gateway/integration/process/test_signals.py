@@ -98,7 +98,7 @@ def success_count(gateway: Gateway) -> int:
 
 
 @pytest.mark.full
-def test_reloads_fail_no_request(
+def test_no_request_fails_during_reloads(
     start_gateway: Callable[..., Gateway],
     make_upstream: Callable[..., RawUpstream],
     start_load: Callable[[int], Load],
@@ -134,7 +134,7 @@ def upgrade(gateway: Gateway, old: int, times: int) -> int:
 
 
 @pytest.mark.full
-def test_upgrades_fail_no_request(
+def test_no_request_fails_during_binary_upgrades(
     start_gateway: Callable[..., Gateway],
     make_upstream: Callable[..., RawUpstream],
     start_load: Callable[[int], Load],

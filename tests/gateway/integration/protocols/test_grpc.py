@@ -87,7 +87,7 @@ def route(gateway: Gateway, unused_routes: dict[str, RawUpstream]) -> tuple[str,
     return unused_routes.popitem()
 
 
-def test_unary_and_streaming_calls_pass_with_metadata_and_status(gateway: Gateway, service: GrpcProcess) -> None:
+def test_unary_and_streaming_calls_are_proxied_with_metadata_and_status(gateway: Gateway, service: GrpcProcess) -> None:
     result = service.call(gateway.port)
     assert (result["unary"], result["initial"]) == ("hello", "1")
     assert result["trailing"]["x-trailing"] == "'2'"

@@ -425,7 +425,7 @@ def test_connection_header_cannot_remove_essential_headers(
     assert any(value in found for found in forwarded.fields.all(name)), forwarded.fields
 
 
-def test_via_is_added_on_both_sides(client: Wire, upstream: RawUpstream) -> None:
+def test_via_header_is_added_to_request_and_response(client: Wire, upstream: RawUpstream) -> None:
     forwarded, response = exchange(client, upstream, get("/", "Via: 1.0 first"), build_response(b"ok", "Via: 1.1 last"))
     assert forwarded.fields.all("via") == ["1.0 first", "1.1 gw1"]
     assert response.fields.all("via") == ["1.1 last", "1.1 gw1"]
@@ -438,7 +438,7 @@ def test_forwarding_loop_gets_508(client: Wire) -> None:
     assert response.problem["type"] == "urn:fastcore:problem:loop"
 
 
-def test_date_is_added_when_missing(client: Wire, upstream: RawUpstream) -> None:
+def test_date_header_is_added_when_missing(client: Wire, upstream: RawUpstream) -> None:
     assert exchange(client, upstream, get())[1]["date"].endswith(" GMT")
     assert exchange(client, upstream, get(), build_response(b"ok", "Date: then"))[1]["date"] == "then"
 
@@ -610,7 +610,7 @@ def test_body_above_route_limit_gets_413(gateway: Gateway, upstream: RawUpstream
 # --- Sizes ------------------------------------------------------------------------------------------------------------
 
 
-def test_large_headers_pass(client: Wire, upstream: RawUpstream) -> None:
+def test_large_headers_are_forwarded(client: Wire, upstream: RawUpstream) -> None:
     big = "v" * 20_000
     forwarded, response = exchange(client, upstream, get("/", f"X-Big: {big}"), build_response(b"ok", f"X-Big: {big}"))
     assert forwarded["x-big"] == response["x-big"] == big
@@ -622,7 +622,7 @@ def test_oversized_response_headers_give_502(client: Wire, upstream: RawUpstream
 
 
 @pytest.mark.parametrize("version", ["1.1", "1.0"])
-def test_large_bodies_pass_both_ways(gateway: Gateway, upstream: RawUpstream, version: str) -> None:
+def test_large_request_and_response_bodies_are_forwarded(gateway: Gateway, upstream: RawUpstream, version: str) -> None:
     body = bytes(range(256)) * 40_000
     with gateway.connect() as client:
         sender = threading.Thread(
@@ -696,7 +696,7 @@ def test_websocket_handshake_and_frames_are_relayed(client: Wire, upstream: RawU
     assert "error" not in line
 
 
-def test_early_tunnel_data_is_held_until_101(client: Wire, upstream: RawUpstream) -> None:
+def test_early_tunnel_data_is_buffered_until_the_101_response(client: Wire, upstream: RawUpstream) -> None:
     client.send(UPGRADE + b"early")
     with upstream.accept() as target:
         target.read_head()

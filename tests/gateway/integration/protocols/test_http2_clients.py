@@ -327,7 +327,7 @@ def test_http1_is_served_on_same_port_as_http2(shared: Gateway) -> None:
     assert shared.request(upgrade).status == 200
 
 
-def test_preface_sent_byte_by_byte_is_recognized(shared: Gateway) -> None:
+def test_http2_preface_sent_byte_by_byte_is_recognized(shared: Gateway) -> None:
     with shared.connect() as wire:
         for byte in PREFACE[:-1]:
             wire.send(bytes((byte,)))
@@ -382,7 +382,7 @@ def test_stream_with_closed_window_does_not_block_other_streams(
             received += len(client.until(lambda f: f.type == DATA and f.stream == large).payload)
 
 
-def test_target_that_stops_reading_closes_only_its_stream_window(
+def test_target_that_stops_reading_exhausts_only_its_own_streams_flow_control_window(
     start_gateway: Callable[..., Gateway], make_upstream: Any
 ) -> None:
     """The window must reopen when the target reads again."""

@@ -99,7 +99,9 @@ def gateway(start_shared_gateway: Callable[..., Gateway], nginx: int, script: Sc
     ],
     ids=["large_header", "trailers"],
 )
-def test_connection_error_ends_no_other_request(gateway: Gateway, held: RawUpstream, attack: bytes) -> None:
+def test_request_that_would_cause_an_upstream_connection_error_does_not_fail_other_requests(
+    gateway: Gateway, held: RawUpstream, attack: bytes
+) -> None:
     with gateway.connect() as victim:
         victim.send(post("/held", b"payment"))
         with held.accept() as application:
@@ -109,7 +111,9 @@ def test_connection_error_ends_no_other_request(gateway: Gateway, held: RawUpstr
             assert victim.read_response().body == b"paid"
 
 
-def test_grpc_request_trailers_end_no_other_request(gateway: Gateway, held: RawUpstream) -> None:
+def test_grpc_request_trailers_do_not_fail_other_requests_on_the_upstream_connection(
+    gateway: Gateway, held: RawUpstream
+) -> None:
     with gateway.connect() as victim, h2.Client(gateway.connect()) as attacker:
         victim.send(post("/held", b"payment"))
         with held.accept() as application:
@@ -124,7 +128,9 @@ def test_grpc_request_trailers_end_no_other_request(gateway: Gateway, held: RawU
             assert victim.read_response().body == b"paid"
 
 
-def test_headers_above_the_advertised_limit_get_their_own_connection(gateway: Gateway, script: Script) -> None:
+def test_request_with_headers_above_the_upstream_limit_gets_its_own_connection(
+    gateway: Gateway, script: Script
+) -> None:
     seen: list[ReceivedRequest] = []
 
     def advertise(request: ReceivedRequest) -> None:
@@ -144,7 +150,7 @@ def test_headers_above_the_advertised_limit_get_their_own_connection(gateway: Ga
         two.reset()
 
 
-def test_posts_survive_connections_that_nginx_retires(gateway: Gateway) -> None:
+def test_post_requests_succeed_when_nginx_closes_upstream_connections_with_goaway(gateway: Gateway) -> None:
     """nginx sends GOAWAY after 1,000 requests."""
     command = ["h2load", "-n2500", "-c5", "-m10", "-d", __file__, f"http://127.0.0.1:{gateway.port}/"]
     assert "status codes: 2500 2xx" in subprocess.check_output(command, text=True, timeout=SECONDS)
@@ -152,7 +158,9 @@ def test_posts_survive_connections_that_nginx_retires(gateway: Gateway) -> None:
 
 @pytest.mark.parametrize("chunked", [False, True])
 @pytest.mark.parametrize("refusal", ["reset", "goaway", "goaway_and_close"])
-def test_unprocessed_post_is_retried(gateway: Gateway, script: Script, refusal: str, chunked: bool) -> None:
+def test_post_that_the_upstream_did_not_process_is_retried(
+    gateway: Gateway, script: Script, refusal: str, chunked: bool
+) -> None:
     def refuse(request: ReceivedRequest) -> None:
         script.handler = lambda again: again.respond(again.body)
         if refusal == "reset":
@@ -193,7 +201,9 @@ def test_clients_that_stop_reading_do_not_block_others(gateway: Gateway) -> None
             assert len(reader.read_response().body) == 20_000_000
 
 
-def test_ping_after_each_response_is_not_a_flood(start_gateway: Callable[..., Gateway], nginx: int) -> None:
+def test_upstream_ping_after_each_response_is_not_treated_as_a_flood(
+    start_gateway: Callable[..., Gateway], nginx: int
+) -> None:
     """grpc-go sends these to estimate the bandwidth-delay product."""
     gateway = start_gateway(
         "http2: {control_burst: 10, control_rate: 1}\n"

@@ -374,7 +374,7 @@ def test_binary_upgrade_keeps_rate_limit_usage(start_gateway: Callable[..., Gate
 
 
 @pytest.mark.parametrize("policy", ["admit", "refuse"])
-def test_full_key_table_applies_on_table_full_policy(
+def test_full_key_table_applies_the_on_table_full_setting(
     start_gateway: Callable[..., Gateway], serving: RawUpstream, policy: str
 ) -> None:
     limit = f"  keyed: {{rate: 2, period: 1h, by: 'header:k', on_table_full: {policy}}}"

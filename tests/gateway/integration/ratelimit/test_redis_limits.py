@@ -87,7 +87,7 @@ def test_rejections_are_cached_instead_of_querying_redis(gateways: Callable[...,
     assert gateway.metrics()["limit_redis_requests_total"] < 20
 
 
-def test_lease_admits_many_requests_per_redis_query(gateways: Callable[..., Gateway]) -> None:
+def test_quota_lease_admits_many_requests_per_redis_query(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 100000, shared: true, lease: 1s}")
     assert set(statuses(gateway, *[get("/")] * 1000)) == {200}
     assert gateway.metrics()["limit_redis_requests_total"] < 100
@@ -154,7 +154,7 @@ def test_limit_reset_reaches_all_gateways(gateways: Callable[..., Gateway], redi
 
 
 @pytest.mark.parametrize(("policy", "during_outage"), [("local", [200, 429]), ("admit", [200] * 9), ("refuse", [429])])
-def test_redis_outage_applies_on_redis_error_policy(
+def test_redis_outage_applies_the_on_redis_error_setting(
     gateways: Callable[..., Gateway], redis_server: RedisServer, policy: str, during_outage: list[int]
 ) -> None:
     gateway = gateways(f"k: {{rate: 3, period: 1h, by: 'header:k', shared: true, on_redis_error: {policy}}}", workers=1)

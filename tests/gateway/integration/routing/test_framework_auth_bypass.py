@@ -201,7 +201,7 @@ def send(gateway: Gateway, framework: str, request: Request, form: str = "origin
 
 
 @pytest.mark.parametrize("framework", FRAMEWORKS)
-def test_protected_handlers_run_with_a_credential_and_open_ones_without(gateway: Gateway, framework: str) -> None:
+def test_protected_handlers_run_with_a_credential_and_public_ones_without(gateway: Gateway, framework: str) -> None:
     for request in PROTECTED:
         assert send(gateway, framework, request) == (401, None), request
         assert send(gateway, framework, replace(request, headers=(("X-Key", "secret"),))) == (200, "protected"), request
@@ -211,7 +211,9 @@ def test_protected_handlers_run_with_a_credential_and_open_ones_without(gateway:
 
 @pytest.mark.parametrize("framework", FRAMEWORKS)
 @pytest.mark.parametrize("count", [500, pytest.param(6000, marks=pytest.mark.full)])
-def test_no_spelling_runs_a_protected_handler(gateway: Gateway, framework: str, count: int) -> None:
+def test_no_request_spelling_reaches_a_protected_handler_without_a_credential(
+    gateway: Gateway, framework: str, count: int
+) -> None:
     rng = random.Random(f"{SEED} {framework} {count}")
     handlers: dict[str | None, list[tuple[str, Request]]] = collections.defaultdict(list)
     for _, request in zip(range(count), spellings(rng), strict=False):

@@ -116,19 +116,19 @@ def test_valid_host_is_forwarded(proxy: Proxy, host: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["SCRIPT_NAME", "X_Custom", "X.Custom", "X~Custom"])
-def test_header_name_with_other_punctuation_is_dropped_by_default(proxy: Proxy, name: str) -> None:
+def test_header_name_with_punctuation_other_than_hyphen_is_dropped_by_default(proxy: Proxy, name: str) -> None:
     assert forged(proxy.forward(get("/", f"{name}: evil"))) == []
     with http2_frames.Client(proxy.gateway.connect()) as client:
         assert client.get("/", (name.lower(), "evil")).status == 200
     assert forged(proxy.requests[-1]) == []
 
 
-def test_underscore_header_that_the_route_names_is_kept(proxy: Proxy) -> None:
+def test_header_with_underscore_is_forwarded_if_the_route_config_names_it(proxy: Proxy) -> None:
     assert proxy.forward(get("/headers", "Legacy_Token: t"))["x-token"] == "t"
     assert proxy.forward(get("/header-key", "api_key: secret"))["api_key"] == "secret"
 
 
-def test_opt_in_forwards_only_harmless_underscore_headers(lenient_proxy: Proxy) -> None:
+def test_allowing_underscore_headers_forwards_only_harmless_ones(lenient_proxy: Proxy) -> None:
     names = ["X_Custom", "SCRIPT_NAME", "PATH_INFO", "X_Forwarded_For", "X_Forwarded_Ssl", "X.Real.IP", "X_Request_Id"]
     for source in ("", TRUSTED):
         assert forged(lenient_proxy.forward(get("/", *(f"{name}: evil" for name in names)), source)) == ["X_Custom"]
@@ -137,13 +137,15 @@ def test_opt_in_forwards_only_harmless_underscore_headers(lenient_proxy: Proxy) 
 @pytest.mark.parametrize(
     "name", ["Transfer_Encoding", "Content_Length", "Transfer--Encoding", "content---length", "Content.Length_"]
 )
-def test_framing_look_alike_is_rejected(proxy: Proxy, lenient_proxy: Proxy, name: str) -> None:
+def test_header_name_resembling_a_framing_header_gets_400(proxy: Proxy, lenient_proxy: Proxy, name: str) -> None:
     for gateway in (proxy.gateway, lenient_proxy.gateway):
         assert gateway.request(get("/", f"{name}: 5")).status == 400
 
 
 @pytest.mark.parametrize("path", ["/headers", "/hook"])
-def test_set_and_remove_apply_to_every_spelling(proxy: Proxy, lenient_proxy: Proxy, path: str) -> None:
+def test_set_and_remove_transforms_apply_to_every_spelling_of_a_header_name(
+    proxy: Proxy, lenient_proxy: Proxy, path: str
+) -> None:
     names = ["X-Tenant", "X_Tenant", "x.tenant", "X--Tenant", "X-Internal", "X_Internal", "X-Internal-"]
     for one in (proxy, lenient_proxy):
         request = one.forward(get(path, *(f"{name}: evil" for name in names)))
@@ -155,7 +157,7 @@ def test_connection_header_cannot_remove_headers_that_the_gateway_sets(proxy: Pr
     assert (request["x-tenant"], request["x-default"], request["x-forwarded-for"]) == ("good", "ours", "127.0.0.1")
 
 
-def test_trailers_follow_the_rules_for_headers(proxy: Proxy) -> None:
+def test_trailer_names_are_filtered_like_header_names(proxy: Proxy) -> None:
     names = ["X-Tenant", "X-Internal", "X_Custom", "X-Forwarded-Prefix", "Proxy", "X-Request-Id", "Content--Length"]
     trailers = "".join(f"{name}: evil\r\n" for name in names) + "X-Checksum: 1\r\n"
     request = get("/headers", "Transfer-Encoding: chunked", method="POST") + f"0\r\n{trailers}\r\n".encode()
@@ -211,7 +213,7 @@ def test_query_transforms_compare_decoded_names(proxy: Proxy) -> None:
     assert request.target == "/query?query=x&p%61ge=2&%2574enant=%41&tenant=good"
 
 
-def test_api_key_under_an_encoded_name_is_found_and_withheld(proxy: Proxy) -> None:
+def test_api_key_under_an_encoded_name_is_found_and_not_forwarded(proxy: Proxy) -> None:
     assert proxy.forward(get("/query-key?%6bey=secret&a=1")).target == "/query-key?a=1"
     assert proxy.gateway.request(get("/query-key?key=secret&%6bey=other")).status == 400
 
@@ -235,7 +237,7 @@ def test_spellings_of_a_rate_limit_key_share_one_quota(proxy: Proxy, requests: l
     assert [proxy.gateway.request(request).status for request in requests] == [200, 200, 429, 429]
 
 
-def test_trailers_are_dropped_after_many_header_conditions(proxy: Proxy) -> None:
+def test_request_trailers_are_dropped_on_a_route_with_many_header_conditions(proxy: Proxy) -> None:
     lines = [f"{name.upper()}: {name}" for name in "abcdef"]
     request = get("/many", *lines, "Transfer-Encoding: chunked", method="POST") + b"0\r\nG: g\r\n\r\n"
     assert proxy.forward(request).trailers == []

@@ -118,7 +118,7 @@ def test_encoded_path_selects_the_protected_route(gateway: Gateway, path: str) -
     assert statuses(gateway, path, KEY) == {200}
 
 
-def test_encoded_path_selects_the_route_that_responds(gateway: Gateway) -> None:
+def test_encoded_path_selects_the_static_response_route(gateway: Gateway) -> None:
     assert statuses(gateway, "/blocked%2Fx") == {403}
 
 
@@ -196,7 +196,9 @@ def test_mirror_receives_the_path_unchanged(gateway: Gateway, mirror: RawUpstrea
         ("/other/path", "/other/path"),
     ],
 )
-def test_rewrite_keeps_the_spelling_of_the_rest(gateway: Gateway, path: str, forwarded: str) -> None:
+def test_prefix_rewrite_preserves_the_encoding_of_the_remaining_path(
+    gateway: Gateway, path: str, forwarded: str
+) -> None:
     assert gateway.request(get(path))["x-target"] == forwarded
 
 
@@ -225,7 +227,9 @@ def test_rewrite_that_decodes_to_a_protected_path_is_rejected(gateway: Gateway) 
 @pytest.mark.parametrize(
     ("path", "location"), [("///evil.test/directory", "/evil.test/directory/"), ("/cdn", "//cdn.test/cdn")]
 )
-def test_inserted_path_does_not_become_the_host_of_a_redirect(gateway: Gateway, path: str, location: str) -> None:
+def test_path_inserted_into_a_redirect_location_cannot_become_its_host(
+    gateway: Gateway, path: str, location: str
+) -> None:
     assert gateway.request(get(path))["location"] == location
 
 
@@ -243,7 +247,9 @@ def test_inserted_path_does_not_become_the_host_of_a_redirect(gateway: Gateway, 
         ("/admin/login", 200),
     ],
 )
-def test_letter_case_and_trailing_slash_matter_for_access_checks_only(gateway: Gateway, path: str, status: int) -> None:
+def test_letter_case_and_trailing_slash_variants_are_considered_only_for_access_checks(
+    gateway: Gateway, path: str, status: int
+) -> None:
     assert statuses(gateway, path) == {status}
 
 
@@ -255,7 +261,7 @@ def test_protected_path_without_its_trailing_slash_is_redirected(gateway: Gatewa
     assert statuses(gateway, "/STAFF") == statuses(gateway, "//staff") == {400}
 
 
-def test_path_with_too_many_variants_is_rejected(gateway: Gateway) -> None:
+def test_path_with_too_many_possible_interpretations_is_rejected(gateway: Gateway) -> None:
     assert statuses(gateway, "/s3//%2F%61%5C;%2561" + "a" * 7000) == {400}
 
 
@@ -286,7 +292,7 @@ def test_method_override_cannot_reach_a_protected_route(gateway: Gateway, name: 
         ("/q", ("X-Forwarded-Client: office",), 400),
     ],
 )
-def test_condition_that_the_upstream_could_read_differently_is_rejected(
+def test_request_is_rejected_if_upstream_could_read_a_route_condition_differently(
     gateway: Gateway, target: str, lines: tuple[str, ...], status: int
 ) -> None:
     assert gateway.request(get(target, *lines)).status == status

@@ -116,7 +116,7 @@ def test_split_route_applies_header_transforms_to_upstream_error(gateway: Gatewa
     assert gateway.access_of("/dead")["error"] == "connect"
 
 
-def test_cached_responses_follow_the_split(gateway: Gateway) -> None:
+def test_traffic_split_also_applies_to_cached_responses(gateway: Gateway) -> None:
     assert set(count_by_upstream(gateway, 50, "/cached")) == {b"old", b"new"}
 
 

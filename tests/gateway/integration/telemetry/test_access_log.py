@@ -199,7 +199,9 @@ def test_route_can_disable_access_log(gateway: Gateway) -> None:
     assert gateway.next_access()["path"] == "/after"
 
 
-def test_sampling_is_even_and_keeps_failures(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
+def test_log_sampling_is_evenly_spaced_and_always_keeps_failed_requests(
+    start_gateway: Callable[..., Gateway], serving: RawUpstream
+) -> None:
     gateway = start_gateway(
         f"""
 access_log: {{path: "-", sample: 0.25}}

@@ -98,7 +98,7 @@ def test_statsd_receives_counters_summed_over_workers(start_gateway: Callable[..
 
 
 @pytest.mark.full
-def test_histograms_are_by_route_and_by_upstream(exposition: str) -> None:
+def test_histograms_are_labeled_by_route_and_by_upstream(exposition: str) -> None:
     for route in ("all", "cached", "protected"):
         assert f'fastcore_gateway_request_duration_seconds_count{{route="{route}"}} 1\n' in exposition
     assert re.search(r'fastcore_gateway_upstream_duration_seconds_count\{upstream="u"\} 2\n', exposition)

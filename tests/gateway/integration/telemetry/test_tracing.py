@@ -263,7 +263,7 @@ def test_long_span_attributes_are_truncated(gateway: Gateway, collector: Collect
     assert found[0][1]["server.address"] == "h" * 63
 
 
-def test_every_sampled_request_is_counted(gateway: Gateway, collector: Collector) -> None:
+def test_every_sampled_request_is_counted_in_span_metrics(gateway: Gateway, collector: Collector) -> None:
     eventually(lambda: (f := gateway.metrics())["spans_total"] == f["spans_sent_total"] > 0)
     metrics = gateway.metrics()
     servers = [span for span, _, _ in collector.spans if span.kind == Span.SPAN_KIND_SERVER]

@@ -250,7 +250,7 @@ def test_failing_hook_gives_500(gateway: Gateway, origin: Origin, path: str) -> 
 
 
 @pytest.mark.parametrize("path", ["passing", "passing-body", "passing-response"])
-def test_failing_hook_is_skipped_when_on_failure_is_pass(gateway: Gateway, origin: Origin, path: str) -> None:
+def test_failing_hook_is_skipped_when_on_failure_setting_is_pass(gateway: Gateway, origin: Origin, path: str) -> None:
     body = os.urandom(50_000)
     for sent in (post(f"/{path}/", body), chunked(f"/{path}/", body[:9], body[9:]), chunked(f"/{path}/")):
         assert gateway.request(sent).body == b"ok"

@@ -100,19 +100,19 @@ def returned(gateway: Gateway, origin: Origin, response: bytes, path: str = "/re
     ],
     ids=lambda value: str(value)[:40],
 )
-def test_request_is_transformed_or_refused(
+def test_request_body_is_transformed_or_rejected_depending_on_content_and_headers(
     gateway: Gateway, origin: Origin, body: bytes, headers: list[str], expected: bytes | int
 ) -> None:
     assert forwarded(gateway, origin, body, *headers) == expected
 
 
-def test_other_request_types_pass_if_the_route_allows_it(gateway: Gateway, origin: Origin) -> None:
+def test_non_json_request_body_is_forwarded_unchanged_if_the_route_allows_it(gateway: Gateway, origin: Origin) -> None:
     assert forwarded(gateway, origin, b"secret=1", TEXT, path="/lenient") == b"secret=1"
     assert forwarded(gateway, origin, DOCUMENT, JSON, path="/lenient") == TRANSFORMED
 
 
 @pytest.mark.parametrize("headers", [[JSON], [TEXT], ["Content-Type: text/html"], []], ids=str)
-def test_response_is_transformed_or_refused_whatever_its_type(
+def test_json_response_is_transformed_or_gives_500_regardless_of_content_type(
     gateway: Gateway, origin: Origin, headers: list[str]
 ) -> None:
     for status in ("200 OK", "404 Not Found", "503 Unavailable"):
@@ -126,7 +126,7 @@ def test_response_is_transformed_or_refused_whatever_its_type(
 
 
 @pytest.mark.parametrize("body", [b"<h1>Bad secret: 502</h1>", b"\x89PNG\r\n\x1a\n\0\0", b"[error] not found", b"1.10"])
-def test_response_without_json_passes(gateway: Gateway, origin: Origin, body: bytes) -> None:
+def test_non_json_response_is_forwarded_unchanged(gateway: Gateway, origin: Origin, body: bytes) -> None:
     assert returned(gateway, origin, build_response(body, f"{TEXT}; charset=koi8-r")) == body
 
 
@@ -140,7 +140,7 @@ def test_response_without_json_passes(gateway: Gateway, origin: Origin, body: by
         ("application/msgpack", b"\x81\xa6secret\xa7hunter2"),
     ],
 )
-def test_removed_member_in_another_data_format_is_refused(
+def test_non_json_response_containing_a_member_to_remove_gives_500(
     gateway: Gateway, origin: Origin, media_type: str, body: bytes
 ) -> None:
     """A client can choose such a format with the Accept header."""
@@ -150,7 +150,7 @@ def test_removed_member_in_another_data_format_is_refused(
     assert returned(gateway, origin, build_response(b"<ok/>", header), "/projected") == 500
 
 
-def test_range_is_not_forwarded_and_partial_content_is_refused(gateway: Gateway, origin: Origin) -> None:
+def test_range_header_is_not_forwarded_and_206_response_is_rejected(gateway: Gateway, origin: Origin) -> None:
     origin.response = build_response(DOCUMENT, JSON, "Accept-Ranges: bytes", "Content-Digest: sha-256=:AA==:")
     response = gateway.request(get("/response", "Range: bytes=0-0,1-", 'If-Range: "v1"'))
     assert origin.request is not None and (origin.request["range"], origin.request["if-range"]) == (None, None)
@@ -163,7 +163,7 @@ def test_range_is_not_forwarded_and_partial_content_is_refused(gateway: Gateway,
     assert returned(gateway, origin, build_response(b'"hunter2"', JSON, status="206 Partial Content")) == 500
 
 
-def test_failed_hook_that_passes_does_not_skip_the_transform(gateway: Gateway, origin: Origin) -> None:
+def test_json_transform_still_applies_when_a_failed_hook_is_skipped(gateway: Gateway, origin: Origin) -> None:
     assert forwarded(gateway, origin, DOCUMENT, JSON, path="/hooked") == TRANSFORMED
     assert returned(gateway, origin, build_response(DOCUMENT, JSON), "/hooked") == TRANSFORMED
     assert returned(gateway, origin, build_response(UNPARSABLE["NaN"], JSON), "/hooked") == 500

@@ -73,7 +73,7 @@ def adaptive_state(gateway: Gateway, name: str = "four") -> dict[str, int]:
     return found
 
 
-def test_least_important_requests_are_shed_first(gateway: Gateway, backend: BlockingTarget) -> None:
+def test_lowest_priority_requests_are_shed_first(gateway: Gateway, backend: BlockingTarget) -> None:
     with contextlib.ExitStack() as stack:
 
         def send(path: str) -> Wire:
@@ -103,7 +103,9 @@ def test_least_important_requests_are_shed_first(gateway: Gateway, backend: Bloc
 
 
 @pytest.mark.parametrize("end", ["client", "timeout", "upstream", "tunnel"])
-def test_permit_is_released_however_the_request_ends(gateway: Gateway, backend: BlockingTarget, end: str) -> None:
+def test_concurrency_permit_is_released_however_the_request_ends(
+    gateway: Gateway, backend: BlockingTarget, end: str
+) -> None:
     with gateway.connect() as wire:
         if end == "tunnel":
             wire.send(get("/high", "Connection: Upgrade", "Upgrade: websocket"))

@@ -269,7 +269,9 @@ def test_client_fault_does_not_count_against_the_mirror(gateway: Gateway) -> Non
 
 
 @pytest.mark.parametrize("kind", BREAKERS)
-def test_stalled_upload_does_not_hold_the_trial_of_a_half_open_breaker(gateway: Gateway, kind: str) -> None:
+def test_stalled_upload_does_not_occupy_the_trial_request_slot_of_a_half_open_breaker(
+    gateway: Gateway, kind: str
+) -> None:
     def view() -> Any:
         state = state_of(gateway, kind)
         return (state if kind == "breaker" else state["targets"][0])["breaker"]
@@ -334,7 +336,9 @@ def test_many_rejected_requests_do_not_close_the_shared_http2_connection(start_g
 
 
 @pytest.mark.parametrize("kind", BREAKERS)
-def test_client_that_cancels_and_retakes_the_trial_does_not_keep_the_breaker_open(gateway: Gateway, kind: str) -> None:
+def test_client_that_repeatedly_cancels_the_half_open_trial_request_cannot_keep_breaker_open(
+    gateway: Gateway, kind: str
+) -> None:
     assert gateway.request(get(f"/{kind}/500")).status == 500
     eventually(lambda: "half_open" in str(state_of(gateway, kind)), "the breaker is half-open")
     with h2.Client(gateway.connect()) as client:

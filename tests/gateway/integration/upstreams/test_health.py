@@ -202,7 +202,7 @@ def test_target_breaker_leaves_other_targets_in_use(start_gateway: Start, target
 
 
 @pytest.mark.full
-def test_half_open_trial_expires_after_its_worker_is_killed(start_gateway: Start, targets: Any) -> None:
+def test_half_open_trial_request_expires_after_its_worker_is_killed(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
     more = "breaker: {failures: 1, open: 300ms, half_open_requests: 1, half_open_timeout: 2s}"
     gateway = start_gateway(settings([target], more), workers=2)
@@ -226,7 +226,7 @@ def test_half_open_trial_expires_after_its_worker_is_killed(start_gateway: Start
     assert {view["breaker"] for view in worker_views(gateway).values()} == {"closed"}
 
 
-def test_client_disconnect_releases_half_open_trial(start_gateway: Start, targets: Any) -> None:
+def test_client_disconnect_releases_half_open_trial_request_slot(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
     more = "breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}\n    target_breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
     gateway = start_gateway(settings([target], more), workers=2)
@@ -244,7 +244,7 @@ def test_client_disconnect_releases_half_open_trial(start_gateway: Start, target
 
 
 @pytest.mark.full
-def test_half_open_trial_is_retried_after_stale_connection(start_gateway: Start, targets: Any) -> None:
+def test_half_open_trial_request_is_retried_after_stale_connection(start_gateway: Start, targets: Any) -> None:
     """The retry on a new connection counts as the same trial."""
     (target,) = targets(1)
     more = "retries: {attempts: 1}\n    breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
@@ -404,7 +404,7 @@ def test_retry_budget_limits_retries_across_workers(start_gateway: Start, target
     assert metrics["upstream_retry_budget_exhausted_total"] > 0
 
 
-def test_without_a_budget_every_attempt_is_made(start_gateway: Start, targets: Any) -> None:
+def test_all_retry_attempts_are_made_when_no_retry_budget_is_set(start_gateway: Start, targets: Any) -> None:
     group = targets(3)
     for target in group:
         target.status = "503 No"

@@ -532,7 +532,7 @@ def test_requests_queue_at_max_connections_and_get_503_when_queue_is_full(
         assert target.ended()
 
 
-def test_wait_for_a_connection_times_out(short_gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
+def test_wait_for_a_free_upstream_connection_times_out(short_gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
     with connect_and_send(short_gateway, get("/narrow/1")) as first, targets["narrow"].accept() as target:
         target.read_request()
         with assert_duration(CONNECT), connect_and_send(short_gateway, get("/narrow/2")) as second:

@@ -57,7 +57,7 @@ def test_celery_works_with_kv_as_broker_and_result_backend(
     assert "Traceback" not in (tmp_path / "worker.log").read_text()
 
 
-def test_a_cluster_client_finds_one_node_with_all_slots(kv: KvProcess) -> None:
+def test_cluster_client_sees_a_standalone_node_as_owner_of_all_slots(kv: KvProcess) -> None:
     client = redis.RedisCluster(host="127.0.0.1", port=kv.port, decode_responses=True)
     try:
         assert client.set("a", 1) and client.mget_nonatomic("a", "b") == ["1", None]

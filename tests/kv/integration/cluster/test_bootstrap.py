@@ -108,7 +108,9 @@ def test_bootstrap_that_timed_out_can_be_repeated(make_cluster: Callable[..., Kv
 
 
 @pytest.mark.full
-def test_wiped_majority_does_not_start_a_second_history(make_cluster: Callable[..., KvCluster], capsys: Any) -> None:
+def test_majority_of_nodes_with_wiped_disks_does_not_bootstrap_a_second_cluster(
+    make_cluster: Callable[..., KvCluster], capsys: Any
+) -> None:
     cluster = make_cluster()
     *wiped, survivor = cluster.nodes.values()
     old = write_keys(cluster, "old", 20)
@@ -168,7 +170,7 @@ def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Cal
 
 
 @pytest.mark.full
-def test_node_that_formed_its_own_cluster_refuses_keys(make_cluster: Callable[..., KvCluster]) -> None:
+def test_node_that_formed_its_own_cluster_refuses_key_commands(make_cluster: Callable[..., KvCluster]) -> None:
     cluster = make_cluster(settings=SMALL + LEADERLESS)
     keys, node = write_keys(cluster, "key", 5), cluster.nodes[1]
     node.kill()
@@ -190,7 +192,7 @@ def test_node_that_formed_its_own_cluster_refuses_keys(make_cluster: Callable[..
 
 
 @pytest.mark.full
-def test_wiped_first_node_acknowledges_nothing_and_rejoins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wiped_first_node_acknowledges_no_writes_and_rejoins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The nodes are set up with `kv init` and `kv join`, so the first one's settings name no other node."""
     monkeypatch.setenv("FASTCORE_KV_GROUPS", "2")
     nodes: list[KvProcess] = []
@@ -234,7 +236,7 @@ def test_wiped_first_node_acknowledges_nothing_and_rejoins(tmp_path: Path, monke
 
 
 @pytest.mark.full
-def test_cluster_survives_new_addresses_of_all_nodes(make_cluster: Callable[..., KvCluster]) -> None:
+def test_cluster_recovers_after_all_nodes_change_their_addresses(make_cluster: Callable[..., KvCluster]) -> None:
     cluster = make_cluster()
     keys = write_keys(cluster, "key", 5)
     cluster.stop()
@@ -265,7 +267,7 @@ DAMAGE: dict[str, tuple[Callable[[Path], object], str]] = {
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_unusable_directory_is_refused_untouched(tmp_path: Path, damage: str) -> None:
+def test_unusable_data_directory_is_refused_and_not_modified(tmp_path: Path, damage: str) -> None:
     data = tmp_path / "data"
     text = f"data: {data}\npeer_secret: a secret of all nodes\n{single_node_cluster(data, 1)}"
     settings = load_settings(text=text, environ={}).settings

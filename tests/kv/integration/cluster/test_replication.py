@@ -229,7 +229,7 @@ def test_restarted_follower_catches_up_by_snapshot_and_minority_rejects_commands
         assert client.get("last") == "one"
 
 
-def test_wait_counts_only_replicas_that_have_a_local_write(cluster: KvCluster) -> None:
+def test_wait_command_counts_only_replicas_that_received_a_write_at_level_local(cluster: KvCluster) -> None:
     cluster.start()
     leader, followers = cluster.leader(), cluster.followers()
     with leader.client() as client:
@@ -282,7 +282,7 @@ def test_unreplicated_local_write_is_rolled_back_after_failover(cluster: KvClust
 
 
 @pytest.mark.full
-def test_node_replies_loading_while_it_starts(tmp_path: Path) -> None:
+def test_node_replies_with_loading_error_while_it_starts(tmp_path: Path) -> None:
     """The first file that the node reads is replaced by a FIFO, so the test controls how long loading takes."""
     node = KvCluster(tmp_path, 1, "replicas: 1\n").nodes[1]
     node.stop()

@@ -87,7 +87,7 @@ def test_replicas_agree_on_script_results_that_depend_on_time_and_randomness(
     wait_for_replicas(cluster, "random", call("GET", "random"))
 
 
-def test_a_failing_script_harms_no_replica(cluster: KvCluster, call: RedirectingClient) -> None:
+def test_a_failing_script_leaves_all_replicas_healthy(cluster: KvCluster, call: RedirectingClient) -> None:
     with pytest.raises(redis.ResponseError, match="too many results"):
         call("EVAL", "redis.call('set', KEYS[1], 1) return {unpack({1,2,3},0,2147483647)}", 1, "failing")
     wait_for_replicas(cluster, "failing", "1")
@@ -100,7 +100,7 @@ def test_a_follower_runs_read_only_scripts(cluster: KvCluster, call: Redirecting
         assert read_locally(node, "EVAL_RO", "return redis.call('get', KEYS[1])", 1, "read") == "value"
 
 
-def test_uncommitted_effects_are_invisible_and_vanish_with_the_leadership(
+def test_uncommitted_script_writes_are_invisible_and_discarded_when_leadership_is_lost(
     cluster: KvCluster, call: RedirectingClient
 ) -> None:
     script = "redis.call('set', KEYS[1], 'lost') redis.call('publish', 'news', 'lost') return 1"
@@ -160,7 +160,9 @@ def test_a_leader_keeps_its_term_while_a_script_loops(cluster: KvCluster, call: 
 
 
 @pytest.mark.full
-def test_a_script_on_a_follower_sees_one_state_and_is_stopped(cluster: KvCluster, call: RedirectingClient) -> None:
+def test_script_on_a_follower_sees_no_concurrent_writes_and_stops_at_the_time_limit(
+    cluster: KvCluster, call: RedirectingClient
+) -> None:
     call("SET", "stable", "before")
     wait_for_replicas(cluster, "stable", "before")
     follower = cluster.followers()[0]

@@ -167,7 +167,7 @@ def test_pattern_matching_agrees_with_redis(client: "redis.Redis", real: "redis.
         assert actual == expected, case
 
 
-def test_random_effects_are_the_same_after_a_restart(kv: KvProcess) -> None:
+def test_writes_of_a_script_that_uses_randomness_are_the_same_after_a_restart(kv: KvProcess) -> None:
     """The script depends on the time, random numbers, and the iteration order of sets and Lua tables."""
     script = """
         for i = 1, 200 do redis.call('sadd', 's', math.random(1000000)) end
@@ -231,7 +231,7 @@ def test_a_transaction_can_load_the_script_that_it_calls(kv: KvProcess, client: 
     assert missing[1].startswith(b"NOSCRIPT") and (called, read) == ((":", 1), ("$", b"1"))
 
 
-def test_replies_stay_in_order_when_a_pipeline_needs_several_entries(kv: KvProcess, client: "redis.Redis") -> None:
+def test_replies_stay_in_order_when_a_pipeline_needs_several_log_entries(kv: KvProcess, client: "redis.Redis") -> None:
     script = "redis.call('set', 'large', ('x'):rep(400000)) return redis.call('incr', 'n')"
     with client.pipeline(transaction=False) as pipe:
         for _ in range(20):
@@ -295,7 +295,7 @@ def test_unflushed_write_is_acknowledged_while_a_snapshot_is_pending(
         assert [sent.reply() for _ in range(3)][-1] == (":", 1)
 
 
-def test_once_runs_a_cached_script_once(kv: KvProcess, client: "redis.Redis") -> None:
+def test_once_command_runs_a_cached_script_only_once(kv: KvProcess, client: "redis.Redis") -> None:
     script = "return redis.call('incr', 'once')"
     once = "ONCE", "token", 600_000, "EVALSHA", client.script_load(script), 0
     client.script_flush()
@@ -323,7 +323,7 @@ def test_once_runs_a_cached_script_once(kv: KvProcess, client: "redis.Redis") ->
         "getmetatable(string).__index.len = nil",
     ],
 )
-def test_a_script_cannot_leave_state_for_the_next(client: "redis.Redis", script: str) -> None:
+def test_a_script_cannot_leave_state_for_the_next_script(client: "redis.Redis", script: str) -> None:
     with pytest.raises(redis.ResponseError):
         client.execute_command("EVAL_RO", script, 0)
     assert client.eval("return {#math, #redis, ('abc'):len(), tostring(math.pi > 3)}", 0) == [0, 0, 3, "true"]
@@ -374,7 +374,7 @@ def test_a_script_that_exceeds_a_limit_has_no_effect(client: "redis.Redis", scri
 
 
 @pytest.mark.full
-def test_writes_that_would_stall_the_replicas_are_refused(client: "redis.Redis") -> None:
+def test_script_writes_that_would_stall_the_replicas_are_refused(client: "redis.Redis") -> None:
     client.rpush("q", *range(10_000))
     with pytest.raises(redis.ResponseError, match=r"write commands must not take more than.*no effect"):
         client.eval("while true do redis.call('sort', 'q', 'store', 'sorted') end", 0)
@@ -428,7 +428,9 @@ def test_a_killed_script_discards_its_transaction_and_nothing_else(kv: KvProcess
     assert client.mget("before", "inside", "after") == ["1", None, "1"]
 
 
-def test_busy_discards_the_transaction_of_another_client(kv: KvProcess, client: "redis.Redis") -> None:
+def test_busy_error_during_a_script_discards_the_transaction_of_another_client(
+    kv: KvProcess, client: "redis.Redis"
+) -> None:
     with Pending(kv, ("MULTI",), ("INCR", "n")) as other:
         other.reply(), other.reply()
         with Pending(kv, ("EVAL", "while true do end", 0)) as running:
@@ -451,7 +453,7 @@ def test_clients_wait_for_a_script_until_the_busy_threshold(kv: KvProcess, clien
         client.config_set("busy-reply-threshold", 100)
 
 
-def test_a_crash_during_a_script_leaves_the_earlier_data(kv: KvProcess, client: "redis.Redis") -> None:
+def test_a_crash_during_a_script_leaves_the_earlier_data_intact(kv: KvProcess, client: "redis.Redis") -> None:
     client.rpush("q", *range(10_000))
     with Pending(kv, ("EVAL", "redis.call('lpop', 'q') while #redis.call('lrange','q',0,-1)>0 do end", 0)):
         wait_until_busy(client)
@@ -461,7 +463,7 @@ def test_a_crash_during_a_script_leaves_the_earlier_data(kv: KvProcess, client: 
         assert again.llen("q") == 10_000
 
 
-def test_effects_survive_a_restart_with_other_settings(tmp_path: Path) -> None:
+def test_script_writes_survive_a_restart_with_different_settings(tmp_path: Path) -> None:
     """Nothing that a script depended on exists at the restart: its cache, its addresses, its limits, or Lua itself."""
     allocating = "local t={} for i=1,500000 do t[i]={i} end return redis.call('incr',KEYS[1])"
     padded = [f"return {number} --" + "x" * 1_900_000 for number in range(12)]
@@ -537,7 +539,7 @@ def test_scripts_work_at_each_write_level_during_snapshots(tmp_path: Path, level
 
 
 @pytest.mark.full
-def test_writes_rejected_for_memory_beside_scripts_stay_rejected(tmp_path: Path) -> None:
+def test_writes_rejected_with_oom_in_a_pipeline_with_scripts_stay_rejected_after_restart(tmp_path: Path) -> None:
     node = KvProcess(tmp_path, "limits: {memory: 1MB}\n")
     fill = "EVAL", "redis.call('setrange', 'a', 2000000, 'x') return redis.call('incr', 'n')", 0
     try:
@@ -570,7 +572,7 @@ def test_a_server_shuts_down_during_an_endless_script(tmp_path: Path) -> None:
         node.stop()
 
 
-def test_a_full_server_runs_scripts_that_add_no_data(tmp_path: Path) -> None:
+def test_server_at_the_memory_limit_runs_scripts_that_add_no_data(tmp_path: Path) -> None:
     node = KvProcess(tmp_path, "limits: {memory: 1MB}\n")
     try:
         with node.client() as client:
@@ -587,7 +589,7 @@ def test_a_full_server_runs_scripts_that_add_no_data(tmp_path: Path) -> None:
         node.stop()
 
 
-def test_once_does_not_change_the_protocol_of_later_scripts(kv: KvProcess, client: "redis.Redis") -> None:
+def test_once_command_does_not_change_the_resp_version_of_later_scripts(kv: KvProcess, client: "redis.Redis") -> None:
     script = "EVAL", "return nil", 0
     with Pending(kv, ("HELLO", 3), ("MULTI",), ("ONCE", "nil", 60_000, *script), script, ("EXEC",)) as sent:
         replies = [sent.reply() for _ in range(5)]

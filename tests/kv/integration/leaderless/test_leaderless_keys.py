@@ -174,7 +174,7 @@ def test_backup_and_restore_include_leaderless_keys(tmp_path: Path, capsys: pyte
 
 
 @pytest.mark.full
-def test_a_node_is_not_removed_before_others_have_its_keys(tmp_path: Path) -> None:
+def test_node_is_not_removed_until_other_nodes_have_its_leaderless_keys(tmp_path: Path) -> None:
     """Each key has one replica. A node that must receive some of the keys is down, but no Raft group depends on it."""
     cluster = KvCluster(tmp_path, 4, "replicas: 1\nleaderless: [{prefix: 'one:', kind: counter, n: 1}]\n")
     keys = [f"one:{number}" for number in range(200)]

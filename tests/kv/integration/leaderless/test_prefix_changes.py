@@ -56,7 +56,7 @@ def wait_for_reply(node: KvProcess, expected: str, *command: Any) -> None:
     assert expected in send(node, *command)
 
 
-def test_node_that_lacks_a_prefix_refuses_its_keys_until_it_is_corrected(cluster: KvCluster) -> None:
+def test_node_missing_a_leaderless_prefix_rejects_its_keys_until_its_config_is_corrected(cluster: KvCluster) -> None:
     one, two, _ = cluster.nodes.values()
     restart(one, "leaderless: []\n")
     message = (
@@ -78,7 +78,9 @@ def test_node_that_lacks_a_prefix_refuses_its_keys_until_it_is_corrected(cluster
     wait_for_reply(one, "kept", "GET", "a:x")
 
 
-def test_backup_is_refused_while_nodes_list_different_prefixes(cluster: KvCluster, tmp_path: Path, capsys: Any) -> None:
+def test_backup_is_refused_while_nodes_list_different_leaderless_prefixes(
+    cluster: KvCluster, tmp_path: Path, capsys: Any
+) -> None:
     one, two, _ = cluster.nodes.values()
     restart(one, "leaderless: []\n")
     eventually(lambda: main(["kv", "status", "-c", str(two.file)]) == 0, "all nodes are up", 60)
@@ -86,7 +88,7 @@ def test_backup_is_refused_while_nodes_list_different_prefixes(cluster: KvCluste
     assert "`leaderless` must be the same on all nodes" in capsys.readouterr().err
 
 
-def test_rolling_change_of_n_pauses_the_prefix_and_keeps_its_keys(cluster: KvCluster) -> None:
+def test_prefix_is_unavailable_during_rolling_change_of_replica_count_but_keeps_its_keys(cluster: KvCluster) -> None:
     one, two, three = cluster.nodes.values()
     changed = ORIGINAL.replace("n: 3", "n: 2")
     assert send(one, "SET", "a:x", "kept") == "True"

@@ -102,7 +102,7 @@ def test_ui_escapes_client_input_and_can_disconnect_a_client(browser: Browser, c
 
 
 @pytest.mark.full
-def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, cluster: KvCluster) -> None:
+def test_pages_do_not_overflow_a_phone_screen(browser: Browser, cluster: KvCluster) -> None:
     with cluster.nodes[1].client() as client:
         run_slow_script(client)
     browser.resize(360, 740)

@@ -90,7 +90,7 @@ def test_rolling_restart_waits_while_the_cluster_is_degraded(cluster: KvCluster)
     assert_recovers(cluster, cluster.nodes[1])
 
 
-def test_lost_majority_recovers_when_its_nodes_are_started(cluster: KvCluster) -> None:
+def test_cluster_that_lost_its_quorum_recovers_when_the_nodes_restart(cluster: KvCluster) -> None:
     for number in (2, 3):
         cluster.nodes[number].kill()
     wait_for_advice(cluster.nodes[1], "have no leader", "start them again")
@@ -124,7 +124,7 @@ def test_drained_node_can_be_resumed(cluster: KvCluster) -> None:
 
 
 @pytest.mark.parametrize("remedy", ["add-node", "lower-replicas"])
-def test_blocked_drain_continues(tmp_path: Path, remedy: str) -> None:
+def test_blocked_drain_finishes_after_adding_a_node_or_lowering_the_replica_count(tmp_path: Path, remedy: str) -> None:
     cluster = KvCluster(tmp_path, 4, SMALL, groups=4)
     try:
         first = cluster.nodes[1]
@@ -145,7 +145,9 @@ def test_blocked_drain_continues(tmp_path: Path, remedy: str) -> None:
         cluster.kill()
 
 
-def test_lost_machine_is_replaced_by_joining_and_removing(cluster: KvCluster, tmp_path: Path) -> None:
+def test_lost_machine_is_replaced_by_joining_a_new_node_and_removing_the_old_one(
+    cluster: KvCluster, tmp_path: Path
+) -> None:
     first = cluster.nodes[1]
     assert_recovers(cluster, first)
     cluster.nodes.pop(3).kill()

@@ -76,7 +76,7 @@ def test_node_with_a_damaged_log_rejoins_under_a_new_id(start: Start) -> None:
 
 
 @pytest.mark.full
-def test_cluster_of_one_is_repaired_in_place(start: Start) -> None:
+def test_single_node_cluster_is_repaired_in_place(start: Start) -> None:
     cluster = start(1)
     node = cluster.nodes[1]
     node.stop()
@@ -89,7 +89,7 @@ def test_cluster_of_one_is_repaired_in_place(start: Start) -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize("name", ["cluster.json", "node"])
-def test_cluster_of_one_survives_the_loss_of_an_identity_file(start: Start, name: str) -> None:
+def test_single_node_cluster_survives_the_loss_of_an_identity_file(start: Start, name: str) -> None:
     cluster = start(1)
     node = cluster.nodes[1]
     node.stop()
@@ -103,7 +103,7 @@ def test_cluster_of_one_survives_the_loss_of_an_identity_file(start: Start, name
 
 
 @pytest.mark.full
-def test_unknown_command_in_a_raft_log_is_named_and_repaired(start: Start) -> None:
+def test_unknown_command_in_a_raft_log_is_reported_and_repaired(start: Start) -> None:
     cluster = start(1)
     node = cluster.nodes[1]
     node.stop()
@@ -161,7 +161,7 @@ def test_gap_between_a_snapshot_and_the_log_is_repaired(start: Start) -> None:
 
 
 @pytest.mark.full
-def test_entry_that_crashes_every_replica_is_skipped_on_all_or_none(
+def test_log_entry_that_crashes_every_replica_is_skipped_on_all_replicas_or_none(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     damage.preload_poison(tmp_path, monkeypatch)
@@ -220,7 +220,7 @@ def test_entry_that_crashes_one_replica_cannot_be_skipped_on_the_others(
 
 
 @pytest.mark.full
-def test_survivor_of_a_lost_majority_starts_a_new_cluster(start: Start, tmp_path: Path) -> None:
+def test_surviving_node_can_start_a_new_cluster_after_quorum_is_lost(start: Start, tmp_path: Path) -> None:
     cluster = start()
     survivor, wiped, stale = cluster.nodes.values()
     assert_replicas_match(cluster)
@@ -255,7 +255,7 @@ def test_survivor_of_a_lost_majority_starts_a_new_cluster(start: Start, tmp_path
 
 
 @pytest.mark.full
-def test_new_cluster_names_the_groups_that_the_survivor_lacks(start: Start) -> None:
+def test_forcing_a_new_cluster_reports_the_groups_that_the_surviving_node_lacks(start: Start) -> None:
     cluster = start(settings="replicas: 2\n", groups=6)
     survivor = cluster.nodes[1]
     assert_replicas_match(cluster)
@@ -305,7 +305,9 @@ def test_new_cluster_takes_the_latest_replica_of_each_group_from_the_survivors(s
 
 @pytest.mark.full
 @pytest.mark.parametrize("nodes, replicas", [(2, 1), (4, 3)])
-def test_node_without_metadata_is_replaced_only_on_request(start: Start, nodes: int, replicas: int) -> None:
+def test_node_with_damaged_cluster_metadata_is_replaced_only_with_the_replace_flag(
+    start: Start, nodes: int, replicas: int
+) -> None:
     cluster = start(nodes, f"replicas: {replicas}\n", groups=4)
     assert_replicas_match(cluster)
     voters = cluster.nodes[1].get("/cluster")["groups"][0]["voters"]
@@ -327,7 +329,7 @@ def test_node_without_metadata_is_replaced_only_on_request(start: Start, nodes: 
 
 
 @pytest.mark.full
-def test_one_of_two_replicas_is_not_replaced(start: Start, tmp_path: Path) -> None:
+def test_repair_refuses_to_replace_a_node_of_a_two_node_cluster(start: Start, tmp_path: Path) -> None:
     cluster = start(2)
     good, bad = cluster.nodes.values()
     cluster.stop()
@@ -350,7 +352,7 @@ def store_poison(cluster: KvCluster, *keys: str) -> None:
 
 
 @pytest.mark.full
-def test_failed_node_that_applied_a_skipped_entry_does_not_return_as_a_replica(
+def test_failed_node_that_applied_a_log_entry_skipped_by_the_others_must_be_replaced(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = start(groups=1)
@@ -386,7 +388,7 @@ def test_failed_node_that_applied_a_skipped_entry_does_not_return_as_a_replica(
 
 
 @pytest.mark.full
-def test_two_entries_are_skipped_although_one_replica_is_damaged(
+def test_repair_skips_two_crashing_log_entries_although_one_replica_is_damaged(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = start(groups=1)
@@ -427,7 +429,7 @@ def test_metadata_entry_that_fails_on_every_replica_needs_a_new_cluster(start: S
 
 
 @pytest.mark.full
-def test_old_members_do_not_stop_the_survivor_that_superseded_them(start: Start) -> None:
+def test_node_forced_into_a_new_cluster_keeps_serving_when_old_members_return(start: Start) -> None:
     cluster = start(groups=1)
     survivor, *old = cluster.nodes.values()
     assert_replicas_match(cluster)

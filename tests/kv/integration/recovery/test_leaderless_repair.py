@@ -70,7 +70,7 @@ def write_old_keys(cluster: KvCluster) -> dict[str, str]:
     return values
 
 
-def test_merge_combines_the_leaderless_keys_of_all_survivors(start: Start) -> None:
+def test_merge_combines_the_leaderless_keys_of_all_surviving_nodes(start: Start) -> None:
     cluster = start(
         "leaderless: [{prefix: 'one:', kind: register, n: 1}, {prefix: 'count:', kind: counter},"
         " {prefix: 'tags:', kind: set}]\n"
@@ -139,7 +139,7 @@ def test_key_that_a_damaged_store_lost_is_not_deleted_on_the_other_nodes(start: 
         eventually(lambda node=node: {key: call(node, "GET", key) for key in values} == values, "all keys")
 
 
-def test_replaced_directory_of_another_cluster_deletes_no_keys(start: Start, tmp_path: Path) -> None:
+def test_node_repaired_from_another_clusters_directory_deletes_no_leaderless_keys(start: Start, tmp_path: Path) -> None:
     cluster, other_cluster = start(WRITE_TO_ALL), start(WRITE_TO_ALL)
     values, misplaced = write_old_keys(cluster), cluster.nodes[3]
     advance_horizons(other_cluster, "cart:{part}deleted")

@@ -64,7 +64,7 @@ def wait_for_advice(node: KvProcess, problem: str, advice: str) -> None:
     )
 
 
-def test_cluster_from_before_cluster_ids_moves_by_backup_and_restore(make: Make, tmp_path: Path) -> None:
+def test_legacy_cluster_without_a_cluster_id_is_migrated_by_backup_and_restore(make: Make, tmp_path: Path) -> None:
     with tarfile.open(ARCHIVE) as archive:
         for member in archive:
             if file := archive.extractfile(member):
@@ -115,7 +115,7 @@ def test_standalone_directory_moves_to_a_cluster_and_back_by_backup_and_restore(
         assert client.get("key") == "kept"
 
 
-def test_interrupted_restore_starts_again(make: Make, tmp_path: Path, capsys: Any) -> None:
+def test_interrupted_restore_can_be_run_again(make: Make, tmp_path: Path, capsys: Any) -> None:
     source, backup = make(SMALL + COUNTERS), tmp_path / "backup"
     with source.client() as client:
         for number in range(50):

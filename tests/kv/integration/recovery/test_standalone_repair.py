@@ -84,7 +84,7 @@ def append_entry(path: Path, *commands: bytes) -> int:
         return log.append(bytes(16) + b"".join(encoded), sync=True)
 
 
-def test_advice_for_a_damaged_log_recovers_all_other_writes(node: KvProcess) -> None:
+def test_suggested_repair_of_a_damaged_log_recovers_all_undamaged_writes(node: KvProcess) -> None:
     segment = flip_byte(node.data, "*.wal", b"value-15-")
     log, before = failed_start(node), contents(node.data)
     repaired = follow_advice(log)
@@ -125,13 +125,13 @@ def test_directory_opens_after_repair(node: KvProcess, kind: str) -> None:
     assert count_keys(node.data) == remaining
 
 
-def test_truncate_keeps_only_the_writes_before_the_damage(node: KvProcess) -> None:
+def test_repair_with_truncate_keeps_only_the_writes_before_the_damage(node: KvProcess) -> None:
     flip_byte(node.data, "*.wal", b"value-15-")
     assert "LOST: all writes after" in run_repair(node.data, truncate=True)
     assert count_keys(node.data) == 15
 
 
-def test_unknown_command_is_named_and_later_entries_are_kept(node: KvProcess) -> None:
+def test_repair_reports_an_unknown_command_and_keeps_later_log_entries(node: KvProcess) -> None:
     position = append_entry(node.data, b"SET partial secret", b"NOSUCH key")
     append_entry(node.data, b"SET later 1")
     with pytest.raises(OSError, match=f"entry at position {position}"):
@@ -197,7 +197,7 @@ def test_repair_can_be_interrupted_at_any_step(
     assert pending > 5
 
 
-def test_other_directories_are_refused_untouched(node: KvProcess, tmp_path: Path) -> None:
+def test_repair_refuses_directories_of_other_formats_without_modifying_them(node: KvProcess, tmp_path: Path) -> None:
     with lsm.Store(tmp_path / "store") as store:
         store.put(b"key", b"value")
     (tmp_path / "empty").mkdir()
@@ -216,7 +216,7 @@ def test_other_directories_are_refused_untouched(node: KvProcess, tmp_path: Path
 
 
 @pytest.mark.full
-def test_running_node_is_refused_and_an_interrupted_repair_blocks_the_start(node: KvProcess) -> None:
+def test_repair_refuses_a_running_node_and_an_interrupted_repair_blocks_startup(node: KvProcess) -> None:
     node.start()
     refused = kv_command("repair", "-c", node.file)
     assert refused.returncode == 1 and "stop the node first" in refused.stdout
@@ -250,7 +250,7 @@ def test_intact_blocks_of_a_damaged_snapshot_are_recovered(node: KvProcess) -> N
 
 
 @pytest.mark.full
-def test_entry_that_crashes_the_server_is_named_and_skipped(
+def test_repair_reports_and_skips_a_log_entry_that_crashes_the_server(
     node: KvProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     damage.preload_poison(tmp_path, monkeypatch)
@@ -264,7 +264,7 @@ def test_entry_that_crashes_the_server_is_named_and_skipped(
 
 
 @pytest.mark.full
-def test_entry_that_hangs_the_start_is_named_and_skipped(
+def test_repair_reports_and_skips_a_log_entry_that_hangs_startup(
     node: KvProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.start()
@@ -282,7 +282,7 @@ def test_entry_that_hangs_the_start_is_named_and_skipped(
 
 
 @pytest.mark.full
-def test_advice_for_damaged_leaderless_keys_works(tmp_path: Path) -> None:
+def test_suggested_repair_of_damaged_leaderless_keys_works(tmp_path: Path) -> None:
     node = KvProcess(tmp_path, SETTINGS + "leaderless: [{prefix: 'cart:', kind: register}]\n")
     try:
         with node.client() as client:

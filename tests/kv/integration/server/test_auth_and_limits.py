@@ -119,5 +119,5 @@ def test_idle_timeout_closes_connections_except_subscribers(kv: KvProcess) -> No
         client.config_set("timeout", 0)
 
 
-def test_a_password_is_not_in_the_log_or_the_settings(kv: KvProcess, tmp_path: Path) -> None:
+def test_password_is_not_shown_in_the_log_or_the_reported_settings(kv: KvProcess, tmp_path: Path) -> None:
     assert "heron" not in str(kv.get("/config")) + "".join(kv.log)

@@ -155,7 +155,7 @@ def deadlines(node: KvProcess, keys: list[str]) -> list[int] | None:
 
 @pytest.mark.full
 @pytest.mark.parametrize("offset", [DAY, -DAY], ids=["ahead", "behind"])
-def test_cluster_outvotes_the_wrong_clock_of_its_leader(
+def test_cluster_uses_the_majority_time_when_the_leaders_clock_is_wrong(
     cluster: KvCluster, clocks: dict[int, FakeClock], offset: int
 ) -> None:
     leader = cluster.leader()

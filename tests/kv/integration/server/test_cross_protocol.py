@@ -28,7 +28,7 @@ def exchange(kv: KvProcess, request: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "PATCH", "DELETE", "GET"])
-def test_body_of_an_http_request_is_not_executed(kv: KvProcess, method: str) -> None:
+def test_body_of_an_http_request_to_the_redis_port_is_not_executed(kv: KvProcess, method: str) -> None:
     with kv.client() as client:
         client.set("kept", "1")
         with contextlib.suppress(requests.ConnectionError):
@@ -48,7 +48,7 @@ def test_body_of_an_http_request_is_not_executed(kv: KvProcess, method: str) -> 
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
     ],
 )
-def test_connection_is_closed_at_the_first_line_of_http(kv: KvProcess, head: bytes) -> None:
+def test_redis_port_closes_the_connection_at_the_first_line_of_an_http_request(kv: KvProcess, head: bytes) -> None:
     assert exchange(kv, b"SET before 1\r\n" + head + b"SET after 1\r\n") == b"+OK\r\n"
     with kv.client() as client:
         assert client.get("after") is None
@@ -58,6 +58,6 @@ def test_http_text_is_allowed_in_keys_and_values(kv: KvProcess) -> None:
     assert exchange(kv, b"SET Host: HTTP/1.1\r\nGET Host:\r\n") == b"+OK\r\n$8\r\nHTTP/1.1\r\n"
 
 
-def test_http_request_is_logged(kv: KvProcess) -> None:
+def test_http_request_to_the_redis_port_is_logged(kv: KvProcess) -> None:
     exchange(kv, b"POST / HTTP/1.1\r\n")
     eventually(lambda: any("sent HTTP to the RESP port" in line for line in kv.log), "the warning is logged")

@@ -29,7 +29,7 @@ def wait_until_alone(kv: KvProcess) -> None:
         eventually(lambda: len(client.client_list()) == 1, "the server to close all other connections")
 
 
-def test_second_blocking_command_of_a_closed_pipeline_takes_nothing(kv: KvProcess) -> None:
+def test_second_pipelined_blocking_command_of_a_disconnected_client_pops_no_element(kv: KvProcess) -> None:
     with kv.client() as client:
         for i in range(REPETITIONS):
             with connect(kv) as worker:

@@ -64,13 +64,13 @@ def test_writes_rejected_at_the_memory_limit_stay_rejected_when_replayed_without
 
 @pytest.mark.full
 @pytest.mark.parametrize("node", ["write: memory\n"], ids=["memory"], indirect=True)
-def test_transaction_stops_at_the_memory_limit_without_a_log(node: KvProcess) -> None:
+def test_transaction_writes_are_rejected_at_the_memory_limit_on_a_node_without_a_log(node: KvProcess) -> None:
     with node.client() as client:
         assert grow(client, 10 * MB, transaction=True) == [True] * 8 + [False] * 12
 
 
 @pytest.mark.full
-def test_replay_ignores_lower_limits(node: KvProcess) -> None:
+def test_log_replay_keeps_accepted_writes_after_limits_are_lowered(node: KvProcess) -> None:
     with node.client() as client:
         client.set("big", "x" * 2 * MB)
         assert len(client.execute_command("ONCE", "token", 600_000, "GETSET", "big", "y")) == 2 * MB
@@ -118,7 +118,7 @@ def test_replicas_reject_the_same_commands_as_their_leader(tmp_path: Path) -> No
 
 
 @pytest.mark.full
-def test_expensive_writes_are_spread_over_entries_or_rejected(tmp_path: Path) -> None:
+def test_expensive_writes_are_spread_over_several_log_entries_or_rejected(tmp_path: Path) -> None:
     node = KvProcess(tmp_path)
     try:
         with node.client() as client:

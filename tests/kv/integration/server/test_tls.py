@@ -38,7 +38,7 @@ def kv(tmp_path: Path) -> Iterator[KvProcess]:
     process.stop()
 
 
-def test_unfinished_handshake_is_closed_without_a_password(tmp_path: Path) -> None:
+def test_stalled_tls_handshake_times_out_even_if_no_password_is_configured(tmp_path: Path) -> None:
     kv = KvProcess(tmp_path, f"tls: {issue(tmp_path, 'node')}\ntimeouts: {{auth: 2s}}\n")
     context = ssl.create_default_context(cafile=tmp_path / "node-ca_file.pem")
     context.load_cert_chain(tmp_path / "node-certificate.pem", tmp_path / "node-key.pem")

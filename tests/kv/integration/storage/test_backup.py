@@ -158,7 +158,7 @@ def test_backup_needs_an_empty_directory_or_a_new_volume(standalone: KvProcess, 
 
 
 @pytest.mark.full
-def test_damage_is_found_before_anything_is_restored(standalone: KvProcess, tmp_path: Path) -> None:
+def test_backup_damage_is_found_before_anything_is_restored(standalone: KvProcess, tmp_path: Path) -> None:
     with standalone.client() as client:
         fill(client)
         run_checked("backup", tmp_path / "backup", "--port", standalone.port)

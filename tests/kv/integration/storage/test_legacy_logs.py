@@ -28,7 +28,7 @@ def node_with(state: str, directory: Path) -> KvProcess:
     return KvProcess(directory, SETTINGS, data, start=False)
 
 
-def test_a_log_with_a_script_is_refused_untouched(tmp_path: Path) -> None:
+def test_legacy_log_containing_a_script_is_refused_and_not_modified(tmp_path: Path) -> None:
     node = node_with("with_script", tmp_path)
     before = contents(node.data)
     assert "Start the version that wrote it, disconnect all applications, send SAVE" in failed_start(node)
@@ -38,7 +38,7 @@ def test_a_log_with_a_script_is_refused_untouched(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("state", "count"), [pytest.param("without_script", "1", marks=pytest.mark.full), ("after_save", "2")]
 )
-def test_a_log_without_a_script_after_its_snapshot_opens(tmp_path: Path, state: str, count: str) -> None:
+def test_legacy_log_opens_if_no_script_follows_its_snapshot(tmp_path: Path, state: str, count: str) -> None:
     node = node_with(state, tmp_path)
     node.start()
     try:

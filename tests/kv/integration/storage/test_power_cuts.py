@@ -29,7 +29,7 @@ def storage_files(nodes: list[PowerNode]) -> set[Path]:
 
 
 @pytest.mark.parametrize("file_system", FILE_SYSTEMS)
-def test_standalone_node_keeps_acknowledged_writes(tmp_path: Path, file_system: str) -> None:
+def test_standalone_node_keeps_acknowledged_writes_after_a_power_cut(tmp_path: Path, file_system: str) -> None:
     with contextlib.closing(PowerNode(tmp_path / "node", file_system)) as node:
         writers = [Writer(f"w{number}", lambda: [node], SEED + number) for number in range(WRITERS)]
         node.start()

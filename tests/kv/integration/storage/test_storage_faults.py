@@ -71,7 +71,9 @@ MODES = [pytest.param(False, id="standalone"), pytest.param(True, id="cluster", 
 
 
 @pytest.mark.parametrize("clustered", MODES)
-def test_missing_files_are_refused_until_put_back(start: Start, clustered: bool, tmp_path: Path) -> None:
+def test_node_refuses_to_start_until_missing_data_files_are_restored(
+    start: Start, clustered: bool, tmp_path: Path
+) -> None:
     node = start(clustered=clustered)
     take_snapshot(node)
     options = {"id": 1, "secret": "a secret of all nodes"} if clustered else {}
@@ -92,7 +94,7 @@ def test_missing_files_are_refused_until_put_back(start: Start, clustered: bool,
 
 
 @pytest.mark.full
-def test_missing_log_is_refused_before_the_first_snapshot(start: Start) -> None:
+def test_node_without_a_snapshot_refuses_to_start_if_its_log_is_missing(start: Start) -> None:
     node = start()
     node.stop()
     next(node.data.glob("*.wal")).unlink()
@@ -100,7 +102,7 @@ def test_missing_log_is_refused_before_the_first_snapshot(start: Start) -> None:
 
 
 @pytest.mark.full
-def test_missing_snapshot_is_refused_in_memory_mode(start: Start) -> None:
+def test_node_in_memory_mode_refuses_to_start_if_its_snapshot_is_missing(start: Start) -> None:
     node = start("write: memory\n")
     node.stop()
     next(node.data.glob("*.copy")).unlink()
@@ -108,7 +110,7 @@ def test_missing_snapshot_is_refused_in_memory_mode(start: Start) -> None:
 
 
 @pytest.mark.full
-def test_missing_node_file_does_not_discard_the_log(start: Start) -> None:
+def test_missing_node_identity_file_does_not_discard_the_log(start: Start) -> None:
     node = start()
     take_snapshot(node)
     node.start()
@@ -122,7 +124,7 @@ def test_missing_node_file_does_not_discard_the_log(start: Start) -> None:
 
 
 @pytest.mark.full
-def test_advice_for_missing_node_file_before_the_first_snapshot_works(start: Start) -> None:
+def test_suggested_fix_for_missing_node_file_before_the_first_snapshot_works(start: Start) -> None:
     node = start()
     node.kill()
     (node.data / "node").unlink()
@@ -134,7 +136,7 @@ def test_advice_for_missing_node_file_before_the_first_snapshot_works(start: Sta
 
 
 @pytest.mark.parametrize("clustered", MODES)
-def test_damaged_last_record_is_corruption_after_clean_stop(start: Start, clustered: bool) -> None:
+def test_damaged_last_record_is_reported_as_corruption_after_clean_stop(start: Start, clustered: bool) -> None:
     node = start(clustered=clustered)
     node.stop()
     segment = flip_bit_in(node.data, b"value-99")
@@ -162,7 +164,7 @@ def test_truncation_of_a_torn_log_tail_is_logged(start: Start, clustered: bool, 
 
 
 @pytest.mark.full
-def test_advice_for_damaged_or_missing_leaderless_keys_works(start: Start) -> None:
+def test_suggested_fix_for_damaged_or_missing_leaderless_keys_works(start: Start) -> None:
     node = start(LEADERLESS, prefix="cart:")
     node.stop()
     next((node.data / "available").glob("MANIFEST-*")).unlink()

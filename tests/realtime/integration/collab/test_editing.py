@@ -237,7 +237,7 @@ def test_shutdown_stores_the_updates_of_a_paused_editor_that_has_exited(start: S
 
 
 @pytest.mark.full
-def test_long_messages_are_refused_temporarily_while_the_inboxes_are_full(start: Start) -> None:
+def test_large_updates_are_rejected_temporarily_while_too_many_await_storage(start: Start) -> None:
     server = start("  limits: {document: 128k}\n", workers=1)
     short, long = Typist().write("a"), update_of(b"\4" + IN_ROOT + block(b"x" * 120_000))
     with contextlib.ExitStack() as stack:
@@ -387,7 +387,7 @@ def test_api_disconnect_closes_editor_with_terminal_code(server: RealtimeProcess
 # --- limits ---
 
 
-def test_full_document_rejects_insertions_and_accepts_deletions(server: RealtimeProcess) -> None:
+def test_document_at_size_limit_rejects_insertions_and_accepts_deletions(server: RealtimeProcess) -> None:
     with editors(server, "full", 3) as (ann, bob, eve):
         ann.do("insert", 0, "a" * 60_000)
         eventually(lambda: len(bob.text) == 60_000, "a long text")
@@ -429,7 +429,7 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("message", HOSTILE.values(), ids=HOSTILE)
-def test_malformed_message_closes_only_its_sender(server: RealtimeProcess, message: str | bytes) -> None:
+def test_malformed_message_closes_only_its_sender_connection(server: RealtimeProcess, message: str | bytes) -> None:
     with connect(f"{url(server)}/hostile") as witness, connect(f"{url(server)}/hostile") as hostile:
         hostile.send(message)
         with pytest.raises(ConnectionClosed) as closed:
@@ -466,7 +466,7 @@ OVERSIZED = {
 
 
 @pytest.mark.parametrize("name", OVERSIZED)
-def test_oversized_structure_closes_only_its_sender(default_server: RealtimeProcess, name: str) -> None:
+def test_oversized_yjs_structure_disconnects_only_its_sender(default_server: RealtimeProcess, name: str) -> None:
     workers, room, ann = default_server.workers(), f"{url(default_server)}/{name.replace(' ', '-')}", Typist()
     with connect(room) as witness, connect(room) as hostile:
         hostile.send(OVERSIZED[name]())

@@ -71,7 +71,7 @@ def test_random_histories_give_the_same_documents_as_the_reference_server(result
     assert not failures, f"{len(failures)} of {len(SEEDS)} histories differ:\n" + "\n".join(failures[:3])
 
 
-def test_every_random_history_was_compacted(results: Results) -> None:
+def test_every_random_edit_history_triggers_a_compaction(results: Results) -> None:
     with contextlib.closing(sqlite3.connect(results.database)) as database:
         compacted = {name for (name,) in database.execute("SELECT name FROM rooms JOIN snapshots ON room = id")}
     assert compacted >= {f"history-{seed}" for seed in SEEDS}

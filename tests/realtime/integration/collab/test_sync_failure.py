@@ -16,7 +16,7 @@ from tests.support.waiting import eventually
 
 @pytest.mark.full
 @pytest.mark.parametrize("writer", ["backend", "editor"])
-def test_failed_sync_rejects_writes_until_restart(tmp_path: Path, writer: str) -> None:
+def test_document_writes_are_rejected_after_a_failed_fsync_until_restart(tmp_path: Path, writer: str) -> None:
     shim, flag = tmp_path / "failing_sync.so", tmp_path / "failing"
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", shim, Path(tasks.__path__[0]) / "failing_sync.c"], check=True)
     environment = {"LD_PRELOAD": str(shim), "FASTCORE_FAILING_SYNC": str(flag)}

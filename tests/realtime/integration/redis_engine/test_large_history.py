@@ -42,12 +42,14 @@ def server(tmp_path_factory: pytest.TempPathFactory, redis: RedisServer) -> Iter
         ({"limit": -1, "reverse": True, "since": {"offset": 11}}, slice(9, None, -1)),
     ],
 )
-def test_history_of_several_pages_is_complete(server: RealtimeProcess, query: dict[str, Any], expected: slice) -> None:
+def test_history_spanning_several_redis_pages_is_returned_completely(
+    server: RealtimeProcess, query: dict[str, Any], expected: slice
+) -> None:
     publications = server.api("history", channel="large", **query)["publications"]
     assert [publication["offset"] for publication in publications] == list(range(1, COUNT + 1))[expected]
 
 
-def test_concurrent_recoveries_all_succeed(server: RealtimeProcess) -> None:
+def test_concurrent_history_recoveries_all_succeed(server: RealtimeProcess) -> None:
     epoch = server.api("history", channel="large")["epoch"]
     request = {"channel": "large", "recoverable": True, "recover": True, "offset": COUNT - 4, "epoch": epoch}
     with contextlib.ExitStack() as stack:
@@ -58,7 +60,7 @@ def test_concurrent_recoveries_all_succeed(server: RealtimeProcess) -> None:
         assert [len(client._line()["subscribe"]["publications"]) for client in clients] == [4] * len(clients)
 
 
-def test_worker_resubscribes_after_missing_more_than_the_buffer_holds(
+def test_worker_resubscribes_after_missing_more_publications_than_the_buffer_holds(
     server: RealtimeProcess, redis: RedisServer
 ) -> None:
     with Client(server.url, {}, max_size=None) as client:

@@ -72,7 +72,7 @@ def recover(server: RealtimeProcess, channel: str, position: dict[str, Any]) -> 
 
 
 @pytest.mark.parametrize("rollback", [crash_after_snapshot, failover_and_back])
-def test_recovery_fails_after_a_rollback(
+def test_history_recovery_fails_after_redis_loses_recent_writes(
     server: RealtimeProcess, redis: RedisServer, tmp_path: Path, rollback: Callable[[RedisServer, Path], Any]
 ) -> None:
     redis.client().config_set("repl-backlog-ttl", 0)
@@ -94,7 +94,7 @@ def test_recovery_fails_after_a_rollback(
 
 
 @pytest.mark.full
-def test_recovery_fails_after_a_fastcore_kv_node_is_restored(tmp_path: Path) -> None:
+def test_history_recovery_fails_after_a_fastcore_kv_node_is_restored(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         node = KvProcess(tmp_path)
         stack.callback(node.stop)
@@ -136,7 +136,9 @@ def test_fastcore_kv_cluster_requires_rollback_detection_to_be_off(tmp_path: Pat
 
 
 @pytest.mark.parametrize("keys", [["meta"], ["history"], ["meta", "history"]], ids="+".join)
-def test_recovery_fails_after_eviction(server: RealtimeProcess, redis: RedisServer, keys: list[str]) -> None:
+def test_history_recovery_fails_after_redis_evicts_the_channel(
+    server: RealtimeProcess, redis: RedisServer, keys: list[str]
+) -> None:
     channel = "-".join(keys)
     position = publish_with_retry(server, channel, "received")
     publish_with_retry(server, channel, "evicted")
@@ -146,14 +148,16 @@ def test_recovery_fails_after_eviction(server: RealtimeProcess, redis: RedisServ
     assert not recover(server, channel, position).get("recovered")
 
 
-def test_lost_connection_does_not_end_the_epoch(server: RealtimeProcess, redis: RedisServer) -> None:
+def test_lost_redis_connection_does_not_change_the_channel_epoch(server: RealtimeProcess, redis: RedisServer) -> None:
     position = publish_with_retry(server, "reconnected", 1)
     assert redis.client().client_kill_filter(user="realtime")
     publish_with_retry(server, "reconnected", 2)
     assert texts(recover(server, "reconnected", position)["publications"]) == [2]
 
 
-def test_publication_is_refused_with_advice_if_info_is_forbidden(server: RealtimeProcess, redis: RedisServer) -> None:
+def test_publish_fails_with_a_helpful_error_if_the_redis_info_command_is_forbidden(
+    server: RealtimeProcess, redis: RedisServer
+) -> None:
     publish_with_retry(server, "forbidden", 1)
     redis.client().execute_command("ACL", "SETUSER", "realtime", "-info")
     try:

@@ -31,7 +31,7 @@ def crashed(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("name", ["collab.sqlite", "collab.sqlite-wal"])
-def test_missing_file_is_refused_until_put_back(crashed: Path, name: str, tmp_path: Path) -> None:
+def test_store_refuses_to_open_until_its_missing_file_is_restored(crashed: Path, name: str, tmp_path: Path) -> None:
     (crashed / name).rename(tmp_path / name)
     with pytest.raises(OSError, match=f"{name} is missing; put it back"):
         read_updates(crashed)
@@ -39,14 +39,14 @@ def test_missing_file_is_refused_until_put_back(crashed: Path, name: str, tmp_pa
     assert read_updates(crashed) == [b"old", b"new"]
 
 
-def test_emptied_database_is_refused_and_keeps_its_log(crashed: Path) -> None:
+def test_store_refuses_an_emptied_database_file_and_keeps_its_log(crashed: Path) -> None:
     (crashed / "collab.sqlite").write_bytes(b"")
     with pytest.raises(OSError, match=r"collab\.sqlite is empty; put it back"):
         read_updates(crashed)
     assert (crashed / "collab.sqlite-wal").stat().st_size
 
 
-def test_first_start_that_only_created_the_database_is_resumed(tmp_path: Path) -> None:
+def test_store_opens_after_an_interrupted_first_start_that_only_created_the_database(tmp_path: Path) -> None:
     (tmp_path / "collab.sqlite").touch()
     assert read_updates(tmp_path) == []
 

@@ -116,7 +116,7 @@ def test_whole_document_is_relayed_if_the_unrelayed_update_was_compacted(start: 
     assert text_of(*start().relayed) == "ab"
 
 
-def test_failure_does_not_leave_the_batch_or_other_rooms_waiting(start: Start) -> None:
+def test_failed_write_in_one_room_does_not_block_its_batch_or_other_rooms(start: Start) -> None:
     def write(room: str) -> str:
         try:
             worker.write(room, Typist().write("hello"))
@@ -211,7 +211,7 @@ def test_cache_memory_limit_applies_to_rooms_in_constant_use(start: Start, monke
         assert {worker.read(room) for room in "abcdefgh"} == {update}
 
 
-def test_full_document_accepts_only_deletions(start: Start) -> None:
+def test_document_at_size_limit_accepts_only_deletions(start: Start) -> None:
     ann, worker = Typist(), start({"document": 2000})
     worker.write("room", ann.write("a" * 1970))
     with pytest.raises(StorageLimitError, match=r"limits\.document"):
@@ -241,7 +241,7 @@ def test_update_that_replaces_content_is_accepted_if_the_result_fits(start: Star
     assert worker.listing("", "", 1)[0][1] <= 2000
 
 
-def test_long_lived_document_stays_within_the_limit(start: Start) -> None:
+def test_long_lived_document_stays_within_the_size_limit(start: Start) -> None:
     ann, worker = Typist(), start({"document": 2000})
     for _ in range(50):
         worker.write("room", ann.write("x" * 500))
@@ -257,7 +257,7 @@ def test_number_of_rooms_is_limited(start: Start) -> None:
     assert (worker.text("one"), worker.text("two")) == ("a", "")
 
 
-def test_update_over_the_pending_limit_is_accepted_after_the_earlier_ones(
+def test_out_of_order_update_over_the_pending_limit_is_accepted_once_its_predecessors_arrive(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(document_cache, "PENDING_MAX", 1)
@@ -271,7 +271,7 @@ def test_update_over_the_pending_limit_is_accepted_after_the_earlier_ones(
     assert worker.text() == "abc"
 
 
-def test_number_of_client_ids_is_limited(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_yjs_client_ids_is_limited(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(document_cache, "CLIENTS_MAX", 1)
     worker = start()
     worker.write("room", Typist().write("a"))
@@ -332,7 +332,7 @@ def test_snapshot_and_log_that_pycrdt_encoded_are_readable(start: Start, tmp_pat
     assert worker.text() == "éllo 😀 abc"
 
 
-def test_database_of_another_format_is_refused_untouched(tmp_path: Path) -> None:
+def test_database_of_another_format_is_refused_and_not_modified(tmp_path: Path) -> None:
     path = tmp_path / "collab.sqlite"
     with contextlib.closing(sqlite3.connect(path)) as database:
         database.execute("PRAGMA user_version = 2")

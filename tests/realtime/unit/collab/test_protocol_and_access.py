@@ -121,7 +121,7 @@ def test_invalid_awareness_state_rejects_the_whole_update(state: bytes) -> None:
     assert awareness.present(0) == []
 
 
-def test_editor_cannot_provoke_another_into_an_invalid_awareness_update() -> None:
+def test_awareness_state_of_one_editor_cannot_make_another_send_an_invalid_update() -> None:
     awareness = Awareness(64)
     state = b"[" + b"1e20," * 10 + b"0]"
     assert awareness.apply(editor_entries(Entry(1, 1, state)), ANN, 0)
@@ -169,7 +169,7 @@ def test_invalid_collab_settings_are_reported(tmp_path: Path) -> None:
         assert any(words in problem for problem in problems), problems
 
 
-def test_departed_awareness_ids_count_towards_the_limit_until_they_expire() -> None:
+def test_awareness_ids_of_departed_clients_count_towards_the_limit_until_they_expire() -> None:
     awareness = Awareness(1000)
     entries = [Entry(client_id, 1, state) for client_id in range(1000) for state in (b"{}", b"null")]
     assert len(awareness.apply(entries, ANN, 0)) == 2 * 64

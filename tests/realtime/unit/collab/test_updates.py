@@ -100,7 +100,7 @@ def test_diff_contains_only_the_structs_that_an_editor_lacks() -> None:
     assert text_of(first, second) == text_of(document.diff({}))
 
 
-def test_update_with_a_gap_is_pending_until_the_gap_is_filled() -> None:
+def test_update_with_a_clock_gap_is_pending_until_the_gap_is_filled() -> None:
     ann, document = Typist(), Document()
     first, second = ann.write("a"), ann.write("b")
     assert apply(document, second) == Change(b"", [second])
@@ -126,7 +126,7 @@ def test_too_deeply_nested_pending_structs_are_dropped_without_rejecting_their_d
     assert document.pending == set()
 
 
-def test_rollback_restores_released_pending_structs() -> None:
+def test_rollback_makes_structs_pending_again_that_the_update_had_unblocked() -> None:
     ann, document = Typist(), Document()
     first, second = ann.write("a"), ann.write("b")
     apply(document, second)
@@ -136,7 +136,7 @@ def test_rollback_restores_released_pending_structs() -> None:
     assert text_of(apply(document, first).integrated) == "ab"
 
 
-def test_pending_run_whose_start_was_superseded_does_not_prevent_compaction() -> None:
+def test_pending_update_whose_first_struct_is_already_known_does_not_prevent_compaction() -> None:
     document, pending = Document(), update_of(b"\x84\2\0" + block(b"x"), TEXT)
     apply(document, pending)
     apply(document, update_of(b"\0\1"))

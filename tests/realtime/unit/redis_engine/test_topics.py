@@ -112,7 +112,9 @@ def reconnect(topics: Topics, link: Link) -> Callable[[Any], object]:
     return on_reply
 
 
-def test_messages_before_position_reply_are_ignored(topics: Topics, link: Link, ring: Ring) -> None:
+def test_pubsub_messages_before_the_stream_position_is_known_are_ignored(
+    topics: Topics, link: Link, ring: Ring
+) -> None:
     opening = gevent.spawn(topics.open, "news", 60_000)
     link.confirm()
     on_reply, _ = link.next()
@@ -194,7 +196,7 @@ def test_unused_topics_are_dropped_early_when_there_are_many(
         assert len(topics._topics) < 30
 
 
-def test_epoch_without_publications_is_renewed_while_it_has_subscribers(
+def test_epoch_of_a_channel_without_publications_is_kept_alive_while_it_has_subscribers(
     topics: Topics, link: Link, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "SWEEP_SECONDS", 0.002)

@@ -147,7 +147,7 @@ class Admin(Contract):
         harness.restart()
         assert harness.counts() == {"leased": 1}
 
-    def test_explain_gives_reason_for_each_job_state(self, harness: StoreHarness) -> None:
+    def test_explain_job_gives_reason_for_each_job_state(self, harness: StoreHarness) -> None:
         assert harness.explain("a") == ""
         harness.push("a", at=format_time(NOW + S), custom={"expires_at": format_time(NOW + S)})
         assert harness.explain("a") == (

@@ -72,7 +72,7 @@ class Lifecycle(Contract):
             str(n) for n in range(8)
         ]
 
-    def test_low_priorities_do_not_starve(self, harness: StoreHarness) -> None:
+    def test_low_priority_jobs_do_not_starve(self, harness: StoreHarness) -> None:
         harness.push("low", custom={"priority": 0})
         for number in range(100):
             harness.now += 1
@@ -93,7 +93,7 @@ class Lifecycle(Contract):
         assert harness.counts() == {"ready": 1, "leased": 1}
         assert harness.fetch_jid() == "b"
 
-    def test_next_due_reflects_ready_and_delayed_jobs(self, harness: StoreHarness) -> None:
+    def test_next_due_time_reflects_ready_and_delayed_jobs(self, harness: StoreHarness) -> None:
         assert harness.fetch() is None and harness.store.next_due(["default"], harness.now) is None
         harness.push("a")
         due = harness.store.next_due(["other", "default"], harness.now)
@@ -166,7 +166,7 @@ class Lifecycle(Contract):
                 harness.restart()
         assert tokens == sorted(set(tokens))
 
-    def test_job_is_requeued_after_the_workers_last_connection_closes(self, harness: StoreHarness) -> None:
+    def test_job_is_requeued_after_the_owning_workers_last_connection_closes(self, harness: StoreHarness) -> None:
         other = harness.connect("other")
         harness.connect("other")  # A second connection of the same worker.
         harness.push("a")
@@ -301,13 +301,13 @@ class Lifecycle(Contract):
         harness.advance(60)  # The worker sends no further heartbeats.
         assert harness.counts() == {"ready": 1}
 
-    def test_quiet_worker_receives_no_jobs(self, harness: StoreHarness) -> None:
+    def test_worker_in_quiet_state_receives_no_jobs(self, harness: StoreHarness) -> None:
         harness.push("a")
         harness.store.signal_worker("w", "quiet")
         assert harness.fetch() is None
         assert harness.fetch_jid(worker=harness.connect("other")) == "a"
 
-    def test_terminate_signal_is_final(self, harness: StoreHarness) -> None:
+    def test_terminate_signal_to_a_worker_cannot_be_revoked(self, harness: StoreHarness) -> None:
         for state in ("quiet", "terminate", "quiet"):
             harness.store.signal_worker("w", state)
         harness.store.beat(harness.worker, harness.now)

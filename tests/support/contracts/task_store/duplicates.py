@@ -43,7 +43,7 @@ class Duplicates(Contract):
         assert harness.fetch_jids() == ["a"]
 
     @pytest.mark.parametrize("end", ["waits", "runs", "succeeds", "dies", "is cancelled"])
-    def test_resent_push_is_created_once(self, harness: StoreHarness, end: str) -> None:
+    def test_resent_push_creates_only_one_job(self, harness: StoreHarness, end: str) -> None:
         assert outcomes(harness, job(enqueue_token="mine")) == ["created"]
         if end == "is cancelled":
             harness.store.cancel(["a"], harness.now)
@@ -59,7 +59,7 @@ class Duplicates(Contract):
         other = {"succeeds": "created", "is cancelled": "created", "dies": "IDINUSE"}.get(end, "DUPLICATE")
         assert outcomes(harness, job(enqueue_token="other")) == [other]
 
-    def test_deduplication_outlasts_the_job_and_a_restart(self, harness: StoreHarness) -> None:
+    def test_job_id_is_deduplicated_after_the_job_finishes_and_after_a_restart(self, harness: StoreHarness) -> None:
         harness.push("a", custom={"dedupe_for": 100})
         harness.advance(500)
         harness.worker = harness.connect("late")
@@ -72,7 +72,9 @@ class Duplicates(Contract):
         assert outcomes(harness, job(dedupe_for=100)) == ["created"]
 
     @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
-    def test_receipt_limit_refuses_new_ids_and_forgets_none(self, open_store: OpenStore, restarts: bool) -> None:
+    def test_full_deduplication_table_rejects_new_ids_and_evicts_none(
+        self, open_store: OpenStore, restarts: bool
+    ) -> None:
         harness = StoreHarness(open_store, receipts_max=2)
 
         def store_key(key: str) -> bytes | None:
@@ -96,7 +98,7 @@ class Duplicates(Contract):
         harness.advance(900)
         assert outcomes(harness, job("b", dedupe_for=5)) == ["created"]
 
-    def test_cancelled_job_does_not_block_its_id(self, harness: StoreHarness) -> None:
+    def test_id_of_a_cancelled_job_can_be_reused(self, harness: StoreHarness) -> None:
         harness.push("a", custom={"dedupe_for": 100})
         harness.store.cancel(["a"], harness.now)
         assert outcomes(harness, job(dedupe_for=100)) == ["created"]
@@ -108,7 +110,7 @@ class Duplicates(Contract):
         assert outcomes(harness, job("a", bid="g")) == ["DUPLICATE"]
 
     @pytest.mark.parametrize("kind", ["step", "callback"])
-    def test_follow_up_whose_id_is_in_use_is_dead_lettered(self, harness: StoreHarness, kind: str) -> None:
+    def test_chain_step_or_callback_whose_id_is_in_use_is_dead_lettered(self, harness: StoreHarness, kind: str) -> None:
         harness.push("x", queue="elsewhere")
         follower = {"jid": "x", "jobtype": "next", "args": [], "custom": {"takes_result": True}}
         callback = json.dumps(follower).encode() if kind == "callback" else b'{"jid":"end","jobtype":"t","args":[]}'

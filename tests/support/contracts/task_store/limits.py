@@ -42,7 +42,7 @@ class Limits(Contract):
         harness.push_all(*({"jid": jid} for jid in "xyz"))
         assert harness.fetch_jids() == ["x", "y"]
 
-    def test_saturated_key_does_not_block_other_jobs(self, harness: StoreHarness) -> None:
+    def test_key_at_its_concurrency_limit_does_not_block_other_jobs(self, harness: StoreHarness) -> None:
         jobs = [{"jid": f"busy{number}", "custom": limited("busy", concurrency=1)} for number in range(300)]
         assert harness.push_all(
             *jobs, {"jid": "free"}, {"jid": "other", "custom": limited("other", concurrency=1)}
@@ -79,13 +79,13 @@ class Limits(Contract):
         assert max(sum(at - 60 * S < other <= at for other in started) for at in started) == 10
         assert len(started) == 20
 
-    def test_next_due_is_when_rate_limit_allows_next_job(self, harness: StoreHarness) -> None:
+    def test_next_due_time_is_when_rate_limit_allows_next_job(self, harness: StoreHarness) -> None:
         for jid in "ab":
             harness.push(jid, custom=limited("k", rate=1, per=10))
         assert harness.fetch_jids() == ["a"] and harness.fetch() is None
         assert harness.store.next_due(["default"], harness.now) == harness.now + 10 * S
 
-    def test_most_recently_pushed_job_sets_limit_of_its_key(self, harness: StoreHarness) -> None:
+    def test_limit_of_a_key_is_taken_from_its_most_recently_pushed_job(self, harness: StoreHarness) -> None:
         for jid in "abc":
             harness.push(jid, custom=limited("k", concurrency=1))
         assert harness.fetch_jids() == ["a"] and harness.fetch() is None

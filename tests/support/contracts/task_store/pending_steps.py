@@ -21,7 +21,7 @@ def states(harness: StoreHarness, jids: str) -> list[str]:
 
 
 class PendingSteps(Contract):
-    def test_later_steps_of_a_chain_are_pending(self, harness: StoreHarness) -> None:
+    def test_later_steps_of_a_chain_are_reported_as_pending(self, harness: StoreHarness) -> None:
         harness.push_all(step("a", step("b"), {"jobtype": "t", "args": []}, step("c", step("d"))))
         harness.restart()
         assert states(harness, "abcd") == ["enqueued", "pending", "pending", "pending"]
@@ -33,7 +33,7 @@ class PendingSteps(Contract):
             harness.ack(harness.fetch_jid())
         assert states(harness, "cd") == ["success", "success"]
 
-    def test_later_steps_are_dead_until_the_dead_step_is_retried(self, harness: StoreHarness) -> None:
+    def test_later_chain_steps_are_reported_as_dead_until_the_dead_step_is_retried(self, harness: StoreHarness) -> None:
         harness.push_all(step("a", step("b")))
         harness.fail(harness.fetch_jid())
         track = harness.store.track("b", harness.now)
@@ -45,17 +45,17 @@ class PendingSteps(Contract):
         harness.store.discard("a", harness.now)
         assert states(harness, "b") == ["unknown"]
 
-    def test_later_steps_are_cancelled_with_their_predecessor(self, harness: StoreHarness) -> None:
+    def test_later_chain_steps_are_cancelled_with_their_predecessor(self, harness: StoreHarness) -> None:
         harness.push_all(step("a", step("b"), step("c")))
         harness.store.cancel(["a"], harness.now)
         assert states(harness, "abc") == ["cancelled"] * 3 and "c" in harness.store.ended
 
-    def test_steps_of_a_refused_job_are_unknown(self, harness: StoreHarness) -> None:
+    def test_chain_steps_of_a_rejected_job_are_reported_as_unknown(self, harness: StoreHarness) -> None:
         harness.push_all(step("a", step("b"), unique_for=60))
         harness.push_all(step("x", step("b"), step("y"), unique_for=60))
         assert states(harness, "by") == ["pending", "unknown"]
 
-    def test_batch_callbacks_are_pending(self, harness: StoreHarness) -> None:
+    def test_batch_callbacks_are_reported_as_pending_before_they_are_enqueued(self, harness: StoreHarness) -> None:
         complete, success = (json.dumps(job).encode() for job in (step("c"), step("s", step("t"))))
         harness.store.open_group(Group("g", harness.now, complete=complete, success=success), harness.now)
         harness.push_all(step("1", bid="g"), step("2", bid="g"))
@@ -73,7 +73,7 @@ class PendingSteps(Contract):
     @pytest.mark.parametrize(
         "result", [b"1e999", b"[" * 600 + b"]" * 600, b'"\\ud800"'], ids=["huge", "deep", "surrogate"]
     )
-    def test_unreadable_result_kills_only_its_own_job(self, harness: StoreHarness, result: bytes) -> None:
+    def test_unreadable_result_dead_letters_only_its_own_job(self, harness: StoreHarness, result: bytes) -> None:
         harness.push_all(step("a", step("b", takes_result=True, unique_for=60)), step("c"))
         harness.fetch_jids()
         harness.report(done=[Done("a", result=Raw(result)), Done("c")])

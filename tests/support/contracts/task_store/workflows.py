@@ -22,7 +22,7 @@ class Workflows(Contract):
     # --- uniqueness ---
 
     @pytest.mark.parametrize("until", ["success", "start", "end"])
-    def test_unique_lock_is_released_according_to_unique_until(self, harness: StoreHarness, until: str) -> None:
+    def test_unique_lock_is_released_according_to_unique_until_option(self, harness: StoreHarness, until: str) -> None:
         unique = {"args": [1], "custom": {"unique_for": 60, "unique_until": until}}
         harness.push("a", **unique)
         harness.push("a", **unique)  # Resending the same job is not a conflict.
@@ -69,7 +69,7 @@ class Workflows(Contract):
         assert [refused.code if refused else "" for refused in errors] == ["", "NOTUNIQUE", "NOTUNIQUE"]
         assert harness.counts() == {"ready": 1}
 
-    def test_unique_lock_expires_after_unique_for(self, harness: StoreHarness) -> None:
+    def test_unique_lock_expires_after_unique_for_seconds(self, harness: StoreHarness) -> None:
         unique = {"custom": {"unique_for": 60}}
         harness.push("a", **unique)
         harness.now += 60 * S
@@ -83,7 +83,7 @@ class Workflows(Contract):
 
     # --- results ---
 
-    def test_track_reports_each_state_and_keeps_result_until_expiry(self, harness: StoreHarness) -> None:
+    def test_job_tracking_reports_each_state_and_keeps_result_until_expiry(self, harness: StoreHarness) -> None:
         def track(jid: str = "a") -> Any:
             info = harness.store.track(jid, harness.now)
             return json.loads(msgspec.json.encode(info))
@@ -118,7 +118,7 @@ class Workflows(Contract):
         harness.now += 60 * S
         assert track() == {"jid": "a", "state": "unknown"}
 
-    def test_track_reports_dead_and_cancelled_jobs(self, harness: StoreHarness) -> None:
+    def test_job_tracking_reports_dead_and_cancelled_jobs(self, harness: StoreHarness) -> None:
         harness.push("gone", retry=0, custom={"track": 1})
         harness.fetch_jid()
         harness.fail("gone")
@@ -198,7 +198,9 @@ class Workflows(Contract):
         harness.store.requeue("b", harness.now)
         assert harness.fetch_jid() == "b"
 
-    def test_second_of_two_simultaneous_steps_with_same_unique_key_is_dead(self, harness: StoreHarness) -> None:
+    def test_second_of_two_simultaneous_steps_with_same_unique_key_is_dead_lettered(
+        self, harness: StoreHarness
+    ) -> None:
         unique = {"unique_for": 60, "unique_key": "k"}
         for jid in "ab":
             harness.push(jid, custom={"then": [{"jid": f"{jid}2", "jobtype": "t", "args": [], "custom": unique}]})
@@ -206,7 +208,7 @@ class Workflows(Contract):
         harness.report(done=[Done("a"), Done("b")])
         assert harness.jids("dead") == ["b2"] and harness.fetch_jids() == ["a2"]
 
-    def test_step_whose_id_is_in_use_does_not_replace_that_job(self, harness: StoreHarness) -> None:
+    def test_chain_step_whose_id_is_in_use_does_not_replace_the_existing_job(self, harness: StoreHarness) -> None:
         unique = {"unique_for": 60, "unique_key": "k"}
         harness.push("x", custom=unique)
         harness.push("a", custom={"then": [{"jid": "b", "jobtype": "t", "args": [], "custom": unique}]})
@@ -274,7 +276,9 @@ class Workflows(Contract):
         harness.store.commit_group("g", harness.now)
         assert harness.fetch() is None
 
-    def test_dead_member_triggers_complete_callback_but_delays_success_callback(self, harness: StoreHarness) -> None:
+    def test_dead_batch_member_triggers_complete_callback_but_delays_success_callback(
+        self, harness: StoreHarness
+    ) -> None:
         group = Group("g", harness.now, "", job("complete", jid="complete"), job("success", jid="success"))
         harness.store.open_group(group, harness.now)
         harness.push("a", custom={"bid": "g"})

@@ -41,7 +41,7 @@ def test_leader_whose_clock_is_set_forward_expires_no_worker(
         assert store.track("a", now_ms()).state == "working"
 
 
-def test_heartbeat_counts_on_a_broker_whose_clock_is_set_back(
+def test_worker_heartbeat_is_honored_by_a_broker_whose_clock_is_set_back(
     server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with (

@@ -94,7 +94,9 @@ def test_faktory_worker_uses_both_brokers_and_keeps_its_job_when_one_stops(deplo
     assert second.get("/jobs?state=leased") == second.get("/jobs?state=ready") == []
 
 
-def test_calls_wait_for_the_database_and_do_not_reveal_it(deployment: Deployment, database: PostgresServer) -> None:
+def test_calls_wait_during_a_database_outage_and_errors_hide_database_details(
+    deployment: Deployment, database: PostgresServer
+) -> None:
     broker = deployment.broker()
     deployment.enqueue_to(broker.port)
     with ThreadPoolExecutor() as pool, broker.connect("w") as faktory:
@@ -121,7 +123,7 @@ def test_calls_wait_for_the_database_and_do_not_reveal_it(deployment: Deployment
 
 
 @pytest.mark.full
-def test_results_are_never_unknown_with_several_brokers(deployment: Deployment) -> None:
+def test_job_result_is_never_reported_as_unknown_with_several_brokers(deployment: Deployment) -> None:
     first, second = deployment.broker(), deployment.broker()
     deployment.worker(first.port, "--concurrency", "2")
     deployment.enqueue_to(second.port)
@@ -184,7 +186,9 @@ def test_each_job_runs_once_while_brokers_behind_haproxy_restart(deployment: Dep
 
 
 @pytest.mark.full
-def test_get_waits_for_transactional_jobs_and_later_steps(deployment: Deployment, database: PostgresServer) -> None:
+def test_result_get_waits_for_jobs_enqueued_in_a_transaction_and_later_chain_steps(
+    deployment: Deployment, database: PostgresServer
+) -> None:
     broker = deployment.broker()
     deployment.worker(broker.port, "--concurrency", "1")
     deployment.enqueue_to(broker.port)

@@ -166,7 +166,7 @@ BAD_MEMBERS = {
 
 
 @pytest.mark.parametrize("fault", [*list(BAD_MEMBERS)[:-1], pytest.param("oversized", marks=pytest.mark.full)])
-def test_bad_job_is_dead_lettered_under_its_id_and_stops_nothing(
+def test_invalid_inbox_job_is_dead_lettered_under_its_id_and_does_not_block_others(
     harness: StoreHarness, application: Application, fault: str
 ) -> None:
     connection = application.connect()
@@ -178,7 +178,7 @@ def test_bad_job_is_dead_lettered_under_its_id_and_stops_nothing(
     assert harness.jids("dead") == ["bad"] and harness.fetch_jids() == ["good"]
 
 
-def test_jobs_without_a_producer_are_dead_lettered_at_the_queue_limit(
+def test_inbox_scheduled_and_chained_jobs_are_dead_lettered_at_the_queue_count_limit(
     harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     harness.push("first", queue="q", custom={"then": [{"jid": "step", "jobtype": "t", "args": [], "queue": "new"}]})
@@ -256,7 +256,7 @@ def test_get_job_is_consistent_when_state_changes_during_request(
 
 
 @pytest.mark.parametrize("obstacle", ["closed batch", "dead job"])
-def test_refused_job_survives_a_broker_failure_after_any_commit(
+def test_rejected_inbox_job_survives_a_broker_failure_after_any_commit(
     harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch, obstacle: str
 ) -> None:
     connection = application.connect()
@@ -308,7 +308,9 @@ def test_dead_lettered_job_is_retried_with_all_its_arguments(
     assert job is not None and {name: job["custom"].get(name) for name in arguments} == arguments
 
 
-def test_committed_member_joins_a_batch_that_is_closed_at_once(harness: StoreHarness, application: Application) -> None:
+def test_inbox_job_joins_its_batch_even_if_the_batch_is_committed_before_the_inbox_drains(
+    harness: StoreHarness, application: Application
+) -> None:
     harness.store.open_group(Group("g", harness.now, success=b'{"jid":"end","jobtype":"t","args":[]}'), harness.now)
     connection = application.connect()
     application.push(connection, "a", custom={"bid": "g"})
@@ -320,7 +322,9 @@ def test_committed_member_joins_a_batch_that_is_closed_at_once(harness: StoreHar
     assert harness.fetch_jids() == ["end"]
 
 
-def test_retried_late_member_does_not_hide_a_failed_member(harness: StoreHarness, application: Application) -> None:
+def test_retrying_a_job_that_missed_its_batch_does_not_mask_a_failed_batch_member(
+    harness: StoreHarness, application: Application
+) -> None:
     harness.store.open_group(Group("g", harness.now, success=b'{"jid":"end","jobtype":"t","args":[]}'), harness.now)
     harness.push("a", custom={"bid": "g"})
     harness.store.commit_group("g", harness.now)

@@ -61,7 +61,7 @@ class SuspendedLeader:
 
 
 @pytest.mark.full
-def test_resumed_former_leader_cannot_enqueue_duplicate_tick(
+def test_resumed_former_leader_cannot_enqueue_duplicate_schedule_tick(
     server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Terms follow the database's clock, so the real time between two brokers' starts would skew the simulated clocks.
@@ -121,7 +121,7 @@ class Scheduler:
 
 
 @pytest.mark.timeout(60 + KILLS * 5)
-def test_each_tick_is_enqueued_once_while_leader_processes_fail(server: PostgresServer) -> None:
+def test_each_schedule_tick_is_enqueued_once_while_leader_processes_fail(server: PostgresServer) -> None:
     server.reset_schema("fastcore")
     store = PostgresStore(server.dsn, lease=LEASE)
     store.set_schedule(EVERY_TICK, now_ms())

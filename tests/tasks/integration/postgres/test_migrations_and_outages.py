@@ -44,7 +44,7 @@ def test_concurrent_first_starts_apply_each_migration_once(server: PostgresServe
         store.close()
 
 
-def test_a_newer_schema_is_refused(server: PostgresServer) -> None:
+def test_database_schema_of_a_newer_version_is_refused(server: PostgresServer) -> None:
     PostgresStore(server.dsn, schema="newer").close()
     server.run("INSERT INTO newer.migrations (version) VALUES (1000)")
     with pytest.raises(StoreUnavailableError, match=r"schema 'newer' has version 1000.*install a newer release"):
@@ -125,7 +125,7 @@ def test_jobs_are_requeued_when_claim_result_is_lost(harness: StoreHarness) -> N
     assert harness.counts() == {"leased": 3}
 
 
-def test_claim_that_is_resent_keeps_only_the_jobs_that_arrived(harness: StoreHarness) -> None:
+def test_retried_claim_keeps_leases_only_for_the_jobs_it_returned(harness: StoreHarness) -> None:
     connections = harness.store._db  # type: ignore[attr-defined]
     run = connections.run
 
@@ -160,7 +160,9 @@ def test_disconnecting_worker_cannot_claim_jobs(harness: StoreHarness) -> None:
     assert sorted(harness.fetch_jids()) == ["a", "b"]
 
 
-def test_workers_get_a_full_timeout_after_a_database_outage(harness: StoreHarness, server: PostgresServer) -> None:
+def test_workers_get_a_full_heartbeat_timeout_after_a_database_outage(
+    harness: StoreHarness, server: PostgresServer
+) -> None:
     harness.push("a")
     harness.fetch_jid()
     server.stop()
@@ -173,7 +175,7 @@ def test_workers_get_a_full_timeout_after_a_database_outage(harness: StoreHarnes
     assert harness.counts() == {"ready": 1}
 
 
-def test_upgrade_waits_for_earlier_brokers_and_keeps_their_leases(
+def test_schema_upgrade_waits_for_older_brokers_and_keeps_their_leases(
     server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     earlier = known_migrations()[:3]

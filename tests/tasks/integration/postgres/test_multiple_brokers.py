@@ -139,7 +139,7 @@ def pass_time(seconds: int, *harnesses: StoreHarness, beating: StoreHarness | No
             beating.store.beat(beating.worker, beating.now)
 
 
-def test_worker_fetches_beats_and_acknowledges_on_three_brokers(brokers: Brokers) -> None:
+def test_worker_fetches_sends_heartbeats_and_acknowledges_on_three_brokers(brokers: Brokers) -> None:
     fetches, beats, acks = harnesses = [brokers.new("w") for _ in range(3)]
     fetches.push("a", custom={"limit": {"key": "k", "concurrency": 1}})
     fetches.push("b", custom={"limit": {"key": "k", "concurrency": 1}})
@@ -180,7 +180,7 @@ def test_worker_without_connections_has_time_to_reconnect(brokers: Brokers) -> N
     assert second.jids("ready") == ["lost"] and second.jids("leased") == ["kept"]
 
 
-def test_jobs_return_when_worker_and_broker_die_together(brokers: Brokers) -> None:
+def test_jobs_are_requeued_when_worker_and_broker_die_together(brokers: Brokers) -> None:
     killed, other = brokers.new("killed"), brokers.new("other")
     killed.push("a")
     killed.fetch_jid()
@@ -193,7 +193,7 @@ def test_jobs_return_when_worker_and_broker_die_together(brokers: Brokers) -> No
         killed.ack("a")
 
 
-def test_workers_get_a_full_timeout_after_all_brokers_were_down(brokers: Brokers) -> None:
+def test_workers_get_a_full_heartbeat_timeout_after_all_brokers_were_down(brokers: Brokers) -> None:
     harness = brokers.new("first")
     harness.push("a")
     harness.fetch_jid()
@@ -207,7 +207,7 @@ def test_workers_get_a_full_timeout_after_all_brokers_were_down(brokers: Brokers
     assert harness.counts() == {"ready": 1}
 
 
-def test_reservation_is_extended_and_expires_on_other_brokers(brokers: Brokers) -> None:
+def test_job_lease_can_be_extended_and_expired_by_other_brokers(brokers: Brokers) -> None:
     leader, fetches, extends = (brokers.new("w") for _ in range(3))
     fetches.push("a", reserve_for=60)
     fetches.fetch_jid()
@@ -219,7 +219,7 @@ def test_reservation_is_extended_and_expires_on_other_brokers(brokers: Brokers) 
     assert leader.counts() == {"retries": 1}
 
 
-def test_signals_and_worker_list_are_shared(brokers: Brokers) -> None:
+def test_worker_signals_and_worker_list_are_shared_between_brokers(brokers: Brokers) -> None:
     fetches, beats, operator = brokers.new("w"), brokers.new("w"), brokers.new("other")
     fetches.push_all({"jid": "a"}, {"jid": "b"})
     fetches.fetch_jid()
@@ -232,7 +232,7 @@ def test_signals_and_worker_list_are_shared(brokers: Brokers) -> None:
     assert (worker.state, worker.connections, worker.queues, worker.jobs) == ("quiet", 2, {"default"}, {"a"})
 
 
-def test_signal_does_not_apply_to_a_later_process_with_the_same_wid(brokers: Brokers) -> None:
+def test_signal_does_not_apply_to_a_later_process_with_the_same_worker_id(brokers: Brokers) -> None:
     harness = brokers.new("other")
     harness.store.hello("w", {"pid": 1}, harness.now)
     harness.store.signal_worker("w", "terminate")
@@ -259,7 +259,7 @@ def test_stalled_broker_cannot_act_on_a_connection_that_the_worker_abandoned(bro
     assert other.counts() == {"leased": 1, "ready": 1}
 
 
-def test_job_that_ends_while_it_is_read_is_never_unknown(brokers: Brokers) -> None:
+def test_job_that_finishes_during_a_state_lookup_is_never_reported_as_unknown(brokers: Brokers) -> None:
     reader, worker = brokers.new("reader"), brokers.new("worker")
     worker.push("a", custom={"track": 60})
     worker.fetch_jid()
@@ -276,7 +276,7 @@ def test_job_that_ends_while_it_is_read_is_never_unknown(brokers: Brokers) -> No
     assert [reader.store.track("a", reader.now).state for _ in range(2)] == ["working", "success"]
 
 
-def test_death_of_a_job_is_announced_to_a_broker_that_just_joined(brokers: Brokers) -> None:
+def test_newly_joined_broker_is_notified_when_a_job_fails_permanently(brokers: Brokers) -> None:
     first, second = brokers.new("first"), brokers.new("second")
     eventually(lambda: first.store.health()["brokers"] == 2, "the first broker to learn of the second")
     first.push("a", retry=-1, custom={"track": 60})

@@ -92,7 +92,9 @@ def test_job_goes_to_the_schema_of_the_apps_broker(
     assert ran == [value] * 3 and harness.counts() == {}
 
 
-def test_sole_schema_is_detected_while_broker_is_down(harness: StoreHarness, connection: Any) -> None:
+def test_only_fastcore_schema_in_the_database_is_detected_while_broker_is_down(
+    harness: StoreHarness, connection: Any
+) -> None:
     app = App()
     with app.using(Unreachable()):
         jid = make_task(app).enqueue_with(connection).id
@@ -101,7 +103,7 @@ def test_sole_schema_is_detected_while_broker_is_down(harness: StoreHarness, con
     assert harness.fetch_jids() == [jid]
 
 
-def test_enqueue_with_fails_if_broker_does_not_use_postgresql(harness: StoreHarness, connection: Any) -> None:
+def test_transactional_enqueue_fails_if_broker_does_not_use_postgresql(harness: StoreHarness, connection: Any) -> None:
     app = App()
     with Broker(app), pytest.raises(TasksError, match="use enqueue instead"):
         make_task(app).enqueue_with(connection)
@@ -127,7 +129,9 @@ def test_duplicates_are_reported_inside_the_transaction(harness: StoreHarness, c
     assert harness.fetch_jids() == ["waiting", "new"]
 
 
-def test_one_of_several_concurrent_transactions_creates_the_job(server: PostgresServer, harness: StoreHarness) -> None:
+def test_only_one_concurrent_transaction_with_the_same_job_id_creates_the_job(
+    server: PostgresServer, harness: StoreHarness
+) -> None:
     task, barrier = make_task(App(schema="fastcore")).options(id="a"), threading.Barrier(4)
 
     def enqueue(_: int) -> bool:
@@ -139,7 +143,9 @@ def test_one_of_several_concurrent_transactions_creates_the_job(server: Postgres
         assert sorted(pool.map(enqueue, range(4))) == [False, False, False, True]
 
 
-def test_job_is_dead_lettered_if_its_id_dies_before_the_commit(harness: StoreHarness, connection: Any) -> None:
+def test_job_is_dead_lettered_if_a_job_with_the_same_id_dies_before_the_commit(
+    harness: StoreHarness, connection: Any
+) -> None:
     make_task(App(schema="fastcore")).options(id="a").enqueue_with(connection)
     harness.push("a")
     harness.fail(harness.fetch_jid(), final=True)
@@ -148,12 +154,12 @@ def test_job_is_dead_lettered_if_its_id_dies_before_the_commit(harness: StoreHar
     assert sorted(job.failure.errtype for job in harness.jobs("dead")) == ["E", "IdInUse"]
 
 
-def test_one_of_several_concurrent_pushes_creates_the_job(harness: StoreHarness) -> None:
+def test_only_one_concurrent_push_with_the_same_job_id_creates_the_job(harness: StoreHarness) -> None:
     pushes = [gevent.spawn(harness.push_all, {"jid": "a"}) for _ in range(5)]
     assert [push.get() for push in pushes].count([None]) == 1
 
 
-def test_expired_receipts_and_idempotency_keys_are_deleted(
+def test_expired_deduplication_records_and_idempotency_keys_are_deleted(
     server: PostgresServer, harness: StoreHarness, connection: Any
 ) -> None:
     def rows() -> Any:
@@ -168,7 +174,9 @@ def test_expired_receipts_and_idempotency_keys_are_deleted(
     assert rows() == (0, 0)
 
 
-def test_upgrade_keeps_the_grant_on_push(server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_schema_upgrade_keeps_grants_on_the_push_function(
+    server: PostgresServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     db, known = ConnectionPool(server.dsn, "granted"), migrations.known_migrations()
     with monkeypatch.context() as patched:
         patched.setattr(migrations, "known_migrations", lambda: known[:3])

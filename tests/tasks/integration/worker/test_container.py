@@ -45,7 +45,7 @@ def wait_for_note(container: Container, text: str) -> str:
         pytest.param("--autoscale=1:2", marks=pytest.mark.full),
     ],
 )
-def test_orphans_of_jobs_are_reaped_and_jobs_keep_their_exit_statuses(
+def test_orphaned_subprocesses_of_jobs_are_reaped_and_jobs_keep_their_exit_statuses(
     container: Container, broker: BrokerProcess, flags: str
 ) -> None:
     container.start(FASTCORE, "worker", APP, f"--broker=tcp://127.0.0.1:{broker.port}", flags)
@@ -60,7 +60,7 @@ def test_orphans_of_jobs_are_reaped_and_jobs_keep_their_exit_statuses(
 
 @pytest.mark.full
 @pytest.mark.usefixtures("use_broker")
-def test_restarted_worker_survives_usr1_and_finishes_its_job_on_term(
+def test_restarted_worker_survives_sigusr1_and_finishes_its_job_on_sigterm(
     container: Container, broker: BrokerProcess
 ) -> None:
     (health,) = free_ports(1)

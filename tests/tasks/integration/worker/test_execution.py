@@ -119,7 +119,7 @@ def test_child_is_replaced_after_max_jobs(broker: BrokerProcess, start: Start) -
     assert sorted(Counter(worker.processes()).values()) == [2, 3]
 
 
-def test_queue_with_pool_runs_in_dedicated_process(broker: BrokerProcess, start: Start) -> None:
+def test_queue_with_its_own_pool_runs_in_dedicated_process(broker: BrokerProcess, start: Start) -> None:
     jobs.quick.options(queue="mail").enqueue_many([(1,), (2,)])
     jobs.quick.enqueue_many([(3,), (4,)])
     worker = start(*SINGLE_PROCESS, "--queue", "mail=threads:2")
@@ -179,7 +179,7 @@ class TestTimeLimits:
 
 
 class TestMemory:
-    def test_child_over_max_memory_is_replaced_gracefully(self, start: Start) -> None:
+    def test_child_process_above_the_max_memory_limit_is_replaced_gracefully(self, start: Start) -> None:
         worker = start(*SINGLE_PROCESS, "--max-memory", "150MB")
         jobs.allocate.enqueue(200)
         worker.wait_for_line("allocates")
@@ -189,7 +189,7 @@ class TestMemory:
         assert len(set(worker.processes())) == 2
         assert "WARNING" not in worker.text
 
-    def test_child_over_kill_memory_is_killed(self, start: Start) -> None:
+    def test_child_process_above_the_kill_memory_limit_is_killed(self, start: Start) -> None:
         job = jobs.allocate_and_sleep.enqueue(200)
         worker = start(*SINGLE_PROCESS, "--kill-memory", "150MB")
         worker.wait_for_log(f"MB; running jobs: allocate_and_sleep {job.id}")

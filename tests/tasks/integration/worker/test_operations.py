@@ -220,7 +220,7 @@ def test_autoscaling_adds_children_for_backlog(broker: BrokerProcess, start: Sta
     assert len(set(worker.processes())) > 2
 
 
-def test_health_over_tls_requires_a_client_certificate(tmp_path: Path, start: Start) -> None:
+def test_health_port_over_tls_requires_a_client_certificate(tmp_path: Path, start: Start) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     certificate = authority.issue_cert("127.0.0.1")
@@ -243,7 +243,7 @@ def test_health_over_tls_requires_a_client_certificate(tmp_path: Path, start: St
     worker.end()
 
 
-def test_health_takes_the_tls_block_and_reloads_its_files(tmp_path: Path, start: Start) -> None:
+def test_health_port_accepts_tls_settings_and_reloads_certificate_files(tmp_path: Path, start: Start) -> None:
     pki, [port] = Pki(tmp_path), free_ports(1)
     block = pki.block("minimum_version: '1.3', reload_interval: 50ms")
     worker = start(*SINGLE_PROCESS, "--health", f"127.0.0.1:{port}", "--health-tls", block)

@@ -555,7 +555,7 @@ def test_run_middleware_nests_in_order_and_sees_exceptions(app: App) -> None:
 # --- eager mode ---
 
 
-def test_eager_mode_honours_run_and_raises_options(app: App) -> None:
+def test_eager_mode_honours_its_options_to_run_jobs_and_raise_errors(app: App) -> None:
     @app.task(track=True)
     def flaky(until: int) -> int:
         current().progress(50, "half")

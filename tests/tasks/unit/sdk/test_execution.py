@@ -108,7 +108,7 @@ def test_exception_with_broken_message_is_still_reported(app: App) -> None:
         )
 
 
-def test_control_exceptions_map_to_outcomes_and_exits_propagate(app: App) -> None:
+def test_control_flow_exceptions_map_to_job_outcomes_and_exit_exceptions_propagate(app: App) -> None:
     def outcome_of(error: BaseException) -> Any:
         def task() -> None:
             raise error
@@ -213,7 +213,7 @@ def test_progress_does_not_block_event_loop(app: App) -> None:
 # --- event loops ---
 
 
-def test_async_tasks_in_threads_share_a_loop(app: App) -> None:
+def test_async_tasks_in_threads_share_one_event_loop(app: App) -> None:
     together = []
 
     @app.task

@@ -83,7 +83,7 @@ def test_waiting_for_result_advances_clock(app: App, broker: Broker) -> None:
     assert [one.get(0.1) for one in probe.enqueue_many([(), ()])] == [2, 3]
 
 
-def test_waiting_for_unreachable_job_raises_with_reason(app: App, broker: Broker) -> None:
+def test_waiting_for_job_that_can_never_run_raises_with_reason(app: App, broker: Broker) -> None:
     handle = app.tasks["probe"].options(queue="elsewhere").enqueue()
     with pytest.raises(RuntimeError, match="no live worker fetches from the queue"):
         handle.get()
@@ -132,7 +132,7 @@ def test_uniqueness_expiry_and_concurrency_limit_are_enforced(app: App, broker: 
     assert len(taken) == 2 and len(broker.jobs("leased")) == 2
 
 
-def test_get_runs_chain_steps_and_snoozed_jobs(app: App, broker: Broker, seen: list[float]) -> None:
+def test_waiting_for_a_result_runs_chain_steps_and_snoozed_jobs(app: App, broker: Broker, seen: list[float]) -> None:
     @app.task(track=True)
     def double(number: int) -> int:
         return 2 * number

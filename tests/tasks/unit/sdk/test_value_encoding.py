@@ -82,7 +82,7 @@ def test_plain_json_is_sent_without_type_tags() -> None:
     assert "custom" not in Receiver(dict[str, list[int]]).wire({"a": [1]})
 
 
-def test_tags_follow_the_protocol() -> None:
+def test_type_tags_have_the_documented_wire_format() -> None:
     job = Receiver().wire([1, Decimal("9.50")])
     assert (job["args"], job["custom"]) == ([[1, {"$fastcore": "Decimal", "value": "9.50"}]], {"typed": True})
     [text] = Receiver(codec="msgpack").wire([b"\0", ID])["args"]
@@ -124,7 +124,7 @@ def test_unknown_str_subclass_arrives_as_str() -> None:
     ],
     ids=range(10),
 )
-def test_annotation_never_converts_a_matching_value(annotation: Any, value: Any) -> None:
+def test_value_that_already_matches_its_annotation_is_not_converted(annotation: Any, value: Any) -> None:
     assert describe(Receiver(annotation).send(value)) == describe(value)
 
 
@@ -194,7 +194,7 @@ def test_deepest_allowed_values_round_trip() -> None:
     assert Receiver().send(value) == Receiver(codec="msgpack").send(value) == value
 
 
-def test_refused_type_is_accepted_after_registration() -> None:
+def test_unsupported_type_is_accepted_after_registration() -> None:
     receiver = Receiver(jobs.Request)
     receiver.app.register_type(jobs.UrgentRequest)
     assert type(receiver.send(jobs.UrgentRequest(userId=1))) is jobs.UrgentRequest
@@ -224,7 +224,7 @@ def test_result_that_contradicts_its_annotation_fails_the_job() -> None:
         lookup.enqueue().get()
 
 
-def test_result_is_not_converted_for_the_next_step() -> None:
+def test_result_is_not_converted_for_the_next_chain_step() -> None:
     app = App()
 
     @app.task
@@ -245,7 +245,7 @@ def test_result_is_decoded_by_a_handle_without_the_codec_option() -> None:
         assert jobs.identity.handle(jid).get() == b"\0"
 
 
-def test_custom_codec_keeps_types_or_refuses() -> None:
+def test_custom_codec_preserves_types_or_raises_serialization_error() -> None:
     codecs = {
         "json": Codec(lambda value: json.dumps(value).encode(), json.loads),
         "lossy": Codec(msgspec.json.encode, msgspec.json.decode),
@@ -311,7 +311,7 @@ def test_conversion_error_names_the_argument_and_quotes_no_secret() -> None:
 
 
 @pytest.mark.parametrize("name", ["this:s", "os:system", "builtins:eval", "eval", "subprocess:Popen"])
-def test_name_in_a_payload_is_never_imported(name: str) -> None:
+def test_class_name_in_a_payload_is_never_imported(name: str) -> None:
     failure = Receiver().run({"args": [{"$fastcore": name, "value": "1"}], "custom": {"typed": True}})
     assert isinstance(failure, Failed) and "does not know" in failure.message
     assert "this" not in sys.modules
@@ -322,7 +322,7 @@ def test_name_in_a_payload_is_never_imported(name: str) -> None:
     [{"$fastcore": "UUID"}, {"$fastcore": [], "value": 1}, {"$fastcore": "date", "value": 5}],
     ids=["no value", "no name", "wrong state"],
 )
-def test_malformed_tag_fails_the_job(tag: Any) -> None:
+def test_malformed_type_tag_fails_the_job(tag: Any) -> None:
     failure = Receiver().run({"args": [[tag]], "custom": {"typed": True}})
     assert "take: argument 'value': at value[0]: " in failure.message
 
@@ -343,7 +343,7 @@ def test_decoding_allows_new_optional_field_but_not_missing_or_removed_field(kin
 
 
 @pytest.mark.parametrize(("module", "name"), [("shop", "Kind"), ("old", "Sort")], ids=["moved", "renamed"])
-def test_queued_job_needs_the_old_name_of_its_class(module: str, name: str) -> None:
+def test_job_queued_before_a_class_rename_decodes_once_the_old_name_is_registered(module: str, name: str) -> None:
     old, new = enum.Enum("Kind", "A", module="old"), enum.Enum(name, "A", module=module)  # type: ignore[misc]
     job, receiver = Receiver(old).wire(old.A), Receiver(new)
     assert "does not know" in receiver.run(job).message
@@ -379,7 +379,7 @@ def test_repr_of_a_job_masks_secrets(codec: str | None) -> None:
         assert "$fastcore-secret:**********'" in repr(job)
 
 
-def test_unknown_class_is_not_mistaken_for_its_namesake() -> None:
+def test_unknown_class_is_not_mistaken_for_another_class_of_the_same_name() -> None:
     billing, shipping = (enum.Enum("Status", "OPEN", module=module) for module in ("billing", "shipping"))
     job = Receiver(billing).wire(billing.OPEN)
     assert "does not know" in Receiver(shipping | None).run(job).message
@@ -414,6 +414,6 @@ def test_struct_that_cannot_be_restored_is_refused_at_enqueue() -> None:
 
 
 @pytest.mark.parametrize(("name", "state"), [("bytearray", 10**8), ("Fraction", ["1e100000"])])
-def test_small_tag_cannot_allocate_huge_value(name: str, state: Any) -> None:
+def test_small_tagged_payload_cannot_allocate_huge_value(name: str, state: Any) -> None:
     failure = Receiver().run({"args": [{"$fastcore": name, "value": state}], "custom": {"typed": True}})
     assert isinstance(failure, Failed) and f"cannot decode this {name}" in failure.message.replace("fractions.", "")

@@ -579,7 +579,7 @@ def test_timer_exception_propagates_and_leaves_cache_unchanged():
     assert cache.timer() == 0, "the timer should not remain frozen"
 
 
-def test_a_second_init_empties_the_cache():
+def test_calling_init_again_empties_the_cache():
     cache = LRUCache(2)
     cache[1] = 1
     cache.__init__(3, len)

@@ -94,7 +94,7 @@ def test_add_stores_only_if_key_has_no_fresh_value(cache: SharedCache) -> None:
     assert cache.get(b"x") == big
 
 
-def test_claim_grants_one_lease_for_missing_or_stale_key(cache: SharedCache) -> None:
+def test_claim_grants_one_fill_lease_for_missing_or_stale_key(cache: SharedCache) -> None:
     assert cache.claim(b"k", 5, now=1)
     assert not cache.claim(b"k", 5, now=2)
     assert cache.find(b"k", now=2) is None
@@ -130,7 +130,7 @@ def test_tag_invalidation_applies_to_existing_entries_and_in_progress_fills(cach
     assert cache.set(b"c", b"3", tags=(str(i) for i in range(255)))
 
 
-def test_tags_beyond_first_block_invalidate_and_count_against_item_max() -> None:
+def test_tags_beyond_the_first_block_invalidate_and_count_toward_the_item_size_limit() -> None:
     cache = SharedCache(capacity=1 << 20, item_max=4000, tag_slots=1 << 16)
     tags = [str(i) for i in range(255)]
     for tag in tags:
@@ -344,7 +344,7 @@ def test_out_of_range_lock_wait_is_rejected() -> None:
             SharedCache(wait=wait)
 
 
-def test_caches_in_same_section_share_entries_and_options() -> None:
+def test_caches_in_same_shared_memory_section_share_entries_and_options() -> None:
     size = section_size(capacity=1 << 20)
     assert 1 << 20 < size < 1.4 * (1 << 20)
     with Region(size + 32768) as region:

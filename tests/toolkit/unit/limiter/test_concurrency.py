@@ -52,7 +52,7 @@ def test_changed_limit_applies_to_later_acquisitions(region: Region | None) -> N
         limiter.limit = "2"
 
 
-def test_limiters_in_same_section_share_permits() -> None:
+def test_limiters_in_same_shared_memory_section_share_permits() -> None:
     region = Region(1 << 20)
     one, two = (ConcurrencyLimiter(3, region) for _ in range(2))
     assert one.acquire() and two.acquire() and one.acquire() and not two.acquire()
@@ -104,7 +104,7 @@ def test_concurrency_limiter_rejects_invalid_arguments(arguments: tuple, options
         ConcurrencyLimiter(*arguments, **options)
 
 
-def test_release_dead_rejects_non_positive_pid() -> None:
+def test_releasing_permits_of_a_dead_process_rejects_non_positive_pid() -> None:
     with pytest.raises(ValueError, match="pid must be positive"):
         ConcurrencyLimiter(1).release_dead(0)
     with pytest.raises(OverflowError):

@@ -18,7 +18,7 @@ from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_byt
 # Results
 
 
-def test_result_behaves_like_tuple() -> None:
+def test_rate_limit_result_behaves_like_tuple() -> None:
     limiter = RateLimiter(10, 1.0, 3)
     result = limiter.hit("k", now=100)
     allowed, limit, remaining, retry_after, reset_after = result
@@ -39,7 +39,7 @@ def test_result_behaves_like_tuple() -> None:
             pytest.fail("no sequence pattern matches")
 
 
-def test_result_is_truthy_only_if_allowed() -> None:
+def test_rate_limit_result_is_truthy_only_if_allowed() -> None:
     limiter = RateLimiter(1, 60)
     assert limiter.hit("k", now=5)
     assert not limiter.hit("k", now=5)
@@ -61,7 +61,7 @@ def test_results_cannot_be_constructed_copied_or_pickled() -> None:
             copy.copy(thing)
 
 
-def test_worst_returns_most_restrictive_result() -> None:
+def test_worst_function_returns_most_restrictive_result() -> None:
     def results(*found: RateLimitResult) -> RateLimitResults:
         return RateLimitResults(found)
 
@@ -189,7 +189,7 @@ def test_invalid_keyword_options_are_rejected() -> None:
 # Table capacity
 
 
-def test_full_table_applies_when_full_policy_to_new_keys() -> None:
+def test_full_table_handles_new_keys_according_to_the_when_full_option() -> None:
     opened, closed = (RateLimiter(1, 60, 2, capacity=8, when_full=how) for how in ("open", "closed"))
     for limiter in (opened, closed):
         refused = [limiter.hit(key, now=100) for key in range(1000)]
@@ -213,7 +213,7 @@ def test_rejection_by_full_table_does_not_charge_other_limits() -> None:
     assert other.peek("new", now=100).remaining == 5
 
 
-def test_rate_limits_requires_1_to_16_distinct_limiters() -> None:
+def test_combined_rate_limits_require_1_to_16_distinct_limiters() -> None:
     region = Region(1 << 23)
     one, same, other = (RateLimiter(1, 60, region=region, name=name) for name in ("a", "a", "b"))
     RateLimits(one, other)
@@ -249,7 +249,7 @@ def test_named_limiter_keeps_state_when_quota_changes() -> None:
     assert RateLimiter(20, 60, region=region).hit("k", now=100).remaining == 19
 
 
-def test_state_is_shared_only_within_compatible_section() -> None:
+def test_state_is_shared_only_within_compatible_shared_memory_section() -> None:
     region = Region(1 << 23)
     limiter = RateLimiter(1, 60, region=region, capacity=100, section="small")
     assert limiter.hit("k", now=5) and not RateLimiter(1, 60, region=region, capacity=100, section="small").test(

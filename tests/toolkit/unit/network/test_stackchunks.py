@@ -36,6 +36,6 @@ print("fine")
 """
 
 
-def test_stack_chunks_are_reused_up_to_the_limit() -> None:
+def test_freed_stack_chunks_are_cached_for_reuse_up_to_the_limit() -> None:
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False)
     assert done.stdout == "fine\n", done.stderr

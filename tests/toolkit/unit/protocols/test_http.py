@@ -222,7 +222,7 @@ def test_pipelined_responses_are_framed_by_their_request_methods() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"HTTP/1.1 2", CHUNKED[-30:]])
-def test_eof_during_response_raises_incomplete(data: bytes) -> None:
+def test_eof_during_response_raises_incomplete_error(data: bytes) -> None:
     parser = ResponseParser()
     parser.expect("GET")
     if data == CHUNKED[-30:]:
@@ -234,7 +234,7 @@ def test_eof_during_response_raises_incomplete(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("cut_at", [5, len(CHUNKED) - 50, len(CHUNKED) - 1])
-def test_eof_during_request_raises_incomplete(cut_at: int) -> None:
+def test_eof_during_request_raises_incomplete_error(cut_at: int) -> None:
     parser = RequestParser()
     parser.feed(CHUNKED[:cut_at])
     with pytest.raises(RemoteProtocolError) as caught:
@@ -263,7 +263,7 @@ def test_upgrade_pauses_parser_until_resume() -> None:
         parser.resume()
 
 
-def test_connect_and_101_pause_parser() -> None:
+def test_connect_request_and_101_response_pause_the_parser() -> None:
     parser = RequestParser()
     parser.feed(b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\n\r\n\x00\x01")
     assert parser.paused and parser.unparsed == b"\x00\x01" and parser.feed_eof() == []

@@ -70,7 +70,7 @@ def test_reader_returns_sets_when_list_conversion_is_disabled() -> None:
         read(b"~1\r\n*0\r\n", convertSetsToLists=False)
 
 
-def test_push_parses_to_push_notification() -> None:
+def test_resp3_push_frame_is_parsed_as_push_notification() -> None:
     reply = read(b">2\r\n+message\r\n>1\r\n:1\r\n")
     assert reply == [b"message", [1]]
     assert type(reply) is PushNotification
@@ -131,7 +131,7 @@ def test_unhashable_map_key_discards_only_that_reply() -> None:
     assert reader.gets() == 1
 
 
-def test_protocol_error_is_permanent() -> None:
+def test_reader_keeps_failing_after_a_protocol_error() -> None:
     reader = Reader()
     reader.feed(b"+OK\r\n*2\r\n:1\r\nx")
     assert reader.gets() == b"OK"

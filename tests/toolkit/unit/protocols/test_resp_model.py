@@ -173,7 +173,7 @@ random_tokens = st.lists(
     ),
     cuts,
 )
-def test_invalid_replies_are_rejected_like_model(data: bytes, offsets: list[int]) -> None:
+def test_reader_rejects_the_same_invalid_replies_as_the_reference_model(data: bytes, offsets: list[int]) -> None:
     try:
         expected, broken = model.replies(data)
     except (TypeError, RecursionError):  # An unhashable map key is not a protocol error.
@@ -206,7 +206,7 @@ def test_packed_commands_round_trip(commands: list[list[bytes]], offsets: list[i
     ),
     cuts,
 )
-def test_invalid_commands_are_rejected_like_model(data: bytes, offsets: list[int]) -> None:
+def test_reader_rejects_the_same_invalid_commands_as_the_reference_model(data: bytes, offsets: list[int]) -> None:
     expected, broken = model.requests(data)
     found = []
     reader = resp.RequestReader(max_inline_bytes=0)

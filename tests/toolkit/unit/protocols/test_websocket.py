@@ -69,13 +69,13 @@ def assert_fails(stream, name, code, offset, *, events=(), **options):
 # --- 1: framing -------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("cut", CUTS)
-def test_1_messages_parse_at_length_encoding_boundaries(size, cut):
+def test_autobahn_1_messages_parse_at_length_encoding_boundaries(size, cut):
     data = (b"*" * size) if cut == "bytes" else os.urandom(size)
     assert feed(client_frame(Opcode.BINARY, data), cut) == [Binary(data)]
     assert feed(client_frame(Opcode.TEXT, "*" * size), cut) == [Text("*" * size)]
 
 
-def test_1_built_frames_match_rfc_examples():
+def test_autobahn_1_built_frames_match_rfc_examples():
     assert build_frame(1, "Hello") == b"\x81\x05Hello"
     assert build_frame(1, "Hello", mask=KEY) == b"\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58"
     assert build_frame(1, "Hel", fin=False) + build_frame(0, b"lo") == b"\x01\x03Hel\x80\x02lo"
@@ -85,43 +85,43 @@ def test_1_built_frames_match_rfc_examples():
 
 # --- 2: pings ---------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("cut", CUTS)
-def test_2_ping_and_pong_payloads_are_preserved(cut):
+def test_autobahn_2_ping_and_pong_payloads_are_preserved(cut):
     stream = (
         client_frame(9) + client_frame(9, b"\x00\xff\xfe") + client_frame(10, b"unasked") + client_frame(9, b"*" * 125)
     )
     assert feed(stream, cut) == [Ping(), Ping(b"\x00\xff\xfe"), Pong(b"unasked"), Ping(b"*" * 125)]
 
 
-def test_2_5_ping_of_126_bytes_is_rejected():
+def test_autobahn_2_5_ping_of_126_bytes_is_rejected():
     assert_fails(b"\x89\xfe\x00\x7e" + KEY + b"*" * 126, "control_too_long", 1002, 1)
 
 
-def test_2_10_multiple_pings_parse_in_order():
+def test_autobahn_2_10_multiple_pings_parse_in_order():
     assert feed(b"".join(client_frame(9, b"%d" % i) for i in range(10))) == [Ping(b"%d" % i) for i in range(10)]
 
 
 # --- 3, 4: reserved bits and opcodes ----------------------------------------------------------------------------------
 @pytest.mark.parametrize("bits", range(1, 8))
 @pytest.mark.parametrize("opcode", [0, 1, 2, 8, 9, 10])
-def test_3_reserved_bits_are_rejected(bits, opcode):
+def test_autobahn_3_reserved_bits_are_rejected(bits, opcode):
     before = client_frame(1, "x")
     stream = before + bytes([0x80 | bits << 4 | opcode, 0x80]) + KEY
     assert_fails(stream, "bad_rsv", 1002, len(before), events=[Text("x")])
 
 
 @pytest.mark.parametrize("opcode", [3, 4, 5, 6, 7, 11, 12, 13, 14, 15])
-def test_4_reserved_opcodes_are_rejected(opcode):
+def test_autobahn_4_reserved_opcodes_are_rejected(opcode):
     assert_fails(client_frame(1, "x") + bytes([0x80 | opcode, 0x80]) + KEY, "bad_opcode", 1002, 7, events=[Text("x")])
 
 
 # --- 5: fragmentation -------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("opcode", [8, 9, 10])
-def test_5_fragmented_control_frame_is_rejected(opcode):
+def test_autobahn_5_fragmented_control_frame_is_rejected(opcode):
     assert_fails(bytes([opcode, 0x80]) + KEY, "control_fragmented", 1002, 0)
 
 
 @pytest.mark.parametrize("cut", CUTS)
-def test_5_control_frames_are_allowed_between_fragments(cut):
+def test_autobahn_5_control_frames_are_allowed_between_fragments(cut):
     stream = (
         client_frame(1, "frag", fin=False)
         + client_frame(9, b"p")
@@ -132,7 +132,7 @@ def test_5_control_frames_are_allowed_between_fragments(cut):
     assert feed(stream, cut) == [Ping(b"p"), Pong(), Text("fragment")]
 
 
-def test_5_continuation_without_first_frame_is_rejected():
+def test_autobahn_5_continuation_without_first_frame_is_rejected():
     assert_fails(client_frame(0, b"x"), "no_start", 1002, 0)
     assert_fails(client_frame(0, b"x", fin=False), "no_start", 1002, 0)
     assert_fails(
@@ -145,7 +145,7 @@ def test_5_continuation_without_first_frame_is_rejected():
 
 
 @pytest.mark.parametrize("opcode", [1, 2])
-def test_5_new_message_during_fragmented_message_is_rejected(opcode):
+def test_autobahn_5_new_message_during_fragmented_message_is_rejected(opcode):
     assert_fails(client_frame(1, "a", fin=False) + client_frame(opcode, b"b"), "no_end", 1002, 7)
 
 
@@ -177,7 +177,7 @@ INVALID = [
 
 @pytest.mark.parametrize("text", VALID)
 @pytest.mark.parametrize("cut", CUTS)
-def test_6_valid_utf8_is_accepted(text, cut):
+def test_autobahn_6_valid_utf8_is_accepted(text, cut):
     data = text.encode()
     assert feed(client_frame(1, data), cut) == [Text(text)]
     pieces = [client_frame(0 if i else 1, data[i : i + 1], fin=False) for i in range(len(data))]
@@ -185,7 +185,7 @@ def test_6_valid_utf8_is_accepted(text, cut):
 
 
 @pytest.mark.parametrize(("data", "at"), INVALID)
-def test_6_invalid_utf8_is_rejected_with_1007(data, at):
+def test_autobahn_6_invalid_utf8_is_rejected_with_1007(data, at):
     head = 6 if len(data) < 126 else 8
     assert_fails(client_frame(1, data), "bad_text", 1007, head + at)
     pieces = [client_frame(0 if i else 1, data[i : i + 1], fin=False) for i in range(len(data))]
@@ -193,7 +193,7 @@ def test_6_invalid_utf8_is_rejected_with_1007(data, at):
     assert_fails(b"".join(pieces) + client_frame(0), "bad_text", 1007, offset)
 
 
-def test_6_invalid_utf8_is_rejected_before_frame_ends():
+def test_autobahn_6_invalid_utf8_is_rejected_before_frame_ends():
     parser = FrameParser()
     frame = client_frame(1, b"\xce\xba\xf4\x90" + b"x" * 90)
     assert parser.feed(frame[:9]) == []
@@ -201,25 +201,25 @@ def test_6_invalid_utf8_is_rejected_before_frame_ends():
         parser.feed(frame[9:10])
 
 
-def test_6_binary_message_skips_utf8_validation():
+def test_autobahn_6_binary_message_skips_utf8_validation():
     assert feed(client_frame(2, b"\xff\xfe")) == [Binary(b"\xff\xfe")]
 
 
 # --- 7: closing -------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("code", [1000, 1001, 1002, 1003, *range(1007, 1015), 3000, 3999, 4000, 4999])
-def test_7_valid_close_codes_are_accepted(code):
+def test_autobahn_7_valid_close_codes_are_accepted(code):
     assert feed(client_frame(8, code.to_bytes(2, "big") + b"why")) == [Close(code, "why")]
     assert feed(build_close(code, "why", mask=KEY), "bytes") == [Close(code, "why")]
 
 
 @pytest.mark.parametrize("code", [0, 1, 999, 1004, 1005, 1006, 1015, 1016, 1100, 2000, 2999, 5000, 65535])
-def test_7_invalid_close_codes_are_rejected(code):
+def test_autobahn_7_invalid_close_codes_are_rejected(code):
     assert_fails(client_frame(8, code.to_bytes(2, "big")), "bad_close_code", 1002, 6)
     with pytest.raises(LocalProtocolError):
         build_close(code)
 
 
-def test_7_close_payload_length_and_reason_are_validated():
+def test_autobahn_7_close_payload_length_and_reason_are_validated():
     assert feed(client_frame(8)) == [Close(1005, "")]
     assert feed(client_frame(8, b"\x03\xe8")) == [Close(1000, "")]
     assert feed(client_frame(8, b"\x03\xe8" + b"*" * 123)) == [Close(1000, "*" * 123)]
@@ -230,7 +230,7 @@ def test_7_close_payload_length_and_reason_are_validated():
 
 
 @pytest.mark.parametrize("cut", CUTS)
-def test_7_data_after_close_frame_is_ignored(cut):
+def test_autobahn_7_data_after_close_frame_is_ignored(cut):
     parser = FrameParser()
     assert feed(client_frame(1, "a", fin=False) + client_frame(8) + client_frame(9) + b"\xff\xff", cut, parser) == [
         Close()
@@ -241,7 +241,7 @@ def test_7_data_after_close_frame_is_ignored(cut):
 
 # --- 9: sizes, limited ------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("fragment", [1, 127, 4096, 65536])
-def test_9_large_fragmented_message_is_reassembled(fragment):
+def test_autobahn_9_large_fragmented_message_is_reassembled(fragment):
     size = 20_000 if fragment == 1 else 1 << 20
     data = os.urandom(size)
     parts = [data[i : i + fragment] for i in range(0, size, fragment)]
@@ -296,7 +296,7 @@ def deflate_payload(data, level=6):
 
 
 @pytest.mark.parametrize("size", [0, 16, 64, 256, 1024, 4096, 8192, 16384, 32768, 65536, 131072])
-def test_12_compressed_messages_round_trip(size):
+def test_autobahn_12_compressed_messages_round_trip(size):
     text = ("{'symbol': %d}" * size)[:size]
     for deflate in (Deflate(), Deflate(client_no_context_takeover=True)):
         encoder = Encoder("client", deflate=deflate, compress_min_bytes=0)
@@ -319,7 +319,7 @@ PARAMS = [
 
 @pytest.mark.parametrize("deflate", PARAMS, ids=repr)
 @pytest.mark.parametrize("role", ["server", "client"])
-def test_13_messages_round_trip_with_all_deflate_parameters(deflate, role):
+def test_autobahn_13_messages_round_trip_with_all_deflate_parameters(deflate, role):
     encoder = Encoder(role, deflate=deflate)
     parser = FrameParser("client" if role == "server" else "server", deflate=deflate)
     for size in (0, 10, 700, 700, 40000, 63, 64):

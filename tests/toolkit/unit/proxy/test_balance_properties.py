@@ -77,7 +77,7 @@ def test_consistent_hash_distributes_keys_by_weight(weights):
 
 @settings(max_examples=10, deadline=None)
 @given(weights, st.data())
-def test_an_unavailable_target_moves_only_its_own_keys(weights, data):
+def test_only_the_keys_of_an_unavailable_target_are_remapped(weights, data):
     assume(len(weights) > 1)
     balancer = Balancer("consistent_hash", named(weights))
     all_targets = 2 ** len(weights) - 1
@@ -128,7 +128,7 @@ def test_bounded_load_caps_requests_per_target(weights, keys, factor):
         assert balancer.active(picked) <= -(-factor * n * weights[picked] // sum(weights)) + 1e-9
 
 
-def test_bounded_load_keeps_the_first_choice_while_it_fits():
+def test_bounded_load_keeps_the_first_choice_target_while_it_is_below_its_cap():
     plain, bounded = (Balancer("consistent_hash", named([1] * 10), load_factor=f) for f in (None, 1.25))
     same = 0
     for key in KEYS[:5000]:

@@ -111,7 +111,7 @@ def test_matches_agree_with_re2(pattern, text):
     ),
     texts,
 )
-def test_assertions_and_scoped_flags_same_as_re(parts, text):
+def test_assertions_and_scoped_flags_behave_like_python_re(parts, text):
     source = "".join(parts)
     for method in METHODS:
         assert getattr(regex.compile(source), method)(text) == spans(getattr(re.compile(source.encode()), method)(text))
@@ -185,7 +185,7 @@ def test_unsupported_pattern_is_rejected_with_error_position(pattern, pos, messa
         assert f"at position {pos} " in str(error.value)
 
 
-def test_program_max_limits_instruction_count():
+def test_program_max_option_limits_instruction_count():
     with pytest.raises(regex.RegexError, match="more than 5 instructions"):
         regex.compile("abcdef", program_max=5)
     assert regex.compile("abcd", program_max=5).fullmatch(b"abcd") == [(0, 4)]

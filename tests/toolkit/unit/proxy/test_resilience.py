@@ -27,7 +27,7 @@ def checks(tracked) -> list[str]:
     return [view["check"] for view in tracked.endpoints()]
 
 
-def test_health_check_results_are_shared_through_the_region() -> None:
+def test_health_check_results_are_shared_through_shared_memory() -> None:
     with_region = Region(1 << 22)
     one, other = upstream(with_region), upstream(with_region)
     other_name, unshared = upstream(with_region, name="v"), upstream(None)
@@ -46,7 +46,7 @@ def test_health_check_results_are_shared_through_the_region() -> None:
     other.touch()
 
 
-def test_check_lease_of_dead_process_can_be_acquired_immediately() -> None:
+def test_health_check_lease_of_dead_process_can_be_acquired_immediately() -> None:
     region = Region(1 << 22)
     child = os.fork()
     if child == 0:

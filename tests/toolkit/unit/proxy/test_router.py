@@ -183,7 +183,7 @@ def test_query_conditions_match_decoded_parameters(wanted, query, holds):
     assert (route_index(router, "/", query=query) == 0) == holds
 
 
-def test_405_has_the_union_of_methods():
+def test_405_lists_the_methods_of_all_routes_that_match_the_path():
     router = table(
         {"path": "/a", "methods": ["GET", "PURGE"]},
         {"prefix": "/a", "methods": ["POST", "PURGE", "LINK"]},
@@ -218,7 +218,7 @@ def test_alternative_path_encodings_cannot_bypass_a_route():
     ("guards", "outcome"),
     [((), "ambiguous"), ("a", "ambiguous"), ("ac", "ambiguous"), ("ab", "found"), ("cba", "found")],
 )
-def test_path_variant_is_ambiguous_unless_the_selected_route_has_all_its_guards(guards, outcome):
+def test_path_is_ambiguous_if_another_reading_matches_a_route_with_additional_guards(guards, outcome):
     router = table({"prefix": "/admin", "guards": "ab"}, {"prefix": "/", "guards": guards})
     assert router.match("GET", "h", "/admin;x").outcome == outcome
 
@@ -279,17 +279,17 @@ def test_letter_case_and_trailing_slash_cannot_bypass_an_access_guard(protected,
         ({}, {"forwards": False}, "found"),
     ],
 )
-def test_letter_case_is_ambiguous_only_if_an_applicable_access_guard_is_lost(protected, fallback, outcome):
+def test_letter_case_variant_is_ambiguous_only_if_it_would_bypass_an_access_guard(protected, fallback, outcome):
     router = table({"prefix": "/admin", "access_guards": "a", **protected}, {"prefix": "/", **fallback})
     assert router.match("GET", "a.test", "/ADMIN").outcome == outcome
 
 
-def test_open_routes_below_a_protected_root_are_not_ambiguous():
+def test_public_routes_below_a_protected_root_are_not_ambiguous():
     router = table({"prefix": "/", "access_guards": "a"}, {"template": "/u/{id}"}, {"prefix": "/static/"})
     assert [route_index(router, path) for path in ("/u/Ab", "/static/", "/static/A/", "/U/a")] == [1, 2, 2, 0]
 
 
-def test_get_covers_head_unless_a_route_is_for_head():
+def test_get_route_matches_head_unless_a_head_route_exists():
     router = table(
         {"prefix": "/", "methods": ["GET"]}, {"prefix": "/a", "methods": ["GET"]}, {"prefix": "/a", "methods": ["HEAD"]}
     )
@@ -400,7 +400,7 @@ def test_slightly_different_rules_are_not_duplicates():
     )
 
 
-def test_build_fails_when_worst_case_match_exceeds_visits_max():
+def test_build_fails_when_worst_case_match_exceeds_node_visit_limit():
     deep = [{"template": "/" + "/".join(f"{{p{i}}}" if n >> i & 1 else "a" for i in range(6))} for n in range(64)]
     router = table(*deep)
     assert router.stats["visits_worst"] == 127 + 64  # a binary tree of depth 6 and its 64 rules
@@ -412,7 +412,7 @@ def test_build_fails_when_worst_case_match_exceeds_visits_max():
     assert hosts.stats["visits_worst"] == 4 * 3
 
 
-def test_add_fails_when_table_exceeds_bytes_max():
+def test_adding_a_route_fails_when_the_table_exceeds_its_size_limit():
     builder = RouterBuilder(bytes_max=100_000)
     with pytest.raises(ValueError, match="need more than 100000 bytes"):
         for n in range(10_000):

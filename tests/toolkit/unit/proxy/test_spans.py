@@ -37,7 +37,7 @@ SPAN = Span(
 )
 
 
-def test_queue_can_be_reopened_only_with_the_same_size() -> None:
+def test_span_queue_can_be_reopened_only_with_the_same_size() -> None:
     region = Region(1 << 22)
     assert SpanQueue(region, slots=64).take() == []
     assert SpanQueue(region, slots=64).take(0) == []
@@ -48,7 +48,7 @@ def test_queue_can_be_reopened_only_with_the_same_size() -> None:
 
 
 @pytest.mark.parametrize("slots", [0, 3, -1, 1 << 21])
-def test_slots_must_be_a_power_of_two(slots: int) -> None:
+def test_span_queue_slot_count_must_be_a_power_of_two(slots: int) -> None:
     with pytest.raises(ValueError, match="power of two"):
         SpanQueue(Region(1 << 20), slots=slots)
 

@@ -39,7 +39,7 @@ def test_publish_assigns_offsets_and_keeps_bounded_history() -> None:
     channels.reset_history("unknown")
 
 
-def test_offset_is_inserted_between_message_parts() -> None:
+def test_publish_inserts_the_stream_offset_between_the_message_parts() -> None:
     channels = make_channels()
     position = channels.publish("a", b'{"pub":{"data":1,"offset":', b"}}", history=9, ttl=9, entry=(7, 1))
     assert position is not None

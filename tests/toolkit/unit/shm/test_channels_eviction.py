@@ -24,7 +24,9 @@ def is_complete(channels: Channels, channel: str) -> bool:
 
 @pytest.mark.parametrize("anonymous", [False, True])
 @pytest.mark.parametrize("flooded_channels", [1, 3000])
-def test_flood_spares_smaller_publishers(channels: Channels, anonymous: bool, flooded_channels: int) -> None:
+def test_flooding_publisher_does_not_evict_the_history_of_smaller_publishers(
+    channels: Channels, anonymous: bool, flooded_channels: int
+) -> None:
     victims = [f"user-{n}" for n in range(10)]
     for victim in victims:
         publish(channels, victim, 20, victim, anonymous)
@@ -34,7 +36,7 @@ def test_flood_spares_smaller_publishers(channels: Channels, anonymous: bool, fl
     assert sum(is_complete(channels, victim) for victim in victims) >= 8
 
 
-def test_anonymous_publishers_compete_as_one(channels: Channels) -> None:
+def test_anonymous_publishers_count_as_one_publisher_for_history_eviction(channels: Channels) -> None:
     publish(channels, "from-server", 250, "")
     publish(channels, "from-user", 250, "ann")
     for n in range(3000):

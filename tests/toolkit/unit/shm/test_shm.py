@@ -75,7 +75,7 @@ def test_invalid_section_name_or_size_is_rejected(
     assert list(region.sections()) == ["taken"]
 
 
-def test_section_fails_on_invalid_alignment_or_full_directory(region: Region) -> None:
+def test_section_creation_fails_on_invalid_alignment_or_full_section_table(region: Region) -> None:
     with pytest.raises(ValueError, match="power of two"):
         region.section("a", 1, align=65)
     with pytest.raises(ValueError, match="out of range"):

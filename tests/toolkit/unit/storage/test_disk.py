@@ -156,7 +156,7 @@ def test_synced_data_survives_simulated_crash() -> None:
     assert outcomes == [state_after_crash(seed) for seed in range(60)]  # The same seed gives the same outcome.
 
 
-def test_crash_at_fails_operations_until_restart() -> None:
+def test_scheduled_crash_fails_all_operations_until_restart() -> None:
     disk = SimDisk(1, crash_at=3)
     file = disk.open("a", "x")
     file.write(b"x")
@@ -191,7 +191,7 @@ def test_injected_faults_raise_and_are_counted() -> None:
     assert (stats.writes, stats.syncs, stats.faults) == (4, 1, 3)
 
 
-def test_flip_inverts_one_bit() -> None:
+def test_simulated_disk_flip_inverts_one_bit() -> None:
     disk = SimDisk()
     disk.write("a", b"abc")
     disk.flip("a", 9)

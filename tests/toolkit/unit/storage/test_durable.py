@@ -68,7 +68,7 @@ def test_append_terminates_a_torn_line_and_syncs_the_directory(tmp_path: Path, s
     assert (tmp_path / "log").read_bytes() == b"torn\nline\n" and synced == [tmp_path / "log", tmp_path]
 
 
-def test_target_of_a_symlink_is_replaced(tmp_path: Path, synced: list[Path]) -> None:
+def test_write_through_a_symlink_replaces_its_target(tmp_path: Path, synced: list[Path]) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "link").symlink_to("real/file")
     for data in (b"created", b"replaced"):
@@ -78,7 +78,7 @@ def test_target_of_a_symlink_is_replaced(tmp_path: Path, synced: list[Path]) -> 
 
 
 @pytest.mark.parametrize("number", [errno.ECONNRESET, errno.EIO], ids=errno.errorcode.get)
-def test_error_of_the_data_source_does_not_name_the_target(tmp_path: Path, number: int) -> None:
+def test_error_raised_by_the_caller_is_not_attributed_to_the_target_file(tmp_path: Path, number: int) -> None:
     error = OSError(number, os.strerror(number))
     with pytest.raises(OSError) as raised, durable.replacing(tmp_path / "file"):
         raise error
@@ -86,7 +86,7 @@ def test_error_of_the_data_source_does_not_name_the_target(tmp_path: Path, numbe
 
 
 @pytest.mark.parametrize("size", [100, 1 << 20], ids=["buffered", "unbuffered"])
-def test_write_error_names_the_target(tmp_path: Path, size: int) -> None:
+def test_write_error_names_the_target_file(tmp_path: Path, size: int) -> None:
     def write_beyond_the_limit() -> None:
         resource.setrlimit(resource.RLIMIT_FSIZE, (10, 10))
         with pytest.raises(OSError) as raised:
@@ -104,7 +104,7 @@ def test_special_file_is_not_replaced(tmp_path: Path) -> None:
 
 @needs_root
 @pytest.mark.parametrize("has_acl", [False, True])
-def test_access_rights_are_copied_before_the_first_byte(tmp_path: Path, has_acl: bool) -> None:
+def test_file_permissions_are_copied_before_any_data_is_written(tmp_path: Path, has_acl: bool) -> None:
     def rights(path: Path | int) -> object:
         status = os.stat(path)  # noqa: PTH116
         return status.st_mode, status.st_uid, status.st_gid, {key: os.getxattr(path, key) for key in os.listxattr(path)}
@@ -132,7 +132,7 @@ def test_access_rights_are_copied_before_the_first_byte(tmp_path: Path, has_acl:
         pytest.param(0o733, (NOBODY, NOBODY), 0o400, True, id="unreadable_directory"),
     ],
 )
-def test_unprivileged_write_keeps_rights_or_changes_nothing(
+def test_unprivileged_write_keeps_permissions_or_changes_nothing(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     directory_mode: int,
@@ -178,7 +178,7 @@ def test_failed_sync_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert [file.read_bytes() for file in tmp_path.iterdir()] == [contents]
 
 
-def test_bind_mounted_file_is_refused_with_advice(tmp_path: Path) -> None:
+def test_replacing_a_bind_mounted_file_fails_with_a_helpful_error(tmp_path: Path) -> None:
     require_namespaces()
     (tmp_path / "file").write_bytes(b"old")
     script = """mount --bind file file && "$0" -c 'from fastcore import durable; durable.write("file", b"new")'"""
@@ -198,7 +198,7 @@ def test_bind_mounted_file_is_refused_with_advice(tmp_path: Path) -> None:
         pytest.param((1234, 0), 0o664, False, id="owner"),
     ],
 )
-def test_id_outside_the_user_namespace_is_dropped_only_if_it_grants_nothing(
+def test_owner_unmapped_in_the_user_namespace_is_dropped_only_if_it_grants_no_access(
     tmp_path: Path, owner: tuple[int, int], mode: int, is_replaced: bool
 ) -> None:
     unshare = ["unshare", "--user", "--map-root-user"]

@@ -65,7 +65,7 @@ def test_restore_reproduces_store_at_backup_time(store, root, tmp_path):
     assert names_in(tmp_path) == ["backups", "new", "store"]
 
 
-def test_only_new_tables_are_copied(store, root, tmp_path):
+def test_incremental_backup_copies_only_new_tables(store, root, tmp_path):
     fill(store, 0, 3000)
     first = backup(store, root)
     again = backup(store, root)
@@ -210,7 +210,7 @@ def test_missing_backup_occupied_target_and_held_lock_raise(store, root, tmp_pat
     backup(store, root)
 
 
-def test_restore_into_root_of_new_volume(store, root, tmp_path):
+def test_backup_can_be_restored_into_the_root_of_a_new_volume(store, root, tmp_path):
     fill(store, 0, 10)
     backup(store, root)
     with SmallDisk(tmp_path / "volume", 16 << 20) as disk:
@@ -223,7 +223,7 @@ def test_restore_into_root_of_new_volume(store, root, tmp_path):
             restore(root, mount_point)
 
 
-def test_interrupted_restore_does_not_open_and_can_be_run_again(store, root, tmp_path, monkeypatch):
+def test_partly_restored_store_does_not_open_and_restore_can_be_run_again(store, root, tmp_path, monkeypatch):
     fill(store, 0, 10)
     backup(store, root)
     target, rename = tmp_path / "target", Path.rename
@@ -261,7 +261,7 @@ def test_second_restore_into_the_same_directory_is_refused(store, root, tmp_path
     assert refusals and content(tmp_path / "target")["users"] == [(b"last", b"10")]
 
 
-def test_another_backup_restores_when_one_is_incomplete_or_of_a_later_version(store, root, tmp_path, monkeypatch):
+def test_incomplete_or_newer_format_backup_does_not_prevent_restoring_another(store, root, tmp_path, monkeypatch):
     fill(store, 0, 10)
     backup(store, root)
     backup(store, root)

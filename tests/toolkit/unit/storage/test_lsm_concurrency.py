@@ -162,7 +162,7 @@ def test_only_uncached_reads_yield_to_other_greenlets() -> None:
             assert ran == [1], "no greenlet ran, so the hub was blocked"
 
 
-def test_writes_between_hold_and_release_share_one_sync() -> None:
+def test_writes_made_while_commits_are_held_share_one_fsync() -> None:
     with Store(SimDisk(1), threaded=True) as store:
         before = store.stats().log.syncs
         for _ in range(20):
@@ -174,7 +174,7 @@ def test_writes_between_hold_and_release_share_one_sync() -> None:
         assert store.stats().log.syncs == before + 20
 
 
-def test_hold_does_not_block_synced_writes() -> None:
+def test_holding_commits_does_not_block_synced_writes() -> None:
     with Store(SimDisk(1), threaded=True) as store, gevent.Timeout(10):
         store.hold()
         store.put(b"a", b"", sync=True)
@@ -260,7 +260,7 @@ def test_no_writes_are_lost_when_memtables_fill_up() -> None:
 
 
 @pytest.mark.parametrize("greenlets", [0, 100])
-def test_throttled_writers_sleep_for_total_delay(greenlets: int) -> None:
+def test_throttled_writers_sleep_for_the_accumulated_write_delay(greenlets: int) -> None:
     """Delays add up across writers, so many greenlets are throttled to the same rate as one thread."""
     disk = SimDisk(1)
     options = {**SMALL, "segment_bytes": 32 << 20, "memtable_bytes": 1 << 20, "memtables_max": 16}

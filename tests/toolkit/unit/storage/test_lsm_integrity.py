@@ -60,7 +60,7 @@ def test_intact_store_passes_online_and_offline_verification(tmp_path):
     assert not (tmp_path / "nothing").exists()
 
 
-def test_progress_exception_aborts_verify_and_repair(tmp_path):
+def test_exception_in_progress_callback_aborts_verify_and_repair(tmp_path):
     class AbortError(Exception):
         pass
 

@@ -98,7 +98,7 @@ def test_record_is_not_readable_until_durable() -> None:
     assert [record.data for record in log.read_from()] == [b"one"]
 
 
-def test_truncate_before_removes_only_older_records() -> None:
+def test_truncate_before_position_removes_only_older_records() -> None:
     log = Log(SimDisk(), **SMALL)
     positions = [log.append(b"x" * 1000, sync=True) for _ in range(20)]
     early = log.read_from()
@@ -188,7 +188,7 @@ def test_group_commit_batches_thousands_of_waiters() -> None:
     assert log.report().batches <= batches_at_last_append + 2 < 1000
 
 
-def test_waiters_wake_in_position_order() -> None:
+def test_waiters_wake_in_log_position_order() -> None:
     log = Log(SimDisk(sync_stall=0.05), threaded=True)
     woken = []
 
@@ -383,7 +383,7 @@ def test_opening_log_twice_raises_locked_error(tmp_path: Path) -> None:
     Log(tmp_path, **SMALL).close()
 
 
-def test_sync_failure_is_permanent() -> None:
+def test_log_stays_failed_after_a_sync_failure() -> None:
     disk = SimDisk(1)
     log = Log(disk, **SMALL)
     log.append(b"one", sync=True)

@@ -272,7 +272,7 @@ def test_out_of_range_arguments_raise_descriptive_errors():
     assert len(Rendezvous(map(str, range(65534)))) == hashing.NODES_MAX
 
 
-def test_jump_can_only_remove_last_node():
+def test_jump_hash_can_only_remove_last_node():
     placement = Jump(["a", "b", "c"])
     with pytest.raises(ValueError, match="'a' is not the last node"):
         placement.remove("a")
@@ -342,7 +342,7 @@ def test_lookups_are_thread_safe_during_node_changes():
 
 
 @pytest.mark.parametrize("kind", ["ring", "ketama", "rendezvous", "maglev"])
-def test_reported_shares_match_observed_key_distribution(kind):
+def test_reported_node_shares_match_observed_key_distribution(kind):
     placement = FACTORIES[kind](WEIGHTED)
     shares, stats = placement.shares(), placement.stats()
     assert sum(shares.values()) == pytest.approx(1)

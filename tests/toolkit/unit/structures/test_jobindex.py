@@ -184,7 +184,7 @@ def test_add_many_is_atomic(index):
 # Ordering
 
 
-def test_jobs_are_ordered_by_priority_then_run_at_then_id(index):
+def test_jobs_are_ordered_by_priority_then_run_at_time_then_id(index):
     index.add(5, "q", priority=1, run_at=10)
     index.add(3, "q", priority=1, run_at=10)
     index.add("z", "q", priority=1, run_at=10)
@@ -206,7 +206,7 @@ def test_delayed_high_priority_job_does_not_block_due_jobs(index):
     assert ids(index.claim("q", now=1000)) == ["urgent later"]
 
 
-def test_next_run_at_is_exact_for_near_and_far_times(index):
+def test_next_run_at_time_is_exact_for_near_and_far_times(index):
     assert index.next_run_at("q") is None
     far = 1_764_000_000_001
     for distance in (0, 1, 10, 60_000, 10**12):
@@ -242,7 +242,7 @@ def test_move_preserves_insertion_order_among_equal_jobs(index):
 
 
 @pytest.mark.parametrize("every", [1, 2, 5, 16])
-def test_low_priorities_do_not_starve(every):
+def test_low_priority_jobs_do_not_starve(every):
     """A job with m older due jobs in its queue is claimed within `every * (m + 1)` claims."""
     index = JobIndex(oldest_every=every)
     for i in range(4):
