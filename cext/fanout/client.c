@@ -64,8 +64,8 @@ static void on_timeout(fc_conn *conn)
     if (has_pending_output(c) && now >= c->progress_at_ms + c->policy->write_ms && close_if_stalled(c))
         return;
     if (c->ping_at_ms && now >= c->ping_at_ms) {
-        /* A ping would wait behind the backlog, so the write timeout applies instead. A paused client's pong is not
-         * read. */
+        /* Postpone the ping if output is backlogged (the write timeout applies instead) or if reading is paused (the
+         * pong would not be seen). */
         bool backlog = has_pending_output(c) || fc_conn_backlog(conn);
         if (backlog && close_if_stalled(c))
             return;
@@ -152,7 +152,7 @@ int fc_client_send(fc_client *c, uint8_t byte0, const char *p, size_t n)
     if (rc == 0 && n)
         rc = queue(c, p, n);
     if (rc < 0) {
-        fc_conn_abort(&c->conn); /* half a message may be queued */
+        fc_conn_abort(&c->conn); /* Abort, because a partial frame may have been queued. */
         return rc;
     }
     if (!c->reading)
@@ -175,15 +175,15 @@ void fanout_stop_writing(fc_client *c)
         fc_conn_close(conn);
         return;
     }
-    if (c->broken) /* Every shutdown(2) raises another event, which reports the reset again while the client is paused.
-                    */
+    /* Shut down only once. Each shutdown(2) raises an event that reports the reset again, which would loop while the
+     * client is paused. */
+    if (c->broken)
         return;
     c->broken = true;
     unsubscribe_all(c);
     fc_outq_clear(&conn->out);
     fc_conn_deadline(conn, 0);
-    shutdown(conn->io.fd,
-             SHUT_RDWR); /* Whatever the error was, the stream now ends after the bytes that have arrived. */
+    shutdown(conn->io.fd, SHUT_RDWR); /* Make reads return EOF after the bytes that have already arrived. */
     conn->peer_closed = conn->readable = true;
     fc_conn_schedule_read(conn);
 }
@@ -218,7 +218,8 @@ void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
 
 /* --- input --- */
 
-/* Set the size of the client's incomplete message. A short one does not count. */
+/* Record that `size` bytes of a partly received message are buffered for this client. Sizes up to INPUT_BYTES do not
+ * count toward incomplete_max. */
 static void count_incomplete(fc_client *c, size_t size)
 {
     fc_fanout *f = c->fanout;
@@ -236,8 +237,8 @@ static void count_incomplete(fc_client *c, size_t size)
     c->incomplete_bytes = bytes;
 }
 
-/* Enforce incomplete_max. Closing the newest sender lets the others finish, but a stalled one must not keep its share.
- */
+/* Close clients until partly received messages use at most incomplete_max bytes. Close the oldest sender if it has
+ * exceeded the write timeout; otherwise close the newest, so that the others can finish. */
 static void limit_incomplete(fc_client *c)
 {
     static const char reason[] = "too many long messages are being received; try again later";
@@ -249,7 +250,8 @@ static void limit_incomplete(fc_client *c)
             victim = FC_CONTAINER_OF(f->incomplete.prev, fc_client, incomplete);
         count_incomplete(victim, 0);
         fc_client_close(victim, FC_FANOUT_TRY_LATER, (fc_slice){reason, sizeof reason - 1});
-        fc_conn_close(&victim->conn); /* Its Close frame would come only after the rest of the message. */
+        /* Do not wait for the client's Close frame, which would arrive only after the rest of the message. */
+        fc_conn_close(&victim->conn);
     }
 }
 
@@ -288,7 +290,9 @@ static size_t feed(fc_client *c, char *p, size_t n)
         at += used;
         if (result == FC_WS_DATA) {
             on_message(c, &ev);
-            fc_ws_reader_clear(&c->reader); /* A paused client would keep the message until it is resumed. */
+            /* Free the message now. If the callback paused the client, it would otherwise stay in memory until reading
+             * resumes. */
+            fc_ws_reader_clear(&c->reader);
             count_incomplete(c, 0);
         } else if (result == FC_WS_CONTROL) {
             on_control(c, &ev);
@@ -339,7 +343,8 @@ static void on_read(fc_conn *conn)
             break;
         }
         size_t used = feed(c, input, (size_t)n);
-        if (c->pinged && !fc_ws_at_boundary(&c->reader.parser)) /* The pong has to wait for the end of this message. */
+        /* Extend the pong deadline, because the client may not send its pong until the current message ends. */
+        if (c->pinged && !fc_ws_at_boundary(&c->reader.parser))
             c->ping_at_ms = now_ms(c) + c->policy->pong_ms;
         if (!conn->dead && !keep_rest(c, input + used, (size_t)n - used))
             fc_conn_abort(conn);

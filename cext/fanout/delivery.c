@@ -64,7 +64,8 @@ static void report_gap(fc_fanout *f)
     f->ops->gap(f->owner, r.slot);
 }
 
-/* Handle the ring overwriting records that this process has not read: skip to the end and mark every subscriber. */
+/* Recover after the ring buffer overwrote records that this process had not read: skip to the end, and flag every
+ * subscriber as having missed messages. */
 static void handle_process_overrun(fc_fanout *f)
 {
     f->stats.process_overruns++;

@@ -128,7 +128,7 @@ void fc_fanout_free(fc_fanout *f)
     free(f->missed.p);
     free(f->topics);
     if (f->again.queued)
-        f->freed = true; /* on_again has the last reference */
+        f->freed = true; /* The queued on_again task frees `f`. */
     else
         free(f);
 }

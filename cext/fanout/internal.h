@@ -4,7 +4,7 @@
 
 #include "fc/net/fanout.h"
 
-#define BATCH_RECORDS 64u  /* One per bit of a uint64_t mask. */
+#define BATCH_RECORDS 64u  /* Maximum records per batch, so that a set of them fits in a uint64_t bitmask. */
 #define BATCH_BYTES 65536u /* A batch ends once its frames reach this size. */
 #define INPUT_BYTES 65536u
 
@@ -19,7 +19,9 @@ struct fc_subscription {
     fc_subscription *next; /* The client's next subscription. */
     uint32_t at;           /* Index in topic->members. */
     uint32_t epoch;
-    uint64_t ring, offset; /* Start position. A record must be past both; `offset` applies within `epoch`. */
+    /* Ring buffer position and channel offset at which delivery starts. `offset` applies only to records of the same
+     * `epoch`. */
+    uint64_t ring, offset;
 };
 
 struct fc_topic {

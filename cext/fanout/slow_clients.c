@@ -43,8 +43,9 @@ static void handle_overrun(fc_client *c)
     f->ops->overrun(c);
 }
 
-/* Collect one batch of the client's frames from its cursor. `ends` receives a pair per frame: its end in `frames` and
- * in the ring. Returns false on an overrun. */
+/* Copy one batch of the client's missed frames from the ring buffer to `frames`, and set *len to their number. For each
+ * frame, `ends` receives its end offset in `frames` and its end position in the ring. Returns false if the frames were
+ * overwritten or memory ran out. */
 static bool gather(fc_client *c, fc_grow *frames, uint64_t *ends, uint32_t *len, uint32_t *scanned)
 {
     fc_fanout *f = c->fanout;

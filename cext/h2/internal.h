@@ -22,7 +22,7 @@ typedef enum h2_pseudo { H2_METHOD, H2_SCHEME, H2_AUTHORITY, H2_PATH, H2_STATUS,
 typedef struct h2_block {
     fc_h2_stream *stream; /* NULL if there is no block or it is being discarded. */
     nghttp2_rcbuf *pseudo[H2_PSEUDOS];
-    nghttp2_rcbuf *length; /* content-length */
+    nghttp2_rcbuf *length; /* Value of the content-length header, or NULL. */
     nghttp2_rcbuf *host;
     fc_buf *buf;     /* HTTP/1.1 text generated so far. */
     fc_buf *cookies; /* the value of Cookie so far */
@@ -43,16 +43,18 @@ struct fc_h2 {
     fc_buf *framing; /* Buffer for frame headers and other copied output. */
     h2_block block;
     uint64_t received, queued;
-    uint64_t data_end;        /* `queued` after the last DATA frame of any stream */
-    uint64_t ping_mark;       /* `data_end` when the last PING arrived */
+    uint64_t data_end; /* Offset in the session's output at which the latest DATA frame of any stream ends. */
+    /* Value of `data_end` when the last PING arrived, to detect PINGs without DATA in between. */
+    uint64_t ping_mark;
     uint64_t held;            /* Body bytes that stream owners have not read yet. */
     uint64_t withheld_window; /* Bytes of connection window updates that are being withheld. */
-    uint64_t budget_ns;       /* the time up to which control frames have used up the budget */
+    /* Rate limiter state for control frames: the time at which the full burst is available again. */
+    uint64_t budget_ns;
     uint32_t open;
     int connected; /* Clients: 1 until the server's preface arrives, then 0; -errno on failure. */
     bool begun;    /* frames may be sent */
     bool dead, draining;
-    bool exclusive;      /* See fc_h2_reserve. */
+    bool exclusive;      /* The session is reserved for a single stream; see fc_h2_reserve. */
     bool limit_exceeded; /* The peer sent GOAWAY with ENHANCE_YOUR_CALM. */
     bool blocked;        /* nghttp2 stopped writing because the output queue was full. */
     const char *error_text;
@@ -71,9 +73,9 @@ struct fc_h2_stream {
     int32_t id;      /* 0 until a client submits its request. */
     uint8_t method;  /* fc_http_method of the request */
     bool closed;     /* nghttp2 has closed the stream. */
-    bool rejected;   /* See fc_h2_rejected. */
+    bool rejected;   /* The peer rejected this particular request; see fc_h2_rejected. */
     bool head_sent;  /* Its HEADERS frame has been queued on the connection. */
-    bool collateral; /* See fc_h2_collateral. */
+    bool collateral; /* The stream was lost with a connection that other streams also used; see fc_h2_collateral. */
     int error;       /* -errno if the stream was reset, otherwise 0. */
     /* Inbound state. */
     fc_buf *text; /* Unread headers or trailers: text->data[text_pos .. used). */
@@ -90,16 +92,17 @@ struct fc_h2_stream {
     bool in_chunked, in_end, last_chunk_emitted; /* in_end is set once END_STREAM has arrived. */
     /* Outbound state. */
     h2_out out;
-    uint8_t out_framing; /* fc_http1_framing */
+    uint8_t out_framing; /* The fc_http1_framing of the outgoing body. */
     uint64_t out_left;
     fc_chunked out_chunks;
     fc_outq ready;
-    bool out_eof;                  /* `ready` holds the whole rest of the body. */
-    bool out_sent;                 /* END_STREAM has been sent. */
-    fc_buf *out_trailers;          /* Trailer text to submit after the body. */
-    bool deferred;                 /* nghttp2 waits for nghttp2_session_resume_data */
-    uint64_t data_bytes, data_end; /* DATA framed in total, and the session's `queued` after the last frame */
-    uint64_t sent_mark;            /* how much of the session's output had been sent at the last progress check */
+    bool out_eof;         /* `ready` holds the whole rest of the body. */
+    bool out_sent;        /* END_STREAM has been sent. */
+    fc_buf *out_trailers; /* Trailer text to submit after the body. */
+    bool deferred;        /* nghttp2 waits for nghttp2_session_resume_data */
+    /* Total DATA payload bytes of this stream, and the session output offset at which its latest DATA frame ends. */
+    uint64_t data_bytes, data_end;
+    uint64_t sent_mark; /* how much of the session's output had been sent at the last progress check */
     uint64_t progress_ms;
 };
 

@@ -169,8 +169,8 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
         h2->ops->changed(h2);
         return 0;
     case NGHTTP2_PING:
-        /* One PING after DATA is free: gRPC peers estimate the bandwidth-delay product this way, once per round trip.
-         */
+        /* Do not rate-limit the first PING after we sent DATA. gRPC peers send one per round trip to estimate the
+         * bandwidth-delay product. */
         if (!ack && h2->ping_mark == h2->data_end)
             charge_control_frame(h2);
         h2->ping_mark = h2->data_end;
@@ -178,7 +178,9 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
     case NGHTTP2_RST_STREAM:
         if (s)
             s->rejected = frame->rst_stream.error_code != NGHTTP2_REFUSED_STREAM;
-        if (h2->server) /* One client's requests can make an upstream reset streams of a connection that all share. */
+        /* Rate-limit resets only from clients. One client's requests could provoke an upstream's resets, and so close a
+         * connection that all clients share. */
+        if (h2->server)
             charge_control_frame(h2);
         return 0;
     case NGHTTP2_PRIORITY:
@@ -264,8 +266,8 @@ static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, v
 {
     fc_h2 *h2 = ctx;
     if (frame->hd.type == NGHTTP2_RST_STREAM) {
-        /* Resets for the peer's errors cost as much as its own, except for malformed responses, which one client can
-         * provoke on a shared connection. */
+        /* A RST_STREAM that we send for the peer's protocol error counts toward its control frame limit. Malformed
+         * upstream responses are exempt, because one client could provoke them on a shared connection. */
         if (!h2->server && nghttp2_session_get_stream_user_data(session, frame->hd.stream_id))
             return 0;
         uint32_t code = frame->rst_stream.error_code;
@@ -361,7 +363,7 @@ void fc_h2_feed(fc_h2 *h2, const char *p, size_t n)
     while (n && !h2->dead) {
         h2->in = fc_buf_get(h2->conn->loop->bufs, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
         if (!h2->in) {
-            fail(h2, NGHTTP2_INTERNAL_ERROR, "out of buffers");
+            fail(h2, NGHTTP2_INTERNAL_ERROR, "out of buffers for HTTP/2 input");
             return;
         }
         size_t part = n < h2->in->cap ? n : h2->in->cap;
@@ -392,7 +394,7 @@ int fc_h2_read(fc_h2 *h2)
             if (h2->in)
                 fc_buf_unref(h2->in);
             if (!(h2->in = fc_buf_get(c->loop->bufs, FC_BUF_LARGE))) {
-                fail(h2, NGHTTP2_INTERNAL_ERROR, "out of buffers");
+                fail(h2, NGHTTP2_INTERNAL_ERROR, "out of buffers for HTTP/2 input");
                 return 0;
             }
         }

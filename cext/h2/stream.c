@@ -68,7 +68,8 @@ static uint64_t progress_ms(fc_h2_stream *s)
     bool waits_for_others = s->ready.bytes && nghttp2_session_get_stream_remote_window_size(h2->session, s->id) > 0;
     uint64_t end = waits_for_others ? h2->data_end : s->data_end;
     uint64_t backlog = fc_conn_backlog(h2->conn), sent = h2->queued > backlog ? h2->queued - backlog : 0;
-    /* The bytes left at an unknown time since the last check. For a short message, assume that they left at once. */
+    /* If the stream's data was sent since the last check, the exact time is unknown. Credit it with the connection's
+     * progress only if it is long or is waiting behind other streams. */
     bool left_recently = s->sent_mark < end && (waits_for_others || s->data_bytes > H2_READY_BYTES);
     s->sent_mark = sent;
     if (sent < end || left_recently) {
@@ -151,7 +152,9 @@ static void closed(fc_h2_stream *s)
     s->closed = true;
     s->rejected |= h2->limit_exceeded;
     h2->open--;
-    if (h2->exclusive) { /* Without a complete response, the request may yet cause a connection error. */
+    /* End the exclusive use of the session. If the response is incomplete, retire the session too, because the request
+     * may still cause a connection error. */
+    if (h2->exclusive) {
         h2->exclusive = false;
         h2->draining |= s->head_sent && !s->in_end;
     }
@@ -426,7 +429,7 @@ static void stream_free(fc_conn *c)
     fc_loop *loop = c->loop;
     bool begun = s->out != H2_OUT_HEAD && !s->out_sent;
     if (begun && s->h2 && !s->closed && (s->out != H2_OUT_DONE || c->aborting))
-        fc_h2_write(s->h2); /* nghttp2 drops what it has not sent when a reset is submitted */
+        fc_h2_write(s->h2); /* Flush first, because nghttp2 discards a stream's unsent frames when it is reset. */
     fc_h2 *h2 = s->h2;
     drop_input(s);
     s->conn = NULL;
@@ -436,7 +439,9 @@ static void stream_free(fc_conn *c)
         if (s->id == 0) {
             closed(s); /* The request was never submitted. */
         } else if (h2->server ? complete && !s->out_sent
-                              : response_received && !s->in_end) { /* only the peer's END_STREAM is missing */
+                              /* Wait instead of resetting: a server is still sending a complete response, or a client
+                               * only awaits END_STREAM. */
+                              : response_received && !s->in_end) {
             fc_loop_timer(loop, &s->linger, fc_loop_now_ms(loop) + h2->settings.linger_ms);
         } else if (!s->in_end || !s->out_sent) {
             uint32_t code = h2->server ? complete ? NGHTTP2_NO_ERROR : NGHTTP2_INTERNAL_ERROR : NGHTTP2_CANCEL;

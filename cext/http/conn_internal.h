@@ -47,7 +47,8 @@ ssize_t fc_http_conn_input_read(fc_http_conn *c);
 void fc_http_conn_schedule_read(fc_http_conn *c);
 void fc_http_conn_flush(fc_http_conn *c);
 void fc_http_conn_idle(fc_http_conn *c, bool idle);
-void fc_http_conn_read_deadline(fc_http_conn *c, uint32_t in_ms); /* 0 clears the deadline. */
+/* Set the read timeout to expire in `in_ms` milliseconds. 0 clears it. */
+void fc_http_conn_read_deadline(fc_http_conn *c, uint32_t in_ms);
 void fc_http_conn_body_deadline(fc_http_conn *c);
 
 void fc_http_conn_read_body(fc_http_conn *c);

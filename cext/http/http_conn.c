@@ -30,8 +30,8 @@ void fc_http_conn_read_deadline(fc_http_conn *c, uint32_t in_ms)
     arm_deadline(c);
 }
 
-/* Return the body deadline for a client last seen at `seen_ms`: the idle limit, or the time that the bytes so far have
- * earned at the minimum rate, whichever is sooner. */
+/* Return the deadline for more request body, given that data last arrived at `seen_ms`. It is the earlier of the idle
+ * timeout and the time at which the upload falls below body_rate_min. */
 static uint64_t body_deadline(const fc_http_conn *c, uint64_t seen_ms)
 {
     const fc_http_settings *s = &c->server->settings;
@@ -69,7 +69,9 @@ bool fc_http_conn_extend_idle(fc_http_conn *c, uint32_t idle_ms)
         else if (at > now + idle_ms)
             at = now + idle_ms;
         c->idle_extended = false;
-    } else if (c->idle_extended) { /* Only once, or acknowledgements of PING frames would extend it for ever. */
+    } else if (c->idle_extended) {
+        /* Extend the idle deadline only once, or our replies to HTTP/2 PING frames would keep the connection open
+         * forever. */
         return false;
     } else {
         c->idle_extended = true;

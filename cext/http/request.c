@@ -17,7 +17,8 @@ static bool may_skip(const fc_http_req *req)
 bool fc_http_can_keep_alive(const fc_http_req *req)
 {
     const fc_http_conn *c = req->conn;
-    /* The reserved admin descriptors must become free again for health checks. */
+    /* An admin connection on a reserved descriptor serves only one request, so that the reserve stays available for
+     * health checks. */
     uint32_t max = c->server->borrows && !c->borrowed ? 1 : c->server->settings.requests_max;
     return req->head.keep_alive && !c->close_after && !c->stream && !c->server->draining && !c->eof &&
            (!max || c->requests < max) && may_skip(req);
@@ -54,7 +55,8 @@ void fc_http_send_continue(fc_http_req *req)
     if (!req->head.expect_continue || req->continue_sent || req->body_in || req->bytes_out || req->ended)
         return;
     req->continue_sent = true;
-    if (c->state == FC_HTTP_BODY && !c->conn.paused) { /* The client has been waiting for us until now. */
+    /* Restart the body timeout, because the client was waiting for 100 Continue. */
+    if (c->state == FC_HTTP_BODY && !c->conn.paused) {
         c->body_clock_ms = now_ms(c);
         fc_http_conn_body_deadline(c);
     }

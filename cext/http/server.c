@@ -13,7 +13,8 @@
 /* Out of descriptors or memory: wait this long before accepting again. The kernel's queue holds the clients meanwhile.
  */
 #define ACCEPT_BACKOFF_MS 100
-/* An admin server stops borrowing at this many connections, which bounds its memory and the search in evict_one. */
+/* Beyond this many connections, an admin server stops borrowing descriptors from the range for ordinary clients. This
+ * bounds its memory and the search in evict_one. */
 #define BORROW_MAX 4096
 
 static const char REJECTION[] = "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\n"
@@ -79,13 +80,14 @@ static void on_retry(fc_timer *timer, void *ctx)
     listener_watch(FC_CONTAINER_OF(timer, fc_http_listener, retry), true);
 }
 
-/* Close the oldest connection that has no request in progress, as nginx does when it runs out of connections. Without
- * one, close the newest whose request waits for the client, so that established transfers survive a flood. Only
- * connections whose `borrowed` flag matches are considered. */
+/* Close one connection to free a descriptor, and return whether one was closed. Prefer the oldest idle connection, as
+ * nginx does. Otherwise close the newest that is waiting for its client, so that established transfers survive a flood.
+ * Only connections with c->borrowed == `borrowed` are considered. */
 static bool evict_one(fc_http_server *server, bool borrowed)
 {
     fc_http_conn *idle = NULL, *waiting = NULL;
-    for (fc_http_conn *c = server->conns; c; c = c->next) { /* The newest comes first. */
+    /* The list is ordered from the newest connection to the oldest. */
+    for (fc_http_conn *c = server->conns; c; c = c->next) {
         if (c->conn.dead || c->borrowed != borrowed)
             continue;
         bool sending = c->conn.out.len > 0;
@@ -158,7 +160,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
         if (full || fc_http_conn_start(server, fd, &peer, l->securer) < 0)
             fc_reject(loop, fd, rejection);
         else
-            server->conns->borrowed = borrowed; /* The newest comes first. */
+            server->conns->borrowed = borrowed; /* The new connection is at the head of the list. */
     }
 }
 

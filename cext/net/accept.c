@@ -13,11 +13,12 @@
 
 #define SHARES 16
 #define SHARE_MAX 1024
-#define STARTUP_FILES 32    /* A worker has about this many open files before the first client connects. */
-#define NEW_CLIENT_SHARES 2 /* Extra upstream connections leave these for clients that connect later. */
+#define STARTUP_FILES 32 /* A worker has about this many open files before the first client connects. */
+/* Descriptors, in units of fc_fd_share(), that extra upstream connections must leave free for future clients. */
+#define NEW_CLIENT_SHARES 2
 #define UPSTREAM_RESERVE_MAX (4 * SHARE_MAX)
 
-/* Not cached, because an operator can change the limit of a running process with prlimit(1). */
+/* Return the soft RLIMIT_NOFILE. It is not cached, because an operator can change it at run time with prlimit(1). */
 static int fd_limit(void)
 {
     struct rlimit limit;
@@ -77,7 +78,8 @@ static bool close_idle_descriptor(fc_loop *loop)
     return false;
 }
 
-/* Return a duplicate of `fd` that is not reserved, closing idle descriptors as necessary, or -1. */
+/* Duplicate `fd` to a number below the range reserved for higher priorities than `use`, closing idle connections if
+ * necessary. Returns -1 on failure. */
 static int duplicate_unreserved(fc_loop *loop, int fd, fc_fd_use use)
 {
     do {

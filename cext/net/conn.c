@@ -87,7 +87,8 @@ static bool on_transport(fc_conn *c, uint32_t events)
         finish_connect(c);
     if (c->dead || c->connecting)
         return false;
-    /* Never cleared here: the owner sets it to be called for input that is already in its own buffer. */
+    /* Never clear `readable` here. The owner may have set it to get a read callback for input that it has already
+     * buffered. */
     c->readable |= c->transport->ops->pull(c);
     if (c->out.len || c->over_high || c->write_blocked)
         on_writable(c);
@@ -221,7 +222,8 @@ int fc_conn_release(fc_conn *c, fc_transport **transport)
     return fd;
 }
 
-/* Input that the transport has buffered is found by the first event, which every newly watched socket gets. */
+/* No read is scheduled for input that the transport has buffered, because epoll reports an initial event for every
+ * newly watched socket. */
 void fc_conn_attach(fc_conn *c, fc_transport *transport)
 {
     c->transport = transport;
@@ -321,7 +323,8 @@ int fc_conn_flush(fc_conn *c)
     return rc;
 }
 
-/* A transport cannot return bytes that it has begun to send, so they pass through the queue in small steps. */
+/* Send as much as the transport accepts, and return the number of bytes taken or -errno. Data is queued in small steps,
+ * because a partly sent TLS record cannot be handed back to the caller. */
 static ssize_t send_through_transport(fc_conn *c, const char *p, size_t n)
 {
     size_t taken = 0;
@@ -363,8 +366,8 @@ void fc_conn_shutdown_write(fc_conn *c)
         shutdown(c->io.fd, SHUT_WR);
 }
 
-/* TCP sends data only while the peer's window is open, and a dead peer sends no acknowledgements. The acknowledged
- * total rules out mere retransmissions. */
+/* Update progress_ms from TCP_INFO. Progress requires both sent data (the peer's window is open) and an ACK (the peer
+ * is alive). The count of acknowledged bytes must also change, to exclude retransmissions. */
 static void sample_tcp(fc_conn *c, const struct tcp_info *info)
 {
     uint64_t now = fc_loop_now_ms(c->loop);
@@ -375,7 +378,8 @@ static void sample_tcp(fc_conn *c, const struct tcp_info *info)
     c->progress_mark = info->tcpi_bytes_acked;
 }
 
-/* A Unix socket only reports how much is unread. That was at least the buffer size when a write last blocked. */
+/* Update progress_ms for a Unix socket: the peer made progress if the number of unread bytes fell. After a blocked
+ * write, the baseline is the send buffer size. */
 static void sample_unread(fc_conn *c)
 {
     int unread, size;
@@ -404,7 +408,8 @@ uint64_t fc_conn_progress_ms(fc_conn *c)
 
 size_t fc_conn_backlog(const fc_conn *c)
 {
-    int unsent; /* Fails for a Unix socket, whose bytes are with the peer as soon as they are written. */
+    /* The ioctl fails for a Unix socket, which has no unsent bytes because writes go directly to the peer. */
+    int unsent;
     return c->out.bytes + (c->io.fd >= 0 && ioctl(c->io.fd, SIOCOUTQNSD, &unsent) == 0 ? (size_t)unsent : 0);
 }
 
@@ -420,7 +425,8 @@ static void on_timer(fc_timer *timer, void *ctx)
         fc_loop_timer(loop, timer, c->deadline_ms);
         return;
     }
-    /* After a stall, the peer's input may be waiting in a queued task or in the next batch of events. */
+    /* The event loop was blocked past the deadline. Postpone the timeout once, because the peer's input may have
+     * arrived but not been processed. */
     if (!graced && fc_loop_now_ms(loop) > c->deadline_ms + STALL_MS) {
         c->graced = true;
         fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + GRACE_MS);

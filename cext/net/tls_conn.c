@@ -87,7 +87,9 @@ static void note_handshake(tls_conn *t)
     if (t->handshake_done || !SSL_is_init_finished(t->ssl))
         return;
     t->handshake_done = true;
-    if (t->tls->server) /* Requests delimit themselves, so a client may half-close without close_notify. */
+    /* Allow a client to half-close without close_notify. Truncation is still detected, because requests carry their own
+     * framing. */
+    if (t->tls->server)
         SSL_set_options(t->ssl, SSL_OP_IGNORE_UNEXPECTED_EOF);
     t->tls->stats.handshakes++;
     t->tls->stats.resumed += SSL_session_reused(t->ssl) == 1;
@@ -166,7 +168,8 @@ static bool has_input(tls_conn *t)
 
 static bool tls_pull(fc_conn *c)
 {
-    /* The event may announce new bytes, and OpenSSL does not read the socket while it still holds a record. */
+    /* Assume that the socket has new bytes. has_input may not refresh `drained`, because OpenSSL skips the socket while
+     * it has a buffered record. */
     tls_conn_of(c)->drained = false;
     tls_conn_of(c)->reads = 0;
     return has_input(tls_conn_of(c));
@@ -306,7 +309,7 @@ static bool init_ssl(tls_conn *t, const char *name)
     return expect_name(t->ssl, name);
 }
 
-/* Only indexes the session cache; not a secret. */
+/* Fixed hash key for indexing the TLS session cache; not a secret. */
 static const fc_hash_key session_key = {0x6e616d65206f6620ull, 0x612073657373696full};
 
 int tls_conn_new(fc_tls *tls, fc_conn *c, const char *name, uint64_t peer_key)

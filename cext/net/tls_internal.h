@@ -61,10 +61,10 @@ typedef struct tls_conn {
     bool handshake_done; /* The handshake has completed and been counted. */
 } tls_conn;
 
-/* tls_ticket.c */
+/* Enable session tickets with rotating keys on `ctx`. Returns false on failure. */
 bool tls_use_tickets(fc_tls *tls, SSL_CTX *ctx);
 
-/* tls_conn.c */
+/* Create the OpenSSL BIO method for a tls_conn's socket. Returns NULL if out of memory. */
 BIO_METHOD *tls_socket_method(void);
 int tls_conn_new(fc_tls *tls, fc_conn *c, const char *name, uint64_t peer_key);
 

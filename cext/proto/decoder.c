@@ -44,7 +44,7 @@ static int step_gzip(fc_decoder *d, const char **p, size_t *n, char **out, size_
     while (*capacity && rc != Z_BUF_ERROR) {
         if (d->ended && *n == 0)
             return 0;
-        if (d->ended && inflateReset(z) != Z_OK) /* another member begins */
+        if (d->ended && inflateReset(z) != Z_OK) /* Input after the end of a gzip member starts another member. */
             return -EBADMSG;
         z->next_in = (Bytef *)(uintptr_t)*p;
         z->avail_in = (uInt)*n;

@@ -36,7 +36,8 @@ static member member_of(fc_slice name)
         return RETRY;
     if (equals(name, "reserve_for"))
         return RESERVE_FOR;
-    /* An escaped name could spell a reserved one. */
+    /* Leave broker-managed fields to the full parser, and also names with JSON escapes, which could decode to one of
+     * them. */
     if (equals(name, "at") || equals(name, "created_at") || equals(name, "enqueued_at") || equals(name, "failure") ||
         equals(name, "state") || memchr(name.p, '\\', name.n) != NULL)
         return SLOW_PATH;
@@ -192,7 +193,7 @@ const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
 /* --- msgpack -------------------------------------------------------------------------------------------------------
  */
 
-#define MEMBERS 11 /* Length of the array. Later Job fields take their defaults. */
+#define MEMBERS 11 /* Number of fields in the msgpack array of a Job. The remaining fields take their defaults. */
 
 static char *put_big(char *out, uint8_t head, uint64_t value, size_t bytes)
 {

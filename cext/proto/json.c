@@ -2,7 +2,7 @@
 
 #include <string.h>
 
-/* Bytes that end a run of plain ones in a string: '"', '\\' and controls. */
+/* Return whether `c` needs special handling in a JSON string: a quote, backslash or control character. */
 static inline bool is_special(char c) { return (uint8_t)c < 0x20 || c == '"' || c == '\\'; }
 
 static int hex4(const char *p)

@@ -31,8 +31,8 @@ fc_scan_level fc_scan_best(void);
 typedef struct fc_scan {
     const char *buf;
     size_t len;
-    size_t base; /* position of bit 0 */
-    size_t span; /* positions covered; 0 before the first fill */
+    size_t base; /* Buffer offset that bit 0 of the bitmaps describes. */
+    size_t span; /* Number of bytes that the bitmaps cover; 0 before the first fill. */
     fc_scan_level level;
     uint64_t ctl[FC_SCAN_BLOCKS];
     uint64_t nontoken[FC_SCAN_BLOCKS];
@@ -47,7 +47,7 @@ static inline void fc_scan_init(fc_scan *scan, const char *buf, size_t len, fc_s
     scan->level = level;
 }
 
-/* Move the window to `at` (<= len). */
+/* Compute the bitmaps for the window that starts at buffer offset `at`, which must be at most scan->len. */
 void fc_scan_fill(fc_scan *scan, size_t at);
 
 static inline size_t fc_scan_search(fc_scan *scan, const uint64_t *bits, size_t at)

@@ -5,9 +5,9 @@
 #include "fc/base/base.h"
 
 #define FC_SHA1_SIZE 20
-#define FC_SHA1_INPUT_MAX 119 /* two blocks less the padding: the handshake hashes 60 bytes */
+#define FC_SHA1_INPUT_MAX 119 /* Two SHA-1 blocks minus padding. The WebSocket handshake needs only 60 bytes. */
 
-/* REQUIRES: n <= FC_SHA1_INPUT_MAX. */
+/* Computes the SHA-1 digest of p[0..n). REQUIRES: n <= FC_SHA1_INPUT_MAX. */
 void fc_sha1(const char *p, size_t n, uint8_t out[FC_SHA1_SIZE]);
 
 #endif

@@ -7,7 +7,7 @@ static const char DIGITS[] = "0123456789abcdef";
 
 static int digit(char c)
 {
-    /* Upper case is invalid (3.2.2.3). */
+    /* Upper-case hex digits are invalid (W3C Trace Context 3.2.2.3). */
     return c >= '0' && c <= '9' ? c - '0' : c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
 }
 

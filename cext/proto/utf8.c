@@ -6,7 +6,7 @@
 #include <emmintrin.h>
 #endif
 
-/* States are shift counts, so that state' = row[byte] >> state. Named for what may follow. ACCEPT must be 0. */
+/* States of the validating DFA. Each is a bit offset, so the next state is rows[byte] >> state. ACCEPT must be 0. */
 enum {
     ACCEPT = 0,
     REJECT = 6,

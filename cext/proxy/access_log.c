@@ -12,7 +12,8 @@
 #define TARGET_MAX 1024
 #define METHOD_MAX 64
 #define AGENT_MAX 256
-#define SUFFIX_MIN 5 /* A secret parameter of this length also matches longer names: "token" covers "access_token". */
+/* A secret parameter name of at least this length also matches as a suffix: "token" covers "access_token". */
+#define SUFFIX_MIN 5
 
 /* Return the length of the valid multi-byte UTF-8 sequence at `p`, or 0. The caller escapes invalid bytes as \u00XX, so
  * the log is always valid UTF-8. */
@@ -113,7 +114,8 @@ static unsigned char next_decoded(fc_slice text, size_t *at)
     return (unsigned char)decoded;
 }
 
-/* Compare from the end, ignoring case and punctuation in `secret`. `name` holds only lowercase letters and digits. */
+/* Return whether the parameter `name` equals the configured name `secret`, or ends with it (see SUFFIX_MIN). Case and
+ * punctuation in `secret` are ignored. `name` must hold only lowercase letters and digits. */
 static bool matches_secret(fc_slice name, fc_slice secret)
 {
     size_t left = name.n;

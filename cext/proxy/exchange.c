@@ -95,7 +95,8 @@ void exchange_abort(fc_exchange *ex) { abort_response(ex, PROBLEM_UPSTREAM_CLOSE
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
     bool failed = exchange_report_error(ex, problem);
-    ex->upstream_failed = failed && problem != PROBLEM_UPSTREAM_CLOSED; /* A client can provoke a close. */
+    /* A closed connection does not count as an upstream failure here, because a client's request can cause it. */
+    ex->upstream_failed = failed && problem != PROBLEM_UPSTREAM_CLOSED;
     if (ex->lease.conn)
         fc_lease_release(&ex->lease, false, 0, failed);
     if (ex->response_started) {
@@ -160,7 +161,7 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
         [FC_HTTP_BODY_TIMEOUT] = {PROBLEM_BODY_TIMEOUT, "timed out reading the request body", "body_timeout"},
         [FC_HTTP_WRITE_TIMEOUT] = {0, NULL, "write_timeout"},
         [FC_HTTP_SHUTDOWN] = {0, NULL, "shutdown"},
-        [FC_HTTP_NO_MEMORY] = {PROBLEM_OVERLOADED, "out of buffers", "overload"},
+        [FC_HTTP_NO_MEMORY] = {PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", "overload"},
     };
     fc_exchange *ex = exchange_of(req);
     if (ex->finished)
@@ -354,8 +355,8 @@ bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
     return true;
 }
 
-/* Returns whether this request, or a GET for the same URL, uses a route with a cache. Other writes do not invalidate:
- * tags share slots, so each needless invalidation may drop unrelated entries. */
+/* Return whether this request, or a GET for the same URL, matches a route with a cache. Only such writes trigger
+ * invalidation, because tags share hash slots and a needless invalidation may drop unrelated entries. */
 static bool url_is_cached(fc_exchange *ex)
 {
     static const fc_slice get = {"GET", 3};

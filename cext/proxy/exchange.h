@@ -61,7 +61,8 @@ struct fc_exchange {
     uint64_t hash;       /* Key hash for consistent hashing. */
     uint32_t timeout_ms; /* length of the timeout that is running on the upstream connection */
     uint64_t leased_ns, first_byte_ns;
-    uint64_t latency_ns;  /* From the end of the request to the response head; 0 if the client determined it. */
+    /* Time from the end of the request to the response head; 0 if the client's speed affected it. */
+    uint64_t latency_ns;
     uint64_t admitted_ns; /* Start of the adaptive concurrency sample; 0 if the exchange holds no permit. */
     fc_timer total;
     fc_task flush;                      /* Flushes request bytes once per event batch. */
@@ -92,7 +93,7 @@ struct fc_exchange {
     struct exchange_mirror *mirror; /* The mirrored request, which also receives the body. */
     struct cached_context *cache;   /* NULL if the request does not use the cache. */
     fc_buf *cache_mem;
-    bool invalidates; /* A successful response invalidates the cached responses for this URL. */
+    bool invalidates; /* Whether a successful response must invalidate the cache entries for this URL. */
     fc_router_tested tested_headers;
 };
 
@@ -226,12 +227,13 @@ static inline void proxy_send_empty_response(fc_exchange *ex, fc_buf *buf, fc_te
 
 typedef enum fc_edit_action { FC_ACTION_KEEP, FC_ACTION_DROP, FC_ACTION_RENAME } fc_edit_action;
 
-/* Return whether to keep, drop or rename a received header or parameter. Sets a bit in *seen for each matching edit. */
+/* Return whether `edits` keep, drop or rename the header or parameter `name`. Sets bit i of *seen if edit i matches,
+ * and *renamed to the new name, if any. */
 fc_edit_action exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_slice *renamed);
 /* Return what the route's transforms do with a request header of this name. */
 fc_edit_action exchange_request_header_action(const fc_route *route, fc_slice name);
-/* Write the headers of SET and ADD edits, and of DEFAULT edits that are not in `seen`. `match` is NULL if there are no
- * path parameters. */
+/* Write the headers that `edits` set or add, and defaults for absent headers. `seen` is the bitmask of matched edits
+ * from exchange_edit. `match` is NULL if there are no path parameters. */
 void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edits, uint64_t seen,
                         const fc_router_match *match);
 size_t exchange_edits_size(const fc_exchange *ex, const fc_edits *edits);
@@ -269,8 +271,8 @@ void exchange_send_direct_response(fc_exchange *ex, const fc_router_match *match
 
 /* --- router/slash_redirect.c -------------------------------------------------------------------------------------- */
 
-/* Redirect an ambiguous request that matched the route of `rank`, if it only lacks a trailing slash. Otherwise return
- * false. */
+/* Redirect an ambiguous request to its path with a trailing slash, if that selects a route of higher precedence than
+ * `rank`, the rank of the current match. Returns whether the request was handled. */
 bool exchange_redirect_to_slash(fc_exchange *ex, uint32_t rank);
 
 /* --- limits/adaptive_concurrency.c; REQUIRES: the upstream is adaptive -------------------------------------------- */
@@ -426,7 +428,8 @@ void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1
  * following functions REQUIRE ex->cache. */
 bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                              bool reusable);
-void exchange_cache_store(fc_exchange *ex, const char *p, size_t n); /* REQUIRES exchange_cache_storing */
+/* Append body bytes to the cache entry being written. REQUIRES exchange_cache_storing. */
+void exchange_cache_store(fc_exchange *ex, const char *p, size_t n);
 void exchange_cache_commit(fc_exchange *ex);
 bool exchange_cache_storing(const fc_exchange *ex);
 /* Serve a stale response after an upstream error, if stale-if-error allows it. Returns whether it did. */
@@ -462,7 +465,7 @@ void exchange_resume_user_limits(fc_exchange *ex);
 void exchange_resume_forward(fc_exchange *ex);
 /* Builds ex->head_out unless it exists. Returns false after responding with an error. */
 bool exchange_prepare(fc_exchange *ex, const fc_router_match *match);
-/* Continues after the request hook: with the cache, then the upstream. */
+/* Resume after the request hook: look up the cache, and forward to the upstream on a miss. */
 void exchange_after_request_hook(fc_exchange *ex);
 /* Sends ex->head_out to the upstream. */
 void exchange_send_upstream(fc_exchange *ex);
@@ -508,7 +511,8 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, cons
 bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem);
 /* Record a failed attempt if the upstream caused `problem`, and return whether it did. */
 bool exchange_report_error(fc_exchange *ex, enum problem problem);
-/* Record the final response head and set ex->latency_ns. Return false if the client may have caused the status. */
+/* Report the response status to the upstream's health tracking, and set ex->latency_ns. Returns false if the client may
+ * have caused the status. */
 bool exchange_report_status(fc_exchange *ex, uint32_t status);
 
 /* --- upstream/retry.c --------------------------------------------------------------------------------------------- */

@@ -237,7 +237,9 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
                              "the request body exceeds the size limit of the route's request hook", NULL);
         return;
     }
-    if (ex->lease.conn) /* Also after a failed write, because the retry is decided only when the connection is read. */
+    /* Save the body for a retry even after a failed write, because the retry is only decided at the next read from the
+     * upstream. */
+    if (ex->lease.conn)
         exchange_retry_save_body(ex, p, n);
     /* The upstream cannot receive the rest of the body, but the mirror may still need it. */
     if (!ex->lease.conn || ex->write_failed) {
@@ -262,7 +264,7 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
     if (ex->request_decoder)
         exchange_decode_request(ex, buf, p, n);
     else if (exchange_put_body(ex, buf, p, n) < 0)
-        exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
 }
 
 /* Return false for framing, routing and authentication fields, which must not be smuggled in as trailers (RFC 9110
@@ -355,7 +357,8 @@ void exchange_on_body_end(fc_http_req *req, const char *base, const fc_http1_hea
 void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_head *trailers)
 {
     ex->request_done = true;
-    if (ex->admitted_ns && !ex->first_byte_ns) /* The duration of the upload is not the upstream's latency. */
+    /* Restart the adaptive concurrency sample, so that the client's upload time does not count as upstream latency. */
+    if (ex->admitted_ns && !ex->first_byte_ns)
         ex->admitted_ns = exchange_loop(ex)->now_ns;
     if (ex->hook_buffering && !ex->hook->response) { /* Trailers are dropped when a hook buffers the body. */
         exchange_hook_body_end(ex);
@@ -365,7 +368,8 @@ void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_hea
         exchange_mirror_body_end(ex);
     if (!ex->lease.conn)
         return;
-    if (ex->grpc) /* gRPC defines no request trailers, and its calls share connections. */
+    /* Drop request trailers: gRPC defines none, and they could break an upstream connection that other calls share. */
+    if (ex->grpc)
         trailers = NULL;
     if (ex->request_chunked) {
         ex->body_lost |= trailers != NULL;
@@ -374,7 +378,7 @@ void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_hea
     if (ex->write_failed)
         return;
     if (ex->request_chunked && exchange_put_last_chunk(ex, exchange_upstream(ex), base, trailers) < 0) {
-        exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return;
     }
     if (ex->state == EX_AWAIT) {

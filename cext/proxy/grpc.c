@@ -48,7 +48,7 @@ bool exchange_is_grpc(const fc_http_req *req)
         if (req->head.fields[i].id != FC_FIELD_CONTENT_TYPE)
             continue;
         fc_slice type = fc_http_slice(req, req->head.fields[i].value);
-        /* application/grpc-web is another protocol. */
+        /* Check the character after the prefix to exclude application/grpc-web, which is a different protocol. */
         return type.n >= 16 && strncasecmp(type.p, "application/grpc", 16) == 0 &&
                (type.n == 16 || type.p[16] == '+' || type.p[16] == ';' || type.p[16] == ' ');
     }

@@ -5,7 +5,8 @@
 
 static bool is_alphanumeric(char c) { return (uint8_t)((c | 0x20) - 'a') < 26 || (uint8_t)(c - '0') < 10; }
 
-/* Return the next byte of the folded name, or 0 at its end. Setting bit 0x20 does not change a digit. */
+/* Return the next byte of the normalized name, or 0 at its end. Letters become lower case, and an inner run of
+ * punctuation becomes one '-'. Setting bit 0x20 does not change a digit. */
 static inline char next_folded(fc_slice name, size_t *at)
 {
     size_t start = *at;

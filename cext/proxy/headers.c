@@ -84,13 +84,15 @@ static uint8_t classify_other(fc_slice name, bool plain)
     if (plain && !memchr("xpct-", first, 5)) /* Fast path: no name checked below starts with another character. */
         return END_TO_END;
     fc_slice folded = {buffer, fc_header_name_fold(name, buffer, sizeof buffer)};
-    /* Proxy becomes HTTP_PROXY (httpoxy). IIS and several PHP frameworks let the other two replace the path. */
+    /* CGI exposes a Proxy header as HTTP_PROXY (the httpoxy attack). In IIS and several PHP frameworks, X-Original-URL
+     * and X-Rewrite-URL override the path. */
     if (IS_NAME(folded, "proxy") || IS_NAME(folded, "x-original-url") || IS_NAME(folded, "x-rewrite-url"))
         return UNSAFE;
     /* gunicorn copies these into the WSGI environment when they come from a local proxy. */
     if (!plain && (IS_NAME(folded, "script-name") || IS_NAME(folded, "path-info") || IS_NAME(folded, "remote-user")))
         return UNSAFE;
-    /* A trusted proxy replaces the usual spelling only, so any other spelling comes from its client. */
+    /* Drop alternative spellings of known headers, such as X_Forwarded_For. A trusted proxy overwrites only the
+     * standard spelling, so its client controls the others. */
     if (fc_http_field_id(folded.p, folded.n) != FC_FIELD_OTHER)
         return UNSAFE;
     if (folded.n > 12 && memcmp(folded.p, "x-forwarded-", 12) == 0)
@@ -284,7 +286,7 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route 
         if (req->conn->peer.is_ip)
             fc_text_put(out, peer, peer_len);
         else
-            FC_TEXT_LIT(out, "unknown"); /* RFC 7239 6.2 */
+            FC_TEXT_LIT(out, "unknown"); /* RFC 7239 6.2 defines this value for a peer without an address. */
         if (v6)
             FC_TEXT_LIT(out, "]\"");
         FC_TEXT_LIT(out, ";proto=");

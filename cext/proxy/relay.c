@@ -233,7 +233,7 @@ static bool pass_interim(fc_exchange *ex, const char *base, const fc_http1_head 
         return true; /* HTTP/1.0 clients must not receive 1xx responses (RFC 9110 15.2). */
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, head_len + 512);
     if (!buf) {
-        exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return false;
     }
     fc_text out = fc_text_at(buf->data, buf->cap);
@@ -304,7 +304,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
                       (ex->cache ? exchange_cache_headers_size(ex) : 0);
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, capacity);
     if (!buf) {
-        exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return false;
     }
     fc_text out = fc_text_at(buf->data, buf->cap);
@@ -331,7 +331,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     int rc = fc_http_send(req, buf, buf->data, built + inline_len);
     fc_buf_unref(buf);
     if (rc < 0) {
-        exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return false;
     }
     ex->response_started = true;
@@ -477,7 +477,7 @@ static void on_read(fc_lease *lease)
             if (ex->in && ex->in->used - ex->pos + 3 * CHUNK_PADDING >= FC_BUF_LARGE)
                 oversized_reply(ex, "the upstream's response headers are too large");
             else
-                exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+                exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
             return;
         }
         ssize_t n = fc_conn_recv(from, ex->in->data + ex->in->used, fc_buf_available(ex->in) - CHUNK_PADDING);
@@ -543,7 +543,9 @@ static void on_timeout(fc_lease *lease)
     }
     uint32_t limit_ms = ex->state == EX_AWAIT && fc_conn_backlog(c) ? ex->route->between_bytes_ms : ex->timeout_ms;
     uint64_t at = active + limit_ms, now = fc_loop_now_ms(c->loop);
-    if (at > now) { /* Check again within the running timeout, because it applies once the backlog has gone. */
+    /* The connection made progress, so extend the deadline. Wait at most ex->timeout_ms, which applies again once all
+     * output has been sent. */
+    if (at > now) {
         fc_conn_deadline(c, at < now + ex->timeout_ms ? at : now + ex->timeout_ms);
         return;
     }

@@ -1,9 +1,10 @@
-/* Requests that are valid HTTP, but that the gateway and an upstream could read differently. */
+/* Rejects requests that are valid HTTP but that the gateway and an upstream could interpret differently. */
 #include "exchange.h"
 
-#define HOST_NAME_BYTES_MAX 255u /* RFC 1035 2.3.4 */
+#define HOST_NAME_BYTES_MAX 255u /* Maximum length of a domain name (RFC 1035 2.3.4). */
 
-/* Django, Flask and Falcon convert the method to upper case, whereas routes compare it exactly (RFC 9110 9.1). */
+/* Return whether the method has lower-case letters. Such a method could bypass a route: routes compare it exactly (RFC
+ * 9110 9.1), but Django, Flask and Falcon convert it to upper case. */
 static bool has_lower_case(fc_slice method)
 {
     for (size_t i = 0; i < method.n; i++)
@@ -12,7 +13,8 @@ static bool has_lower_case(fc_slice method)
     return false;
 }
 
-/* The parser accepts any reg-name of RFC 3986. Upstreams strip repeated dots, and split X-Forwarded-Host at commas. */
+/* Return whether the host is a plain domain name or IP address. This is stricter than RFC 3986, because upstreams strip
+ * repeated dots and split X-Forwarded-Host at commas. */
 static bool is_valid_host(fc_slice authority)
 {
     if (authority.n && authority.p[0] == '[') /* The parser has validated the IPv6 address. */

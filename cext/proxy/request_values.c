@@ -21,7 +21,8 @@ fc_slice exchange_unique_header(const fc_http_req *req, fc_slice name)
     return count == 1 ? exchange_header(req, name) : (fc_slice){NULL, 0};
 }
 
-/* Upstreams strip Unicode white space from cookie names and values, and no valid cookie has bytes outside ASCII. */
+/* Return whether to trim `c` from a cookie name or value. Non-ASCII bytes are trimmed too, because upstreams strip
+ * Unicode white space. */
 static bool is_padding(char c) { return (uint8_t)c <= ' ' || (uint8_t)c >= 0x80; }
 
 static fc_slice trimmed(const char *p, const char *end)
@@ -86,7 +87,8 @@ fc_slice exchange_unique_cookie(const fc_http_req *req, fc_slice name)
     value = trimmed(value.p, value.p + value.n);
     if (value.n < 2 || value.p[0] != '"' || value.p[value.n - 1] != '"')
         return value;
-    /* Python decodes backslash escapes between the quotes, and other upstreams do not. */
+    /* Treat a quoted value with backslashes as absent. It is ambiguous, because Python decodes the escapes and other
+     * upstreams do not. */
     return memchr(value.p, '\\', value.n) ? (fc_slice){NULL, 0} : (fc_slice){value.p + 1, value.n - 2};
 }
 

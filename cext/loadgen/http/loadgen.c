@@ -98,7 +98,9 @@ static void pump(fc_load *load)
             list_add(&load->ready, s);
     }
     load->pumping = false;
-    if (s && due_ns(load) > now_ns) /* Otherwise the run has ended, or the next free slot calls this again. */
+    /* Arm the timer only if a slot is free and the next request is not due yet. A slot that becomes free calls pump
+     * again. */
+    if (s && due_ns(load) > now_ns)
         arm_due(load);
 }
 

@@ -27,7 +27,7 @@ struct slot {
     slot_state state;
     bool got_response;   /* This connection has received a complete response. */
     bool back_off;       /* Delay reconnecting, because the last connection received no response. */
-    uint32_t head;       /* ring of requests, oldest first */
+    uint32_t head;       /* Index of the oldest request in the start_ns ring buffer. */
     uint32_t len;        /* requests on this slot */
     uint32_t queued;     /* Number of requests already passed to the connection. */
     uint64_t start_ns[]; /* Start time of each request; options.pipeline entries. */
@@ -39,9 +39,11 @@ typedef struct slot_list {
 
 struct fc_load {
     fc_load_options options;
-    char *block; /* options.pipeline copies of the request, so that several are one segment */
+    /* options.pipeline consecutive copies of the request, so that pipelined requests need only one write. */
+    char *block;
     fc_loop *loop;
-    fc_io due_io; /* a timerfd: the wheel's millisecond is too coarse for 1/rate */
+    /* A timerfd for the next scheduled request. The loop's millisecond timers are too coarse for high rates. */
+    fc_io due_io;
     char *slots;
     size_t stride;
     slot_list ready; /* Connected slots with pipeline capacity. */
@@ -52,20 +54,20 @@ struct fc_load {
     uint32_t prime_next, opening;
     bool pumping, exhausted;
     fc_load_status status;
-    fc_load_counts parts[2]; /* warm-up, measured */
+    fc_load_counts parts[2]; /* Counters for the warm-up phase (0) and the measurement phase (1). */
     char in[FC_REPLY_HEAD_MAX + IN_BYTES];
 };
 
-/* slot.c */
-void load_slot_connect(slot *s); /* REQUIRES: SLOT_DOWN */
+/* --- slot.c: connection I/O --- */
+void load_slot_connect(slot *s); /* Start connecting. The slot must be in state SLOT_DOWN. */
 void load_slot_push(slot *s, uint64_t start_ns);
 void load_slot_write(slot *s, bool fresh); /* Write new requests. `fresh` is true right after connecting. */
-void load_slot_close(slot *s);             /* close; requests left on the slot go to its next connection */
+void load_slot_close(slot *s);             /* Close the connection. Pending requests are sent on the slot's next one. */
 
 /* loadgen.c: handlers for slot state changes. */
-void load_connected(slot *s);      /* SLOT_OPEN, nothing written yet */
-void load_down(slot *s);           /* SLOT_DOWN: closed, or the attempt failed at once */
-void load_slot_available(slot *s); /* SLOT_OPEN, and requests were completed */
+void load_connected(slot *s);      /* Called when the slot has connected, before anything is written. */
+void load_down(slot *s);           /* Called when the connection has closed, or connecting failed immediately. */
+void load_slot_available(slot *s); /* Called when a connected slot can take more requests. */
 void load_unlist(slot *s);
 
 static inline fc_load_counts *load_part(fc_load *load, uint64_t start_ns)

@@ -78,19 +78,21 @@ static inline void respload_put_key(char *key, uint64_t number)
         *--digit = (char)('0' + number % 10);
 }
 
-/* connection.c */
+/* Create an unconnected connection from `owner` to the node with index `node`. Returns NULL if out of memory. */
 node_conn *respload_conn_new(client *owner, uint32_t node);
-void respload_conn_free(node_conn *k);            /* REQUIRES: CONN_DOWN */
-void respload_conn_push(node_conn *k, request r); /* to be sent by respload_conn_flush */
+void respload_conn_free(node_conn *k);            /* Free a connection, which must be in state CONN_DOWN. */
+void respload_conn_push(node_conn *k, request r); /* Queue a request for respload_conn_flush. */
 void respload_conn_flush(node_conn *k);
 void respload_conn_close(node_conn *k);
 
 /* respload.c: request scheduling and results. */
 void respload_next(client *c, uint64_t now_ns); /* Fill the client's pipeline. */
 void respload_done(client *c, const request *r, char type, uint64_t now_ns);
-void respload_moved(node_conn *k, request r, fc_slice where); /* where: "MOVED 3999 127.0.0.1:6381" */
-void respload_failed(client *c, fc_slice why);                /* Count an error under the first word of `why`. */
-/* Route the key's slot to the next node, which can redirect it. */
+/* Follow a redirect. `where` is the error text, such as "MOVED 3999 127.0.0.1:6381". */
+void respload_moved(node_conn *k, request r, fc_slice where);
+void respload_failed(client *c, fc_slice why); /* Count an error under the first word of `why`. */
+/* After a failure of connection `k`, map the key's hash slot to the next node, which can redirect to the current
+ * owner. */
 void respload_unreachable(const node_conn *k, uint64_t key);
 
 #endif

@@ -17,7 +17,7 @@
     [NAME_HASH(sizeof(name) - 1, first, penultimate)] = {name, sizeof(name) - 1, id}
 
 static const struct {
-    char name[30]; /* makes an entry 32 bytes, so that a slot is a shift and not a multiplication */
+    char name[30]; /* Padded so that an entry is 32 bytes and indexing needs only a shift. */
     uint8_t len;
     uint8_t id;
 } field_names[NAME_SLOTS] = {

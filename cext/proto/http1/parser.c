@@ -80,7 +80,8 @@ static int parse_request_line(parser *p, uint32_t target_bytes_max)
 {
     fc_http1_head *head = p->head;
     size_t at = 0;
-    if (p->n > 0 && (p->buf[0] == '\r' || p->buf[0] == '\n')) { /* one empty line, RFC 9112 2.2 */
+    /* Skip one empty line before the request line (RFC 9112 2.2). */
+    if (p->n > 0 && (p->buf[0] == '\r' || p->buf[0] == '\n')) {
         int next = line_end(p, 0, FC_HTTP1_BAD_METHOD);
         if (next < 0)
             return next;
@@ -274,7 +275,8 @@ int fc_http1_parse_request(const char *buf, size_t len, size_t last_len, const f
     parser p;
     if (!parser_init(&p, buf, len, last_len, limits, FC_RULES_REQUEST, head))
         return FC_HTTP1_PARTIAL;
-    p.rules.flags &= ~FC_HTTP1_LENIENT_SPACE_BEFORE_COLON; /* RFC 9112 5.1: a server MUST refuse it */
+    /* A server must reject whitespace before a header's colon (RFC 9112 5.1). */
+    p.rules.flags &= ~FC_HTTP1_LENIENT_SPACE_BEFORE_COLON;
     int result = parse_request_line(&p, limits->target_bytes_max);
     if (result > 0)
         result = parse_fields(&p, (size_t)result);

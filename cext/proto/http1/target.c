@@ -5,7 +5,8 @@
 #include "proto/scan.h"
 #include "rules.h"
 
-/* Digits of a port up to 65535; an empty port is valid grammar (RFC 3986 3.2.3) and means the scheme's default. */
+/* Validate the port in p[at..n), and return FC_AUTHORITY_OK or the offset of the error. An empty port means the
+ * scheme's default (RFC 3986 3.2.3), but CONNECT requires a nonzero port. */
 static size_t port_check(const char *p, size_t at, size_t n, bool connect)
 {
     unsigned port = 0;

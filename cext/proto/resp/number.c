@@ -44,7 +44,7 @@ static bool is_decimal(const char *p, size_t n)
     return at == n;
 }
 
-/* 5**0 to 5**27, the last that fits 64 bits. */
+/* Powers of five up to 5**27, the largest that fits in 64 bits. */
 static const uint64_t FIVES[] = {
     1ull,
     5ull,

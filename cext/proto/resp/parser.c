@@ -5,8 +5,8 @@
 
 /* Parser states between tokens. A fully buffered blob is parsed without leaving VALUE. */
 enum { VALUE = 0, PART, CHUNK, CHUNK_PART };
-/* PART: inside a blob that comes in parts; CHUNK: in a streamed string, before ";<length>"; CHUNK_PART: inside a chunk.
- * Inside, blob_left == 0 means that CR LF is next. */
+/* PART: inside a blob that is delivered in parts. CHUNK: in a streamed string, before ";<length>". CHUNK_PART: inside a
+ * chunk. In PART and CHUNK_PART, blob_left == 0 means that CRLF is next. */
 
 /* The result of one parsing step. */
 typedef enum outcome {
@@ -151,7 +151,7 @@ static step integer(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_r
     }
 }
 
-/* "_\r\n" and "#t\r\n". */
+/* Parses a RESP3 null ("_\r\n") or boolean ("#t\r\n" or "#f\r\n"). */
 static step fixed(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp_token *t)
 {
     size_t end = *at + 1;
@@ -319,7 +319,7 @@ static step aggregate(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc
     return FC_STEP_OK;
 }
 
-/* ".\r\n" */
+/* Parses ".\r\n", which ends a streamed aggregate. */
 static step stream_end(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp_token *t)
 {
     fc_resp_level *top = r->depth ? &r->levels[r->depth - 1] : NULL;
@@ -424,7 +424,7 @@ static outcome part_token(fc_resp_token *t, const char *p, size_t n, outcome fou
     return found;
 }
 
-/* ";<length>\r\n" of a streamed string. */
+/* Parses the ";<length>\r\n" header of a chunk in a streamed string. */
 static outcome chunk(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp_token *t)
 {
     size_t end = *at + 1;

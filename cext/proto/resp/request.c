@@ -163,7 +163,8 @@ int64_t fc_resp_request_parse(fc_resp_request *request, const char *p, size_t n)
             if (found == FC_STEP_MORE) {
                 request->state = ARGUMENT;
                 request->left = left;
-                return more(request, at, n + 1 > at + 4 ? n + 1 : at + 4); /* "$0\r\n" at least */
+                /* The shortest argument header, "$0\r\n", takes 4 bytes. */
+                return more(request, at, n + 1 > at + 4 ? n + 1 : at + 4);
             }
             if (found == FC_STEP_ERROR || bulk > bulk_max)
                 return fail(request, FC_RESP_BAD_ARGUMENT_LENGTH, found == FC_STEP_ERROR ? end : at + 1);

@@ -78,7 +78,7 @@ void fc_resp_put_raw(fc_resp_out *out, const char *p, size_t n)
         out->n = (size_t)(put_bytes(out->p + out->n, p, n) - out->p);
 }
 
-/* type, text, CR LF */
+/* Writes the type byte, the text with CR and LF replaced by spaces, and CRLF. */
 static void put_line(fc_resp_out *out, char type, const char *p, size_t n)
 {
     if (!fc_resp_reserve(out, n + 3))
@@ -92,7 +92,7 @@ static void put_line(fc_resp_out *out, char type, const char *p, size_t n)
     out->n = (size_t)(put_crlf(to) - out->p);
 }
 
-/* type, length, CR LF, a prefix and the text, CR LF */
+/* Writes a length-prefixed string of the given type, whose content is `prefix` followed by p[0..n). */
 static void put_string(fc_resp_out *out, char type, const char *prefix, size_t prefix_n, const char *p, size_t n)
 {
     if (!fc_resp_reserve(out, HEAD_MAX + prefix_n + n + 2))

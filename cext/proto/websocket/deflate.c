@@ -2,7 +2,7 @@
 
 #include <zlib.h>
 
-/* zlib counts in unsigned int. */
+/* Maximum bytes per zlib call, because zlib's lengths are unsigned int. */
 #define PIECE_MAX ((size_t)1 << 30)
 
 static const char tail[4] = {0, 0, '\xff', '\xff'};

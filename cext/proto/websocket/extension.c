@@ -21,7 +21,7 @@ static const struct {
 /* The parameters of one permessage-deflate offer or response. */
 typedef struct extension_params {
     uint8_t has;
-    uint8_t server_bits, client_bits; /* 0: without a value */
+    uint8_t server_bits, client_bits; /* Window bits, or 0 if the parameter has no value. */
     bool acceptable;
 } extension_params;
 
@@ -85,7 +85,7 @@ static bool value(const char **p, const char *end, char *out, size_t capacity, s
     return *n > 0 && *p < end && *(*p)++ == '"';
 }
 
-/* 8 to 15 without leading zeros (RFC 7692 7.1.2), or 0. */
+/* Parses a window size of 8 to 15 bits without leading zeros (RFC 7692 7.1.2). Returns 0 if it is invalid. */
 static uint8_t window_bits(const char *p, size_t n)
 {
     if (n == 1 && (p[0] == '8' || p[0] == '9'))

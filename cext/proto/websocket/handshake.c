@@ -9,7 +9,8 @@
 #include "proto/sha1.h"
 
 static const char alphabet[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-static const char guid[] = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"; /* RFC 6455 1.3 */
+/* The constant that is hashed with the key to compute Sec-WebSocket-Accept (RFC 6455 1.3). */
+static const char guid[] = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 static void base64(const uint8_t *p, size_t n, char *out)
 {

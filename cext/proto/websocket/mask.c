@@ -15,7 +15,7 @@ fc_mask_level fc_mask_best(void)
         return FC_MASK_AVX512;
     if (__builtin_cpu_supports("avx2"))
         return FC_MASK_AVX2;
-    return FC_MASK_SSE2; /* part of x86-64 */
+    return FC_MASK_SSE2; /* Every x86-64 CPU supports SSE2. */
 #else
     return FC_MASK_PLAIN;
 #endif

@@ -129,7 +129,7 @@ static bool try_providers(fc_exchange *ex)
             return false;
         }
         if (!ex->identity && !(ex->identity = fc_buf_get(req->server->loop->bufs, FC_AUTH_RESULT_MAX))) {
-            proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+            proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
             return false;
         }
         fc_auth_key(auth, provider, credential, key);

@@ -8,13 +8,13 @@
 
 #include "internal.h"
 
-/* The limit per worker is this much more than the largest possible entry. */
+/* A worker's private copies of cached bodies may total this many bytes plus the size of the largest cache entry. */
 #define DOWNLOAD_BYTES (64u << 20)
 
 struct cached_body {
     cached_body *next, **link; /* In proxy->downloads; `link` is NULL for a copy that is not listed. */
     fc_cache_item item;
-    uint64_t at, n; /* The part of the value that was copied. */
+    uint64_t at, n; /* Byte offset and length of the copied range of the cached body. */
     uint32_t refs, pieces_len;
     fc_buf *pieces[]; /* FC_BUF_LARGE bytes each, except for the last. */
 };
@@ -45,7 +45,9 @@ static bool read_pieces(fc_proxy *proxy, cached_body *body)
 
 cached_body *cached_body_open(fc_proxy *proxy, fc_cache_item *item, uint64_t at, uint64_t n)
 {
-    bool large = n > FC_BUF_LARGE; /* Any connection may hold one buffer, so smaller copies are not counted. */
+    /* Copies that fit in one buffer do not count toward the worker's limit, because every connection may use one buffer
+     * anyway. */
+    bool large = n > FC_BUF_LARGE;
     cached_body *body = large ? find_copy(proxy, item, at, n) : NULL;
     if (body) {
         body->refs++;

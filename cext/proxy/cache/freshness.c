@@ -37,7 +37,8 @@ static bool next_member(fc_slice *list, fc_slice *member)
     return true;
 }
 
-/* Returns whether a supposed token may be several, as when a list is separated by spaces or semicolons. */
+/* Return whether `s` contains a space, tab, semicolon or quote, which suggests a malformed list rather than one
+ * token. */
 static bool has_separator(fc_slice s)
 {
     for (size_t i = 0; i < s.n; i++)
@@ -101,7 +102,8 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
         size_t n = equals ? (size_t)(equals - member.p) : member.n;
         fc_slice name = trim((fc_slice){member.p, n});
         fc_slice value = equals ? trim((fc_slice){equals + 1, member.n - n - 1}) : (fc_slice){NULL, 0};
-        /* A malformed member may hide `private` or `no-store`. */
+        /* Treat a malformed directive as `private`, because it may contain a `private` or `no-store` that we failed to
+         * parse. */
         if (has_separator(name) || (has_separator(value) && !is_quoted(value)))
             cc->is_private = true;
         if (fc_slice_is_nocase(name, "max-age"))
@@ -193,7 +195,7 @@ static int number(const char *p, int digits)
 {
     int n = 0;
     for (int i = 0; i < digits; i++) {
-        if (p[i] == ' ' && i == 0 && digits == 2) /* asctime: " 6" */
+        if (p[i] == ' ' && i == 0 && digits == 2) /* The asctime format pads a one-digit day with a space. */
             continue;
         if (p[i] < '0' || p[i] > '9')
             return -1;
@@ -234,7 +236,8 @@ int64_t fc_http_date(fc_slice t)
     if (t.n == 29 && p[3] == ',' && p[4] == ' ' && p[7] == ' ' && p[11] == ' ' && p[16] == ' ' &&
         memcmp(p + 25, " GMT", 4) == 0)
         return seconds_of(p + 5, p + 8, p + 12, 4, p + 17);
-    if (t.n == 24 && p[3] == ' ' && p[7] == ' ' && p[10] == ' ' && p[19] == ' ') /* asctime */
+    /* asctime format: Sun Nov  6 08:49:37 1994 */
+    if (t.n == 24 && p[3] == ' ' && p[7] == ' ' && p[10] == ' ' && p[19] == ' ')
         return seconds_of(p + 8, p + 4, p + 20, 4, p + 11);
     const char *comma = memchr(p, ',', t.n); /* RFC 850: Sunday, 06-Nov-94 08:49:37 GMT */
     if (comma && t.n - (size_t)(comma - p) == 24 && comma[1] == ' ' && comma[4] == '-' && comma[8] == '-' &&
@@ -326,10 +329,12 @@ void fc_response_info_parse(const fc_http1_head *head, const char *base, int64_t
     }
     if (f->date < 0)
         f->date = now;
-    if (f->expires > 0 && f->expires <= now) /* A lagging Date must not turn "expires now" into a lifetime. */
+    /* Expires has passed by our clock. Treat the response as expired even if the upstream's Date is earlier than
+     * Expires. */
+    if (f->expires > 0 && f->expires <= now)
         f->expires = 0;
-    /* A 304 stands for a 200 (RFC 9110 15.4.5), so it cannot confirm an error page or a redirect with equal validators.
-     */
+    /* Ignore the validators of error pages and redirects. A 304 can only confirm a 200 (RFC 9110 15.4.5), so such
+     * responses cannot be revalidated. */
     if (f->status != 200 && f->status != 304) {
         f->has_etag = false;
         f->etag = f->last_modified_text = (fc_slice){NULL, 0};
@@ -354,7 +359,7 @@ void fc_request_info_parse(const fc_http1_head *head, const char *base, fc_reque
         else if (name.n == 6 && fc_slice_is_nocase(name, "Pragma"))
             pragma |= fc_http_list_has(value.p, value.n, "no-cache", 8);
     }
-    if (pragma && !f->cc.present) /* RFC 9111 5.4 */
+    if (pragma && !f->cc.present) /* Pragma: no-cache applies only without Cache-Control (RFC 9111 5.4). */
         f->cc.no_cache = true;
 }
 
@@ -415,13 +420,15 @@ bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_
         *why = "request-no-store";
     else if (is_request_specific(r->status))
         *why = "status";
-    else if (cc->no_store && !(cc->must_understand && understood(r->status))) /* RFC 9111 5.2.2.3 */
+    else if (cc->no_store && !(cc->must_understand && understood(r->status)))
+        /* must-understand overrides no-store for known statuses (RFC 9111 5.2.2.3). */
         *why = "no-store";
     else if (cc->must_understand && !understood(r->status))
         *why = "not-understood";
     else if (cc->is_private)
         *why = "private";
-    else if (q->authorized && !cc->is_public && !cc->must_revalidate && !cc->has_s_maxage) /* RFC 9111 3.5 */
+    else if (q->authorized && !cc->is_public && !cc->must_revalidate && !cc->has_s_maxage)
+        /* A response to an authorized request needs explicit permission to be shared (RFC 9111 3.5). */
         *why = "authorization";
     else if (r->vary_any)
         *why = "vary";
@@ -429,9 +436,9 @@ bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_
         *why = "set-cookie";
     else if (!has_rules && !understood(r->status))
         *why = "no-lifetime";
-    /* Without a lifetime, every reuse rests on validation. Last-Modified is not enough for that: another user's
-     * different document at the same URL also gets a 304 if it is merely older. Nor is an ETag from an upstream that
-     * does not address caches: it may be a version number that several users' documents have. */
+    /* A response without a freshness lifetime is revalidated on every use, which is only safe with an ETag and explicit
+     * caching directives. With Last-Modified alone, another user's older document at the same URL would also yield a
+     * 304. Without directives, the ETag may be a version number that several users' documents share. */
     else if (fc_lifetime(r, policy) == 0 && !(r->has_etag && has_rules))
         *why = "no-lifetime";
     else if (!fc_reuse_declared(r, policy) && fc_request_is_personal(q, policy))
@@ -489,7 +496,8 @@ fc_reuse fc_may_reuse(const fc_stored_info *s, const fc_cache_control *q, bool i
         return FC_REUSE_FRESH;
     if (s->must_revalidate)
         return FC_REUSE_VALIDATE;
-    /* A response without a lifetime may be restricted to some clients, so a client cannot waive its validation. */
+    /* Ignore max-stale for a response without a freshness lifetime, because the upstream may rely on revalidation to
+     * check access. */
     if (q->has_max_stale && s->lifetime && !s->invalidated && (q->max_stale_any || staleness(s) <= q->max_stale))
         return FC_REUSE_STALE;
     return s->while_revalidate && staleness(s) < s->while_revalidate ? FC_REUSE_WHILE_REVALIDATE : FC_REUSE_VALIDATE;

@@ -42,24 +42,27 @@ typedef struct cached_head {
     uint32_t text_len;
     uint16_t status;
     bool must_revalidate, no_cache;
-    bool declared; /* See fc_reuse_declared. */
+    bool declared; /* The upstream explicitly allowed reuse; see fc_reuse_declared. */
 } cached_head;
 
 struct fc_exchange;
 
 /* Per-request cache state, stored in fc_exchange.cache_mem. */
 typedef struct cached_context {
-    /* The request as forwarded, without our validators. Until cached_parse_forwarded is called it is the client's. */
+    /* The request head for the upstream, without the cache's own conditional headers. Points to the client's head until
+     * cached_parse_forwarded is called. */
     const fc_http1_head *forwarded;
     const char *forwarded_base;
     fc_buf *forwarded_text, *forwarded_parsed; /* Storage for `forwarded`; NULL until it is parsed. */
     uint32_t forwarded_len;
     uint64_t primary[2], key[2];
     fc_request_info request;
-    fc_cache_item item;         /* The entry that the lookup found. */
-    cached_head head;           /* Metadata of `item`. */
-    fc_buf *text;               /* Copy of the entry's cached_head, followed by its head text. */
-    uint64_t epoch, generation; /* From the fc_cache_stamp taken before the upstream is contacted. */
+    fc_cache_item item; /* The entry that the lookup found. */
+    cached_head head;   /* Metadata of `item`. */
+    fc_buf *text;       /* Copy of the entry's cached_head, followed by its head text. */
+    /* Invalidation counters, read before contacting the upstream so that a purge during the fetch also affects this
+     * response. */
+    uint64_t epoch, generation;
     fc_cache_put put;
     struct fc_exchange *exchange;
     bool found, validating, claimed, storing, hit, waited, unsafe, renewed;
@@ -78,12 +81,13 @@ typedef struct cached_context {
 
 /* --- serve.c: lookup ---------------------------------------------------------------------------------------------- */
 
-/* Returns whether the entry that was found has been neither purged nor replaced since. */
+/* Return whether the entry in ex->cache->item has been neither purged nor replaced since the lookup. */
 bool cached_entry_exists(const struct fc_exchange *ex);
 
 /* --- request.c: the request as forwarded -------------------------------------------------------------------------- */
 
-/* Points ex->cache->forwarded at ex->head_out. Returns false if there is no buffer. REQUIRES ex->head_out. */
+/* Parse the upstream request head ex->head_out into ex->cache->forwarded. Returns false if no buffer is available.
+ * REQUIRES: ex->head_out is built. */
 bool cached_parse_forwarded(struct fc_exchange *ex);
 /* Makes ex->head_out the forwarded request, with the stored validators in place of the client's conditions if
  * ex->cache->validating is set. Clears that flag if they do not fit. REQUIRES: cached_parse_forwarded succeeded. */
@@ -93,11 +97,13 @@ void cached_set_validators(struct fc_exchange *ex);
 
 /* Returns whether the route's transforms or hooks can change the request in ways that its URL does not determine. */
 bool cached_route_transforms(const fc_route *route);
-/* Sets ex->cache->primary. Returns false if the request is too long to cache. */
+/* Compute the request's cache key without Vary, in ex->cache->primary. Returns false if the request is too long to
+ * cache. */
 bool cached_primary_key(struct fc_exchange *ex);
 /* Sets ex->cache->key to the variant for the headers in `names`, one name per line. */
 void cached_variant_key(struct fc_exchange *ex, fc_slice names);
-/* Starts the stamp for this request's response, with the tags of its URL. Returns false if they exceed a limit. */
+/* Initialize the response's invalidation stamp, which lets purges reach it, with tags for its URL and path prefixes.
+ * Returns false if the URL is malformed or exceeds a limit. */
 bool cached_stamp(const struct fc_exchange *ex, fc_cache_stamp *stamp);
 /* Adds the tags in the response's Cache-Tag headers. Returns NULL, or the reason why that is not possible. */
 const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base,
@@ -109,7 +115,8 @@ typedef struct cached_body cached_body;
 
 /* Returns a copy of `n` bytes of the item's value from offset `at`, or NULL if the entry is gone or memory is short. */
 cached_body *cached_body_open(fc_proxy *proxy, fc_cache_item *item, uint64_t at, uint64_t n);
-/* Returns the buffer that holds offset `at` of the value, and in `bytes` its contents from there on. */
+/* Return the buffer that holds byte offset `at` of the cached body, and set *bytes to the rest of that buffer from
+ * `at`. */
 fc_buf *cached_body_piece(const cached_body *body, uint64_t at, fc_slice *bytes);
 void cached_body_close(fc_proxy *proxy, cached_body *body);
 

@@ -22,7 +22,7 @@ static bool equal(fc_slice a, fc_slice b) { return a.n == b.n && strncasecmp(a.p
 
 static fc_slice skip(fc_slice s, size_t n) { return (fc_slice){s.p + n, s.n - n}; }
 
-/* Removes and returns the text before the first of `stops`, which stays in `rest`. */
+/* Consume and return the text of `rest` up to, but not including, the first character that is in `stops`. */
 static fc_slice take_until(fc_slice *rest, const char *stops)
 {
     fc_slice taken = {rest->p, 0};
@@ -51,8 +51,8 @@ bool cached_route_transforms(const fc_route *route)
     return route->request_edits || route->query_edits || route->hooks;
 }
 
-/* Appends the headers from which an upstream learns the requested URL. It builds links and redirects from them without
- * naming them in Vary. The client's address is left out. */
+/* Append Host, Forwarded and X-Forwarded-* to the cache key, without the client's address. Upstreams build links and
+ * redirects from these headers but do not list them in Vary. */
 static void put_origin_headers(fc_text *out, const char *base, const fc_http1_head *head)
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
@@ -83,7 +83,8 @@ bool cached_primary_key(fc_exchange *ex)
     char buffer[3 * CACHED_URL_MAX];
     fc_text out = fc_text_at(buffer, sizeof buffer);
     fc_text_put(&out, (const char *)ex->route->cache->route_id, sizeof ex->route->cache->route_id);
-    /* The public URL. Without transforms, it and the route determine the forwarded target and Host. */
+    /* Add the URL that the client requested. Without transforms, this URL and the route determine the upstream
+     * request's target and Host. */
     fc_text_slice(&out, exchange_scheme(req));
     FC_TEXT_LIT(&out, " ");
     /* The host is forwarded in lower case, but a transform can copy the client's spelling. */
@@ -96,7 +97,8 @@ bool cached_primary_key(fc_exchange *ex)
         put_origin_headers(&out, use->forwarded_base, use->forwarded);
     }
     if (exchange_peer_is_trusted(req)) {
-        /* These define the public URL even if a transform removes them; Connection can keep some from the upstream. */
+        /* Add the trusted proxy's forwarding headers, which define the public URL even if a transform removes them. If
+         * Connection lists headers to strip, also add the forwarding headers that reach the upstream. */
         FC_TEXT_LIT(&out, "\r");
         put_origin_headers(&out, req->base, &req->head);
         if (req->head.connection_names && !transforms) {
@@ -108,7 +110,8 @@ bool cached_primary_key(fc_exchange *ex)
     return !out.overflow;
 }
 
-/* Mixes `text` into `sum`. `kind` keeps different sequences of the same texts apart. */
+/* Hash `text` into the running 128-bit hash `sum`. `kind` is a domain separator, so that the same text in another role
+ * hashes differently. */
 static void mix(const fc_cache *cache, uint64_t sum[2], uint64_t kind, fc_slice text)
 {
     uint64_t words[5] = {sum[0], sum[1], kind};
@@ -116,7 +119,8 @@ static void mix(const fc_cache *cache, uint64_t sum[2], uint64_t kind, fc_slice 
     fc_hash128(&cache->options.key, words, sizeof words, sum);
 }
 
-/* Mixes in the value of each header called `wanted`, using `kind` and `kind + 1`. Returns whether there was one. */
+/* Hash the value of each header named `wanted` into the variant key, with domain separator `kind`, or `kind + 1` for
+ * another spelling of the name. Returns whether any header matched. */
 static bool mix_header(fc_exchange *ex, uint64_t kind, const char *base, const fc_http1_head *head, fc_slice wanted)
 {
     bool found = false;
@@ -177,7 +181,7 @@ void cached_variant_key(fc_exchange *ex, fc_slice names)
 
 typedef struct url_parts {
     fc_slice scheme, authority, path, query;
-    fc_slice prefix; /* The start of the path, which a proxy has removed. */
+    fc_slice prefix; /* Path prefix that a front proxy stripped (X-Forwarded-Prefix). */
 } url_parts;
 
 typedef struct canonical {
@@ -185,7 +189,8 @@ typedef struct canonical {
     char text[CACHED_URL_MAX];
 } canonical;
 
-/* Appends `s` without escapes. '+' means "%2B" in a path and "%20" in a query, so all three become a space. */
+/* Append `s` percent-decoded. '+' is equivalent to "%2B" in a path and to "%20" in a query, so all three become a
+ * space. */
 static void put_decoded(fc_text *out, fc_slice s)
 {
     const char *end = out->p + fc_query_decode(s, out->p, (size_t)(out->end - out->p));
@@ -212,9 +217,9 @@ static bool is_credential(const fc_route_table *table, fc_slice name)
     return false;
 }
 
-/* Writes the one spelling of a URL: lower-case host, and no dot segments, repeated slashes, escapes or API keys. Scheme
- * and port are left out, because a proxy may change them without telling us. This joins URLs that differ, which only
- * makes a purge reach more. Returns false if the path is malformed or the URL too long. */
+/* Write the canonical form of a URL for purging: lower-case host, and no dot segments, repeated slashes, escapes or API
+ * keys. Scheme and port are omitted, because a front proxy may change them. Different URLs may share a form, which only
+ * widens a purge. Returns false if the path is malformed or the URL is too long. */
 static bool canonical_url(const fc_route_table *table, url_parts parts, canonical *url)
 {
     char normal[CACHED_URL_MAX];
@@ -344,7 +349,8 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
     url_parts requested = public_url(ex->req), received = received_url(ex->req);
     if (!add_url_tags(ex, stamp, requested))
         return false;
-    if (requested.prefix.n) { /* Invalidation after unsafe methods uses this form. */
+    /* Also tag the URL without X-Forwarded-Prefix, which is the form that invalidation after an unsafe method uses. */
+    if (requested.prefix.n) {
         requested.prefix.n = 0;
         if (!add_url_tags(ex, stamp, requested))
             return false;
@@ -352,7 +358,8 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
     return equal(requested.authority, received.authority) || add_url_tags(ex, stamp, received);
 }
 
-/* Returns whether a purge, which is UTF-8, can name the tag. Django sends Latin-1, or else a MIME encoded word. */
+/* Return whether the tag is plain UTF-8, so that a purge request can match it. Django encodes non-ASCII tags as Latin-1
+ * or as MIME encoded words, which would never match. */
 static bool is_purgeable(fc_slice name)
 {
     fc_utf8 state = 0;
@@ -407,7 +414,8 @@ static void invalidate_reference(fc_exchange *ex, url_parts request, const canon
 {
     char merged[CACHED_URL_MAX];
     url_parts parts = split_reference(reference);
-    if (!parts.authority.n && !starts_with(parts.path, "/")) { /* RFC 3986 5.2.2 */
+    /* Resolve a relative path against the request's path (RFC 3986 5.2.2). */
+    if (!parts.authority.n && !starts_with(parts.path, "/")) {
         const char *slash = memrchr(request.path.p, '/', request.path.n);
         fc_text out = fc_text_at(merged, sizeof merged);
         fc_text_put(&out, request.path.p,

@@ -1,5 +1,5 @@
-/* The request as the upstream receives it. The cache reads the very head that exchange_build_request and the request
- * hook produced, so it needs no model of what they change. */
+/* Parses the upstream request head for the cache. Reading the final output of exchange_build_request and the request
+ * hook means that the cache does not need to know what they change. */
 #include "internal.h"
 #include "proxy/exchange.h"
 
@@ -13,8 +13,9 @@ static fc_span span_of(const char *base, const char *from, const char *to)
     return (fc_span){(uint32_t)(from - base), (uint32_t)(to - from)};
 }
 
-/* Splits a head that we wrote or have already validated. fc_http1_parse_request cannot be used, because the head is not
- * terminated yet if its Host depends on the target chosen. Returns false if `head` has too few fields. */
+/* Split a request head that is known to be valid into its target and headers. fc_http1_parse_request cannot be used,
+ * because the final blank line is missing while Host still depends on the choice of endpoint. Returns false if there
+ * are more than head->fields_max headers. */
 static bool split_head(const char *base, size_t n, fc_http1_head *head)
 {
     const char *end = base + n, *eol = memchr(base, '\r', n);
@@ -80,7 +81,8 @@ static void put_conditional(const fc_exchange *ex, fc_text *out)
     }
     if (use->head.etag_len)
         put_header(out, (fc_slice){"If-None-Match", 13}, stored + use->head.etag_at, use->head.etag_len);
-    if (use->head.modified_len && use->head.lifetime) /* Otherwise only the ETag may confirm it; see fc_may_store. */
+    /* Send If-Modified-Since only if the entry has a freshness lifetime; fc_may_store explains why. */
+    if (use->head.modified_len && use->head.lifetime)
         put_header(out, (fc_slice){"If-Modified-Since", 17}, stored + use->head.modified_at, use->head.modified_len);
     if (ex->route->host_mode != FC_HOST_UPSTREAM)
         FC_TEXT_LIT(out, "\r\n");

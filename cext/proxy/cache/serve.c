@@ -183,7 +183,7 @@ bool exchange_cache_serve(fc_exchange *ex)
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs,
                              capacity + inline_len < FC_BUF_LARGE ? capacity + inline_len : FC_BUF_LARGE);
     if (!buf) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return true;
     }
     use->hit = true;
@@ -284,7 +284,7 @@ static bool build_forwarded(fc_exchange *ex, const fc_router_match *match)
         return false;
     if (cached_parse_forwarded(ex))
         return true;
-    proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+    proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
     return false;
 }
 
@@ -313,16 +313,17 @@ static bool forwards_any(const cached_context *use, bool (*is_wanted)(fc_slice n
     return has_any(use->forwarded, use->forwarded_base, is_wanted);
 }
 
-/* Sets request.has_identity. A hit on a response that is declared reusable does not need it, and skips this search. A
- * header that only a transform gives a credential's name is usually the gateway's own key for the upstream, so the
- * client's headers are searched. */
+/* Set request.has_identity if a hook changed the headers or the client sent a header that looks like a credential. Only
+ * the client's headers are searched, because a credential added by a transform is usually the gateway's own key. Hits
+ * on explicitly cacheable responses skip this search. */
 static void detect_identity(fc_exchange *ex)
 {
     ex->cache->request.has_identity =
         ex->hook_changed_headers || has_any(&ex->req->head, ex->req->base, fc_header_name_suggests_credential);
 }
 
-/* Returns whether the entry that was found might not be the response for this request's user. */
+/* Return whether the cached entry must be skipped, because the request identifies a user and the upstream did not
+ * explicitly allow reuse. */
 static bool may_differ_for_user(fc_exchange *ex)
 {
     if (ex->cache->head.declared)
@@ -362,7 +363,9 @@ static enum lookup_result fetch(fc_exchange *ex, const char *why)
         return forward_to_origin(ex, why);
     }
     if (use->found &&
-        !use->head.lifetime) { /* Each request needs its own validation, so waiting would serialize them. */
+        /* An entry without a lifetime must be validated for each request. Bypass the cache instead of serializing those
+         * requests. */
+        !use->head.lifetime) {
         use->validating = false;
         use->bypass = true;
         return forward_to_origin(ex, why);
@@ -379,7 +382,7 @@ static enum lookup_result fetch(fc_exchange *ex, const char *why)
     return CACHE_WAITING;
 }
 
-/* Returns whether the client forbids contacting the upstream (5.2.1.7). */
+/* Return whether the client forbids contacting the upstream (RFC 9111 5.2.1.7). */
 static bool only_if_cached(const fc_exchange *ex)
 {
     return ex->cache->request.cc.only_if_cached && !ex->route->cache->ignore_client;
@@ -426,15 +429,15 @@ static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
     }
     use->validating = ex->req->head.method_id == FC_METHOD_GET && (h->etag_len || h->modified_len);
     bool fresh = info.lifetime > info.age && !info.invalidated && !info.no_cache;
-    const char *why = fresh ? "request" : "stale"; /* RFC 9211 2.2 */
-    /* A fresh entry cannot be claimed, so there is no other request to wait for. */
+    const char *why = fresh ? "request" : "stale"; /* The `fwd` reason for Cache-Status (RFC 9211 2.2). */
+    /* Forward directly if the entry is still fresh. Request collapsing works only for stale or missing entries. */
     return state == FC_CACHE_FRESH ? forward_to_origin(ex, why) : fetch(ex, why);
 }
 
 static bool is_present(fc_cache_state state) { return state == FC_CACHE_FRESH || state == FC_CACHE_STALE; }
 
-/* Decides what to do when no stored response can be used. `coalesce`: waiting for another request's response may help.
- */
+/* Handle a cache miss. If `coalesce` is true, the request may wait for another request that is fetching the same
+ * response. */
 static enum lookup_result miss(fc_exchange *ex, bool coalesce)
 {
     cached_context *use = ex->cache;
@@ -448,7 +451,8 @@ static enum lookup_result miss(fc_exchange *ex, bool coalesce)
     return coalesce ? fetch(ex, why) : forward_to_origin(ex, why);
 }
 
-/* Returns true if a response was sent or the request is waiting; otherwise ex->head_out is ready to be sent. */
+/* Look up the request in the cache. Returns true if a response was sent or the request is waiting, or false if
+ * ex->head_out must be sent upstream. */
 static bool lookup(fc_exchange *ex, const fc_router_match *match)
 {
     cached_context *use = ex->cache;
@@ -469,7 +473,8 @@ static bool lookup(fc_exchange *ex, const fc_router_match *match)
         result = miss(ex, false);
     if (result == CACHE_HANDLED)
         return true;
-    /* A waiting request needs its head too: `match` lies in memory that the next request reuses. */
+    /* Build the upstream request even if this request must wait, because the next request overwrites the memory of
+     * `match`. */
     if (!build_forwarded(ex, match) || result == CACHE_WAITING)
         return true;
     detect_identity(ex);
@@ -530,7 +535,8 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
     use->forwarded = head;
     use->forwarded_base = req->base;
     fc_request_info_parse(head, req->base, &use->request);
-    /* Otherwise the headers that a hit without Vary depends on are forwarded unchanged, and it needs no second head. */
+    /* If transforms or Connection can change the headers, build the upstream request first and base the lookup on it.
+     * All other requests are looked up by the client's headers. */
     if (cached_route_transforms(ex->route) || head->connection_names) {
         fc_request_info client = use->request;
         if (!build_forwarded(ex, match))
@@ -541,7 +547,7 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
         use->request.has_cookie |= client.has_cookie;
     }
     use->request.authorized |= ex->route->auth != NULL;
-    /* With a method override, the upstream's response may not be the one for GET. */
+    /* Skip the cache if there is a method override header, because the upstream may not treat the request as a GET. */
     if (!forwards_any(use, fc_header_name_overrides_method) && cached_primary_key(ex))
         return lookup(ex, match);
     exchange_cache_end(ex);
@@ -594,7 +600,7 @@ void exchange_put_cache_headers(const fc_exchange *ex, fc_text *out)
         fc_text_u64(out, use->item.value_len);
         FC_TEXT_LIT(out, "\r\n");
     }
-    FC_TEXT_LIT(out, "Cache-Status: "); /* RFC 9211 */
+    FC_TEXT_LIT(out, "Cache-Status: "); /* The format is defined in RFC 9211. */
     fc_text_put(out, proxy->settings.name, proxy->name_len);
     if (use->forward) {
         FC_TEXT_LIT(out, "; fwd=");

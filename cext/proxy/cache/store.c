@@ -60,7 +60,8 @@ static void fill_head(fc_exchange *ex, const fc_response_info *info, cached_head
     h->last_modified = info->last_modified;
     h->initial_age = fc_initial_age(info, wall_s(), delay_s);
     h->lifetime = fc_lifetime(info, policy);
-    /* The route's settings only extend a lifetime. Without one, nothing says that the response may be shared. */
+    /* The route's defaults for serving stale responses apply only if the response has a freshness lifetime. Without
+     * one, it may not be safe to share. */
     h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate
                           : h->lifetime            ? policy->while_revalidate_s
                                                    : 0;
@@ -112,7 +113,8 @@ static void mark_uncacheable(fc_exchange *ex)
                       .keep_until = now + CACHED_PASS_NS,
                       .stamp = &stamp};
     if (use->claimed) {
-        cached_stamp(ex, &stamp); /* The marker holds no response, so an incomplete stamp will do. */
+        /* Ignore failure: the hit-for-pass marker holds no response, so it does not matter if a purge misses it. */
+        cached_stamp(ex, &stamp);
         fc_cache_set(proxy_of(ex->req)->cache, &n, false, now);
     }
     use->claimed = false;
@@ -230,23 +232,23 @@ static bool has_header(const fc_http1_head *head, const char *base, fc_slice nam
     return false;
 }
 
-/* These list what the stored body depends on. A 304 may add to them but not shorten them, because it often comes from
- * middleware that did not run the handler: Django's then lacks the `Vary: Cookie` of its 200. */
+/* Return whether the header is Vary or Cache-Tag. A 304 may extend these lists but not shorten them, because it often
+ * comes from middleware that skipped the handler. Django's 304, for example, lacks the `Vary: Cookie` of its 200. */
 static bool lists_dependencies(fc_slice name)
 {
     return fc_slice_is_nocase(name, "Vary") || fc_slice_is_nocase(name, "Cache-Tag");
 }
 
-/* These describe the stored bytes. As in browsers, a 304 does not change them: it may carry a framework's defaults, or
- * the strong ETag of the uncompressed body. */
+/* Return whether the header describes the stored body. As in browsers, a 304 does not update such headers, because it
+ * may carry a framework's defaults or the strong ETag of the uncompressed body. */
 static bool describes_body(fc_slice name)
 {
     return fc_slice_is_nocase(name, "Content-Type") || fc_slice_is_nocase(name, "Content-Encoding") ||
            fc_slice_is_nocase(name, "ETag");
 }
 
-/* Updates the stored headers with those of a 304 (3.2). Both heads are in one buffer, the 304's at offset `shift`, so
- * that all spans in `out` have the same base. */
+/* Merge the stored headers `old` and the 304's headers `fresh` into `out` (RFC 9111 3.2). Both heads are in one buffer,
+ * the 304's at byte offset `shift`, so that all spans in `out` have the same base. */
 static void merge(const fc_http1_head *old, const char *old_base, const fc_http1_head *fresh, const char *base,
                   uint32_t shift, fc_http1_head *out)
 {
@@ -286,8 +288,8 @@ static bool copy_body(fc_exchange *ex)
     return true;
 }
 
-/* Makes this merged head the one to respond with, and stores it with the old body if that is allowed. Returns false if
- * the head does not fit in a buffer. */
+/* Use `head`, the stored head updated by a 304, for the response, and store it with the old body if it is cacheable.
+ * Returns false if the head does not fit in a buffer. */
 static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                     const fc_response_info *info)
 {
@@ -308,14 +310,16 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
     exchange_cache_commit(ex);
     fc_cache_item item;
     fc_cache_state state = fc_cache_find(proxy_of(ex->req)->cache, key_slice(use->key), now, &item);
-    /* Another worker may already have replaced our entry, and its body does not belong to our head. */
+    /* Use the entry only if it is the one just stored. Another worker may have replaced it with a body that does not
+     * match our head. */
     use->renewed = state != FC_CACHE_MISS && item.flags == CACHED_RESPONSE && item.stored == now;
     if (use->renewed)
         use->item = item;
     return true;
 }
 
-/* Updates the stored response with the headers of a 304 (4.3.4). Returns false if it must not be used. */
+/* Update the stored response with the headers of a 304 (RFC 9111 4.3.4). Returns false if the stored response must not
+ * be served. */
 static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh, size_t fresh_len)
 {
     cached_context *use = ex->cache;
@@ -383,7 +387,9 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
     if (use->found && is_failure(head->status) && exchange_cache_serve_stale(ex, "stale-if-error"))
         return true;
     if (!ex->lease
-             .conn) { /* The stale entry could not be read after the upstream's response had been dropped for it. */
+             /* The upstream's error response was discarded in favor of the stale entry, but that entry could not be
+              * read. */
+             .conn) {
         proxy_send_error(ex, PROBLEM_BAD_RESPONSE, "the upstream responded with an error", NULL);
         return true;
     }

@@ -116,7 +116,7 @@ static bool parse_inner_list(fc_slice *s)
     return true;
 }
 
-/* See RFC 9651 4.2.2. */
+/* Implements one step of the dictionary parsing algorithm in RFC 9651 4.2.2. */
 bool proxy_sf_dictionary_next(fc_slice *text, sf_member *member)
 {
     *member = (sf_member){.type = SF_BOOLEAN, .number = 1};

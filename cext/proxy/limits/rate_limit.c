@@ -4,14 +4,15 @@
 
 /* Only this many decoded bytes of a query or cookie value are part of the key. */
 #define DECODED_MAX 4096
-/* Maximum Redis round trips per request. Several may be needed, because other requests can consume the fetched units
- * first. */
+/* Maximum Redis round trips per request. Several may be needed, because other requests can use up the quota leased from
+ * Redis first. */
 #define ROUNDS_MAX 3
 
 struct fc_limit_state {
-    uint32_t n, reported; /* Number of `uses`, and how many of them add headers when the request is admitted. */
-    uint32_t first;       /* Index of the first of `uses` in the current phase (before or after authentication). */
-    uint32_t rounds;      /* Redis round trips in the current phase. */
+    /* Number of limits in `uses`, and how many of them add RateLimit headers if the request is admitted. */
+    uint32_t n, reported;
+    uint32_t first;  /* Index of the first of `uses` in the current phase (before or after authentication). */
+    uint32_t rounds; /* Redis round trips in the current phase. */
     bool after_auth;
     fc_quota_wait *wait;              /* Set while waiting for Redis. */
     const fc_limit *refused;          /* The first limit that rejected the request. */
@@ -131,7 +132,8 @@ static void refund(fc_limit_use *use, uint64_t now_ns)
     }
 }
 
-/* Charge a distributed limit from its leased units. Returns true if more must be fetched from Redis before deciding. */
+/* Charge a distributed limit against the quota already leased from Redis. `rounds` is the number of Redis round trips
+ * so far. Returns true if more quota must be fetched before deciding. */
 static bool take_units(const fc_quota_queue *queue, uint32_t rounds, fc_limit_use *use, uint64_t now_ns)
 {
     const fc_limit *limit = use->limit;
@@ -342,7 +344,7 @@ bool exchange_limit(fc_exchange *ex, bool after_auth)
     if (!ex->limit_state) {
         ex->limit_state = fc_buf_get(loop->bufs, sizeof(struct fc_limit_state));
         if (!ex->limit_state) {
-            proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+            proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
             return false;
         }
         struct fc_limit_state *fresh = state_of(ex);

@@ -14,7 +14,7 @@ typedef struct draft_entry {
     uint32_t added; /* The rule's insertion order. */
     uint32_t root;  /* Root node for the host pattern. */
     host_class host;
-    fc_slice host_name; /* without "*." */
+    fc_slice host_name; /* The host, without the leading "*." of a wildcard. */
 } draft_entry;
 
 /* Build-time data of a node, used to compute the worst-case lookup cost. */
@@ -23,7 +23,7 @@ typedef struct draft_node {
     uint32_t entries; /* Number of non-regex entries at this node. */
     uint64_t regexes; /* Maximum regexes that one lookup runs at this node. */
     bool param;
-    uint64_t literal_worst; /* Highest `worst` among the literal children. */
+    uint64_t literal_worst; /* Highest worst-case lookup cost among the literal children. */
     uint64_t worst;
 } draft_node;
 
@@ -38,7 +38,8 @@ typedef struct build {
     uint32_t children_mask;
     uint32_t *regex_nodes; /* The node of each regex entry, indexed by rank. */
     uint32_t regexes_len;
-    bool lenient; /* rules without access guards are left out of the tries */
+    /* Building the table that ignores case and trailing slashes, which holds only rules with access checks. */
+    bool lenient;
 } build;
 
 /* --- order -------------------------------------------------------------------------------------------------------- */
@@ -228,7 +229,8 @@ static uint32_t param_child(build *w, uint32_t parent)
     return w->r->nodes[parent].param;
 }
 
-/* Find or create the node for `path`. Calls must be ordered from the worst rank to the best. */
+/* Find or create the trie node for `path` below node `at`, and record `rank` as the best along the way. Calls must be
+ * ordered from the lowest precedence to the highest. */
 static uint32_t descend(build *w, uint32_t rank, uint32_t at, fc_slice path, bool is_template)
 {
     fc_router *r = w->r;
@@ -505,7 +507,7 @@ static bool make_entries(build *w)
     return true;
 }
 
-/* Make the entries and tries of w.r from drafts that are in the order of precedence. */
+/* Build the entries and tries of the router w.r from w.drafts, which must be sorted by precedence. */
 static bool make_table(build w, uint32_t visits_max, fc_router_error *error)
 {
     bool ok = make_entries(&w) && insert_entries(&w) && insert_regexes(&w) && is_bounded(&w, visits_max, error);
@@ -515,7 +517,8 @@ static bool make_table(build w, uint32_t visits_max, fc_router_error *error)
     return ok;
 }
 
-/* Make the table, and the lenient table if it is needed. Both start from the hosts and roots that `expand` made. */
+/* Build the main route table and, if any rule has access checks, the lenient table that ignores case and trailing
+ * slashes. Both use the host slots and trie roots from `expand`. */
 static bool make_tables(build *w, uint32_t visits_max, fc_router_error *error)
 {
     build lenient = *w;

@@ -9,12 +9,13 @@ typedef struct rule {
     uint32_t index;
     int32_t priority;
     fc_router_kind kind;
-    bool below; /* See entry.below. */
+    bool below; /* Matches only if another path segment follows; see entry.below. */
     uint8_t params_len;
     uint8_t depth;      /* Number of segments in `path`. */
     uint8_t conditions; /* Condition count for precedence; saturates at 255. */
     fc_slice path;      /* Normalized, with parameters as {} and {*}. A prefix has no trailing slash. */
-    fc_slice shape;     /* TEMPLATE: a byte per segment, 0 literal, 1 parameter, 2 catch-all */
+    /* For templates, one byte per segment: 0 for a literal, 1 for a parameter, 2 for a catch-all. */
+    fc_slice shape;
     param *params;
     fc_slice program; /* Compiled pattern of a regex rule. */
     const fc_regex *regex;
@@ -28,7 +29,8 @@ typedef struct rule {
     const uint32_t *guards, *access_guards;
     uint32_t guards_len, access_guards_len;
     bool responds;
-    bool has_upper_case, ends_with_slash; /* Lenient rules only: facts about the literal characters of the original. */
+    /* Whether the original pattern has upper-case literals or a trailing slash. Set only by fc_router_lenient_rule. */
+    bool has_upper_case, ends_with_slash;
 } rule;
 
 struct fc_router_builder {
@@ -46,8 +48,9 @@ int fc_router_compare_conds(const void *a, const void *b);
 
 /* --- lenient.c ---------------------------------------------------------------------------------------------------- */
 
-/* Return the rule for the lenient table, or NULL without memory. It has only the access guards, and matches paths that
- * are in lower case and end with a slash. Its regex ignores the case of literals instead. */
+/* Return a copy of `original` for matching regardless of case and trailing slash, or NULL if out of memory. The copy
+ * keeps only the access checks, and expects a lower-case path that ends with a slash. A regex rule ignores the case of
+ * its literals instead. */
 const rule *fc_router_lenient_rule(fc_arena *arena, const rule *original);
 /* Return whether two rules have the same path apart from letter case and a trailing slash. False for regexes. */
 bool fc_router_spelled_alike(const rule *a, const rule *b);

@@ -1,4 +1,5 @@
-/* Rules as a lenient upstream reads them: regardless of ASCII letter case and of a trailing slash. */
+/* Derives rules that ignore ASCII letter case and a trailing slash, as some upstreams do, to detect access control
+ * bypasses. */
 #include "build.h"
 
 static fc_slice without_trailing_slash(fc_slice path)

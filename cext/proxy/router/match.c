@@ -24,9 +24,9 @@ struct fc_router_scratch {
     uint32_t path_max;
     uint32_t segments_max;
     uint32_t regex_insts, regex_groups;
-    char *path;        /* the path to forward, when it is not the request's own */
+    char *path;        /* Buffer for the normalized path, if it differs from the request's. */
     char *variant;     /* the form of the path that is being matched */
-    char *lower;       /* `variant` in lower case, for the lenient table */
+    char *lower;       /* `variant` in lower case, for case-insensitive matching. */
     char *query_value; /* a decoded query value, for a regex */
     segment *segments;
     fc_regex_scratch *regex;
@@ -211,16 +211,18 @@ typedef struct search {
     uint32_t best;         /* Rank of the best match so far, or NONE. */
     bool method_failed;
     bool ambiguous; /* the result of a condition was ambiguous */
-    /* The rest is used when checking another reading of a request. `best` is then the first entry that certainly
-     * matches. */
+    /* The following fields are used to check whether an upstream could interpret the request as one for another route.
+     * `best` is then the highest-precedence entry that matches unambiguously. */
     const entry *selected; /* the entry that the request is routed to; NULL while selecting it */
-    const entry *intended; /* the entry that a rewritten path selects as it is written; or NULL */
-    uint32_t bypassed;     /* best rank that may match and has a guard that `selected` and `intended` lack; or NONE */
+    const entry *intended; /* The entry that the rewritten path matches literally, or NULL. */
+    /* Rank of the best possible match whose guards (protections such as authentication) `selected` and `intended` lack,
+     * or NONE. */
+    uint32_t bypassed;
     uint32_t empty_params; /* parameters on the way to the current node that matched an empty segment */
-    /* The rest is used when `r` is the lenient table. */
-    const struct search *strict; /* the lookup of the same reading in the main table; otherwise NULL */
+    /* The following fields are used when `r` is the lenient table, which ignores case and trailing slashes. */
+    const struct search *strict; /* The main table's lookup of the same path, or NULL if this is that lookup. */
     bool has_upper_case;         /* strict->path contains an upper-case letter. */
-    bool ends_at_param;          /* the path's trailing slash led to a parameter */
+    bool ends_at_param;          /* The path ends with a slash where a template expects a parameter. */
     bool empty_last;             /* the trailing slash of strict->path is read as an empty parameter */
 } search;
 
@@ -250,7 +252,8 @@ static bool loses_guard(const search *f, const entry *e)
     return !has_guards_of(f->selected, e) && !(f->intended && has_guards_of(f->intended, e));
 }
 
-/* Consider an entry as the route of another reading of the request. */
+/* Test the entry at `rank` against an alternative interpretation of the request. Sets f->bypassed if it may match and
+ * has a protection that the selected route lacks. */
 static void consider_alternative(search *f, uint32_t rank)
 {
     const entry *e = &f->r->entries[rank];
@@ -270,8 +273,8 @@ static bool regex_matches(const search *f, const rule *u, const char *p, size_t 
     return fc_regex_exec(u->regex, FC_REGEX_FULL, p, n, NULL, f->s->regex) == 1;
 }
 
-/* Return whether a regex that does not match the path matches it in another case, or with or without a trailing slash.
- */
+/* Return whether the rule's regex, which did not match the path exactly, matches when letter case or a trailing slash
+ * is ignored. */
 static bool regex_matches_leniently(const search *f, const rule *u)
 {
     fc_slice path = f->strict->path;
@@ -283,12 +286,13 @@ static bool regex_matches_leniently(const search *f, const rule *u)
         return false;
     char *text = memmove(f->s->variant, path.p, path.n);
     text[path.n] = text[path.n + 1] = '/';
-    /* A regex that takes any number of slashes, such as one for all directories, does not name this path. */
+    /* Try the path with a trailing slash. Ignore generic regexes for any directory, which also match with two
+     * slashes. */
     return regex_matches(f, u, text, path.n + 1) && !regex_matches(f, u, text, path.n + 2);
 }
 
-/* Return whether the rule that a reading selects in the main table was written for this spelling of `lenient`'s path.
- */
+/* Return whether the main table has a rule for exactly this spelling of the path. If so, it is intentional that the
+ * request avoids the similar rule `lenient`. */
 static bool is_deliberate(const search *f, const rule *lenient)
 {
     const search *strict = f->strict;
@@ -298,14 +302,15 @@ static bool is_deliberate(const search *f, const rule *lenient)
     return fc_router_literal_len(u) + f->empty_last >= strict->path.n || fc_router_spelled_alike(u, lenient);
 }
 
-/* Consider an entry of the lenient table. It becomes f->best if the request would bypass one of its access guards. */
+/* Test the entry at `rank`, ignoring case and trailing slashes. It becomes f->best if it matches and has an access
+ * check that the selected route lacks. */
 static void consider_lenient(search *f, uint32_t rank)
 {
     const entry *e = &f->r->entries[rank];
     const rule *u = f->r->rules[rank];
     bool ambiguous = false;
     if (f->empty_last && (f->empty_params == 0 || u->ends_with_slash || u->below))
-        return; /* Only a template that ends with a parameter has this reading. */
+        return; /* A trailing slash can be an empty parameter only in a template that ends with a parameter. */
     if (!loses_guard(f, e) || !method_fits(e, f->q) || is_deliberate(f, u))
         return;
     if ((conditions_hold(e, f->q, f->s, &ambiguous) || ambiguous) &&
@@ -480,7 +485,8 @@ static void use_variant(search *f, uint32_t variant)
     f->path = (fc_slice){f->s->variant, fc_path_variant(f->out->path, variant, f->s->variant)};
 }
 
-/* Route a variant of the path, and return the better of its rank and `rank`. The variant wins a tie. */
+/* Look up the path as decoded with the FC_VARIANT_* flags in `variant`. If the match has at least the precedence of
+ * `rank`, store it in f->out and return its rank; otherwise return `rank`. */
 static uint32_t select_variant(search *f, uint32_t variant, uint32_t rank)
 {
     fc_router_match *out = f->out;
@@ -494,8 +500,8 @@ static uint32_t select_variant(search *f, uint32_t variant, uint32_t rank)
     return f->best;
 }
 
-/* Return whether a lenient upstream could read strict->path as the path of a rule that precedes strict->best and has an
- * access guard that the entry `selected` lacks. */
+/* Return whether an upstream that ignores case or trailing slashes could treat strict->path as a higher-precedence
+ * route with an access check that `selected` lacks. */
 static bool bypasses_leniently(const search *strict, const entry *selected)
 {
     const fc_router *r = strict->r;
@@ -522,8 +528,9 @@ static bool bypasses_leniently(const search *strict, const entry *selected)
     return has_slash && f.ends_at_param && look_up(&f, strict->best);
 }
 
-/* Return whether any variant made of `flags` could bypass a guard, or leaves the selected route by a dot segment. Sets
- * *routed if some variant has a route. */
+/* Try the path with every combination of the FC_VARIANT_* `flags`. Returns true if one matches a route with a
+ * protection that the selected route lacks, or escapes the selected route through a dot segment, or if there are too
+ * many to try. Sets *routed if any combination matches a route. */
 static bool any_variant_bypasses(search *f, uint32_t flags, bool *routed)
 {
     if ((f->out->path.n + LOOKUP_COST) << __builtin_popcount(flags) > VARIANT_BYTES_MAX)
@@ -542,8 +549,8 @@ static bool any_variant_bypasses(search *f, uint32_t flags, bool *routed)
     }
 }
 
-/* Copy the method that the override headers name to `method`, in upper case, and return its length: 0 if there is none,
- * and -1 unless they name exactly one method. */
+/* Copy the method from X-HTTP-Method-Override and similar headers to `method`, in upper case. Returns its length, 0 if
+ * there is no override, or -1 if the values are invalid or conflict. */
 static int find_method_override(const fc_router_request *q, char method[OVERRIDE_BYTES_MAX])
 {
     uint32_t n = 0;
@@ -565,7 +572,8 @@ static int find_method_override(const fc_router_request *q, char method[OVERRIDE
     return (int)n;
 }
 
-/* Return whether the upstream could read the request in a way that must not use the entry of this rank. */
+/* Return whether an upstream could interpret the request as one that the route at `rank` must not handle, such as one
+ * for a better protected route. `flags` are the FC_VARIANT_* flags that affect the path. */
 static bool is_ambiguous(const search *primary, uint32_t rank, uint32_t flags)
 {
     const fc_router *r = primary->r;

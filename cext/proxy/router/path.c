@@ -5,7 +5,7 @@
 
 #include "proxy/percent.h"
 
-/* RFC 3986 2.3 */
+/* Return whether `c` never needs percent-encoding (RFC 3986 2.3). */
 static bool is_unreserved(unsigned char c)
 {
     unsigned char lower = c | 0x20;

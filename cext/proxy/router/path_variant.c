@@ -32,7 +32,8 @@ static bool is_pchar(char c)
     return (uint8_t)((c | 0x20) - 'a') < 26 || (uint8_t)(c - '0') < 10 || (c && strchr("-._~!$&'()*+,;=:@", c));
 }
 
-/* Decode the next byte of a variant. *flags gains the flags that affect this step. */
+/* Decode the byte at *at according to the FC_VARIANT_* flags in `variant`, and advance *at. Adds to *flags every flag
+ * that could change the result. */
 static inline char decode(fc_slice path, size_t *at, uint32_t variant, uint32_t *flags)
 {
     size_t start = *at;
@@ -46,7 +47,7 @@ static inline char decode(fc_slice path, size_t *at, uint32_t variant, uint32_t 
     int again = c == '%' && (variant & FC_VARIANT_DECODE_TWICE) ? decode_again(path, at) : -1;
     if (again < 0)
         return c;
-    bool escaped_digits = *at - start > 5; /* as in %25%32F */
+    bool escaped_digits = *at - start > 5; /* The hex digits are themselves escaped, as in %25%32F. */
     *flags |= FC_VARIANT_DECODE_TWICE | (escaped_digits ? FC_VARIANT_KEEP_ESCAPES : 0);
     return (char)again;
 }
@@ -63,7 +64,7 @@ static char decode_merged(fc_slice path, size_t *at, uint32_t variant)
 
 /* --- variants ----------------------------------------------------------------------------------------------------- */
 
-/* Control characters count as white space, except NUL, which stands for a kept %2F. */
+/* Control characters count as white space, except NUL, which is the placeholder for an undecoded %2F. */
 static bool is_space(char c) { return c != 0 && (uint8_t)c <= ' '; }
 
 uint32_t fc_path_variant_flags(fc_slice path)
@@ -131,7 +132,8 @@ size_t fc_path_variant(fc_slice path, uint32_t variant, char *out)
         char c = decode(path, &at, variant, &unused);
         out[n++] = c == '\\' && (variant & FC_VARIANT_BACKSLASH) ? '/' : c;
     }
-    while ((variant & FC_VARIANT_TRIM) && is_space(out[n - 1])) /* stops at the first slash */
+    /* The leading slash ends this loop before n reaches 0. */
+    while ((variant & FC_VARIANT_TRIM) && is_space(out[n - 1]))
         n--;
     return rewrite_segments(out, n, variant);
 }

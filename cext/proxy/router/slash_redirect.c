@@ -4,7 +4,8 @@
 
 #include "proxy/exchange.h"
 
-/* Return whether the path with a slash appended unambiguously selects a route that precedes the one of `rank`. */
+/* Return whether the path with a slash appended unambiguously matches a route of higher precedence (a lower rank) than
+ * `rank`. */
 static bool has_route_with_slash(fc_exchange *ex, fc_router_request q, uint32_t rank)
 {
     char *path = malloc(q.path.n + 1);
@@ -22,7 +23,8 @@ static bool has_route_with_slash(fc_exchange *ex, fc_router_request q, uint32_t 
 bool exchange_redirect_to_slash(fc_exchange *ex, uint32_t rank)
 {
     fc_router_request q = exchange_router_request(ex);
-    /* A plain path contains nothing that a browser could read as another host. */
+    /* Redirect only paths without escapes, backslashes or repeated slashes, to prevent an open redirect such as
+     * "//host". */
     if (!fc_path_is_plain(q.path.p, q.path.n) || q.path.p[q.path.n - 1] == '/' || !has_route_with_slash(ex, q, rank))
         return false;
     fc_buf *buf = proxy_alloc_response(ex, 256 + q.path.n + q.query.n + exchange_route_headers_size(ex));

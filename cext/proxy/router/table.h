@@ -32,7 +32,7 @@ typedef struct param {
     uint32_t segment;
 } param;
 
-/* The lookup data of one (rule, host) pair. Its array index is its rank. */
+/* The lookup data of one (rule, host) pair. Its array index is its rank; rank 0 has the highest precedence. */
 typedef struct entry {
     _Alignas(64) uint32_t next; /* Next entry of the list in rank order, or NONE. */
     uint32_t index;
@@ -46,14 +46,14 @@ typedef struct entry {
     const fc_slice *other_methods;
     const cond *conds;
     const param *params;
-    const fc_regex *regex; /* REGEX only */
+    const fc_regex *regex; /* Set only for regex rules. */
 } entry;
 
 typedef struct node {
     uint32_t param; /* ID of the parameter child, or 0. */
     uint32_t ends;  /* entries for paths that end here */
     uint32_t opens; /* List of prefix and catch-all entries. */
-    uint32_t best;  /* lowest rank in this subtree */
+    uint32_t best;  /* Rank of the highest-precedence entry in this subtree. */
     uint32_t only;  /* ID of the sole literal child; 0 if none, or NONE if several are in the hash table. */
     uint32_t text_len;
     uint32_t literals; /* Index of this node's first regex prefix in fc_router.literals. */
@@ -99,7 +99,8 @@ struct fc_router {
     uint32_t path_max;
     uint32_t any_root; /* Root node for the rules without hosts, or 0. */
     bool wildcards;
-    bool has_guards, has_methods; /* true if any rule has them */
+    /* Whether any rule has protections such as authentication, and whether any restricts methods. */
+    bool has_guards, has_methods;
     child_slot *children;
     uint32_t children_mask;
     host_slot *hosts;
@@ -107,8 +108,8 @@ struct fc_router {
     node *nodes; /* Indexed by node ID, starting at 1. */
     entry *entries;
     const struct rule **rules; /* Indexed by rank. */
-    /* The same ranks and hosts, but only the rules with access guards can be found, in their lenient form. NULL if no
-     * rule has any. */
+    /* A second table, with the same ranks and hosts, that ignores case and trailing slashes. It holds only the rules
+     * with access checks, and is NULL if there are none. */
     const fc_router *lenient;
     literal *literals;
     uint32_t regex_insts, regex_groups; /* Maximums over all regexes, for sizing the scratch space. */

@@ -181,7 +181,7 @@ void exchange_decode_request_free(fc_exchange *ex)
 static enum decode_state reject_request(fc_exchange *ex, int rc)
 {
     if (rc == -ENOMEM)
-        exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        exchange_fail(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
     else if (ex->response_started)
         exchange_abort(ex);
     else

@@ -133,7 +133,8 @@ fc_edit_action exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *see
     for (uint32_t i = 0; i < edits->len; i++) {
         const fc_edit *e = &edits->edits[i];
         if (!is_named(edits, e, name)) {
-            /* The upstream could mistake another spelling for the header that is removed, renamed or set. */
+            /* Drop other spellings, such as X_Name for X-Name, because the upstream could mistake them for the edited
+             * header. */
             if (edits->target == FC_EDIT_REQUEST_HEADERS && e->kind <= FC_EDIT_SET && action == FC_ACTION_KEEP &&
                 fc_header_name_same(name, e->name))
                 action = FC_ACTION_DROP;

@@ -216,7 +216,7 @@ static void on_request_hook_done(fc_hook_call *call)
         return;
     }
     if (call->has_body && !keep_body(ex, call, changed)) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return;
     }
     ex->hook_changed_headers = changed && ex->route->cache && changes_headers(call);
@@ -291,7 +291,7 @@ static void on_response_hook_done(fc_hook_call *call)
     char chunk[FC_CHUNK_HEAD_MAX];
     int rc = fc_http_send_copy(ex->req, head->p, head->len);
     if (rc < 0) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return;
     }
     if (rc == 0 && chunked && body->len)

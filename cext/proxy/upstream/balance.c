@@ -21,7 +21,7 @@ struct fc_balancer {
     uint32_t words;
     uint64_t random;
     uint64_t active;                       /* In-flight requests across all targets. */
-    uint64_t usable[FC_BALANCE_WORDS_MAX]; /* bit set of targets with a weight */
+    uint64_t usable[FC_BALANCE_WORDS_MAX]; /* Bitset of the targets whose weight is greater than 0. */
     uint16_t *slots;                       /* Maglev table, for FC_BALANCE_HASH only. */
     target targets[];
 };

@@ -80,7 +80,8 @@ static uint64_t record_half_open(const fc_breaker_settings *s, uint64_t word, ui
     uint32_t in_flight = count_of(word), succeeded = successes_of(word);
     if (outcome == FC_OUTCOME_FAILURE)
         return make_open(s, now);
-    in_flight -= in_flight > 0; /* The count is already 0 if this trial expired. */
+    /* The in-flight count may already be 0, because it is reset when half-open trial requests time out. */
+    in_flight -= in_flight > 0;
     succeeded += outcome == FC_OUTCOME_SUCCESS;
     if (succeeded >= s->trials)
         return make(FC_BREAKER_CLOSED, 0, 0, now);

@@ -1,4 +1,5 @@
-/* Selects the candidate endpoints for a request: those that it has not tried, by health and free capacity. */
+/* Selects the candidate endpoints for a request, based on their health, their free connections and the request's
+ * earlier attempts. */
 #include <string.h>
 
 #include "fc/base/hash.h"
@@ -49,7 +50,7 @@ static bool in_panic_mode(const fc_upstream *u, uint64_t now)
 typedef struct tier_sets {
     uint64_t set[TIER_COUNT][FC_BALANCE_WORDS_MAX];
     bool untried[TIER_COUNT], available[TIER_COUNT];
-    bool unhealthy, breaker_open; /* Whether any endpoint was in each of these states. */
+    bool unhealthy, breaker_open; /* Whether any endpoint was unhealthy, and whether any had an open circuit breaker. */
 } tier_sets;
 
 static void classify(fc_upstream *u, const fc_lease *lease, bool use_unhealthy, tier_sets *s)
@@ -96,7 +97,9 @@ fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t
         if (!s.untried[t])
             continue;
         if (t == TIER_HEALTHY && !s.available[t] && s.available[TIER_STARTING])
-            continue; /* Prefer exceeding a slow-start share to queueing. */
+            /* All healthy endpoints are at their connection limit, so use one in slow start instead of queueing the
+             * request. */
+            continue;
         if (!s.available[t])
             return FC_CHOICE_WAIT;
         memcpy(from, s.set[t], FC_BALANCE_WORDS(u->endpoints_len) * sizeof from[0]);

@@ -58,8 +58,8 @@ static bool compare_and_swap(uint64_t *word, uint64_t *expected, uint64_t desire
     return __atomic_compare_exchange_n(word, expected, desired, false, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED);
 }
 
-/* Find or allocate the cell for `key`. The caller holds the lock, which prevents duplicates. The key is cleared first
- * and written last, so a crash in between leaves a free cell. */
+/* Find or allocate the shared health record for `key`. The caller holds the lock, which prevents duplicates. The key is
+ * cleared first and written last, so a crash in between leaves a free record. */
 static fc_health_cell *find_or_take(const fc_health_table *t, uint64_t key, uint64_t now)
 {
     fc_health_cell *free = NULL;

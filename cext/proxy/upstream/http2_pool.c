@@ -7,7 +7,8 @@
 #include "fc/net/accept.h"
 #include "internal.h"
 
-/* nginx advertises no header limit, but closes the connection when a header exceeds this size. */
+/* Requests with more header bytes than this do not share a connection. nginx advertises no limit, but closes the whole
+ * connection when a header exceeds this size. */
 #define SHARED_HEADER_LIST_MAX 8192u
 
 typedef struct fc_upstream_session {
@@ -61,7 +62,8 @@ static void on_changed(fc_h2 *h2)
 static void on_flush(fc_h2 *h2)
 {
     fc_upstream_session *session = owner(h2);
-    /* A stream may be the caller, so let the read at the end of the batch handle the error. */
+    /* Defer a write error to the read callback at the end of the event batch. Closing the session here could free a
+     * stream that is calling us. */
     if (fc_conn_flush(&session->conn) < 0) {
         session->conn.readable = true;
         fc_conn_schedule_read(&session->conn);

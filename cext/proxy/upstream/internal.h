@@ -15,14 +15,15 @@ int fc_endpoint_secure(fc_endpoint *e, fc_conn *c);
 /* Open `c` as an HTTP/2 stream to the endpoint, creating a session if all are full. Sets c->established if the stream
  * is usable immediately. Returns 0 or -errno. */
 int fc_endpoint_open_stream(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops);
-/* Return whether the request could cause a connection error, which would end the requests of other clients too. */
+/* Return whether the request needs a dedicated HTTP/2 connection. Trailers or large headers can cause a connection
+ * error, which would also fail other clients' requests. */
 bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease);
 /* Close each session of a removed endpoint once its last stream ends. */
 void fc_endpoint_retire_sessions(fc_endpoint *e);
 
 /* --- ping.c ------------------------------------------------------------------------------------------------------- */
 
-/* End the endpoint's ping, if it has one, without counting a failure. */
+/* Cancel the endpoint's `OPTIONS *` liveness check, if one is running, without counting a failure. */
 void fc_ping_stop(fc_endpoint *e);
 
 /* --- endpoint_selection.c ----------------------------------------------------------------------------------------- */
@@ -51,9 +52,9 @@ void fc_lease_drop_endpoint_trial(fc_lease *lease, fc_endpoint *e);
 void fc_lease_drop_upstream_trial(fc_lease *lease);
 /* Record an attempt's outcome for endpoint `e`. The lease does not need a connection. */
 void fc_lease_record_for(fc_lease *lease, fc_endpoint *e, fc_outcome outcome);
-/* Count a failure that no lease is waiting for. It opens a half-open breaker again. */
+/* Record an endpoint failure that is not tied to an active request. This reopens a half-open circuit breaker. */
 void fc_endpoint_report_failure(fc_endpoint *e);
-/* Assign a health cell to a new or renamed endpoint. */
+/* Assign a record in the shared health table to a new or renamed endpoint. */
 void fc_endpoint_claim(fc_endpoint *e);
 
 #endif

@@ -257,7 +257,9 @@ static bool parse_head(mirror *m)
         return true;
     }
     if (rc < 0 && (head.error == FC_HTTP1_HEAD_TOO_LARGE || head.error == FC_HTTP1_TOO_MANY_FIELDS)) {
-        drop(m); /* The target may only have echoed the client's values. */
+        /* Do not count oversized response headers against the target, which may only have echoed the client's
+         * values. */
+        drop(m);
         return false;
     }
     if (rc < 0 || head.status == 101) {

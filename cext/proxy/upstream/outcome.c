@@ -1,12 +1,12 @@
-/* Decides whether an error counts against the upstream. Breakers, outlier ejection, the retry budget, adaptive
- * concurrency and the balancer's latency estimate all depend on this, so no client can make them act against other
- * clients. */
+/* Decides whether an error is the upstream's fault. Circuit breakers, outlier ejection, the retry budget, adaptive
+ * concurrency and latency estimates count only such errors, so that one client cannot trigger them for all others. */
 #include "proxy/exchange.h"
 
-/* The upstream enforces a forwarded grpc-timeout too. Our timer is coarser than its timer, and may fire this much
- * later. */
+/* Errors within this many milliseconds of the client's grpc-timeout are not the upstream's fault. It enforces the same
+ * deadline, and its timer may fire before ours. */
 #define DEADLINE_SLACK_MS 10
-/* timeouts.total counts against the upstream only if the upstream used this share of it without interruption. */
+/* A timeouts.total expiry is the upstream's fault only if the gateway waited for it continuously for at least this
+ * percentage of the timeout. */
 #define TOTAL_SHARE_PERCENT 90
 
 static uint64_t elapsed_ms(fc_exchange *ex, uint64_t since_ns)
@@ -17,10 +17,13 @@ static uint64_t elapsed_ms(fc_exchange *ex, uint64_t since_ns)
 bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem)
 {
     const fc_lease *lease = &ex->lease;
-    if (!lease->conn) /* Without an attempt, the request only waited for a connection that other requests held. */
+    /* Without a connection, blame the upstream only for a failed connect, not for time spent waiting for a pooled
+     * connection. */
+    if (!lease->conn)
         return (problem == PROBLEM_CONNECT_FAILED || problem == PROBLEM_CONNECT_TIMEOUT) && lease->attempts > ex->sends;
     if (ex->state != EX_LEASE && ex->state != EX_AWAIT)
-        return false; /* The response head has decided the outcome, and the client sets the pace of the body. */
+        /* The outcome was recorded when the response head arrived. Later errors may be caused by a slow client. */
+        return false;
     if (lease->conn->conn.paused)
         return false; /* The client is not reading interim responses. */
     uint64_t deadline_ms = exchange_grpc_timeout(ex->req);
@@ -28,7 +31,9 @@ bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem)
         return false;
     switch (problem) {
     case PROBLEM_BAD_RESPONSE:
-    case PROBLEM_UPSTREAM_CLOSED: /* During an upload, these may be the upstream's own timeout or size limit. */
+    /* These errors count only after the whole request was sent. During an upload, the upstream may just be enforcing
+     * its timeout or size limit. */
+    case PROBLEM_UPSTREAM_CLOSED:
         return ex->request_done && !fc_h2_rejected(&lease->conn->conn);
     case PROBLEM_SEND_TIMEOUT:
     case PROBLEM_FIRST_BYTE_TIMEOUT:
@@ -59,9 +64,11 @@ bool exchange_report_status(fc_exchange *ex, uint32_t status)
     ex->latency_ns = counts && ex->request_done ? exchange_loop(ex)->now_ns - since : 0;
     if (counts) {
         if (FC_UNLIKELY(!lease->started_ns))
-            fc_lease_resume(lease); /* An early success may close a half-open breaker. */
+            /* A success that arrives before the upload ends still counts as a half-open breaker's trial request. */
+            fc_lease_resume(lease);
         fc_lease_record_status(lease, status);
     }
-    fc_lease_suspend(lease); /* From here on, the client sets the pace. */
+    /* Stop timing the upstream, because the client's read speed determines how long the body takes. */
+    fc_lease_suspend(lease);
     return counts;
 }

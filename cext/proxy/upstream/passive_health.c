@@ -177,7 +177,7 @@ static void record_endpoint(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
     const fc_health_settings *s = &e->upstream->health->settings;
     bool opened = false, trial = lease->trials & TRIAL_ENDPOINT;
     lease->trials &= (uint8_t)~TRIAL_ENDPOINT;
-    if (e->index < 0) /* The endpoint was removed, and its cell may have been reassigned. */
+    if (e->index < 0) /* The endpoint was removed, and its shared health record may now belong to another endpoint. */
         return;
     if (fc_breaker_enabled(&s->target_breaker))
         fc_health_breaker_record(&s->target_breaker, e->cell, now_of(e->upstream), trial, outcome, &opened);

@@ -12,7 +12,7 @@
 typedef struct fc_ping {
     fc_conn conn;
     fc_endpoint *endpoint; /* Valid until the connection is closed. */
-    uint32_t closes;       /* Attempts whose outcome depends on this ping. */
+    uint32_t closes;       /* Number of closed connections to count as failures if this ping fails. */
     bool connected;
 } fc_ping;
 
@@ -81,7 +81,8 @@ static const fc_conn_ops conn_ops = {
     .closed = on_closed,
 };
 
-/* Sets e->ping on success. An endpoint that refuses the connection also fails the next request, which does count. */
+/* Start a liveness ping and store it in e->ping. An immediate connect error is ignored, because the next request will
+ * hit and record the same error. */
 static void start(fc_endpoint *e)
 {
     fc_upstream *u = e->upstream;

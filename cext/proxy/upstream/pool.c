@@ -109,7 +109,8 @@ static void lease_detach(fc_upconn *c, uint64_t latency_ns, bool failed)
     fc_lease_drop_endpoint_trial(c->lease, e);
     uint64_t now = c->conn.loop->now_ns;
     if (!latency_ns &&
-        c->lease->started_ns) /* Abandoned before a response, which would have taken at least this long. */
+        /* The request ended before a response arrived, so use the elapsed time as a lower bound on the latency. */
+        c->lease->started_ns)
         latency_ns = now - c->lease->started_ns;
     else if (!latency_ns && e->index >= 0) /* There is no sample, so repeat the current estimate. */
         latency_ns = (uint64_t)fc_balancer_latency_ns(e->upstream->balancer, (uint32_t)e->index, now);
@@ -244,7 +245,8 @@ static void wait_insert(fc_lease_queue *q, fc_lease *lease, fc_lease **at)
     q->len++;
 }
 
-/* Keep the queue ordered by deadline, because a lease that comes from the other queue has already waited. */
+/* Insert the lease in order of its wait start time. It may not belong at the end, because it may already have waited in
+ * another queue. */
 static void wait_insert_sorted(fc_lease_queue *q, fc_lease *lease)
 {
     fc_lease **at = q->end;
@@ -253,8 +255,9 @@ static void wait_insert_sorted(fc_lease_queue *q, fc_lease *lease)
     wait_insert(q, lease, at);
 }
 
-/* Mirrors leave half of the budget to streams. Even if a stalled upstream has filled the budget, each of n active
- * upstreams may use 1/n of a share, so the excess grows only logarithmically with the number of stalled upstreams. */
+/* Return whether the descriptor budget allows an extra upstream connection, for a mirrored request or a client's
+ * additional HTTP/2 stream. Mirrors may use only half of the budget. If a stalled upstream has used it up, each of the
+ * n active upstreams may still use fc_fd_share() / n descriptors, so the excess grows only logarithmically. */
 static bool extra_fits(const fc_upstream *u, const fc_lease *lease)
 {
     uint32_t budget = fc_fd_extra_max(lease->extra_among);
@@ -309,7 +312,7 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
         int rc = connect_to(e, lease);
         if (rc == 0)
             return true;
-        /* A local shortage says nothing about the endpoint's health. */
+        /* Running out of local descriptors or memory does not count as an endpoint failure. */
         if (rc == -EMFILE || rc == -ENFILE) {
             fc_lease_drop_endpoint_trial(lease, e);
             u->out_of_descriptors = true;
@@ -330,7 +333,8 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
     }
 }
 
-/* REQUIRES: a lease is waiting. */
+/* Schedule the oldest waiting lease's timeout, or a retry if descriptors ran out. REQUIRES: the wait queue is not
+ * empty. */
 static void arm_waiting_timer(fc_upstream *u)
 {
     uint64_t timeout = u->waiting.first->since_ms + u->settings.connect_timeout_ms;
@@ -338,7 +342,8 @@ static void arm_waiting_timer(fc_upstream *u)
                   u->out_of_descriptors ? fc_loop_now_ms(u->loop) + DESCRIPTOR_RETRY_MS : timeout);
 }
 
-/* pending_max does not apply to a wait for descriptors. The limits on clients and their streams bound that queue. */
+/* Queue the lease, or fail it if pending_max leases are waiting. That limit is ignored while descriptors are exhausted;
+ * the limits on clients and streams then bound the queue. */
 static void enqueue_lease(fc_upstream *u, fc_lease *lease)
 {
     if (u->waiting.len >= u->settings.pending_max && !u->out_of_descriptors) {

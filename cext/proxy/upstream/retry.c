@@ -2,8 +2,8 @@
  * it. */
 #include "proxy/exchange.h"
 
-/* An HTTP/2 server refuses the streams in flight whenever it retires a connection, so their bodies are kept up to this
- * size. gRPC's retry buffer has the same. */
+/* Request bodies up to this size are buffered for a retry, because an HTTP/2 server may refuse in-flight streams when
+ * it retires a connection. gRPC's retry buffer has the same size. */
 #define REPLAY_BYTES (256u * 1024u)
 
 void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n)

@@ -29,7 +29,8 @@
 
 struct sockaddr;
 
-/* Latency in nanoseconds: 16 ns steps up to 1 us, then 64 buckets an octave (1.6 %) up to 137 s. */
+/* Latency histogram layout, in nanoseconds: 16 ns steps up to 1 us, then 64 buckets per doubling (1.6% precision) up to
+ * 137 s. */
 #define FC_LOAD_LATENCY ((fc_hist_layout){.sub = 6, .min_log2 = 10, .max_log2 = 37})
 #define FC_LOAD_PIPELINE_MAX 1024u
 #define FC_LOAD_ERRNOS 134 /* Linux numbers its errors up to 133 */
@@ -93,8 +94,8 @@ typedef struct fc_load fc_load;
 /* Create a generator. Returns NULL and sets errno to EINVAL (invalid options), ENOMEM or EMFILE on failure. */
 fc_load *fc_load_new(const fc_load_options *options);
 void fc_load_free(fc_load *load);
-/* Run until the load is done or `slice_ns` has passed; true when it is done. The first call opens the
- * connections (at most 128 at a time, so that no listen queue overflows) before the clock starts. */
+/* Generate load for up to `slice_ns`, and return whether the whole run has finished. The first call opens the
+ * connections before timing starts, at most 128 at a time so that the listen queue does not overflow. */
 bool fc_load_run(fc_load *load, uint64_t slice_ns);
 /* Stop immediately and close all connections. Unfinished requests remain counted as in flight. */
 void fc_load_stop(fc_load *load);

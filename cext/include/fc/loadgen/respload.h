@@ -18,7 +18,8 @@
 
 struct sockaddr;
 
-/* Latency in nanoseconds: 16 ns steps up to 1 us, then 64 buckets an octave (1.6 %) up to 137 s. */
+/* Latency histogram layout, in nanoseconds: 16 ns steps up to 1 us, then 64 buckets per doubling (1.6% precision) up to
+ * 137 s. */
 #define FC_RESPLOAD_LATENCY ((fc_hist_layout){.sub = 6, .min_log2 = 10, .max_log2 = 37})
 #define FC_RESPLOAD_NODES_MAX 64u
 #define FC_RESPLOAD_PIPELINE_MAX 4096u
@@ -31,7 +32,7 @@ typedef struct fc_respload_options {
     uint32_t clients;  /* at least 1 */
     uint32_t pipeline; /* requests in flight of each client: 1..FC_RESPLOAD_PIPELINE_MAX */
     double reads;      /* share of GETs: 0..1 */
-    uint64_t keys;     /* 1..FC_RESPLOAD_KEYS_MAX */
+    uint64_t keys;     /* Number of distinct keys, from 1 to FC_RESPLOAD_KEYS_MAX. */
     uint32_t value_bytes;
     bool cluster;
     bool fill;               /* write each key once before the clock starts */
@@ -79,7 +80,7 @@ void fc_respload_free(fc_respload *load);
 int fc_respload_node(fc_respload *load, const struct sockaddr *addr, uint32_t addr_len);
 /* Route an inclusive range of hash slots to `node`. */
 void fc_respload_assign_slots(fc_respload *load, uint32_t first_slot, uint32_t last_slot, int node);
-/* Run until the load is done or `slice_ns` has passed; true when it is done. */
+/* Generate load for up to `slice_ns`, and return whether the whole run has finished. */
 bool fc_respload_run(fc_respload *load, uint64_t slice_ns);
 /* Stop immediately, abandoning requests in flight. */
 void fc_respload_stop(fc_respload *load);

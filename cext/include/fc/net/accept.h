@@ -17,21 +17,23 @@
 #include "fc/base/addr.h"
 #include "fc/net/loop.h"
 
-/* What a descriptor is used for. The value is the number of shares that it must leave free. */
+/* What a descriptor is used for. The value is how many descriptors this use must leave free, in units of
+ * fc_fd_share(). */
 typedef enum fc_fd_use { FC_FD_CLIENT = 4, FC_FD_UPSTREAM = 2, FC_FD_ADMIN = 1, FC_FD_PEER = 1 } fc_fd_use;
 
-/* Return the size of one share at the current limit; at least 1. */
+/* Return the unit in which file descriptors are reserved: 1/16 of RLIMIT_NOFILE, clamped to between 1 and 1,024. */
 uint32_t fc_fd_share(void);
 
-/* Return how many clients fit into the current limit; at least 1. If they are `proxied`, each also gets a descriptor
- * for its upstream connection, up to a total of four full-size shares. */
+/* Return how many client connections RLIMIT_NOFILE allows; at least 1. If `proxied`, one more descriptor per client, up
+ * to 4,096 in total, is set aside for upstream connections. */
 uint32_t fc_fd_clients_max(bool proxied);
 
-/* Return how many upstream connections a proxy with this many `clients` may use beyond one for each; at least one
- * share. */
+/* Return how many upstream connections a proxy with `clients` connected clients may open in addition to one per client.
+ * The result is at least fc_fd_share(). */
 uint32_t fc_fd_extra_max(uint32_t clients);
 
-/* Return whether the next descriptor that the process opens may be used in this way. */
+/* Return whether a descriptor can be opened for `use` without taking one that is reserved for a higher priority. Closes
+ * idle pooled connections if necessary. */
 bool fc_fd_available(fc_loop *loop, fc_fd_use use);
 
 /* Like fc_fd_available, but never closes a pooled descriptor or counts a shortage. */
@@ -42,11 +44,12 @@ void fc_fd_pool_add(fc_loop *loop, fc_fd_pool *pool);
 /* Unregister a pool. May be called after the loop was freed. */
 void fc_fd_pool_remove(fc_fd_pool *pool);
 
-/* Accept one connection as a non-blocking socket with TCP_NODELAY. If it would take a reserved descriptor, reject it
- * with `rejection`. Returns the socket, or:
- *   -ECONNABORTED  this connection was rejected or has closed; more may be waiting
- *   -EAGAIN        none is waiting
- *   another error  such as -EMFILE. The listener stays readable, so the caller must stop watching it for a while. */
+/* Accept one connection as a non-blocking socket with TCP_NODELAY. If no descriptor is available for `use`, send the
+ * text `rejection` (unless NULL) and close the connection.
+ *
+ * Returns the socket, -EAGAIN if no connection is waiting, or -ECONNABORTED if this one was rejected or has closed and
+ * more may be waiting. After any other error, such as -EMFILE, the listener stays readable, so the caller must stop
+ * watching it for a while. */
 int fc_accept(fc_loop *loop, int listener, fc_fd_use use, const char *rejection, fc_addr *peer);
 
 /* Send `rejection` unless it is NULL, close the accepted socket, and count it in the loop's statistics. */

@@ -104,10 +104,10 @@ void fc_conn_open_over(fc_conn *c, fc_loop *loop, fc_transport *transport, bool 
 void fc_conn_event(fc_conn *c, uint32_t events);
 /* Close the connection and discard queued output. Idempotent; ops->closed follows. */
 void fc_conn_close(fc_conn *c);
-/* Close the connection but return its descriptor, and its transport (or NULL) in *transport. The caller must pass that
- * to fc_conn_attach or fc_transport_free. REQUIRES: a socket, and nothing queued. */
+/* Detach the socket from the connection and return it, still open. *transport receives the TLS state or NULL; pass it
+ * to fc_conn_attach or fc_transport_free. REQUIRES: the connection has a socket and no queued output. */
 int fc_conn_release(fc_conn *c, fc_transport **transport);
-/* Continue a released transport on a connection that was just opened on the same descriptor. */
+/* Attach a transport from fc_conn_release to a connection that was just opened on the same socket. */
 void fc_conn_attach(fc_conn *c, fc_transport *transport);
 void fc_transport_free(fc_transport *transport);
 /* Close with a TCP reset. The peer may lose unread data (RFC 9112 9.6), so use this only after errors. */
@@ -145,7 +145,7 @@ static inline const char *fc_conn_error_text(const fc_conn *c)
 /* Return the loop time at which the peer last accepted output, or 0 if it never has. Makes system calls, so it is meant
  * for the moment at which a deadline expires. */
 uint64_t fc_conn_progress_ms(fc_conn *c);
-/* Return the number of bytes that wait for the peer, in the queue and in the kernel. Makes a system call. */
+/* Return the number of unsent bytes in the output queue and the kernel's send buffer. Makes a system call. */
 size_t fc_conn_backlog(const fc_conn *c);
 
 /* Set the deadline to an absolute loop time. 0 clears it. */

@@ -42,9 +42,9 @@ typedef struct fc_client_policy {
     uint32_t queue_max; /* A client with more queued bytes of direct messages is closed as slow. */
     /* Text message to use as both ping and pong, because browser scripts cannot see Ping frames. */
     fc_slice ping; /* If empty, Ping frames are used. */
-    /* Total bytes of this process's incomplete messages of more than 64 KB; 0: no limit. Beyond it, the sender of the
-     * oldest one is closed with FC_FANOUT_TRY_LATER if that is older than write_ms, or else the sender of the newest.
-     */
+    /* Limit on the total bytes that this process buffers for partly received messages over 64 KB; 0 means no limit.
+     * Above it, a client is closed with FC_FANOUT_TRY_LATER: the sender of the oldest message if that is older than
+     * write_ms, otherwise the sender of the newest. */
     uint64_t incomplete_max;
     /* After a reset or a failed write, still deliver the messages that have arrived, and only then close. */
     bool reads_to_end;
@@ -57,8 +57,9 @@ typedef struct fc_fanout_ops {
     /* Handle an overrun: the ring overwrote records before the client or this process read them. Unless it is closed,
      * the client continues with new records. */
     void (*overrun)(fc_client *c);
-    /* Handle missing offsets or a new epoch in a channel. Called before any further delivery, so that clients that must
-     * not miss messages can be unsubscribed. Also called for channels of fc_fanout_listen after a process overrun. */
+    /* Called when the channel in `slot` has skipped offsets or its history was reset (a new epoch). It runs before any
+     * further delivery, so that clients that must not miss messages can be unsubscribed. Also called for
+     * fc_fanout_listen channels when the ring buffer overwrote unread records. */
     void (*gap)(void *owner, uint32_t slot);
     /* Handle a message on a channel registered with fc_fanout_listen. The bytes are valid during the call. */
     void (*channel_message)(void *owner, uint32_t slot, const char *p, size_t n);
@@ -83,7 +84,7 @@ typedef struct fc_client_options {
     uint32_t message_max; /* Maximum size of a received message, in bytes. */
     const fc_client_policy *policy;
     const fc_deflate_params *deflate; /* Negotiated compression parameters, or NULL. */
-    fc_transport *transport;          /* from fc_conn_release, or NULL; taken over with the descriptor */
+    fc_transport *transport;          /* TLS state from fc_conn_release, or NULL. The client takes ownership of it. */
     fc_slice response;                /* the HTTP response of the handshake, if it is still to be sent */
 } fc_client_options;
 
@@ -105,7 +106,7 @@ struct fc_client {
     uint64_t progress_at_ms; /* Start of the write timeout: the last write progress, or when output became pending. */
     char *rest;              /* Input that is unparsed because the client was paused. */
     uint32_t rest_len, rest_at;
-    fc_client_link incomplete; /* in the fan-out's list while incomplete_bytes is not 0 */
+    fc_client_link incomplete; /* Link in the list of clients with a large, partly received message. */
     uint64_t incomplete_since_ms;
     uint32_t incomplete_bytes;
     uint16_t code;
@@ -113,7 +114,8 @@ struct fc_client {
     bool broken; /* Nothing can be sent, but the remaining input is being delivered (reads_to_end). */
 };
 
-/* Create a fan-out; call fc_channels_join first. `owner` is passed to ops->gap and ops->channel_message. Returns NULL
+/* Create the fan-out that delivers messages from `channels` to this process's clients; call fc_channels_join first.
+ * Delivery yields to the loop after `budget_ns`. `owner` is passed to ops->gap and ops->channel_message. Returns NULL
  * and sets errno on failure. */
 fc_fanout *fc_fanout_new(fc_loop *loop, fc_channels *channels, const fc_fanout_ops *ops, void *owner,
                          uint64_t budget_ns);
@@ -142,7 +144,8 @@ bool fc_client_pong(fc_client *c);
 /* Subscribe to a channel and store its current position in *from. Delivery starts only with fc_client_follow. Returns 0
  * or an error code of fc/shm/channels.h. */
 int fc_client_subscribe(fc_client *c, fc_slice channel, fc_channels_position *from);
-/* Start delivery at ring position `ring`, skipping records up to `offset`, which the client got from the history. */
+/* Start delivering the subscribed channel in `slot` from ring buffer position `ring`. Messages up to channel offset
+ * `offset` are skipped, because the client got them from the history. */
 void fc_client_follow(fc_client *c, uint32_t slot, uint64_t ring, uint64_t offset);
 /* Unsubscribe from the channel in `slot`. Returns false if the client was not subscribed. */
 bool fc_client_unsubscribe(fc_client *c, uint32_t slot);

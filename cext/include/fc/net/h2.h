@@ -54,7 +54,8 @@ typedef struct fc_h2_ops {
     void (*flush)(fc_h2 *h2);
     /* Called when the session has ended and its final frames are queued. The owner must flush and close. */
     void (*failed)(fc_h2 *h2, const char *why);
-    /* Optional. A stream without an owner is being reset, because the peer made no progress for linger_ms. */
+    /* Optional. Called before a stream whose fc_conn has closed is reset, because the peer made no progress for
+     * linger_ms. */
     void (*stalled)(fc_h2 *h2);
 } fc_h2_ops;
 
@@ -86,8 +87,8 @@ uint32_t fc_h2_streams(const fc_h2 *h2);
 bool fc_h2_can_open_stream(const fc_h2 *h2);
 /* Return the peer's SETTINGS_MAX_HEADER_LIST_SIZE, or UINT32_MAX if it has sent none. */
 uint32_t fc_h2_header_list_max(const fc_h2 *h2);
-/* Clients: allow no other stream until the session's only stream has closed. The session is used again only if that
- * stream received a complete response. */
+/* Reserve a client session for its one open stream, until that stream closes. The session is reused afterwards only if
+ * the stream received a complete response. */
 void fc_h2_reserve(fc_h2 *h2);
 /* Return whether a header block has been partly received. */
 bool fc_h2_in_header(const fc_h2 *h2);
@@ -112,11 +113,12 @@ fc_transport *fc_h2_transport(fc_h2_stream *stream, fc_conn *conn);
 /* Return whether `c` is a stream whose request the peer has not processed, so that any method may be retried (RFC 9113
  * 8.7): it got REFUSED_STREAM, was above the last stream id of a GOAWAY, or was never sent. */
 bool fc_h2_refused(const fc_conn *c);
-/* Return whether `c` is a stream that was lost with a session that has also carried other requests. */
+/* Return whether `c` is a stream that failed because its HTTP/2 connection was lost, and other requests, which may have
+ * caused that, also used the connection. */
 bool fc_h2_collateral(const fc_conn *c);
-/* Return whether `c` is a stream that the peer ended in a way that a request can provoke: with RST_STREAM other than
- * REFUSED_STREAM, or with GOAWAY ENHANCE_YOUR_CALM. The error code of a reset does not identify the cause: gRPC servers
- * use INTERNAL_ERROR for a request that is not a gRPC call. */
+/* Return whether the peer ended stream `c` in a way that may be the request's fault: with a RST_STREAM other than
+ * REFUSED_STREAM, or with GOAWAY ENHANCE_YOUR_CALM. Reset codes are not distinguished further, because gRPC servers use
+ * INTERNAL_ERROR even for a request that is not a gRPC call. */
 bool fc_h2_rejected(const fc_conn *c);
 
 #endif

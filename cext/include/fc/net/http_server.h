@@ -105,9 +105,12 @@ struct fc_http_server {
     /* Serves health checks: uses the admin descriptors (fc/net/accept.h) instead of connections_max, and evicts an idle
      * or stalled connection to admit a new one. */
     bool admin;
-    bool borrows; /* An admin server that uses free client descriptors first, and returns them through fd_pool. */
+    /* Admin servers only: use descriptors meant for ordinary clients while they are free, and release them on
+     * demand. */
+    bool borrows;
     fc_fd_pool fd_pool;
-    bool proxies;     /* Its clients need upstream connections, so fewer fit into the limit on open files. */
+    /* The server is a proxy, so descriptors are reserved for upstream connections and fewer clients are accepted. */
+    bool proxies;
     int accept_errno; /* last reason why accepting failed (EMFILE ...), for health; 0 when it works */
     /* Called when the last connection of a draining server has closed. */
     void (*drained)(fc_http_server *server);
@@ -161,11 +164,12 @@ struct fc_http_conn {
     uint32_t linger_left;
     uint8_t state;
     bool processing, close_after, eof, idle;
-    bool idle_extended;   /* the idle period has been restarted from the time the last response left */
+    /* The idle timeout has already been extended once, to count from the end of the last response. */
+    bool idle_extended;
     bool secure;          /* the client's bytes came over TLS */
     bool stream;          /* An HTTP/2 stream, which carries a single request. */
     bool extra_stream;    /* The session already had an open stream when this one began. */
-    bool borrowed;        /* An admin connection that holds a client descriptor. */
+    bool borrowed;        /* An admin connection that uses a descriptor meant for ordinary clients. */
     bool in_header_block; /* An HTTP/2 header block has been partly received. */
     fc_h2 *h2;            /* Set in state FC_HTTP_SESSION. */
     fc_addr peer;

@@ -67,7 +67,7 @@ typedef struct fc_loop_stats {
 /* An owner of idle descriptors, which it gives up when they are needed elsewhere; see fc/net/accept.h. */
 typedef struct fc_fd_pool {
     struct fc_fd_pool *next, **link;
-    bool (*close_one)(struct fc_fd_pool *pool); /* Returns false if none is idle. */
+    bool (*close_one)(struct fc_fd_pool *pool); /* Close one idle descriptor. Returns false if there is none. */
 } fc_fd_pool;
 
 struct fc_loop {
@@ -84,8 +84,8 @@ struct fc_loop {
     pthread_mutex_t jobs_lock;
     fc_job *jobs, **jobs_end;
     fc_fd_pool *fd_pools;
-    uint32_t extra_leases;    /* Upstream connections in use that count against fc_fd_extra_max. */
-    uint32_t extra_upstreams; /* Upstreams that have at least one of them. */
+    uint32_t extra_leases;    /* Upstream connections in use beyond one per client; limited by fc_fd_extra_max. */
+    uint32_t extra_upstreams; /* Number of upstreams that contribute to extra_leases. */
     fc_loop_stats stats;
 };
 
@@ -103,9 +103,10 @@ int fc_loop_run(fc_loop *loop, int timeout_ms, uint64_t budget_ns);
 /* Refresh the cached clock, now_ns. Required after long-running code and when called from outside the loop. */
 void fc_loop_touch(fc_loop *loop);
 
-int fc_loop_watch(fc_loop *loop, fc_io *io, uint32_t events); /* Returns 0 or -errno. */
+/* Start watching io->fd for the EPOLL* `events`. Returns 0 or -errno. */
+int fc_loop_watch(fc_loop *loop, fc_io *io, uint32_t events);
 int fc_loop_rewatch(fc_loop *loop, fc_io *io, uint32_t events);
-void fc_loop_unwatch(fc_loop *loop, fc_io *io); /* does not close the descriptor */
+void fc_loop_unwatch(fc_loop *loop, fc_io *io); /* Stop watching io->fd, without closing it. */
 
 /* Run `task` at the end of the current event batch. Does nothing if it is already queued. */
 void fc_loop_later(fc_loop *loop, fc_task *task);
@@ -113,7 +114,7 @@ void fc_loop_later(fc_loop *loop, fc_task *task);
 /* Queue a completed job and wake the loop. Thread-safe. */
 void fc_loop_post(fc_loop *loop, fc_job *job);
 
-/* Arm the kernel timer for the wheel's next deadline; fc_loop_run does it when it ends. */
+/* Arm the timerfd for the earliest pending timer. fc_loop_run calls this before it returns. */
 void fc_loop_arm(fc_loop *loop);
 
 static inline void fc_loop_timer(fc_loop *loop, fc_timer *t, uint64_t at_ms)

@@ -53,7 +53,9 @@ void fc_inflater_free(fc_inflater *z); /* Accepts NULL. */
 fc_deflate_result fc_inflater_run(fc_inflater *z, const char *p, size_t n, bool last, fc_grow *out);
 
 typedef struct fc_deflate_options {
-    uint8_t bits;      /* 8 to 15. zlib needs at least 9, whose maximum match distance of 250 bytes also satisfies 8. */
+    /* Log2 of the window size, 8 to 15. zlib uses 9 in place of 8, which is safe because its matches then reach back
+     * only 250 bytes. */
+    uint8_t bits;
     uint8_t mem_level; /* 1 to 9 */
     int8_t level;      /* 0 to 9 */
     bool takeover;

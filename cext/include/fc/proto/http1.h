@@ -14,7 +14,8 @@
 #include "fc/base/base.h"
 
 /* --- leniencies --------------------------------------------------------------------------------------------------- */
-#define FC_HTTP1_LENIENT_BARE_LF 0x01u /* LF alone ends a line (RFC 9112 2.2 MAY; but errata 7633) */
+/* Accept LF without CR as a line ending (RFC 9112 2.2; see also erratum 7633). */
+#define FC_HTTP1_LENIENT_BARE_LF 0x01u
 /* Replace obs-fold with spaces in place (RFC 9112 5.2). Only this flag needs a writable buffer. */
 #define FC_HTTP1_LENIENT_OBS_FOLD 0x02u
 #define FC_HTTP1_LENIENT_SPACE_BEFORE_COLON 0x04u /* responses only (RFC 9112 5.1): the space is dropped */
@@ -169,7 +170,7 @@ typedef struct fc_http1_head {
     bool has_length;       /* a Content-Length was present */
     bool keep_alive;       /* The version and Connection header allow connection reuse. */
     bool expect_continue;  /* requests, 1.1 only */
-    bool te_trailers;      /* requests: TE: trailers */
+    bool te_trailers;      /* The request has "TE: trailers", so the client accepts trailers. */
     bool has_upgrade;      /* Connection: upgrade together with an Upgrade field */
     bool connection_names; /* Connection lists something besides close, keep-alive, upgrade and TE */
     uint8_t error;         /* fc_http1_error */

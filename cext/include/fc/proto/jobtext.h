@@ -19,8 +19,8 @@ typedef struct fc_jobtext {
     uint32_t reserve_seconds;
 } fc_jobtext;
 
-/* Parses the JSON object at `p`, which must be valid UTF-8. Returns its end, or NULL if the job needs the slow path.
- * The slices in `job` point into the input. */
+/* Parses the Faktory job in the JSON object at `p`, which must be valid UTF-8. Returns the object's end, or NULL if the
+ * job is invalid or needs the full Python parser. The slices in `job` point into the input. */
 const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job);
 
 /* Returns the buffer size that fc_jobtext_pack needs. */

@@ -114,7 +114,8 @@ typedef enum fc_resp_status {
 } fc_resp_status;
 
 typedef struct fc_resp_level {
-    uint64_t left; /* Elements remaining; if streamed, the remaining allowance plus one. */
+    /* Elements remaining. For a streamed aggregate, the number still allowed by elements_max, plus one. */
+    uint64_t left;
     uint8_t type;
     bool streamed;
     bool half; /* streamed map: a key waits for its value */
@@ -163,8 +164,10 @@ fc_resp_status fc_resp_read(fc_resp_parser *r, const char *p, size_t n, size_t *
  *
  * Then keep p[0..n), read until there are at least request.need bytes, and repeat. */
 typedef struct fc_resp_request_limits {
-    uint32_t args_max;   /* Redis: 1,048,576; 10 before a client has authenticated (CVE-2021-32675) */
-    uint32_t bulk_max;   /* proto-max-bulk-len; 16,384 before authentication */
+    /* Maximum arguments per request. Redis allows 1,048,576, or 10 before authentication (CVE-2021-32675). */
+    uint32_t args_max;
+    /* Maximum bytes per argument. Redis uses proto-max-bulk-len, or 16,384 before authentication. */
+    uint32_t bulk_max;
     uint32_t bytes_max;  /* Maximum encoded request size (Redis: client-query-buffer-limit). */
     uint32_t inline_max; /* Maximum inline command size with its line ending; 0 disables them. */
 } fc_resp_request_limits;
@@ -215,9 +218,9 @@ typedef struct fc_resp_out {
     bool failed;
 } fc_resp_out;
 
-/* Returns an empty buffer that allocates on demand, up to `max` bytes. */
+/* Returns an empty output buffer that grows on demand, up to `max` bytes. `protocol` is the RESP version, 2 or 3. */
 fc_resp_out fc_resp_out_growing(size_t max, uint8_t protocol);
-/* Returns a buffer that writes into the caller's memory. */
+/* Returns an output buffer that writes into space[0..capacity). `protocol` is the RESP version, 2 or 3. */
 fc_resp_out fc_resp_out_fixed(char *space, size_t capacity, uint8_t protocol);
 void fc_resp_out_free(fc_resp_out *out); /* Frees a growing buffer. */
 
@@ -228,11 +231,12 @@ void fc_resp_put_raw(fc_resp_out *out, const char *p, size_t n);
 /* These functions write a simple string or error. CR and LF are replaced with spaces, as in Redis. */
 void fc_resp_put_simple(fc_resp_out *out, const char *p, size_t n);
 void fc_resp_put_error(fc_resp_out *out, const char *p, size_t n);
-void fc_resp_put_blob_error(fc_resp_out *out, const char *p, size_t n); /* protocol 2: a simple error */
+/* Writes a blob error, or a simple error in RESP2. */
+void fc_resp_put_blob_error(fc_resp_out *out, const char *p, size_t n);
 void fc_resp_put_integer(fc_resp_out *out, int64_t v);
 void fc_resp_put_blob(fc_resp_out *out, const char *p, size_t n);
-void fc_resp_put_null(fc_resp_out *out);       /* protocol 2: "$-1" */
-void fc_resp_put_null_array(fc_resp_out *out); /* protocol 2: "*-1" */
+void fc_resp_put_null(fc_resp_out *out);       /* Writes a null; "$-1" in RESP2. */
+void fc_resp_put_null_array(fc_resp_out *out); /* Writes a null; "*-1" in RESP2. */
 void fc_resp_put_double(fc_resp_out *out, double v);
 void fc_resp_put_boolean(fc_resp_out *out, bool v);
 void fc_resp_put_big_number(fc_resp_out *out, const char *digits, size_t n);
@@ -253,7 +257,8 @@ typedef struct fc_resp_arg {
 } fc_resp_arg;
 
 size_t fc_resp_command_size(const fc_resp_arg *args, size_t argc);
-char *fc_resp_command_write(char *out, const fc_resp_arg *args, size_t argc); /* returns the end */
+/* Encodes a command into `out` and returns a pointer past its last byte. */
+char *fc_resp_command_write(char *out, const fc_resp_arg *args, size_t argc);
 
 #define FC_RESP_INTEGER_MAX 20 /* Maximum length of a formatted int64_t. */
 size_t fc_resp_format_integer(char *out, int64_t v);

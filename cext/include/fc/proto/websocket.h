@@ -51,7 +51,7 @@ typedef enum fc_ws_opcode {
 typedef enum fc_ws_error {
     FC_WS_OK = 0,
     FC_WS_BAD_RSV,    /* a reserved bit without an extension that gives it a meaning */
-    FC_WS_BAD_OPCODE, /* 3-7, 11-15 */
+    FC_WS_BAD_OPCODE, /* A reserved opcode: 3-7 or 11-15. */
     FC_WS_CONTROL_FRAGMENTED,
     FC_WS_CONTROL_TOO_LONG,
     FC_WS_NOT_MASKED,       /* A client frame is not masked. */
@@ -60,7 +60,7 @@ typedef enum fc_ws_error {
     FC_WS_NO_START,         /* A continuation frame outside a message. */
     FC_WS_NO_END,           /* a new message inside another */
     FC_WS_BAD_CLOSE_LENGTH, /* A Close payload of one byte. */
-    FC_WS_BAD_CLOSE_CODE,   /* RFC 6455 7.4 and the IANA registry */
+    FC_WS_BAD_CLOSE_CODE,   /* A close code that RFC 6455 7.4 and the IANA registry do not allow. */
     FC_WS_BAD_REASON,       /* not UTF-8 */
     FC_WS_BAD_TEXT,         /* not UTF-8 */
     FC_WS_BAD_DEFLATE,      /* Invalid DEFLATE data; set by fc/proto/ws_reader.h. */
@@ -77,8 +77,8 @@ const char *fc_ws_error_text(fc_ws_error error);
 uint16_t fc_ws_error_code(fc_ws_error error);
 
 typedef enum fc_ws_masking {
-    FC_WS_MASK_REQUIRED,  /* at a server */
-    FC_WS_MASK_FORBIDDEN, /* at a client */
+    FC_WS_MASK_REQUIRED,  /* For servers: client frames must be masked. */
+    FC_WS_MASK_FORBIDDEN, /* For clients: server frames must not be masked. */
     FC_WS_MASK_EITHER,    /* For analyzing recorded traffic. */
 } fc_ws_masking;
 

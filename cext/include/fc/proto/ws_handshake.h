@@ -26,13 +26,14 @@
 
 typedef enum fc_ws_handshake_error {
     FC_WS_HANDSHAKE_OK = 0,
-    FC_WS_NOT_GET,        /* 405 */
-    FC_WS_OLD_HTTP,       /* below 1.1: 400 */
-    FC_WS_NO_UPGRADE,     /* Upgrade or Connection does not request WebSocket: 426 */
-    FC_WS_BAD_VERSION,    /* not 13: 426, and Sec-WebSocket-Version: 13 */
-    FC_WS_BAD_KEY,        /* missing, repeated, not 16 bytes in base64: 400 */
-    FC_WS_BAD_PROTOCOLS,  /* not a list of tokens; at a client: not offered, or several */
-    FC_WS_BAD_EXTENSIONS, /* not a list of extensions; at a client: not offered, or not as offered */
+    FC_WS_NOT_GET,     /* The method is not GET (status 405). */
+    FC_WS_OLD_HTTP,    /* The HTTP version is below 1.1 (status 400). */
+    FC_WS_NO_UPGRADE,  /* Upgrade or Connection does not request WebSocket: 426 */
+    FC_WS_BAD_VERSION, /* The version is not 13. Respond with 426 and Sec-WebSocket-Version: 13. */
+    FC_WS_BAD_KEY,     /* missing, repeated, not 16 bytes in base64: 400 */
+    /* The list is malformed, or the server selected several subprotocols or one that was not offered. */
+    FC_WS_BAD_PROTOCOLS,
+    FC_WS_BAD_EXTENSIONS, /* The list is malformed, or the server's selection does not match the offer. */
     FC_WS_BAD_STATUS,     /* at a client: not 101 */
     FC_WS_BAD_ACCEPT,     /* at a client: missing, repeated or not matching the key */
     FC_WS_HANDSHAKE_ERROR_COUNT
@@ -47,14 +48,15 @@ typedef struct fc_ws_handshake_options {
     const fc_slice *protocols;
     size_t protocols_len;
     const fc_deflate_params *deflate; /* NULL: no compression */
-    const char *accept;               /* at a client: FC_WS_ACCEPT_SIZE bytes expected. NULL at a server */
-    bool any_client_bits;             /* at a client: client_max_window_bits was offered without a value */
+    /* For a client, the expected Sec-WebSocket-Accept value (FC_WS_ACCEPT_SIZE bytes). NULL for a server. */
+    const char *accept;
+    bool any_client_bits; /* at a client: client_max_window_bits was offered without a value */
 } fc_ws_handshake_options;
 
 typedef struct fc_ws_handshake {
     const fc_ws_handshake_options *options;
     fc_slice key, protocol;    /* protocol.p is NULL if none was negotiated. */
-    fc_deflate_params deflate; /* if has_deflate */
+    fc_deflate_params deflate; /* Negotiated parameters; valid only if has_deflate is set. */
     bool has_deflate;
     bool client_bits_offered; /* The offer allows client_max_window_bits in the response. */
     bool upgrade, connection, version;

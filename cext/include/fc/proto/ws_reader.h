@@ -25,15 +25,17 @@ typedef struct fc_ws_reader {
     fc_ws_parser parser;
     fc_grow text; /* the message so far */
     fc_inflater *inflater;
-    size_t delivered; /* bytes of the message that were cleared before its end */
+    /* Bytes of the current message already released by fc_ws_reader_clear. They still count toward the size limit. */
+    size_t delivered;
     uint32_t keep_max;
     uint8_t bits;
     bool takeover;
     bool done; /* `text` holds a message that fc_ws_read has returned. */
 } fc_ws_reader;
 
-/* Initializes a reader. `deflate` holds the negotiated parameters, or is NULL. The peer is taken to be a client unless
- * masking is forbidden. */
+/* Initializes a reader that keeps at most `keep_max` buffer bytes between messages. `deflate` holds the negotiated
+ * compression parameters, or is NULL. The peer is taken to be a client unless options->masking is
+ * FC_WS_MASK_FORBIDDEN. */
 void fc_ws_reader_init(fc_ws_reader *r, const fc_ws_options *options, const fc_deflate_params *deflate,
                        uint32_t keep_max);
 void fc_ws_reader_free(fc_ws_reader *r);

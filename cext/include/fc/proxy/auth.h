@@ -133,7 +133,9 @@ struct fc_auth {
     uint32_t cell[FC_AUTH_CELL_COUNT]; /* Counter indexes in the proxy's metrics row. */
 };
 
-/* Initialize `auth`. `secret` must be the same in all workers and must not be exposed. Returns 0 or -ENOMEM. */
+/* Initialize `auth` with the shared caches for accepted and rejected credentials. At most `pending_max` credentials may
+ * await verification. The hash key `secret` must be the same in all workers and must not be exposed. Returns 0 or
+ * -ENOMEM. */
 int fc_auth_init(fc_auth *auth, fc_loop *loop, const fc_cache *verified, const fc_cache *refused,
                  const fc_hash_key *secret, uint32_t pending_max);
 /* Free the pending credentials. REQUIRES: there are no waiters, and the loop has run since the last fc_auth_complete.

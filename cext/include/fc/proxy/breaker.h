@@ -49,15 +49,17 @@ typedef enum fc_outcome { FC_OUTCOME_NONE, FC_OUTCOME_SUCCESS, FC_OUTCOME_FAILUR
 
 static inline bool fc_breaker_enabled(const fc_breaker_settings *s) { return s->failures || s->percent; }
 
-/* Return the state at `now_ms`. An OPEN breaker whose open period has elapsed is reported as HALF_OPEN. */
+/* Return the state at `now_ms` of the breaker packed in `word`. An OPEN breaker whose open period has elapsed is
+ * reported as HALF_OPEN. */
 fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now_ms);
-/* Decide whether a request may proceed. Updates *word only if the request is a half-open trial. */
+/* Decide whether the breaker admits a request. *word is its packed state, which changes only if the request is a
+ * half-open trial. */
 fc_breaker_decision fc_breaker_admit(const fc_breaker_settings *s, uint64_t *word, uint64_t now_ms);
 /* Record a request's outcome and return the new state word. `trial` is whether fc_breaker_admit returned
  * FC_BREAKER_TRIAL for it. FC_OUTCOME_NONE counts as neither success nor failure. */
 uint64_t fc_breaker_record(const fc_breaker_settings *s, uint64_t word, uint64_t now_ms, bool trial,
                            fc_outcome outcome);
-/* Open a closed breaker and return the new state word. Other states are unchanged. */
+/* Open a closed breaker, given its packed state `word`, and return the new packed state. Other states are unchanged. */
 uint64_t fc_breaker_trip(const fc_breaker_settings *s, uint64_t word, uint64_t now_ms);
 /* Return the estimated time until the breaker admits a request, or 0 if it does now. */
 uint64_t fc_breaker_wait_ms(const fc_breaker_settings *s, uint64_t word, uint64_t now_ms);
@@ -68,14 +70,16 @@ typedef struct fc_window_sum {
     uint32_t total, failed;
 } fc_window_sum;
 
-/* Return the index of the bucket for `now_ms`. */
+/* Return the index of the bucket that covers `now_ms` in a rolling window of length `window_ms`. */
 uint32_t fc_window_bucket(uint32_t window_ms, uint64_t now_ms);
-/* Return `bucket` with one more request counted. */
+/* Add one request, and one failure if `failed`, to the packed counters of a rolling-window bucket, and return the new
+ * value. */
 uint64_t fc_window_add(uint64_t bucket, uint32_t window_ms, uint64_t now_ms, bool failed);
 /* Sum the window's buckets that began after `since_ms`. */
 fc_window_sum fc_window_total(const uint64_t buckets[FC_WINDOW_BUCKETS], uint32_t window_ms, uint64_t now_ms,
                               uint64_t since_ms);
-/* Return whether these counts are enough to open the breaker. */
+/* Return whether the rolling window's totals reach both the minimum request volume and the failure rate that open the
+ * breaker. */
 bool fc_window_trips(const fc_breaker_settings *s, fc_window_sum sum);
 
 #endif

@@ -48,7 +48,7 @@ typedef struct fc_request_info {
     fc_cache_control cc;
     bool authorized; /* The request has an Authorization header, or its route uses authentication. */
     bool has_cookie;
-    bool has_identity;     /* Another header may identify the user. Set by the caller. */
+    bool has_identity;     /* A header other than Authorization and Cookie may identify the user. Set by the caller. */
     bool has_precondition; /* If-Match or If-Unmodified-Since, which only the upstream can evaluate (4.3.2). */
 } fc_request_info;
 
@@ -67,15 +67,15 @@ typedef struct fc_cache_policy {
     uint32_t keep_s;                         /* How long a stale response with a validator is kept for revalidation. */
     bool ignore_client;                      /* Ignore Cache-Control in requests. */
     bool store_cookies;                      /* Allow storing responses with Set-Cookie. */
-    bool ignore_cookies;                     /* Cookie does not make a request personal. */
+    bool ignore_cookies;                     /* Do not treat requests with a Cookie header as user-specific. */
     bool collapse;                           /* Collapse concurrent misses into one upstream request. */
     uint32_t wait_ms;                        /* Maximum wait of a collapsed request. */
     uint64_t item_max;                       /* Maximum body size in bytes. */
 } fc_cache_policy;
 
-/* Returns whether the upstream declared the response reusable, with a lifetime or `public`, and without revalidation
- * for some time. Any other response may be for one user only, and is therefore neither stored from nor used for a
- * personal request. Revalidation would not make that safe: two users' responses can have the same validators. */
+/* Return whether the upstream explicitly allowed reuse: the response has an explicit lifetime or `public`, and stays
+ * fresh for some time. Other responses may be user-specific, so requests with credentials or cookies neither store nor
+ * receive them. Revalidation would not help, because two users' responses can have the same validators. */
 bool fc_reuse_declared(const fc_response_info *reply, const fc_cache_policy *policy);
 /* Returns whether the request carries credentials or cookies that may identify a user. */
 bool fc_request_is_personal(const fc_request_info *request, const fc_cache_policy *policy);
@@ -93,9 +93,10 @@ uint32_t fc_initial_age(const fc_response_info *reply, int64_t now, uint32_t del
 typedef struct fc_stored_info {
     uint32_t lifetime, age; /* Freshness lifetime and current age, in seconds. */
     uint32_t while_revalidate, if_error;
-    bool must_revalidate; /* must-revalidate, proxy-revalidate, s-maxage, no-cache (5.2.2) */
-    bool no_cache;        /* Every reuse requires validation. */
-    bool invalidated;     /* Soft-purged, and so stale regardless of age. */
+    /* The response must not be served stale, as with must-revalidate, proxy-revalidate or s-maxage (RFC 9111 5.2.2). */
+    bool must_revalidate;
+    bool no_cache;    /* Every reuse requires validation. */
+    bool invalidated; /* Soft-purged, and so stale regardless of age. */
 } fc_stored_info;
 
 typedef enum fc_reuse {
@@ -116,8 +117,8 @@ bool fc_may_reuse_on_error(const fc_stored_info *stored);
  * 13.2.2). */
 bool fc_not_modified(const fc_http1_head *request, const char *base, fc_slice etag, int64_t last_modified);
 
-/* Returns whether a 304 refers to the stored response with these validators (RFC 9111 4.3.4). One without validators
- * does. */
+/* Return whether a 304 response matches the stored response's `etag` and `last_modified` (RFC 9111 4.3.4). A 304
+ * without validators always matches. */
 bool fc_confirms(const fc_response_info *not_modified, fc_slice etag, int64_t last_modified);
 
 typedef enum fc_range_result { FC_RANGE_NONE, FC_RANGE_PART, FC_RANGE_UNSATISFIABLE } fc_range_result;

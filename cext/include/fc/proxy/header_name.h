@@ -14,9 +14,10 @@
 
 #include "fc/base/base.h"
 
-/* Return whether two names are equal after folding. */
+/* Return whether two header names are equal apart from case and the kind of punctuation, as X-User and x_user are. */
 bool fc_header_name_same(fc_slice a, fc_slice b);
-/* Write the folded name, truncated to `cap` bytes, and return its length. */
+/* Write the normalized header name ("X_User" becomes "x-user") to `out`, truncated to `cap` bytes, and return its
+ * length. */
 size_t fc_header_name_fold(fc_slice name, char *out, size_t cap);
 /* Return whether the name consists of letters, digits and '-' only, which is what nginx forwards by default. */
 bool fc_header_name_is_plain(fc_slice name);

@@ -68,15 +68,16 @@ typedef struct fc_health_table {
     uint32_t len;
 } fc_health_table;
 
-/* Return the size in bytes of a table with `cells` cells, or 0 if the count is out of range. */
+/* Return the size in bytes of a table with `cells` health records (one per upstream or target), or 0 if the count is
+ * out of range. */
 uint64_t fc_health_size(uint32_t cells);
 /* Attach to the table at `base`, initializing it if it is new. New memory must be zeroed and cache-line aligned.
  * Returns 0 or an FC_HEALTH_E* code. */
 int fc_health_open(fc_health_table *t, void *base, uint64_t size, uint32_t cells);
-/* Find or create the cell for a nonzero key. If the table is full or unavailable, resets and returns the caller's
- * private cell `own`. */
+/* Find or create the shared health record of the upstream or target with this nonzero `key`. If the table is full or
+ * unavailable, resets and returns the caller's private record `own`. */
 fc_health_cell *fc_health_claim(const fc_health_table *t, uint64_t key, uint64_t now_ms, fc_health_cell *own);
-/* Mark the cell as in use. Returns false if it has been reassigned to another key. */
+/* Mark the health record as in use, so that it is not reclaimed. Returns false if it no longer belongs to `key`. */
 bool fc_health_touch(fc_health_cell *cell, uint64_t key, uint64_t now_ms);
 
 /* --- a target ----------------------------------------------------------------------------------------------------- */

@@ -63,8 +63,8 @@ struct fc_hooks {
 
 void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max);
 
-/* Allocate a call. The caller fills in `head` and up to `body_max` bytes of `body`, and then submits it. Returns NULL
- * if waiting_max is reached or allocation fails. */
+/* Allocate a call to the hook with ID `function`. The caller fills in call->head and up to `body_max` bytes of
+ * call->body, and then calls fc_hook_submit. Returns NULL if waiting_max calls are pending or allocation fails. */
 fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_hook_call *call), int32_t function,
                           size_t body_max);
 /* Enqueue a call whose head and body are complete. */
@@ -74,7 +74,8 @@ void fc_hook_cancel(fc_hook_call *call, bool submitted);
 
 /* Dequeue the next call that has not been cancelled. Returns NULL if there is none. */
 fc_hook_call *fc_hooks_dequeue(fc_hooks *hooks);
-/* Complete a call, copying `head` and `body`. The result becomes FC_HOOK_FAILED if allocation fails. */
+/* Report a hook's result, with the HTTP `head` and `body` that it returned; both are copied. The result becomes
+ * FC_HOOK_FAILED if allocation fails. */
 void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body);
 
 #endif

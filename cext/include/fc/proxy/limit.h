@@ -73,9 +73,10 @@ typedef struct fc_limit {
     fc_limiter *table;      /* Rate limiter state; NULL for a concurrency limit. */
     fc_gcra quota;
     uint64_t cost;
-    fc_limiter *allowances; /* Units leased from Redis; NULL unless the limit is distributed. */
+    fc_limiter *allowances; /* Quota that this machine has leased from Redis; NULL unless the limit is distributed. */
     fc_slice shared_name;   /* The limit's name in Redis, derived from its name, key parts and quota. */
-    uint64_t lease_ns;      /* Lifetime of leased units. If 0, units are fetched per request and last until used. */
+    /* How long quota leased from Redis stays valid. If 0, quota is fetched per request and lasts until used. */
+    uint64_t lease_ns;
     fc_limit_fallback on_redis_error;
     fc_inflight *inflight;
     uint32_t max_concurrent;

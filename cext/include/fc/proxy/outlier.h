@@ -36,11 +36,12 @@ static inline bool fc_outlier_enabled(const fc_outlier_settings *s) { return s->
 static inline uint64_t fc_outlier_until_ms(uint64_t word) { return word >> 22; }
 static inline bool fc_outlier_ejected(uint64_t word, uint64_t now_ms) { return now_ms < fc_outlier_until_ms(word); }
 
-/* Record a request's outcome and return the new state word. */
+/* Update the consecutive failure count in `word`, a target's packed outlier state, and return the new state. */
 uint64_t fc_outlier_record(uint64_t word, uint64_t now_ms, bool failed);
 /* Return whether the target has reached the consecutive failure threshold and is not ejected yet. */
 bool fc_outlier_should_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
-/* Eject the target and return the new state word, which is unchanged if it is already ejected. */
+/* Eject the target whose packed outlier state is `word`. Returns the new state, which is unchanged if it is already
+ * ejected. */
 uint64_t fc_outlier_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
 /* Return how many targets may be ejected at once. The result is rounded down, so a sole target can be ejected only if
  * max_percent is 100. */

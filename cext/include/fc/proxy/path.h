@@ -33,14 +33,15 @@ typedef enum fc_path_result {
     FC_PATH_NUL = -2,           /* a NUL byte or %00 */
     FC_PATH_ENCODED_SLASH = -3, /* only with FC_PATH_REFUSE_ENCODED_SLASH */
     FC_PATH_NOT_ABSOLUTE = -4,  /* does not begin with '/' */
-    FC_PATH_TOO_LONG = -5,      /* The path is not plain, and n > cap. */
+    FC_PATH_TOO_LONG = -5,      /* The path may need normalizing, but is longer than the output buffer. */
 } fc_path_result;
 
 /* Normalize the path in[0..n) into `out`, which must not overlap it. Sets *at to the length of the result, or on error
  * to the offset of the offending input byte. A plain path is scanned once and not copied. */
 fc_path_result fc_path_normalise(const char *in, size_t n, uint32_t flags, char *out, size_t cap, size_t *at);
 
-/* Return true only for an absolute path that is normal and has no variants. "/.well-known" is a false negative. */
+/* Return whether the path is absolute and needs no normalization: it has no '%', ';', backslash, NUL, "//" or "/.". The
+ * test is conservative, so it also returns false for "/.well-known". */
 bool fc_path_is_plain(const char *in, size_t n);
 
 /* Return a static message for a result code. Never returns NULL. */

@@ -27,20 +27,21 @@ enum {
     FC_VARIANT_DECODE_TWICE = 0x200, /* %252F is a slash (a decoding proxy in front of a decoding application) */
 };
 
-/* Return the flags that can make a difference for this path. FC_VARIANT_RESOLVE_DOTS is among them if any variant has a
- * dot segment. */
+/* Return the FC_VARIANT_* flags that can change how this path is interpreted. The result includes
+ * FC_VARIANT_RESOLVE_DOTS if any interpretation has a dot segment. */
 uint32_t fc_path_variant_flags(fc_slice path);
 
-/* Write a variant of the path and return its length. `out` must have room for path.n bytes, and may be path.p. */
+/* Decode `path` into `out` as an upstream with the FC_VARIANT_* behaviors in `variant` would, and return the length.
+ * `out` must hold path.n bytes, and may be path.p. */
 size_t fc_path_variant(fc_slice path, uint32_t variant, char *out);
 
-/* Convert a span of a variant to the span of `path` that it came from. The variant must be 0 or FC_VARIANT_KEEP_SLASH.
- */
+/* Map a byte range in the output of fc_path_variant back to the corresponding range of the original `path`. `variant`
+ * must be 0 or FC_VARIANT_KEEP_SLASH. */
 fc_span fc_path_variant_source(fc_slice path, uint32_t variant, fc_span span);
 
-/* If the canonical form of `path` starts with the whole segments of `prefix`, return the rest of `path` as it is
- * spelled, without the slash that follows the prefix. Otherwise return all of `path` but its first slash. p is NULL if
- * the path ends with the prefix. */
+/* Strip `prefix` and the slash after it from `path`, comparing whole decoded segments. The result keeps its original
+ * encoding, and its pointer is NULL if the path equals the prefix. If the prefix does not match, only the leading slash
+ * is stripped. */
 fc_slice fc_path_after_prefix(fc_slice path, fc_slice prefix);
 
 #endif

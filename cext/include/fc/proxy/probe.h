@@ -28,13 +28,14 @@ static inline fc_probe_state fc_probe_state_of(uint64_t word) { return (fc_probe
 /* Return the time at which the target last became unhealthy or recovered, or 0 if it never has. */
 static inline uint64_t fc_probe_since_ms(uint64_t word) { return word >> 22; }
 
-/* Record a check result and return the new state word. */
+/* Apply a health check result to `word`, a target's packed probe state, and return the new state. */
 uint64_t fc_probe_record(const fc_probe_settings *s, uint64_t word, uint64_t now_ms, bool passed);
 
 static inline uint32_t fc_leader_pid(uint64_t word) { return (uint32_t)word & ((1u << 22) - 1); }
 static inline uint64_t fc_leader_until_ms(uint64_t word) { return word >> 22; }
-/* Try to acquire or renew the lease for `pid`. Returns the new lease word, or 0 if another process holds it. `dead` is
- * whether the holder is known to have exited. */
+/* Try to acquire or renew the health-check leader's lease for process `pid`, for `term_ms`. `word` is the current
+ * packed lease, and `dead` is whether its holder is known to have exited. Returns the new lease, or 0 if another
+ * process holds it. */
 uint64_t fc_leader_acquire(uint64_t word, uint32_t pid, uint64_t now_ms, uint32_t term_ms, bool dead);
 
 #endif

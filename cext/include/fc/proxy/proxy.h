@@ -138,8 +138,9 @@ struct fc_route {
     fc_upstream *upstream; /* NULL if the route has a direct response or a traffic split. */
     const fc_direct_response *fixed;
     const fc_split *split;
-    const fc_mirror *mirror;        /* Optional. */
-    const fc_route_hooks *hooks;    /* Optional; requires fc_proxy.hooks. A response hook excludes `cache`. */
+    const fc_mirror *mirror; /* NULL disables request mirroring. */
+    /* NULL if there are no hooks. Requires fc_proxy.hooks; a response hook cannot be combined with `cache`. */
+    const fc_route_hooks *hooks;
     const fc_coding_policy *coding; /* NULL disables compression and decompression. */
     const fc_path_part *parts;      /* Path rewrite template, or NULL to keep the path. */
     uint32_t parts_len;
@@ -153,11 +154,12 @@ struct fc_route {
     uint32_t attempts;      /* Maximum sends of a request, including the first. Failed connects do not count. */
     fc_retry_policy retry;
     bool log;
-    const fc_route_limits *limits;                             /* Optional. */
-    const fc_route_auth *auth;                                 /* NULL for a public route. */
-    const fc_edits *request_edits, *query_edits, *reply_edits; /* Optional. */
-    const fc_cache_policy *cache;                              /* Optional; requires fc_proxy.cache. */
-    const fc_cors *cors;                                       /* If NULL, the upstream's CORS headers pass through. */
+    const fc_route_limits *limits; /* Rate and concurrency limits, or NULL. */
+    const fc_route_auth *auth;     /* NULL for a public route. */
+    /* Transforms of request headers, the query and response headers; each may be NULL. */
+    const fc_edits *request_edits, *query_edits, *reply_edits;
+    const fc_cache_policy *cache; /* Optional; requires fc_proxy.cache. */
+    const fc_cors *cors;          /* If NULL, the upstream's CORS headers pass through. */
     /* Indexes in the metrics row: response counters (1xx to 5xx, then no response), and FC_HIST_LATENCY_US histograms
      * of total and upstream latency. */
     uint32_t cells[FC_STATUS_CLASSES];
@@ -181,16 +183,16 @@ struct fc_route_table {
 
 /* --- counters ----------------------------------------------------------------------------------------------------- */
 
-/* Cells of the process's metrics row (fc/shm/metrics.h) that are not per route. */
+/* Proxy-wide counters in this process's shared-memory metrics (fc/shm/metrics.h). */
 typedef enum fc_proxy_cell {
     FC_CELL_BYTES_IN,
     FC_CELL_BYTES_OUT,
     FC_CELL_CONNECTS, /* upstream connections opened */
-    FC_CELL_REUSES,   /* leases served from the pool */
+    FC_CELL_REUSES,   /* Requests that reused a pooled upstream connection. */
     FC_CELL_STALE_RETRIES,
     FC_CELL_ENDPOINT_RETRIES,
     FC_CELL_REFUSED,  /* Request heads that the HTTP server rejected. */
-    FC_CELL_UNROUTED, /* 404, 405, bad paths */
+    FC_CELL_UNROUTED, /* Requests that matched no route or had an invalid path. */
     FC_CELL_CLIENT_ABORTS,
     FC_CELL_WRITE_TIMEOUTS,    /* clients cut off for not reading */
     FC_CELL_UPSTREAM_FAILURES, /* Gateway-generated upstream errors and truncated responses. */

@@ -15,7 +15,8 @@
 /* Split the first parameter of `query` into its name and value, both still encoded. Returns its length without the '&'.
  */
 size_t fc_query_parameter(fc_slice query, fc_slice *name, fc_slice *value);
-/* Remove the first parameter from *query and split it in the same way. Returns false if *query is empty. */
+/* Consume the first parameter of *query, and set *name and *value, both still encoded. Returns false if *query is
+ * empty. */
 bool fc_query_next(fc_slice *query, fc_slice *name, fc_slice *value);
 /* Return whether the name or value `encoded` decodes to `plain`. */
 bool fc_query_equals(fc_slice encoded, fc_slice plain);

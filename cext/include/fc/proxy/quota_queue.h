@@ -27,7 +27,7 @@
 typedef struct fc_quota_queue fc_quota_queue;
 typedef struct fc_quota_wait fc_quota_wait;
 
-/* A request for units of one rate limit key. */
+/* A request to lease more quota from Redis for one rate limit key. */
 typedef struct fc_quota_request {
     uint64_t fingerprint, cost, lease_ns;
     fc_gcra quota;
@@ -65,14 +65,16 @@ static inline uint64_t fc_quota_epoch(const fc_quota_queue *queue)
     return __atomic_load_n(queue->epoch, __ATOMIC_ACQUIRE);
 }
 static inline bool fc_quota_unreachable(const fc_quota_queue *queue) { return fc_quota_epoch(queue) & 1; }
-/* Increment the epoch if it still equals `epoch`. Returns false if another process changed it first. */
+/* Switch between the "Redis reachable" and "Redis unreachable" states by incrementing the shared epoch, if it still
+ * equals `epoch`. Returns false if another process changed it first. */
 bool fc_quota_advance_epoch(fc_quota_queue *queue, uint64_t epoch);
 
-/* Allocate a waiter without enqueuing it. Returns NULL if waiting_max is reached or allocation fails. */
+/* Allocate a waiter for a request (`owner`) that needs quota from Redis; fc_quota_submit enqueues it. Returns NULL if
+ * waiting_max is reached or allocation fails. */
 fc_quota_wait *fc_quota_wait_new(fc_quota_queue *queue, void *owner, void (*on_complete)(fc_quota_wait *wait));
-/* Append `n` bytes to wait->text. Returns false if allocation fails. */
+/* Append `n` bytes of a limit's name or key to wait->text. Returns false if allocation fails. */
 bool fc_quota_put(fc_quota_wait *wait, const void *p, size_t n);
-/* Enqueue a waiter. */
+/* Enqueue a waiter, so that the Redis client fetches the quota that it needs. */
 void fc_quota_submit(fc_quota_wait *wait);
 /* Cancel a waiter, so that its callback does not run. `submitted` is whether fc_quota_submit was called. */
 void fc_quota_cancel(fc_quota_wait *wait, bool submitted);

@@ -36,7 +36,7 @@
 typedef enum fc_regex_op {
     FC_REGEX_BYTE = 0, /* Consume the byte `arg`. */
     FC_REGEX_SET,      /* Consume a byte in set x. */
-    FC_REGEX_SPLIT,    /* try x, then y */
+    FC_REGEX_SPLIT,    /* Branch to instructions x and y, preferring x. */
     FC_REGEX_JUMP,     /* Jump to instruction x. */
     FC_REGEX_SAVE,     /* Store the current position in slot x. */
     FC_REGEX_ASSERT,   /* Continue only if the fc_regex_assert in `arg` holds. */

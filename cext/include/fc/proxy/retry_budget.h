@@ -21,9 +21,10 @@ typedef struct fc_retry_budget {
     uint32_t burst; /* Bucket capacity in retries; 0 means that retries are unlimited. */
 } fc_retry_budget;
 
-/* Credit the budget for one request and return the new state word. */
+/* Credit the retry budget for one request. `word` is the packed token bucket; returns its new value. */
 uint64_t fc_retry_earn(const fc_retry_budget *b, uint64_t word, uint64_t now_ms);
-/* Withdraw one retry. Returns false if the budget is exhausted. Updates *word in either case. */
+/* Withdraw one retry from the packed token bucket *word, after refilling it for the elapsed time. Returns false if the
+ * budget is exhausted. */
 bool fc_retry_spend(const fc_retry_budget *b, uint64_t *word, uint64_t now_ms);
 
 #endif

@@ -112,7 +112,8 @@ typedef struct fc_router_rule {
     uint32_t other_methods_len; /* If this and `methods` are both 0, any method matches. */
     const fc_router_cond *conds;
     uint32_t conds_len;
-    const uint32_t *guards; /* IDs of the rule's protections, in ascending order. */
+    /* Caller-defined IDs of the rule's protections, such as authentication, in ascending order. */
+    const uint32_t *guards;
     uint32_t guards_len;
     const uint32_t *access_guards; /* those of `guards` that can deny access, in ascending order */
     uint32_t access_guards_len;
@@ -164,8 +165,8 @@ fc_router_stats fc_router_get_stats(const fc_router *r);
 
 /* --- matching ----------------------------------------------------------------------------------------------------- */
 
-/* The header names of the conditions that were evaluated for a request. Starts zeroed; the names belong to the router.
- */
+/* The names of the headers that route conditions tested for a request. Must start zeroed. The router owns the
+ * strings. */
 typedef struct fc_router_tested {
     const fc_slice *names[6];
     uint8_t len;
@@ -187,7 +188,7 @@ typedef struct fc_router_request {
     /* Optional. Returns whether the upstream will not see a header, which makes a condition on it ambiguous. */
     bool (*is_stripped)(const void *context, const fc_http1_field *field);
     const void *context;
-    fc_router_tested *tested; /* Optional. Lookups add to it. */
+    fc_router_tested *tested; /* If not NULL, lookups add the names of the headers that they test. */
 } fc_router_request;
 
 typedef struct fc_router_param {
@@ -199,10 +200,10 @@ typedef struct fc_router_param {
 
 typedef enum fc_router_result {
     FC_ROUTER_FOUND = 0,
-    FC_ROUTER_NONE,      /* 404 */
-    FC_ROUTER_METHOD,    /* 405 with allowed and other_methods */
-    FC_ROUTER_BAD_PATH,  /* 400, or 414 for FC_PATH_TOO_LONG: path_error and error_at */
-    FC_ROUTER_AMBIGUOUS, /* 400 */
+    FC_ROUTER_NONE,      /* No rule matches; respond with 404. */
+    FC_ROUTER_METHOD,    /* Only the method does not match; respond with 405. The match lists the allowed methods. */
+    FC_ROUTER_BAD_PATH,  /* The path is invalid (see path_error); respond with 400, or 414 if it is too long. */
+    FC_ROUTER_AMBIGUOUS, /* An upstream could interpret the request differently; respond with 400. */
 } fc_router_result;
 
 typedef struct fc_router_match {
@@ -230,10 +231,12 @@ void fc_router_scratch_free(fc_router_scratch *s);
 fc_router_result fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
                                 fc_router_scratch *s);
 
-/* Return whether it is safe to forward a request that gave `match` with the rewritten path in q->path. It is not if any
- * variant of that path has a dot segment, or leads to a guard that neither the selected rule nor the rule for the path
- * as it is written has: "/users/{id}" with the id "1%2Fkeys" must not get past a rule for "/users/{id}/keys". `match`
- * stays valid. */
+/* Return whether the rewritten path in q->path is safe to forward. `match` is the result of routing the original
+ * request, and stays valid.
+ *
+ * The path is unsafe if an upstream could decode it to one with a dot segment, or to a route with a protection that
+ * both the matched rule and the rule for the literal path lack. For example, "/users/{id}" with the id "1%2Fkeys" must
+ * not bypass a rule for "/users/{id}/keys". */
 bool fc_router_allows_rewrite(const fc_router *r, const fc_router_request *q, const fc_router_match *match,
                               fc_router_scratch *s);
 

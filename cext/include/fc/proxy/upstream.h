@@ -62,7 +62,8 @@ struct fc_endpoint {
     fc_upstream *upstream;
     fc_upconn *idle;                      /* Idle connections in LIFO order, so that surplus ones time out. */
     struct fc_upstream_session *sessions; /* HTTP/2 sessions. */
-    struct fc_ping *ping;                 /* In flight, or NULL; see fc_lease_report_close. */
+    /* The running `OPTIONS *` liveness check, or NULL; see fc_lease_report_close. */
+    struct fc_ping *ping;
     uint32_t idle_count, open, in_use;
     uint32_t refs; /* One per connection, plus one while the upstream lists the endpoint. */
     int32_t index; /* Index in the balancer, or -1 once removed. */
@@ -101,7 +102,9 @@ struct fc_upstream {
     fc_balancer *balancer; /* NULL while there are no endpoints. */
     uint64_t seed;
     fc_lease_queue waiting;
-    fc_lease_queue deferred; /* Extra leases beyond fc_fd_extra_max. They must not hold up those in `waiting`. */
+    /* Requests for an additional connection per client that exceed fc_fd_extra_max. They have their own queue so that
+     * they do not block `waiting`. */
+    fc_lease_queue deferred;
     fc_timer waiting_timer, deferred_timer;
     uint32_t extra_leases;   /* This upstream's contribution to fc_loop.extra_leases. */
     bool out_of_descriptors; /* The first waiting lease waits for a file descriptor. */
@@ -138,18 +141,21 @@ struct fc_lease {
     fc_upstream *upstream;
     fc_upconn *conn;                      /* NULL while waiting */
     fc_lease *next, **link;               /* Wait queue links. `link` is NULL if not queued. */
-    fc_lease_queue *queue;                /* Valid while link is set. */
+    fc_lease_queue *queue;                /* The wait queue that the lease is in; valid only while `link` is set. */
     uint64_t requested_ms;                /* Time of the fc_upstream_acquire call. */
     uint64_t since_ms;                    /* Start of the current wait. */
     uint64_t hash;                        /* Key hash for consistent hashing. */
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */
-    uint64_t started_ns;       /* Since when the attempt has been waiting for the endpoint; 0 while it is not. */
+    /* When the attempt began waiting for the endpoint; 0 while it waits for the client instead. */
+    uint64_t started_ns;
     uint32_t attempts;         /* connections taken or tried so far */
     uint32_t header_list_size; /* Set by the caller: the request's header size, estimated as in RFC 9113 6.5.2. */
-    uint32_t extra_among; /* Set by the caller: 0 for the one lease reserved per client, else the number of clients. */
-    bool is_mirror;       /* Set by the caller: the lease fails with FC_LEASE_BUSY instead of being deferred. */
-    bool fresh;           /* The lease must not reuse an idle connection. */
-    bool is_extra;        /* Its connection counts in extra_leases. */
+    /* Set by the caller: 0 for a client's first upstream connection. For an additional one, the current number of
+     * clients, which determines the descriptor budget. */
+    uint32_t extra_among;
+    bool is_mirror;         /* Set by the caller: the lease fails with FC_LEASE_BUSY instead of being deferred. */
+    bool fresh;             /* The lease must not reuse an idle connection. */
+    bool is_extra;          /* The connection counts toward the fc_fd_extra_max descriptor budget. */
     bool may_have_trailers; /* Set by the caller. nginx treats HTTP/2 request trailers as a connection error. */
     uint8_t trials;         /* Bitmask of the half-open breaker permits held. */
     bool outcome_recorded;  /* This attempt's outcome has been recorded. */
@@ -175,8 +181,9 @@ int fc_upstream_adapt(fc_upstream *u, const fc_adaptive_options *options);
 /* Replace the endpoints (at most FC_BALANCE_TARGETS_MAX). Returns 0, or -errno with the upstream unchanged. */
 int fc_upstream_set_endpoints(fc_upstream *u, const fc_endpoint_spec *specs, uint32_t n);
 
-/* Acquire a connection. `lease` must be zeroed before its first use. The `ready` or `failed` callback may run before
- * this returns. `fresh` forces a new connection, for a retry after a pooled one turned out to be closed. */
+/* Acquire a connection to one of the upstream's endpoints. `lease` must be zeroed before its first use, and `hash` is
+ * the key for consistent hashing. `fresh` forces a new connection, for a retry after a pooled one turned out to be
+ * closed. The `ready` or `failed` callback may run before this returns. */
 void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *ops, uint64_t hash, bool fresh);
 /* Release the leased connection. `reusable` means that it stopped exactly at a message boundary and may be pooled.
  * `latency_ns` is a sample for the balancer, or 0 if there is none. */
@@ -195,19 +202,22 @@ bool fc_lease_has_other(const fc_lease *lease);
  * upstream. Returns 0 or -ENOMEM. */
 int fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table,
                              uint32_t pid);
-/* Keep the upstream's health cells from being reclaimed. Call this at least every FC_HEALTH_STALE_MS / 2. */
+/* Keep the upstream's records in the shared health table from being reclaimed. Call this at least every
+ * FC_HEALTH_STALE_MS / 2. */
 void fc_upstream_touch(fc_upstream *u);
-/* Record the outcome of the current attempt. Only the first call per attempt has an effect. */
+/* Record the outcome of the current upstream attempt for circuit breakers and outlier detection. Only the first call
+ * per attempt has an effect. */
 void fc_lease_record(fc_lease *lease, fc_outcome outcome);
 /* Record a success or failure, depending on the response status. */
 void fc_lease_record_status(fc_lease *lease, uint32_t status);
-/* The endpoint closed the connection or reset the stream without a response. The request may have provoked that, so it
- * counts as a failure only later, if the endpoint does not respond to a ping either. */
+/* Report that the endpoint closed the connection or reset the stream without a response. The request may have provoked
+ * that, so it counts as a failure only if the endpoint then also fails an `OPTIONS *` liveness check. */
 void fc_lease_report_close(fc_lease *lease);
-/* The attempt is waiting for its client. Give up its half-open trials, so that a stalled client cannot hold them, and
- * do not count the time as the endpoint's latency. Both functions REQUIRE a leased connection. */
+/* Mark the request as waiting for its client. Stops measuring the endpoint's latency, and releases any half-open
+ * circuit breaker permits so that a stalled client cannot hold them. REQUIRES a leased connection. */
 void fc_lease_suspend(fc_lease *lease);
-/* The attempt is waiting for the endpoint again. It becomes a trial if a half-open breaker has room for one. */
+/* Undo fc_lease_suspend: restart the latency measurement, and take a trial permit if a half-open circuit breaker has
+ * one free. REQUIRES a leased connection. */
 void fc_lease_resume(fc_lease *lease);
 /* Return the time until an open breaker admits a request, or 0 if none is known to block the upstream. */
 uint64_t fc_upstream_wait_ms(const fc_upstream *u);
