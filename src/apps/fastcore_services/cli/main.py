@@ -79,10 +79,14 @@ def _is_caused_by_partial_build(error: ImportError) -> bool:
 
 
 def _open_missing_standard_streams() -> None:
-    """Open /dev/null for each closed standard stream, or log lines would go to the next file or socket opened."""
+    """Open /dev/null for each closed standard stream.
+
+    Otherwise the next file or socket would get the stream's descriptor number and receive log output.
+    """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            # Not durable: the null device. It gets the lowest free descriptor, which is the missing one.
+            # Not durable: no fsync for /dev/null. open() returns the lowest free descriptor, which is that of the
+            # closed stream.
             stream = os.fdopen(os.open(os.devnull, os.O_RDWR), mode, errors="backslashreplace", closefd=False)
             os.set_inheritable(stream.fileno(), True)
             setattr(sys, name, stream)
@@ -90,7 +94,8 @@ def _open_missing_standard_streams() -> None:
 
 
 def _configure_logging() -> None:
-    from fastcore import logformat  # `--help` must also work in a build without this module's extension.
+    # Imported late, because `--help` must also work in a build that lacks the C extension that logformat needs.
+    from fastcore import logformat
 
     try:
         logformat.configure()

@@ -120,5 +120,5 @@ def replaced(text: str, table: str) -> str:
 
 if __name__ == "__main__":
     document = Path(sys.argv[1])
-    # Not durable: a source file, under version control.
+    # Not durable: the document is under version control, so it needs no fsync.
     document.write_text(replaced(document.read_text(), reference(MODELS[document.resolve().parent.name])))

@@ -94,7 +94,8 @@ def run(
 def _wait_for_signal(signals: Collection[int], seconds: float) -> int | None:
     """Return the signal that arrived, or None after `seconds`."""
     deadline = time.monotonic() + seconds
-    # With a timeout, CPython returns an uninitialized result if it expires during an interruption, such as Ctrl-Z.
+    # Poll with a zero timeout. CPython's sigtimedwait() returns an uninitialized result if a non-zero timeout expires
+    # while the call is interrupted, for example by Ctrl-Z.
     while (received := signal.sigtimedwait(signals, 0)) is None:
         if time.monotonic() >= deadline:
             return None

@@ -30,12 +30,15 @@ CONFIG_VARIABLE = "FASTCORE_GATEWAY_CONFIG"
 
 
 def table_bytes(settings: Gateway) -> int:
-    """Return the size of the shared tables, doubled for their overhead. It includes those that a reload may add."""
+    """Return the bytes of shared memory to reserve for the response cache, the auth caches and the span queue.
+
+    Cache sizes are doubled to allow for overhead. Disabled features count too, because a reload may enable them.
+    """
     return 2 * settings.cache.memory + 2 * settings.auth.memory + SPAN_BYTES
 
 
 def plan(launch: Launch) -> Plan:
-    """Load the settings and return how to run them. Raises InvalidSettingsError or FileError."""
+    """Load the settings and return the Plan for the gateway's workers. Raises InvalidSettingsError or FileError."""
     file, flags = launch.file, launch.flags
     if launch.is_reload:
         forget_imports()
@@ -44,18 +47,21 @@ def plan(launch: Launch) -> Plan:
     settings, route_cache = compiled.settings({}, no_yield)
     cpus = available_cpus()
     workers, source = (settings.workers, "configured") if settings.workers else (cpus.usable, "one per CPU")
-    size_region(settings.workers or cpus.affinity, table_bytes(settings))  # The quota may be higher at a reload.
+    # Size shared memory for all CPUs in the affinity mask, because the cgroup CPU quota may be raised before a reload.
+    size_region(settings.workers or cpus.affinity, table_bytes(settings))
     directory = FilePath(settings.reload.directory) if settings.reload.directory else launch.directory
     with _history_errors():
         history = History(directory) if directory else _private_history()
         history.record_fingerprint(fingerprint)
-        # The workers of a reload start under the current entry. They follow the new one once it is committed.
+        # During a reload, new workers start with the current history entry. The new entry is added only when the reload
+        # is committed.
         entry = history.current() if launch.is_reload else None
         if entry is None:
             entry = history.activate(compiled, source="start")
-            history.drain(False)  # An earlier gateway with the same directory may have left the marker.
+            history.drain(False)  # Clear any drain marker that a previous gateway left in this directory.
         else:
-            with contextlib.suppress(KeyError):  # Another release wrote the entry.
+            # Skip the check if the entry is unreadable, for example because another fastcore version wrote it.
+            with contextlib.suppress(KeyError):
                 verify_revocations_move(history.load(entry.number).general_settings(), settings)
     return Plan(
         service_options("gateway", settings, workers=workers, connections=settings.limits.connections),

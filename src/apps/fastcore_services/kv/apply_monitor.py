@@ -1,4 +1,4 @@
-"""Names the log entry that a worker was applying when it crashed or hung, and ends the resulting crash loop."""
+"""Reports the log entry that a worker was applying when it crashed or hung, and stops the resulting crash loop."""
 
 import errno
 import logging
@@ -21,7 +21,9 @@ class ApplyMonitor:
     def __init__(self, region: Region, advice: str):
         words = region.section("kv_apply", 7 * 8).cast("Q")
         self.current = words[:3]
-        """The group, log position and term; all 0 between entries. Pass it to the node as `progress`."""
+        """The Raft group, log position and term of the entry being applied, or zeros between entries. The storage
+        engine updates this buffer, which it receives as its `progress` argument.
+        """
         self._previous, self._pid = words[3:6], words[6:]
         self._advice = advice
 
@@ -39,11 +41,11 @@ class ApplyMonitor:
         log.error("the previous worker crashed or hung while applying %s; trying once more", entry)
 
     def record_interruption(self) -> None:
-        """Record that this worker exits on request, so that the next one does not blame the current entry."""
+        """Record that this worker is stopping on request, so that the next worker does not report a crash."""
         self._pid[0] = 0
 
     def watch_startup(self) -> None:
-        """Log entries that take long while another thread replays the log. Does not return."""
+        """Warn whenever one log entry takes more than SLOW_SECONDS to replay on the loading thread. Runs forever."""
         seen, since = self.current.tolist(), time.monotonic()
         while True:
             gevent.sleep(POLL_SECONDS)

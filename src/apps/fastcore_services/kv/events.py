@@ -13,14 +13,14 @@ log = logging.getLogger("fastcore.kv")
 
 POLL_SECONDS = 0.5
 LINES_MAX = 50
-"""Lines below the ERROR level per batch. Further ones are only counted."""
+"""Maximum number of lines below the ERROR level that are logged per batch. Further lines are only counted."""
 
 Event = tuple[int, int | None, str]
-"""The level, the group if there is one, and the text."""
+"""A log event: its logging level, its Raft group number or None, and its message."""
 
 
 def forward_events() -> None:
-    """Log events as they occur. Does not return."""
+    """Copy the C server's queued events to the Python log every POLL_SECONDS. Runs forever."""
     while True:
         flush_events()
         gevent.sleep(POLL_SECONDS)
@@ -47,9 +47,9 @@ def log_events(events: Iterable[Event]) -> None:
 
 
 def _merge(events: Iterable[Event]) -> Iterator[tuple[int, str]]:
-    """Yield one line for events of different groups that differ only in their trailing parentheses.
+    """Yield (level, text) log lines, merging the same message from different Raft groups into one line.
 
-    An event never joins a line that precedes its group's previous event, so each group's events stay in order.
+    Details in trailing parentheses are ignored when messages are compared. Each group's events stay in order.
     """
     lines: list[tuple[int, str, list[int]]] = []
     line_of_text: dict[tuple[int, str], int] = {}
@@ -76,7 +76,7 @@ def _summary(text: str) -> str:
 
 
 def format_ranges(numbers: Iterable[int]) -> str:
-    """Return text such as `0-3, 7`."""
+    """Format integers as sorted ranges, such as `0-3, 7`."""
     runs = groupby(enumerate(sorted(numbers)), key=lambda pair: pair[1] - pair[0])
     ranges = [[number for _, number in run] for _, run in runs]
     return ", ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in ranges)

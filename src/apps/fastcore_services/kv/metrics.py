@@ -152,8 +152,9 @@ class NodeMetrics:
 
 
 class ClusterMetrics:
-    """Publishes this node's view of the cluster. Aggregate cluster-wide values with `max`, because all nodes report
-    them.
+    """Publishes this node's view of the cluster as metrics.
+
+    Every node reports the cluster-wide values, so queries should aggregate them with `max` instead of `sum`.
     """
 
     def __init__(self, cluster: ClusterRuntime, metrics: Metrics):

@@ -1,6 +1,4 @@
-"""The service that the single worker runs: the C server, which handles clients without Python, and the control
-plane.
-"""
+"""Runs a key-value node in a gunicorn worker: the C server that handles clients, and the Python control plane."""
 
 import errno
 import logging
@@ -123,9 +121,7 @@ class KvService:
             self.cluster.receive(sender, payload)
 
     def _open(self, lock_timeout: float) -> Node:
-        """Open the node. After a reload, wait up to `lock_timeout` seconds for the old worker to release the
-        directory.
-        """
+        """Open the data directory, waiting up to `lock_timeout` seconds for a previous worker to unlock it."""
         until = time.monotonic() + lock_timeout
         while True:
             try:

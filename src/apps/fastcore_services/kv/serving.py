@@ -13,7 +13,7 @@ from fastcore_services.kv.service import KvApp
 
 
 def plan(launch: Launch) -> Plan:
-    """Load the settings and return how to run them. Raises InvalidSettingsError or FileError."""
+    """Load the settings and return the Plan for the node's worker. Raises InvalidSettingsError or FileError."""
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
     load = functools.partial(KvApp, settings, launch.file, launch.flags)

@@ -400,7 +400,7 @@ def test_repair_skips_two_crashing_log_entries_although_one_replica_is_damaged(
     entry = re.findall(r"entry (1:\d+:\d+) cannot", kv_command("repair", "-c", first.file, "--dry-run").stdout)[0]
 
     advice = kv_command("repair", "-c", damaged.file, "--skip-entry", entry).stdout
-    assert "skip the entry on the others" in advice
+    assert "skip the entry on the other nodes" in advice
     for node in first, second:
         refused = kv_command("repair", "-c", node.file, "--skip-entry", entry).stdout
         [flags] = re.findall("more entries cannot be applied; add (.*) on each node", refused)

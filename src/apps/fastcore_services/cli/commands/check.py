@@ -84,7 +84,10 @@ def _unknown_keys(loaded: Loaded[Any]) -> int:
 
 
 def _better_matches(gateway: Loaded[Any], file: str) -> dict[str, Loaded[Any]]:
-    """Return the services that match `file` best, or none if the gateway matches it equally well."""
+    """Return the load results of the other services whose schemas match `file` best, by service name.
+
+    The result is empty if `gateway`, the result of loading the file as a gateway config, matches at least as well.
+    """
 
     def mismatch(loaded: Loaded[Any]) -> tuple[int, int]:
         return _unknown_keys(loaded), len(loaded.problems)

@@ -175,9 +175,10 @@ def _print_check(directory: str, report: "CheckReport") -> None:
 
 
 def _advise_kv_repair(directory: str) -> str:
-    """Return what to run instead if `directory` holds the leaderless keys of a key-value node, or else "".
+    """Return advice to run `fastcore kv repair` if `directory` is the store of a key-value node, and otherwise "".
 
-    After a plain repair, the other nodes would treat the keys that this store has lost as deleted.
+    That store holds the node's leaderless (CRDT) keys. After `fastcore store repair`, the other nodes would treat the
+    keys that the store has lost as deleted.
     """
     for store in Path(directory).absolute(), Path(directory).resolve():
         if store.name == "available" and directories.identify(store.parent) is directories.Format.KV:

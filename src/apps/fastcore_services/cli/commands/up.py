@@ -94,10 +94,12 @@ def run(arguments: argparse.Namespace) -> int:
         # With the user's own config, readiness can depend on upstreams that we do not start.
         # The readiness probe does not support TLS.
         readyz = settings.control if with_demo and settings.control_tls is None else None
-        # This process has no metrics, so the gateway reports its dropped log lines.
+        # The supervisor exports no metrics, so the gateway's metrics also count the log lines that the supervisor
+        # drops.
         children.append(Child("the gateway", gateway, front, {logstream.HELPER_VARIABLE: "1"}, readyz=readyz))
         for child in children:
-            child.pass_fds = [lock.fileno()]  # The services survive a SIGKILL of this process; so must the lock.
+            # The services inherit the directory lock, because they keep running if this process is killed with SIGKILL.
+            child.pass_fds = [lock.fileno()]
         logstream.install()
         return supervisor.run(
             children,
@@ -136,7 +138,7 @@ def _demo(addresses: ServiceAddresses, files: Files) -> list[Child]:
     return [
         Child(
             "the demo application", demo, [addresses.demo], realtime, readyz=addresses.demo
-        ),  # Its 404 counts as ready.
+        ),  # The demo has no /readyz, but a 404 response counts as ready.
         Child("the worker", worker, environment=tasks),
     ]
 

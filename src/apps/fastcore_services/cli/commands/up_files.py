@@ -12,7 +12,7 @@ from fastcore_services.common.config.damage import is_blank, with_end_marker
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
 
-ORIGINAL_SUFFIX = ".generated"  # The unmodified text of a generated file.
+ORIGINAL_SUFFIX = ".generated"  # Suffix of the copy that is kept of a generated file to detect edits.
 COMMENT_LINE = re.compile(rb"^ *#.*\n", re.MULTILINE)
 TASK_ROUTES = """\
   # Only enqueueing and job status are exposed here. The queue's admin API has its own address.
@@ -63,7 +63,7 @@ class Files:
         path = self.directory / "up.lock"
         try:
             durable.make_directory(self.directory, 0o777)
-            file = path.open("ab")  # Not durable: a lock file.
+            file = path.open("ab")  # Not durable: a lock file has no contents, so it needs no fsync.
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except OSError:
@@ -162,7 +162,10 @@ def _is_modified(path: Path) -> bool:
 
 
 def _write_unless_modified(path: Path, text: bytes) -> None:
-    """Write a generated file, but keep changes from an editor or `PUT /config`, which may have protected a route."""
+    """Write a generated config file, unless the user has modified it with an editor or with `PUT /config`.
+
+    Overwriting the file could remove authentication that the user has added to a route.
+    """
     original = path.with_suffix(ORIGINAL_SUFFIX)
     if not _is_modified(path):
         durable.remove(original)  # After a crash between the two writes, the file must not appear modified.

@@ -185,7 +185,10 @@ def _read(parse: Callable[[str], T], text: str) -> T:
 
 
 def _one_of(literal: Any) -> Callable[[str], str]:
-    """Return an argparse type. Unlike `choices`, it also validates a default that comes from the environment."""
+    """Return an argparse type that accepts only the values of the Literal type `literal`.
+
+    Unlike `choices`, a type also validates a default that comes from the environment.
+    """
 
     def parse(text: str) -> str:
         if text not in get_args(literal):
@@ -279,7 +282,10 @@ def _group(
     workers: int | None = None,
     scale: tuple[int, int] | None = None,
 ) -> "GroupConfig":
-    """Build the configuration of a process group. `jobs` is its concurrency. Raises CommandError."""
+    """Build the configuration of the group of processes that serves `queues`. Raises CommandError for invalid values.
+
+    `jobs`, `workers` and `scale` are the values of --concurrency, --workers and --autoscale.
+    """
     from fastcore.cpus import available_cpus
     from fastcore.tasks._worker.job_table import SLOTS_MAX
     from fastcore.tasks._worker.settings import GroupConfig

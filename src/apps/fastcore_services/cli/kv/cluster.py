@@ -44,7 +44,11 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(f"--nodes must be between 1 and {NODES_MAX}, not {arguments.nodes}", CONFIG)
     files = write_settings(directory, arguments.nodes or 3)
     if arguments.nodes not in (None, len(files)):
-        raise CommandError(f"{directory} has {len(files)} nodes, not {arguments.nodes}", CONFIG)
+        raise CommandError(
+            f"the existing cluster in {directory} has {len(files)} nodes, not {arguments.nodes}; omit --nodes, "
+            "or choose another directory with --data",
+            CONFIG,
+        )
     try:
         nodes = [settings for file in files if (settings := checked(str(file)).settings)]
     except InvalidSettingsError as error:
@@ -57,7 +61,8 @@ def run(arguments: argparse.Namespace) -> int:
                 f"node {node.node}",
                 helper_command("fastcore_services.cli.main", "kv", "-c", str(file)),
                 node.addresses(),
-                # The first node also reports the log lines that the supervisor drops.
+                # The supervisor exports no metrics, so the first node's metrics also count the log lines that the
+                # supervisor drops.
                 {logstream.HELPER_VARIABLE: "1"} if node is nodes[0] else {},
             )
             for node, file in zip(nodes, files, strict=True)

@@ -26,7 +26,10 @@ TIMEOUT = 15.0
 
 
 def add_node_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags that select a node. Defaults are suppressed, so that the same flags also work on `fastcore kv`."""
+    """Add the flags that select a node's control plane to a subcommand's parser.
+
+    --config and --control have no default, so that they do not overwrite values given before the subcommand's name.
+    """
     parser.add_argument(
         "-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help="config file of any node in the cluster"
     )
@@ -91,7 +94,7 @@ class ControlClient:
             raise CommandError(f"{self._address} requires HTTPS: use -c, --tls or --ca", UNAVAILABLE)
         document = json.loads(body) if "json" in (response.getheader("Content-Type") or "") else {}
         if response.status == 404 and path in ("/cluster", "/cluster/bootstrap"):
-            raise CommandError(f"{self._address}: this node is standalone", FAILED)
+            raise CommandError(f"{self._address}: this node is standalone, but the command requires a cluster", FAILED)
         if response.status >= 400:
             detail = document.get("detail") or f"{self._address}: {response.status} {response.reason}"
             raise CommandError(detail, UNAVAILABLE if response.status == 503 else FAILED)
@@ -99,7 +102,10 @@ class ControlClient:
 
 
 def _tls_context(arguments: argparse.Namespace, server: Tls | None) -> ssl.SSLContext | None:
-    """Return the context that the flags ask for. The node's own certificate stands in for flags that are missing."""
+    """Return the client TLS context for --tls, --ca and --cert, or None for plain HTTP.
+
+    `server` is the node's `control_tls` setting. Its certificate is used if --ca or --cert is omitted.
+    """
     if server is None and not (arguments.tls or arguments.ca or arguments.cert):
         return None
     context = pinned_context(server) if server and not arguments.ca else ssl.create_default_context(cafile=arguments.ca)

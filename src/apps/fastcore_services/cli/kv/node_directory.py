@@ -82,9 +82,10 @@ def bootstrap_nodes(files: Sequence[Path]) -> str:
 
 
 def create_cluster(nodes: Mapping[Path, Mapping[str, Any]]) -> str:
-    """Write each node's config file, bootstrap the cluster and return its ID. Call it inside `preparing`.
+    """Write each node's config file, bootstrap the cluster and return its ID. Call this in a `with preparing()` block.
 
-    The config files get their names last, so no node can start before all data directories are complete.
+    `nodes` maps each config file's path to its settings. The files are written under temporary names and renamed last,
+    so no node can start before all data directories are complete.
     """
     staged = {file: file.with_name(f".{file.name}{STAGED}") for file in nodes}
     for file, settings in nodes.items():
@@ -96,7 +97,10 @@ def create_cluster(nodes: Mapping[Path, Mapping[str, Any]]) -> str:
 
 
 def write_secret(file: Path, secret: str = "") -> Path:
-    """Write `secret`, or else a random one, and return the absolute path. Only its owner can read a new file."""
+    """Write `secret` to `file`, or a random secret if it is empty, and return the file's absolute path.
+
+    A new file is readable only by its owner.
+    """
     durable.write(file, f"{secret or secrets.token_urlsafe(32)}\n".encode())
     return file.resolve()
 
@@ -114,7 +118,7 @@ def read_secret(file: Path) -> str:
 
 
 def free_ports(host: str, count: int, preferred: tuple[int, ...] = ()) -> list[int]:
-    """Return `count` ports that are currently free. Use the `preferred` ports if all of them are."""
+    """Return `count` free TCP ports on `host`: the `preferred` ports if all are free, and otherwise ephemeral ones."""
     for wanted in (preferred, (0,) * count):
         with ExitStack() as stack:
             try:

@@ -12,7 +12,7 @@ from fastcore_services.kv.cluster.view import NodeView
 
 POLL_SECONDS = 0.5
 STUCK_SECONDS = 10.0
-"""If no move is planned for this long, check whether any node can take over the data."""
+"""If no replica moves off the node for this many seconds, check whether any other node can take over its data."""
 EXAMPLES = """\
   fastcore kv remove 4                    by the ID that `fastcore kv status` shows
   fastcore kv remove 10.0.0.4:6380        by address

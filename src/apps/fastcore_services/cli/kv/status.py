@@ -16,7 +16,7 @@ from fastcore_services.kv.control.diagnostics import diagnose_cluster
 
 WATCH_SECONDS = 1.0
 LINES_MAX = 10
-"""Maximum number of moving groups that are listed individually."""
+"""Maximum number of Raft groups whose pending replica moves are listed individually."""
 HEALTHY = "healthy"
 CLEAR = "\033[H\033[J"
 EXAMPLES = """\

@@ -15,7 +15,9 @@ from fastcore_services.kv.cluster.view import ClusterView
 
 POLL_SECONDS = 0.1
 RETRY_SECONDS = 3.0
-"""A replica skips a request while it writes a snapshot. The delay doubles, so that large groups can finish."""
+"""Initial delay before a checksum request is repeated, because a replica ignores requests while it writes a snapshot.
+The delay doubles after each attempt, so that large Raft groups can finish.
+"""
 EXAMPLES = """\
   fastcore kv verify                     the cluster of the node on this machine
   fastcore kv verify -c kv.yaml --json   print every replica's checksum
@@ -24,7 +26,7 @@ The replicas of a group compute a checksum of their keys at the same log index, 
 Exit status: 0 if all replicas match, 1 if some differ, 69 if some did not report in time."""
 
 Results = dict[int, tuple[int, dict[int, str]]]
-"""By group: the log index, and each node's checksum."""
+"""Maps a Raft group's number to the log index of its checksums and to each node's checksum."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -56,11 +58,19 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def collect_checksums(call: Callable[..., Any], timeout: float) -> tuple[Results, list[int]]:
-    """Request new checksums from a control plane. Return the complete results and the groups that have none."""
+    """Request new checksums from all replicas, and wait up to `timeout` seconds for them.
+
+    Args:
+        call: Sends a request to the control plane, like `ControlClient.request`.
+
+    Returns:
+        The checksums of the Raft groups whose replicas have all reported, and the numbers of the remaining groups.
+    """
     applied = call("POST", "/cluster/checksums", {})["applied"]
     pending = {int(number): index for number, index in applied.items()}
     results: Results = {}
-    seen: dict[tuple[int, int], dict[int, str]] = {}  # Nodes report the same checksum at different times.
+    # Checksums are accumulated across polls by (group, log index), because the nodes report them at different times.
+    seen: dict[tuple[int, int], dict[int, str]] = {}
     started, retry_after = time.monotonic(), RETRY_SECONDS
     while pending and (elapsed := time.monotonic() - started) < timeout:
         time.sleep(POLL_SECONDS)

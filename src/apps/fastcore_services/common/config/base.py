@@ -108,7 +108,8 @@ def split_url(url: str) -> SplitResult:
         parts.port  # noqa: B018 (validates the port)
     except ValueError:
         raise ValueError("the URL's host or port is invalid; a password in it must be percent-encoded") from None
-    # Log masking would stop at such a character and reveal the rest.
+    # Log masking treats spaces, control characters and quotes as the end of a URL, so it would reveal any secret that
+    # follows one.
     if not url.isprintable() or " " in url or '"' in url.partition("?")[2]:
         raise ValueError("spaces and control characters in a URL, and quotes in its query, must be percent-encoded")
     return parts

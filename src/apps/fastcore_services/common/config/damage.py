@@ -15,7 +15,10 @@ TRUNCATED_CONFIG = (
 
 
 def with_end_marker(text: str) -> str:
-    """Return generated YAML, which must end with a newline, in a form whose truncation is detected."""
+    """Wrap generated YAML in a header comment and an end marker, so that `find_damage` can detect truncation.
+
+    `text` must end with a newline.
+    """
     return f"{HEADER}\n{text}{END_MARKER}\n"
 
 

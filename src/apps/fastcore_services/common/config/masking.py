@@ -23,7 +23,8 @@ _WORD = re.compile(r'[^\s"]+')
 _QUERY = re.compile(r"\?[\w%.~\[\]-]{1,128}[=&]")
 _HOST = re.compile(r"(\[[^]]*]|[^:/?@]*)(:\d+)?([/?]|$)")
 _CREDENTIAL = re.compile(r"""((?i:password) ?= ?|\b(?:Bearer|Basic) (?=[\w.~+/=-]{8}))('(?:[^'\\]|\\.)*'|[^\s"'&]+)""")
-# Redis echoes the arguments of a command that it lacks: HELLO before version 6, or one that has been renamed.
+# Redis's "unknown command" error echoes the arguments, including a password. This happens for HELLO before Redis 6, and
+# if AUTH or HELLO has been renamed.
 _REDIS_LOGIN = re.compile(r"(unknown command [`'](?i:auth|hello)[`'], with args beginning with: ).*")
 _CLOSING_PUNCTUATION = "\\':,;)"
 _MASKED = re.compile(rf"(?:^|[=?&]){re.escape(MASK)}(?:$|&)|://{re.escape(MASK)}@")
@@ -54,13 +55,17 @@ def _mask_word(found: re.Match[str]) -> str:
 
 
 def is_masked(value: str) -> bool:
-    """Return whether `value` looks like the output of this module, and so has lost its secret."""
+    """Return whether `value` contains the mask in place of a secret, for example because it was copied from /config."""
     return MASK in value and _MASKED.search(value) is not None
 
 
 def masked_by(mask: Callable[[Any], Any]) -> WrapSerializer:
-    """Return the annotation for a setting that `dump` passes through `mask`. Other serializations are unaffected."""
-    # A function's return annotation would replace the setting's own type in the JSON schema.
+    """Return a pydantic annotation that makes `dump` show `mask(value)` instead of a setting's value.
+
+    Other ways of serializing the setting are unaffected.
+    """
+    # This is a lambda because pydantic would use a function's return annotation as the setting's type in the JSON
+    # schema.
     return WrapSerializer(lambda value, default, info: mask(value) if info.context == MASK else default(value))
 
 

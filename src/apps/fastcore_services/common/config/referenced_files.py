@@ -16,7 +16,10 @@ _to_sync: ContextVar[set[str] | None] = ContextVar("to_sync", default=None)
 
 @contextlib.contextmanager
 def syncing_reads() -> Iterator[None]:
-    """Sync every file that the block reads through this module, unless it raises an exception. See `sync_files`."""
+    """Record the files that the `with` block reads through this module, and fsync them when the block ends.
+
+    Nothing is synced if the block raises an exception. `sync_files` explains why the files are synced.
+    """
     files: set[str] = set()
     token = _to_sync.set(files)
     try:
@@ -58,7 +61,7 @@ def read(file: str, *, allow_empty: bool = False) -> bytes:
     """Return the contents of a file. Raises ValueError if it is too long or empty, and OSError."""
     data = read_prefix(file, BYTES_MAX + 1)
     if len(data) > BYTES_MAX:
-        raise ValueError(f"{file}: longer than {BYTES_MAX} bytes")
+        raise ValueError(f"{file}: the file must not be longer than {BYTES_MAX} bytes")
     if not allow_empty and is_blank(data):
         raise ValueError(f"{file}: {EMPTY_FILE}")
     return data

@@ -5,7 +5,7 @@ import re
 
 from fastcore_services.common.config.referenced_files import describe_error, read
 
-SECRET_MAX = 4096  # characters
+SECRET_MAX = 4096  # Maximum length of a secret, in characters.
 _REFERENCE = re.compile(r"\{\{|\{(env|file)\.([^{}]+)\}")
 
 
@@ -15,7 +15,9 @@ def has_references(text: str) -> bool:
 
 
 def expand_references(text: str, *, is_template: bool = False) -> str:
-    """Replace each reference by its value, without surrounding whitespace. `{{` never starts a reference.
+    """Replace each `{env.NAME}` and `{file.PATH}` in `text` with the contents of that variable or file.
+
+    Whitespace around a value is stripped. `{{` never starts a reference.
 
     Args:
         is_template: Double the braces in the inserted values, so that they are not taken for placeholders.

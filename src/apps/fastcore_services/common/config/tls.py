@@ -28,7 +28,7 @@ class Certificate(Section):
     file: str
     """PEM file with the certificate, followed by its intermediate certificates."""
     key: str
-    """PEM file with its unencrypted private key."""
+    """PEM file with the certificate's unencrypted private key."""
 
 
 class ClientCertificates(Section):
@@ -67,9 +67,9 @@ class Tls(Section):
     session_tickets: bool = True
     """Let returning clients resume their session, in any worker."""
     ticket_hours: Annotated[int, Field(ge=1, le=HOURS_MAX), Whole] = 12
-    """How long one key issues tickets. Tickets are accepted for twice that time."""
+    """Number of hours for which one key encrypts new session tickets. Tickets are accepted for twice that time."""
     reload_interval: Timeout = 5_000
-    """How often the files are checked for changes. New connections use the changed files."""
+    """How often the certificate, key and CA files are checked for changes. New connections use the changed files."""
 
     def all_certificates(self) -> tuple[Certificate, ...]:
         """Return the server's certificates, the default one first."""
@@ -87,7 +87,7 @@ class Tls(Section):
         return clients is not None and clients.required
 
     def files(self) -> list[str]:
-        """Return every file that the settings name."""
+        """Return the paths of all certificate, key and CA files in these settings."""
         named = [name for item in self.all_certificates() for name in (item.file, item.key)]
         return [*named, clients.ca_file] if (clients := self.client_auth()) else named
 
@@ -131,7 +131,8 @@ class ClientTls(Section):
 
     def ssl_context(self) -> "ssl.SSLContext":
         """Return a standard library context with these settings, apart from `server_name`. Raises OSError."""
-        import ssl  # The master must not import it, because workers let gevent patch it first.
+        # The gunicorn master must not import ssl, because gevent has to monkey-patch it in the workers first.
+        import ssl
 
         context = ssl.create_default_context(cafile=self.ca_file)
         if not self.verify:
@@ -150,7 +151,7 @@ ClientTlsOrTrue = Annotated[ClientTls, BeforeValidator(lambda value: {} if value
 
 
 def check_tls(tls: Tls | None, path: Path) -> Iterator[Finding]:
-    """Yield the first problem of the section at `path`, including its files."""
+    """Validate a listener's TLS settings and files, and yield the first error. `path` is the section's key path."""
     if tls is None:
         return
     if (tls.certificate is None) != (tls.key is None):
@@ -172,13 +173,13 @@ def check_tls(tls: Tls | None, path: Path) -> Iterator[Finding]:
 
 
 def check_control_tls(tls: Tls | None, control: Address) -> Iterator[Finding]:
-    """Yield the problems of a service's `control_tls`."""
+    """Yield the validation errors of a service's `control_tls` section. `control` is the control plane's address."""
     if tls is not None and control.path:
         yield ("control_tls",), f"control_tls requires a TCP address, but control is {control}"
     yield from check_tls(tls, ("control_tls",))
 
 
 def check_client_tls(tls: ClientTls, path: Path) -> Iterator[Finding]:
-    """Yield the settings of the section at `path` that contradict each other."""
+    """Yield an error if the client TLS settings contradict each other. `path` is the section's key path."""
     if not tls.verify and (tls.ca_file is not None or tls.server_name is not None):
         yield (*path, "verify"), "ca_file and server_name have no effect with verify: false"

@@ -29,7 +29,10 @@ class Settings(Protocol):
 
 
 class Plane(Protocol):
-    """The service as its control plane sees it. Each method must return quickly and cover all workers."""
+    """The interface through which the control plane queries a service.
+
+    Each method must return quickly and report on all workers, not only the current one.
+    """
 
     @property
     def settings(self) -> Settings: ...

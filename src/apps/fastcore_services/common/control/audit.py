@@ -74,7 +74,10 @@ class AuditTrail:
             log.error("audit_log: %s: %s; the entry is logged here instead: %s", self._path, problem, line)
 
     def _write_with_deadline(self, line: str) -> str | None:
-        """Return the reason if the line was not written. No write starts while another is overdue."""
+        """Write `line` to the audit file within WAIT_SECONDS. Return None on success, and otherwise the failure reason.
+
+        No new write starts while an earlier one that timed out is still running.
+        """
         if not self._overdue:
             writer: gevent.Greenlet[..., Any] = gevent.spawn(self._write, line)
             writer.join(WAIT_SECONDS)
@@ -99,7 +102,8 @@ def _append(path: Path, line: bytes) -> None:
         return
     if len(line) >= select.PIPE_BUF:  # A partial write would corrupt the next entry.
         raise OSError("the entry is too long for an atomic write")
-    fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)  # Not durable: a pipe or a device.
+    # Not durable: the path is a pipe or a device, which cannot be fsynced.
+    fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
     try:
         if os.write(fd, line + b"\n") <= len(line):
             raise OSError("the device accepted only a part of the entry")

@@ -28,7 +28,7 @@ def connect(
         raise
     connection = http.client.HTTPConnection(host, address.port or None, timeout=timeout)
     connection.sock = sock
-    connection.auto_open = False  # It would reconnect without TLS.
+    connection.auto_open = False  # http.client would otherwise reconnect automatically, without TLS.
     return connection
 
 

@@ -34,14 +34,16 @@ MONITORING_PATHS = frozenset({"/metrics", "/status", "/statistics", "/config", "
 
 @dataclass(frozen=True, slots=True)
 class DataPlaneAuth:
-    """States that a service's clients must authenticate."""
+    """The credentials that a service requires on its client port. The control plane must not let users bypass them."""
 
     password: SecretStr | None
-    """Used in place of a missing `control_token`. None if clients only use JWTs, certificates or similar."""
+    """The client password, which also protects the control plane if `control_token` is not set. None if clients
+    authenticate only by other means, such as JWTs or certificates.
+    """
 
 
 def data_plane_auth(password: SecretStr | None, tls: Tls | None) -> DataPlaneAuth | None:
-    """Return what clients need on a data plane with these settings, or None if it is open."""
+    """Return a DataPlaneAuth if clients need a password or a TLS certificate, or None if they need neither."""
     return DataPlaneAuth(password) if password or (tls and tls.requires_client_certificate()) else None
 
 
@@ -95,7 +97,10 @@ class Guard:
 
 def _require_password(req: falcon.Request, password: SecretStr | None) -> None:
     if password is None:
-        raise falcon.HTTPForbidden(description="clients must authenticate, so this endpoint requires a control_token")
+        raise falcon.HTTPForbidden(
+            description="this service's clients must authenticate, so this endpoint requires a control_token; set one in "
+            "the config file"
+        )
     if not _has_bearer_token(req, password.get_secret_value()):
         raise falcon.HTTPUnauthorized(
             description="no control_token is set; send the service's password or API key as Authorization: Bearer",

@@ -1,4 +1,7 @@
-"""Records metrics for the charts. Each worker samples the metrics of all workers, so any of them can serve a chart."""
+"""Records metrics for the charts of the web UIs.
+
+Each worker samples the metrics of all workers, so any worker can serve a chart.
+"""
 
 import math
 import time

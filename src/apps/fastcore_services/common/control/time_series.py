@@ -15,8 +15,9 @@ import gevent
 from fastcore_services.common.runtime import background
 
 SPANS = "5m (1-second steps), 1h (10-second steps) or 24h (5-minute steps)"
-LABELS_MAX = 100  # Maximum number of labels with their own rows. Each uses about 100 KB.
-TIME_FRACTION_MAX = 0.02  # Maximum fraction of time spent sampling. Slow samples become less frequent.
+LABELS_MAX = 100  # Maximum number of labels, such as queue names, that get their own series. Each uses about 100 KB.
+# Maximum fraction of wall time spent on sampling. If sampling is slow, the interval grows to stay within this limit.
+TIME_FRACTION_MAX = 0.02
 
 Sample = TypeVar("Sample")
 Rows = tuple[Sequence[float], Mapping[str, Sequence[float]]]
@@ -24,7 +25,7 @@ Rows = tuple[Sequence[float], Mapping[str, Sequence[float]]]
 
 
 class TimeSeries:
-    """The last `length` rows, at intervals of `step` seconds."""
+    """A ring buffer of the last `length` rows of metric values, recorded every `step` seconds."""
 
     def __init__(self, step: int, length: int):
         self.step = step
@@ -34,7 +35,7 @@ class TimeSeries:
         """Rows by label. A new label has fewer rows, which align with the end of `times`."""
 
     def append(self, at: float, total: Sequence[float], labelled: Mapping[str, Sequence[float]]) -> None:
-        """Add the rows for Unix time `at`, and forget the labels that have none."""
+        """Append the row of totals and each label's row for Unix time `at`. Drop labels that are not in `labelled`."""
         self.times.append(at)
         self.rows.append(array("f", total))
         for label in self.labelled.keys() - labelled.keys():
@@ -90,14 +91,20 @@ class Recorder(ABC, Generic[Sample]):
             since, previous = self._previous.setdefault(name, (at, sample))
             if at // span.step != since // span.step:
                 self._previous[name] = at, sample
-                if at > since:  # Otherwise the clock was set back.
+                if at > since:  # Skip the interval if the system clock has been set back.
                     span.append(at, *self._make_rows(previous, sample, at - since))
 
 
 def requested_span(req: falcon.Request, recorder: Recorder[Any] | None) -> TimeSeries:
-    """Return the series selected by `span`. Responds with 400 if it is invalid, or 503 if none exists."""
+    """Return the time series that the request's `span` query parameter selects.
+
+    Raises an HTTP 400 error if the parameter is invalid, or a 503 error if `recorder` is None.
+    """
     if recorder is None:
-        raise falcon.HTTPServiceUnavailable(description="the service is not running in this process")
+        raise falcon.HTTPServiceUnavailable(
+            description="statistics are unavailable because the service is not running in this process; it may be starting "
+            "or stopping"
+        )
     if (span := recorder.spans.get(req.get_param("span", default="5m"))) is None:
         raise falcon.HTTPBadRequest(description=f"span must be {SPANS}")
     return span

@@ -18,7 +18,8 @@ from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt import jwk
 from fastcore_services.common.jwt.jws import CredentialError, base64url
 
-LEEWAY_MAX = 300_000  # RFC 7519, section 4.1.4: "usually no more than a few minutes"
+# Maximum allowed clock skew in ms. RFC 7519, section 4.1.4, suggests "no more than a few minutes".
+LEEWAY_MAX = 300_000
 Algorithm = Literal[
     "HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"
 ]
@@ -52,7 +53,7 @@ class TokenKey(Section):
     env: str | None = None
     """Environment variable that holds the key, as an alternative to `file`."""
     encoding: Literal["text", "base64url"] = "text"
-    """The encoding of an HS secret."""
+    """The encoding of the shared secret for HS256, HS384 or HS512."""
     kid: Annotated[str, Field(min_length=1, max_length=256)] | None = None
     """Key ID. Tokens with a different `kid` do not use this key. If unset, the key is tried for every token with its
     algorithm.

@@ -57,7 +57,7 @@ class KeySet:
             raise CredentialError("unknown_key")
         matching = [key for key in named if key.alg == alg]
         if not matching:
-            # If only keys without an ID were considered, the token's `kid` is still unknown.
+            # Report "algorithm" unless the token names a `kid` that no key has.
             raise CredentialError("algorithm" if kid is None or kid in self._by_kid else "unknown_key")
         if len(matching) > KEYS_TRIED_MAX:
             raise CredentialError("unknown_key", "too many keys match a token without a kid")

@@ -62,14 +62,16 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         super().__init__(app)
 
     def setup(self, app: "ServiceApplication") -> None:
-        """Apply the current plan. This runs at the start, in a reload and in a rollback."""
+        """Apply the gunicorn options and log settings of `app.plan`. This runs at start-up, on reload and on
+        rollback.
+        """
         super().setup(app)
         logformat.configure(app.plan.log_settings.level or "info", app.plan.log_settings.format)
         use_formatter(self.log)
         self.log.error_log.setLevel(logging.root.level)
 
     def start(self) -> None:
-        # A worker that cannot start logs the cause itself. gunicorn's own exit code would only confuse.
+        # Suppress gunicorn's "exited with code 3" message, because a worker that cannot start logs the actual cause.
         self.log.error_log.addFilter(lambda record: not record.getMessage().endswith(BOOT_ERROR_SUFFIX))
         remove_stale_pid_file(self.cfg.pidfile)
         super().start()
@@ -144,7 +146,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
                 self._commit(pending)
             else:
                 return
-        # gunicorn would count draining workers, and stop the oldest workers if there were too many.
+        # Hide the draining workers from gunicorn, which would count them as surplus and stop the oldest workers.
         draining = {pid: self.WORKERS.pop(pid) for pid in self._draining if pid in self.WORKERS}
         self._draining = set(draining)
         try:
@@ -153,7 +155,10 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             self.WORKERS.update(draining)
 
     def _switch_plan(self, running: Plan) -> None:
-        """Load the settings, and acquire the listeners and the pid file that they add. Releases nothing."""
+        """Load the new settings, bind any added addresses and create the new pid file.
+
+        The old listeners and pid file are kept, so that the reload can be rolled back.
+        """
         plan = self.app.make_plan()
         verify_unchanged(running.restart_only, plan.restart_only)
         if self.systemd and set(plan.addresses) != set(running.addresses):
@@ -209,7 +214,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         pending.plan.refuse_reload(reason)
 
     def _finish(self, pending: PendingReload, workers: set[int], listeners: list[Any], pidfile: Any) -> None:
-        """End a reload. Stop `workers`, and release those of the other arguments that are no longer in use."""
+        """End a reload: stop `workers`, and close `listeners` and delete `pidfile` unless they are still in use."""
         self._drain(workers)
         for listener in listeners:
             if listener not in self.LISTENERS:

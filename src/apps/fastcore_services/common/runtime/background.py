@@ -32,17 +32,20 @@ _crash_loops: TLRUCache[str, None] = TLRUCache(math.inf, lambda name, _, now: no
 
 
 def spawn(loop: Callable[..., object], *args: Any) -> "gevent.Greenlet[..., None]":
-    """Start a greenlet that calls `run_restarting`."""
+    """Run `loop(*args)` in a new greenlet, and restart it whenever it raises an exception."""
     return gevent.spawn(run_restarting, loop, *args)
 
 
 def spawn_critical(loop: Callable[..., object], *args: Any) -> "gevent.Greenlet[..., None]":
-    """Start a greenlet that calls `run_critical`."""
+    """Run `loop(*args)` in a new greenlet, and exit the process if it raises an exception."""
     return gevent.spawn(run_critical, loop, *args)
 
 
 def run_restarting(loop: Callable[..., object], *args: Any) -> None:
-    """Call `loop` until it returns. Log each failure; repeated failures also appear in `failures`."""
+    """Call `loop(*args)`, and call it again after each exception until it returns normally.
+
+    Each exception is logged. Repeated exceptions also fail the readiness check; see `failures`.
+    """
     consecutive = 0
     while True:
         started = time.monotonic()
@@ -89,5 +92,5 @@ def _exit_after_failure(name: str, error: BaseException) -> NoReturn:
 
 
 def failures() -> list[str]:
-    """Return a reason for a failed readiness check for each loop of this process that keeps failing."""
+    """Return one message for each background loop of this process that keeps failing, for the readiness check."""
     return [f"background task {name} keeps failing; see the log" for name in _crash_loops]

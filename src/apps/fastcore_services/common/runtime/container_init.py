@@ -36,7 +36,7 @@ def run_under_init() -> None:
         os._exit(_supervise(command))
     if is_group_leader:
         _move_to_new_group()
-    if os.environ.get("LISTEN_PID") == "1":  # socket activation
+    if os.environ.get("LISTEN_PID") == "1":  # systemd socket activation must now refer to this child process.
         os.environ["LISTEN_PID"] = str(os.getpid())
     for number in CONTROL_SIGNALS:
         discard_signal(number)
@@ -67,7 +67,8 @@ def _supervise(command: int) -> int:
                 if child.si_pid != command:
                     continue
                 if child.si_code == os.CLD_STOPPED:
-                    # Undo Ctrl-Z, unless the group is outside the container, where a shell can resume it.
+                    # Resume a command that Ctrl-Z has suspended. If its process group is outside the container (ID 0),
+                    # leave that to the user's shell.
                     if child.si_status == signal.SIGTSTP and (group := os.getpgid(command)):
                         _send(-group, signal.SIGCONT)
                 elif _parent_of(successor) == 1:
@@ -80,7 +81,8 @@ def _supervise(command: int) -> int:
         elif received.si_signo == SUCCESSOR_SIGNAL:
             if _parent_of(received.si_pid) == command:
                 successor = received.si_pid
-                _send(successor, stop_signal)  # Signal 0 has no effect.
+                # Forward any earlier stop signal. If there was none, this sends signal 0, which has no effect.
+                _send(successor, stop_signal)
         else:
             if received.si_signo in STOP_SIGNALS:
                 stop_signal = received.si_signo
@@ -100,7 +102,7 @@ def _stop_remaining_processes() -> None:
 
 
 def _move_to_new_group() -> None:
-    """Start a process group, and make it the terminal's foreground group if that of PID 1 is."""
+    """Move this process to a new process group. If PID 1 is in the terminal's foreground, take over the foreground."""
     os.setpgid(0, 0)
     with contextlib.suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:  # noqa: PTH123
         if os.tcgetpgrp(terminal.fileno()) == 1:

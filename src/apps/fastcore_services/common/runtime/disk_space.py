@@ -10,12 +10,12 @@ import gevent
 log = logging.getLogger("fastcore")
 
 POLL_SECONDS = 0.5
-FULL_BELOW = 1 << 20  # bytes
+FULL_BELOW = 1 << 20  # The disk counts as full with fewer free bytes than this.
 RECOVERED_FROM = 4 << 20  # Higher than FULL_BELOW, so that a nearly full disk does not flood the log.
 
 
 def log_disk_space(directory: str, is_store_full: Callable[[], bool] = lambda: False) -> None:
-    """Log each change between a full disk and one with space. Does not return.
+    """Poll the free space in `directory` forever, and log when the disk becomes full or has space again.
 
     Args:
         is_store_full: Returns whether the store lacks space. A write-ahead log needs space for a whole segment.

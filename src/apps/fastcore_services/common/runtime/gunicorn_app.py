@@ -18,7 +18,10 @@ WORKER_CLASS = "fastcore.worker.FastcoreWorker"
 
 
 def heartbeat_directory() -> str | None:
-    """Return gunicorn's `worker_tmp_dir`. On a disk that stalls, the master would kill a healthy worker."""
+    """Return a memory-backed directory for gunicorn's heartbeat files (`worker_tmp_dir`), or None if there is none.
+
+    If the files were on a disk that stalls, the master would kill healthy workers.
+    """
     return str(directory) if (directory := memory_directory()) else None
 
 

@@ -37,7 +37,7 @@ class HelperProcess(subprocess.Popen):  # type: ignore[type-arg]
         super().__init__(helper_command(module, *arguments), env=environment, stdin=subprocess.PIPE, **options)
 
     def send_settings(self, settings: object) -> None:
-        """Send one line of JSON. Unlike command-line arguments, it is not visible to other users."""
+        """Write `settings` to the helper's stdin as a JSON line. Unlike arguments, stdin is hidden from other users."""
         self.stdin.write(json.dumps(settings).encode() + b"\n")
         self.stdin.flush()
 

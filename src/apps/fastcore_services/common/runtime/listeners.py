@@ -43,7 +43,7 @@ def probe(addresses: Iterable[Address]) -> None:
 
 
 def probe_added(wanted: Iterable[Address], held: Sequence[Address]) -> None:
-    """Raise CommandError unless a running service that listens on `held` can bind the rest of `wanted`."""
+    """Raise CommandError if an address in `wanted` cannot be bound, skipping the already bound addresses in `held`."""
     added = [address for address in wanted if address not in held]
     try:
         probe(added)
@@ -87,9 +87,7 @@ def _listen_on(address: Address) -> socket.socket:
 
 
 def _probe_path(address: Address) -> None:
-    """Raise CommandError if a Unix socket cannot be bound. A stale socket file is fine, because gunicorn replaces
-    it.
-    """
+    """Raise CommandError if a Unix socket cannot be bound. A stale socket file is allowed; gunicorn replaces it."""
     path = Path(address.path)
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         if client.connect_ex(str(path)) == 0:
@@ -142,7 +140,7 @@ def _describe_owner(address: Address) -> str:
 
 
 def is_listening(address: Address, inode: int) -> bool:
-    """Return whether any process still holds the listener on `address` that had this inode."""
+    """Return whether the socket with this inode number is still listening on `address`, in any process."""
     return str(inode) in _listening_inodes(address)
 
 
@@ -199,9 +197,13 @@ def assign_addresses(listeners: Iterable[socket.socket], addresses: Iterable[Add
 
 
 def _find_substitute(address: Address, bound: Iterable[Address]) -> Address | None:
-    """Return the bound address for a setting that is spelled differently, such as a host name or another wildcard."""
+    """Return the address in `bound` that has the same port as the configured `address`, or None.
+
+    This matches a setting whose host is spelled differently from the socket's, such as a host name or another wildcard.
+    """
     candidates = [other for other in bound if address.port and other.port == address.port]
-    if address.is_loopback:  # Such an address needs no credentials, so a public socket must not serve it.
+    # A loopback address may be served without authentication, so it must not be matched to a public socket.
+    if address.is_loopback:
         candidates = [other for other in candidates if other.is_loopback]
     if len(candidates) > 1:
         with contextlib.suppress(OSError):

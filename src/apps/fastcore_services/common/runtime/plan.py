@@ -1,4 +1,4 @@
-"""The plan from which a master starts the workers of a service and replaces them in a reload."""
+"""Defines `Plan`: the options and callbacks with which a gunicorn master starts and reloads a service's workers."""
 
 import functools
 import logging
@@ -22,7 +22,7 @@ log = logging.getLogger("fastcore")
 
 
 def _ignore(*arguments: object) -> None:
-    """The default of a callback. A lambda could not be pickled."""
+    """Do nothing. This is the default for the callbacks of `Plan`, because a lambda cannot be pickled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class LogSettings:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How to run a service with one version of its settings."""
+    """The gunicorn options and callbacks that run a service with one version of its settings."""
 
     options: Mapping[str, Any]
     """gunicorn's settings."""
@@ -47,7 +47,7 @@ class Plan:
     load: Callable[[], Any]
     """Returns the WSGI callable. Each worker calls it after the fork."""
     log_limits: Callable[[], None] = _ignore
-    """Logs the chosen limits. Called once, when the plan becomes active."""
+    """Logs the worker count and the connection limit. Called once, when the plan becomes active."""
     restart_only: Mapping[str, Any] = field(default_factory=dict)
     """The values of the settings that a reload cannot change, by dotted name."""
     helper_addresses: Sequence[Address] = ()
@@ -65,11 +65,16 @@ class Plan:
         return [parse_address(address) for address in self.options["bind"]]
 
     def added_helper_addresses(self, running: Sequence[Address]) -> list[Address]:
-        """Return the helper addresses that must be free now. Running helpers release theirs before new ones start."""
+        """Return the addresses of this plan's helper processes that do not collide with an address in `running`.
+
+        Only those must be free before a reload, because the running helpers release theirs before new helpers start.
+        """
         return [new for new in self.helper_addresses if not any(collide(new, old) for old in running)]
 
     def refuse_reload(self, reason: str) -> None:
-        """Report that this plan stays active."""
+        """Log that a reload was refused for `reason` and that the current settings stay active, and call
+        `on_refusal`.
+        """
         log.error("reload refused, the running settings stay:\n%s", reason)
         self.on_refusal(reason)
 

@@ -11,7 +11,7 @@ SUFFIX = ".held"
 
 
 def process_stat(pid: int) -> list[str]:
-    """Return the fields of /proc/PID/stat from the third, the state, onwards (proc(5)). Raises OSError."""
+    """Return the fields of /proc/PID/stat, starting with field 3, the process state (proc(5)). Raises OSError."""
     return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
 
 
@@ -36,10 +36,11 @@ def memory_directory() -> Path | None:
 
 
 def create_process_directory(prefix: str, parent: Path | None = None, *, owner: int | None = None) -> Path:
-    """Create and hold a private directory, and remove those with the same prefix that no process holds.
+    """Create and lock a private temporary directory whose name starts with `prefix`, and return its path.
 
-    Locks show which directories are in use. Process IDs cannot: a restarted container gets the same ones, and the
-    containers of a pod share /dev/shm without seeing each other's processes.
+    Directories with the same prefix that no process has locked are left over from a crash, and are removed. Process IDs
+    cannot show which are in use: a restarted container gets the same ones, and the containers of a pod share /dev/shm
+    without seeing each other's processes.
 
     Args:
         parent: Defaults to the directory for temporary files, or to /dev/shm if that is not writable.
@@ -62,7 +63,10 @@ def create_process_directory(prefix: str, parent: Path | None = None, *, owner: 
 
 
 def hold_directory(directory: Path) -> None:
-    """Protect a process directory from removal until this process and its forks have exited. Raises OSError."""
+    """Take a shared lock on `directory`, so that `create_process_directory` does not remove it as a leftover.
+
+    The lock lasts until this process and its forks have exited. Raises OSError.
+    """
     _lock(directory, fcntl.LOCK_SH)
 
 

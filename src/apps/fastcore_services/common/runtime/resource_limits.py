@@ -1,4 +1,4 @@
-"""The values that a service derives from its CPUs and its limit on open files, and their line in the log."""
+"""Checks the open-file limit, and logs the worker count and connection limit that a service starts with."""
 
 import logging
 from dataclasses import dataclass
@@ -11,7 +11,7 @@ from fastcore_services.common.runtime.exits import CONFIG, CommandError
 
 FILES_MIN = 64
 
-log = logging.getLogger("gunicorn.error")  # beside the master's other start-up messages
+log = logging.getLogger("gunicorn.error")  # The master logs its other start-up messages here too.
 
 
 def require_file_limit(service: str) -> None:
@@ -36,7 +36,7 @@ class ResourceLimits:
     """The `limits` section of the settings."""
     connections_key: str
     connections_max: int
-    """The number of clients that fit into one worker's limit on open files."""
+    """The maximum number of client connections that one worker's open-file limit allows."""
 
     def log(self) -> None:
         """Log the values and their sources. Warn if an explicit connection limit cannot be honoured."""

@@ -1,4 +1,4 @@
-"""The description of a service that both the `fastcore` command and stock gunicorn start it from."""
+"""Defines `ServiceDescriptor`, which tells the `fastcore` command and unmodified gunicorn how to start a service."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -15,7 +15,7 @@ from fastcore_services.common.runtime.resource_limits import require_file_limit
 
 @dataclass(frozen=True, slots=True)
 class Launch:
-    """One start or reload of a service."""
+    """The parameters of one start or reload of a service."""
 
     file: str | None = None
     """The config file."""
@@ -49,7 +49,9 @@ class ServiceDescriptor(Generic[Model]):
         return f"FASTCORE_{self.name.upper()}_CONFIG"
 
     def plan(self, launch: Launch) -> Plan:
-        """Raise the limit on open files, call `make_plan` and sync the files that it has read."""
+        """Return the result of `make_plan`. Raises the open-file limit first, and fsyncs the config files
+        afterwards.
+        """
         require_file_limit(self.name)
         with syncing_reads():
             return self.make_plan(launch)

@@ -10,14 +10,14 @@ STEPS_PER_CLOCK_READ = 64
 
 
 def yield_to_loop() -> None:
-    """Let the event loop poll its sockets once. `gevent.sleep(0)` can return 50 times before it does."""
+    """Yield until the event loop has polled its sockets. `gevent.sleep(0)` can return 50 times without a poll."""
     gevent.sleep(1e-6)
 
 
 class TimeSlice:
-    """The time that one connection has used since it last yielded.
+    """Tracks how long one connection's handler has run since it last yielded to the event loop.
 
-    It accumulates across frames, because one read can deliver thousands of them.
+    The time accumulates across protocol frames, because one read can deliver thousands of them.
     """
 
     __slots__ = ("_used",)
@@ -30,11 +30,11 @@ class TimeSlice:
         return self._used >= SLICE_SECONDS
 
     def charge(self, began: float) -> None:
-        """Add the time since `began`, a value of `time.monotonic()`."""
+        """Count the time since `began`, a value of `time.monotonic()`, against this time slice."""
         self._used += time.monotonic() - began
 
     def yield_if_used_up(self) -> None:
-        """Let the event loop serve other connections, and start a new slice. Must be called from a greenlet."""
+        """If the time slice is used up, yield to the event loop and start a new slice. Call this from a greenlet."""
         if self.is_used_up:
             yield_to_loop()
             self._used = 0.0

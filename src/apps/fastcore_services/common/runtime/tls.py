@@ -22,9 +22,12 @@ HTTP1 = ("http/1.1",)
 
 
 class TlsWatcher:
-    """Keeps `context` current for the life of a worker. Established connections keep their certificate.
+    """Owns a listener's TLS `context`, and reloads it when its certificate, key or CA files change.
+
+    Established connections keep their certificate.
 
     Args:
+        region: The shared memory that holds the session ticket secret.
         name: The setting's name, for the log. Listeners with different names do not resume each other's sessions.
         protocols: The ALPN protocols, in order of preference.
 
@@ -54,7 +57,10 @@ class TlsWatcher:
                 self.settings = before
 
     def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:
-        """Do nothing. Subclasses override this to learn the arguments of each new context."""
+        """Handle a successful load of the certificates. This hook for subclasses does nothing by default.
+
+        `arguments` are the keyword arguments that were passed to `ServerContext`.
+        """
 
     @syncing_reads()
     def _read(self, settings: Tls) -> dict[str, Any]:
@@ -68,7 +74,8 @@ class TlsWatcher:
         while True:
             gevent.sleep(self.settings.reload_interval / 1000)
             versions = in_thread(self._file_versions)
-            # A failure is retried, because its cause (file permissions, no descriptors) may not change the files.
+            # Retry a failed reload even if the files are unchanged, because its cause may have been wrong permissions
+            # or a lack of file descriptors.
             if versions != self._versions or self.failing:
                 changed, self._versions = versions != self._versions, versions
                 self._reload(quiet=not changed)
@@ -94,17 +101,17 @@ class TlsWatcher:
 def watched_context(
     settings: Tls | None, region: Region, name: str = "tls", protocols: Sequence[str] = ()
 ) -> ServerContext | None:
-    """Return the context of a new TlsWatcher, or None without settings."""
+    """Return a server TLS context that reloads when its files change, or None if `settings` is None."""
     return None if settings is None else TlsWatcher(settings, region, name, protocols).context
 
 
 def control_context(settings: Tls | None, region: Region) -> ServerContext | None:
-    """Return the context for a service's `control_tls`."""
+    """Return the self-reloading TLS context of a control plane, or None if `control_tls` is not configured."""
     return watched_context(settings, region, "control_tls", HTTP1)
 
 
 def _ticket_secret(region: Region, name: str) -> bytes:
-    """Return a secret that all workers of the region share, including those of an upgrade."""
+    """Return the session ticket secret of listener `name`. All workers share it, also across a USR2 upgrade."""
     table = SharedCache(region, section="tls", capacity=1 << 18, tag_slots=1, shards=1)
     table.add(name.encode(), os.urandom(SECRET_BYTES))
     secret = table.get(name.encode())

@@ -43,7 +43,8 @@ def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:
         if application.cfg.worker_class is not GeventWorker:
             _refuse(f"{_usage(service)}, but the worker class is {application.cfg.worker_class_str!r}")
         logstream.install()
-        if not application.cfg.preload_app:  # The master never runs our code, so its writes block on a full pipe.
+        # Without --preload, the master keeps gunicorn's blocking log writes, so leave space for them in the log pipe.
+        if not application.cfg.preload_app:
             logstream.reserve_capacity()
         _replace_main_loop()
         if application.cfg.preload_app and (master := _find_caller(Arbiter)) is not None:
@@ -59,7 +60,7 @@ def _replace_main_loop() -> None:
     def run(worker: GeventWorker) -> None:
         if not isinstance(worker.wsgi, EntryPoint):
             return original(worker)
-        master: Any = _find_caller(Arbiter)  # this process's copy, as it was at the fork
+        master: Any = _find_caller(Arbiter)  # This is the worker's copy of the master object, as it was at the fork.
         reloads = getattr(master, "_stats", {}).get("reloads")
         if reloads is None or not hasattr(master, "SIG_QUEUE"):
             _refuse(f"gunicorn {gunicorn.__version__} is not supported; install the version that fastcore requires")

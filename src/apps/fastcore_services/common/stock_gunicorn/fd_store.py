@@ -62,7 +62,7 @@ class StoreLock:
             raise
 
     def replace(self, contents: StoreContents) -> None:
-        """Replace what the fd store holds, at most once. The caller keeps its own descriptors."""
+        """Replace the fd store's contents. Call this at most once per lock. The caller's descriptors stay open."""
         _send(self._socket, contents)
 
     def __enter__(self) -> Self:
@@ -142,7 +142,7 @@ def _serve(listener: socket.socket, master: int) -> None:
     listener.settimeout(POLL_SECONDS)
     held = StoreContents()
     while is_alive(master):
-        # This also covers the accept timeout, and a worker that releases its lock without storing anything.
+        # The suppressed errors include the accept timeout, and a worker that disconnects without storing anything.
         with contextlib.suppress(OSError), listener.accept()[0] as connection:
             connection.settimeout(LOCK_SECONDS)
             _verify_peer(connection)

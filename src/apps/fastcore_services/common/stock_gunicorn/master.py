@@ -17,7 +17,7 @@ from fastcore_services.common.runtime.exits import CommandError
 
 
 class NewWorkersExitedError(Exception):
-    """Ends gunicorn's wait for the old workers, which stay after a refused reload."""
+    """Raised when all new workers of a reload have exited, so that gunicorn stops waiting for the old ones to exit."""
 
 
 def reload_master(master: Any) -> None:
@@ -52,7 +52,7 @@ def _change_listeners(master: Any, new: Config) -> None:
     bind, wanted = new.bind, new.address
     if master.systemd or any(isinstance(address, int) for address in (*wanted, *master.cfg.address)):
         raise CommandError("changing bind needs a restart, because the sockets are inherited")
-    if not new.reuse_port:  # Otherwise each worker binds for itself.
+    if not new.reuse_port:  # With reuse_port, the master has no listeners, because each worker binds its own.
         held = {listener.cfg_addr: listener for listener in master.LISTENERS}
         listeners.probe_added(map(_to_address, wanted), list(map(_to_address, held)))
         added = {address: text for address, text in zip(wanted, bind, strict=True) if address not in held}

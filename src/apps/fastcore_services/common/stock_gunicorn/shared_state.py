@@ -22,7 +22,9 @@ from fastcore_services.common.stock_gunicorn.options import load_settings
 
 log = logging.getLogger("fastcore")
 
-BIND_SECONDS = 3.0  # The workers and the fd store of a killed master take up to a second to notice.
+# How long to wait for an address to become free. After a master is killed, its workers and its fd store keep their
+# sockets open for up to a second.
+BIND_SECONDS = 3.0
 
 
 @dataclass
@@ -81,14 +83,23 @@ class SharedState:
         return plan
 
     def begin_generation(self, reloads: int, bound: Sequence[Address]) -> None:
-        """Start the list of workers again. `bound` holds the addresses that gunicorn listens on."""
-        # Workers that outlasted a change of --bind would hold the previous address, and gunicorn could not revert it.
+        """Start a new, empty generation of workers.
+
+        Args:
+            reloads: The number of reloads that the master has performed.
+            bound: The addresses that gunicorn listens on.
+        """
+        # The old workers may survive a refused reload only if --bind is unchanged. Otherwise they would keep the
+        # previous address open, and gunicorn could not bind it again.
         may_stay = self.plan and not self.pending_plan and set(bound) <= set(self.load_plan().addresses)
         self.previous_workers = self.workers if may_stay else []
         self.reloads, self.workers = reloads, []
 
     def forget_dead_workers(self, reloads: int) -> None:
-        """Remove the workers that have exited. If one has died during reload number `reloads`, roll that back."""
+        """Remove the workers that have exited. If one belonged to the pending reload, roll that reload back.
+
+        `reloads` is the master's reload count, which identifies the caller's generation.
+        """
         if self.pending_plan and reloads == self.reloads and not all(map(is_alive, self.workers)):
             self.roll_back(WORKER_FAILED)
         self.workers = [pid for pid in self.workers if is_alive(pid)]
@@ -121,7 +132,9 @@ class SharedState:
             plan.log_limits()
 
     def commit(self) -> None:
-        """Make the pending plan the running one."""
+        """Complete a reload: make the pending settings the active ones, and close the listeners that they do not
+        use.
+        """
         plan = self.load_plan()
         self.plan, self.pending_plan, self.previous_workers = self.pending_plan, b"", []
         self.helper_addresses, self.restart_only = plan.helper_addresses, plan.restart_only
@@ -140,7 +153,10 @@ class SharedState:
             os.close(self.listeners.pop(address))
 
     def bind_missing(self, cfg: Config, bound: Sequence[Address]) -> None:
-        """Bind the running addresses that gunicorn gave up in a refused reload. Raises CommandError if one is taken."""
+        """Bind the addresses of the active settings that gunicorn closed during a reload that was then refused.
+
+        `bound` holds the addresses that gunicorn still listens on. Raises CommandError if an address is in use.
+        """
         for address in self.load_plan().addresses:
             if str(address) not in self.listeners and address not in bound:
                 probe([address])
@@ -148,7 +164,7 @@ class SharedState:
                 self.borrowed.add(str(address))
 
     def return_borrowed(self) -> None:
-        """Close the listeners of `bind_missing`, so that gunicorn can bind their addresses again."""
+        """Close the listeners that `bind_missing` opened, so that gunicorn can bind their addresses again."""
         for address in self.borrowed & self.listeners.keys():
             os.close(self.listeners.pop(address))
         self.borrowed = set()

@@ -56,7 +56,10 @@ class StockWorker(FastcoreWorker):
 
     @classmethod
     def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int, workers: int) -> None:
-        """Serve until gunicorn stops `worker`. The master's numbers of `reloads` and `workers` are as of the fork."""
+        """Convert `worker` to this class, and run `service` in it until gunicorn stops it.
+
+        `reloads` and `workers` are the master's reload count and worker count at the time of the fork.
+        """
         process_log.install()
         logging.basicConfig(level=worker.log.error_log.level, handlers=worker.log.error_log.handlers)
         # gunicorn and the user's hooks hold references to this object, so it changes class instead of being replaced.
@@ -80,7 +83,8 @@ class StockWorker(FastcoreWorker):
             if self.has_started or not self._state.pending_plan:
                 raise
             self._abandon_reload()
-        self.metrics.release(os.getpid())  # A stock master has no child_exit hook of ours to do this.
+        # The worker frees its own metrics slot, because an unmodified master does not run fastcore's child_exit hook.
+        self.metrics.release(os.getpid())
 
     def _apply_log_settings(self, settings: LogSettings) -> None:
         """Apply the service's log settings to this worker. Where they are unset, gunicorn's options stay in effect."""
@@ -106,7 +110,8 @@ class StockWorker(FastcoreWorker):
         listeners = {str(bound_address(listener)): listener for listener in self.sockets}
         listeners |= {address: socket.socket(fileno=fd) for address, fd in self._state.listeners.items()}
         self.sockets: list[socket.socket] = [listeners.pop(address) for address in plan.options["bind"]]
-        for unserved in listeners.values():  # A refused reload has changed --bind.
+        # These listeners come from a changed --bind option in a reload that was refused.
+        for unserved in listeners.values():
             with unserved:
                 inode = os.fstat(unserved.fileno()).st_ino
                 background.spawn(self._watch_master_listener, bound_address(unserved), inode)
@@ -133,7 +138,7 @@ class StockWorker(FastcoreWorker):
                     plan.on_commit()
                     state.commit()
                     plan.log_limits()
-                elif state.plan and state.plan != started:  # Another worker has rolled it back.
+                elif state.plan and state.plan != started:  # Another worker has rolled the reload back.
                     self.alive = False
             self._state.commit()
         if self.alive:
@@ -141,16 +146,18 @@ class StockWorker(FastcoreWorker):
 
     def _abandon_reload(self) -> None:
         """Roll back the reload whose settings this worker failed to start with."""
-        if not isinstance(sys.exception(), SystemExit):  # Otherwise the service has logged the cause.
+        if not isinstance(sys.exception(), SystemExit):  # With SystemExit, the service has already logged the cause.
             log.error("cannot start with the new settings: %r", sys.exception())
         with self._edit_state() as state:
             if state.pending_plan == self._state.pending_plan:
                 state.roll_back(WORKER_FAILED)
 
     def _watch_master_listener(self, address: Address, inode: int) -> None:
-        """Stop once the master closes the unserved listener, which means that --bind has changed again.
+        """Stop this worker when the master closes its unused listener on `address`, which means that --bind has
+        changed.
 
-        The master may want its previous address back. It exits unless it can bind it within five seconds.
+        The master may then need the address that this worker serves, and exits if it cannot bind it within five
+        seconds.
         """
         while not self._stopping.wait(MASTER_POLL_SECONDS):
             if not is_listening(address, inode):
@@ -160,7 +167,10 @@ class StockWorker(FastcoreWorker):
                 self._stopping.set()
 
     def _join(self, service: ServiceDescriptor[Any], reloads: int) -> bool:
-        """Join this worker's generation, beginning it if necessary. Return False if the worker must stop instead."""
+        """Register this worker in the shared state. Return False if the worker must stop instead.
+
+        The first worker after a start or a reload also loads the settings for the others.
+        """
         announced = ""
         restore_deadline = time.monotonic() + RESTORE_SECONDS
         while self.alive:
@@ -270,10 +280,10 @@ class StockWorker(FastcoreWorker):
         return self._state
 
     def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
-        """Serve until TERM, unless it comes from a reload that is then refused.
+        """Serve until SIGTERM. If the signal came from a reload that is then refused, resume serving.
 
-        gunicorn sends TERM before any worker has read the new settings. If the new workers exit, it is content with
-        the old ones.
+        gunicorn sends SIGTERM before any worker has read the new settings. If the new workers exit, gunicorn keeps the
+        old ones.
         """
         while True:
             watcher = background.spawn(self._watch_store)
@@ -308,7 +318,9 @@ class StockWorker(FastcoreWorker):
             gevent.sleep(RELOAD_POLL_SECONDS)
 
     def _check_refusal(self, state: SharedState, is_starting: bool) -> bool | None:
-        """Return None while the outcome is open. If this worker must stop, remove it from `state` and return False.
+        """Return True if the reload was refused, False if this worker must stop, or None if that is not yet known.
+
+        A worker that must stop is removed from `state`.
 
         Args:
             is_starting: The master has just forked a worker that may not have read the settings yet.
@@ -320,7 +332,8 @@ class StockWorker(FastcoreWorker):
                 self._state.workers = state.workers
                 return True
             is_starting = self.pid in state.previous_workers and not (self.service and self.service.exclusive)
-        # Any further TERM means that the master is stopping, or has stopped waiting.
+        # Each reload sends one SIGTERM. An additional one means that the master is shutting down, or no longer waits
+        # for the reload.
         if is_starting and self._stop_signals <= max(1, reloads):
             return None
         for workers in (state.workers, state.previous_workers):
@@ -357,7 +370,7 @@ def _vacate_standard_descriptor(listener: socket.socket) -> socket.socket:
     if listener.fileno() > 2:
         return listener
     moved = socket.socket(fileno=fcntl.fcntl(listener, fcntl.F_DUPFD_CLOEXEC, 3))
-    # Not durable: the null device.
+    # Not durable: the null device needs no fsync. It occupies the descriptor that the listener has vacated.
     with Path(os.devnull).open("r+b") as null:
         os.dup2(null.fileno(), listener.detach())
     return moved

@@ -1,1 +1,1 @@
-"""The shell and the shared components of the web UIs."""
+"""The HTML page, styles and components that the web UIs of all services share."""

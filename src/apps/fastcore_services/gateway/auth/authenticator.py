@@ -56,7 +56,10 @@ FORMAT = 2  # Version of the cache entry format. It is part of every provider fi
 
 @dataclass(slots=True)
 class ProviderState:
-    """One version of a provider's configuration. A queued credential uses the version under which it arrived."""
+    """The settings, verifier and keys of one version of an auth provider.
+
+    A credential that is queued during a reload is verified with the version that was active when it arrived.
+    """
 
     number: int
     name: str
@@ -183,7 +186,7 @@ class AuthService:
 
     @property
     def claimed(self) -> list[str]:
-        """The headers in which any provider passes claims to upstreams."""
+        """The names of the request headers in which any auth provider passes token claims to upstreams."""
         return sorted({name for state in self._providers.values() for name in state.provider.headers})
 
     # --- Control plane ---

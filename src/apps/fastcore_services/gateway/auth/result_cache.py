@@ -60,7 +60,10 @@ class AuthResultCache:
             return self.refuse(key, "unavailable", 0.0, error)
 
     def refuse(self, key: bytes, reason: str, seconds: float, error: Exception | None = None) -> AuthResult:
-        """Return a rejection, and cache it for `seconds` unless the reason is "unavailable"."""
+        """Return an AuthResult that rejects a credential for `reason`.
+
+        The result is cached under `key` for `seconds`, unless the reason is "unavailable".
+        """
         packed = engine.pack_auth_result(reason, expires=int(time.time() + seconds) + 1)
         cache_error = None
         if reason != "unavailable":  # Server-side failures may be transient, so they are not cached.

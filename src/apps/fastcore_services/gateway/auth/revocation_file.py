@@ -20,7 +20,8 @@ from fastcore_services.common.config.referenced_files import describe_error, rea
 log = logging.getLogger("fastcore.gateway")
 
 EXPIRED_LINES_MAX = 1000  # Number of expired lines to tolerate before compacting the file.
-EXPIRY_SLACK_SECONDS = 1.0  # The shared table uses another clock, so its expiry times differ slightly.
+# Tolerance for comparing expiry times in the file with those in shared memory, which uses a different clock.
+EXPIRY_SLACK_SECONDS = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,14 +41,18 @@ class RevocationFile:
         self._lock_path = self._path.parent / f".{self._path.name}.lock"
 
     def append(self, mark: bytes, at: float, until: float) -> None:
-        """Append a revocation and sync it to disk."""
+        """Append a revocation and sync it to disk.
+
+        `mark` is the hash of the revoked item. `at` and `until` are the Unix times of revocation and expiry.
+        """
         with self._locked():
             durable.append_line(self._path, _encode(RevocationRecord(mark.hex(), at, until)))
 
     def load(self, now: float, enforced: Iterable[RevocationRecord] = ()) -> list[RevocationRecord]:
-        """Return the unexpired revocations, one per mark, even if the disk is full or read-only.
+        """Return the revocations that have not expired at Unix time `now`, one per revoked item.
 
-        An invalid line is logged and skipped, and stays in the file.
+        This succeeds even if the disk is full or read-only. An invalid line is logged and skipped, and stays in the
+        file.
 
         Args:
             enforced: Revocations to append if the file lacks them, as it does when a reload has just set its path.
@@ -72,11 +77,14 @@ class RevocationFile:
         self._read(1)
 
     def check_writable(self) -> None:
-        """Raise OSError if `append` would fail. This leaves no file behind, which might belong to the wrong user."""
+        """Raise OSError if the revocation file is not writable.
+
+        The check does not create the file, because the caller may run as a different user than the workers.
+        """
         for path in self._path, self._lock_path:
             with suppress(FileNotFoundError):
-                path.open("r+b").close()  # Not durable: nothing is written.
-            # Not durable: a probe for permissions and free space.
+                path.open("r+b").close()  # Not durable: this only tests write permission, so no fsync is needed.
+            # Not durable: this temporary file only tests permissions and free space, so it needs no fsync.
             with tempfile.TemporaryFile(dir=path.resolve().parent, buffering=0) as probe:
                 probe.write(b"\n")
 
@@ -85,7 +93,8 @@ class RevocationFile:
             return read_prefix(str(self._path), size)
         except FileNotFoundError:
             target = self._path.resolve() if self._path.is_symlink() else self._path
-            target.parent.stat()  # A missing directory can be a volume that is not mounted.
+            # Raise if the directory is missing too: its volume may not be mounted, so revocations may exist.
+            target.parent.stat()
             return b""
 
     def _read_lines(self) -> list[bytes]:
@@ -106,7 +115,7 @@ class RevocationFile:
     @contextmanager
     def _locked(self) -> Iterator[None]:
         """Lock a separate file, because compaction replaces the revocation file."""
-        # Not durable: a lock file.
+        # Not durable: a lock file has no contents, so it needs no fsync.
         with self._lock_path.open("wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
@@ -126,7 +135,9 @@ def _not_covered(lines: Iterable[RevocationRecord], saved: list[RevocationRecord
 
 
 def _unexpired(lines: Iterable[RevocationRecord], now: float) -> list[RevocationRecord]:
-    """Drop expired revocations, and merge those of the same mark into one that covers them all."""
+    """Drop expired records, and merge the records of each revoked item, keeping the latest revocation and expiry
+    times.
+    """
     merged: dict[str, RevocationRecord] = {}
     for line in lines:
         if line.until > now:

@@ -25,7 +25,7 @@ INDEX_SLOTS = 16_000  # About twice the revocation capacity, so that probing fin
 INDEX_MEMORY = 2 * MEMORY  # Holds all slots, so the index never evicts.
 LOCK_SECONDS = 5.0  # How long to wait for a worker that was descheduled while it held the table's lock.
 POLL_SECONDS = 0.01
-ALL_PROVIDERS = ""  # In place of a provider's name in `tag`.
+ALL_PROVIDERS = ""  # Pass this to `tag` as the provider name for a revocation that applies to every provider.
 
 _ISSUED = struct.Struct("<d")
 
@@ -60,10 +60,11 @@ class Revocations:
     """The set of revoked tokens, token IDs and subjects."""
 
     def __init__(self, table: SharedCache, index: SharedCache):
-        """Both caches must have one shard: with more, one could be full before the others.
+        """Wrap two shared caches. Each must have a single shard, because a full shard would evict revocations.
 
         Args:
-            index: Holds the table's marks in numbered slots, because a SharedCache cannot list its keys.
+            table: Maps the hash of each revoked item to the time of its revocation.
+            index: Holds the keys of `table` in numbered slots, because a SharedCache cannot list its keys.
         """
         self._table, self._index = table, index
         self._saved: dict[bytes, RevocationRecord] = {}
@@ -71,10 +72,14 @@ class Revocations:
         """Why this worker could not load the saved revocations. While it is set, the table may be incomplete."""
 
     def add(self, mark: bytes, seconds: float, now: float | None = None) -> None:
-        """Revoke `mark` for `seconds`, never shortening an earlier revocation. Raises TableFullError or TableBusyError.
+        """Revoke a token, token ID or subject for `seconds`. An existing revocation is never shortened.
 
         Args:
-            now: The wall-clock time of the revocation, which `covers` compares with the time a token was issued.
+            mark: The hash of the item to revoke, as returned by `tag`.
+            now: The Unix time of the revocation, which `covers` compares with the time a token was issued.
+
+        Raises:
+            TableFullError, TableBusyError: The revocation could not be stored.
         """
         now = time.time() if now is None else now
         deadline = time.monotonic() + LOCK_SECONDS
@@ -108,7 +113,10 @@ class Revocations:
         ]
 
     def restore(self, lines: Iterable[RevocationRecord]) -> list[bytes]:
-        """Enforce saved revocations in this worker, even if they do not fit the table. Return the new marks."""
+        """Enforce the records from the revocation file in this worker, even if they do not fit in the shared table.
+
+        Returns the hashes of the items that were not already revoked.
+        """
         saved = {bytes.fromhex(line.mark): line for line in lines}
         new = [mark for mark, line in saved.items() if not self.covers([], mark, line.at)]
         self._saved = saved
@@ -117,13 +125,23 @@ class Revocations:
                 if (seconds := saved[mark].until - time.time()) > 0:
                     self.add(mark, seconds, saved[mark].at)
         except TableFullError:
-            log.warning("auth.revocations: all %d are enforced, but new ones are refused until some expire", len(saved))
+            log.warning(
+                "auth.revocations: the revocation table is full; all %d are enforced, but new ones are refused "
+                "until some expire",
+                len(saved),
+            )
         except TableBusyError:
-            pass  # Every worker reads the file itself.
+            pass  # The revocations are still enforced, because every worker reads the file itself.
         return new
 
     def covers(self, marks: Iterable[bytes], subject: bytes, issued: float | None) -> bool:
-        """Return whether one of the marks is revoked, or the subject was revoked after the token had been issued."""
+        """Return whether a token is revoked, either directly or because its subject was revoked after it was issued.
+
+        Args:
+            marks: The hashes of the token and of its ID, as returned by `tag`.
+            subject: The hash of the token's subject.
+            issued: The token's issue time in Unix seconds, or None if it is unknown.
+        """
         if any(self._revoked_at(mark) is not None for mark in marks):
             return True
         revoked_at = self._revoked_at(subject)
@@ -138,7 +156,10 @@ class Revocations:
         return max(times, default=None)
 
     def _add_to_index(self, mark: bytes, seconds: float) -> bool:
-        """Return False if another worker holds the lock or took the slot first."""
+        """Store the hash `mark` in the index for `seconds`, using linear probing.
+
+        Returns False if another worker holds the lock or took the slot first.
+        """
         first = zlib.crc32(mark)
         for number in range(first, first + INDEX_SLOTS):
             slot = b"%d" % (number % INDEX_SLOTS)

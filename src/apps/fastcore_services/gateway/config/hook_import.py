@@ -1,4 +1,4 @@
-"""Imports hook functions, and tries that in a separate process when settings are checked.
+"""Imports the user's hook functions. Config validation tests these imports in a separate process.
 
 An import can hang, crash or exit, which must not stop the process that checks the settings. A master that had imported
 a hook would also pass that version on to every later worker, so that a reload could not update it.
@@ -40,7 +40,10 @@ def import_hook(name: str, directory: str | None) -> Callable[[Any], Any]:
 
 
 def find_import_errors(names: Iterable[str], directory: str | None) -> dict[str, str]:
-    """Return why hooks cannot be imported, by name. The names after one that hangs or crashes are not tried."""
+    """Import the hooks `names` in a subprocess, and return {hook name: error message} for those that fail.
+
+    If an import hangs or crashes, the remaining hooks are not tried.
+    """
     untried = [name for name in dict.fromkeys(names) if (name, directory) not in _importable]
     if not untried:
         return {}
@@ -62,8 +65,11 @@ def forget_imports() -> None:
 
 
 def _run_helper(request: bytes) -> tuple[bytes, str]:
-    """Run `main`, and kill the processes that it leaves. Return its output, and why that may be incomplete."""
-    # A pipe would stay open for as long as any process that an import has forked.
+    """Run this module in a subprocess with `request` as its input, and then kill any processes that it started.
+
+    Returns its output, and the error message to use if that output is incomplete.
+    """
+    # Collect the output in a memory file. A pipe would not reach EOF while a process forked by an import is running.
     with os.fdopen(os.memfd_create("hook-imports"), "rb") as output:
         helper = subprocess.Popen(
             # With -m, Python would warn that the package has already imported this module.
@@ -88,7 +94,7 @@ def _run_helper(request: bytes) -> tuple[bytes, str]:
 
 
 def main() -> None:
-    """Write one line for each name: its error, or an empty string."""
+    """Import each hook named on standard input, and print its error message as a JSON line ("" on success)."""
     signal.alarm(2 * IMPORT_SECONDS)  # Exit eventually even if the parent process is killed.
     names, directory, sys.path[:] = json.load(sys.stdin)
     with os.fdopen(os.dup(1), "w") as results:

@@ -34,11 +34,14 @@ Pointer = Annotated[str, AfterValidator(_pointer)]
 
 
 class JsonTransforms(Section):
-    """Applied in this order: project, remove, rename, set. In every pointer, an array stands for each of its elements
-    (`/items/id`) unless an index follows (`/items/0/id`)."""
+    """Transforms for a JSON body, applied in this order: project, remove, rename, set.
+
+    A JSON Pointer that passes through an array applies to every element (`/items/id`), unless it has an index
+    (`/items/0/id`).
+    """
 
     project: Annotated[tuple[Pointer, ...], Listed, Field(max_length=1000)] = ()
-    """Keep only these members."""
+    """JSON Pointers of the members to keep. All other members are removed."""
     remove: Annotated[tuple[Pointer, ...], Listed, Field(max_length=1000)] = ()
     """Members to remove. Missing members are ignored."""
     rename: Annotated[dict[Pointer, str], Field(max_length=1000)] = {}
@@ -50,10 +53,12 @@ class JsonTransforms(Section):
     max_bytes: Annotated[Size, Field(ge=1, le=BODY_MAX)] = 1 << 20
     """Maximum body size to buffer. Larger requests receive 413, and larger responses are replaced with 500."""
     other_types: Literal["refuse", "detect", "pass"] | None = None
-    """What happens to a body whose Content-Type is absent or not JSON. `refuse`, the default for requests: 415 for a
-    request, 500 for a response. `detect`, the default for responses: transform it if it is JSON, refuse it if it only
-    contains JSON or is XML, YAML, CSV, MessagePack, CBOR or BSON that may have a member to remove, and otherwise pass
-    it. `pass`: forward it unchanged, which lets its sender skip the transform."""
+    """How to handle a body whose Content-Type is absent or not JSON. `refuse`, the default for requests, responds with
+    415 for a request and 500 for a response. `pass` forwards the body unchanged, which lets its sender skip the
+    transform. `detect`, the default for responses, inspects the body. It transforms valid JSON. It refuses embedded
+    JSON such as JSONP, and XML, YAML, CSV, MessagePack, CBOR or BSON that may have a member to remove. It forwards
+    anything else.
+    """
     other_case: Literal["refuse", "pass"] | None = None
     """What happens to a body with a member such as `Admin` where `remove`, `rename` or `set` names `admin`. `refuse`,
     the default for requests: 400 for a request, 500 for a response. `pass`, the default for responses: the member

@@ -1,6 +1,4 @@
-"""Settings and validation of `rate_limits`. The size limits of a single request are in the separate `limits`
-section.
-"""
+"""Settings and validation of `rate_limits`. Limits on the size of a request are in the `limits` section."""
 
 import difflib
 from collections.abc import Collection, Iterator, Sequence
@@ -10,9 +8,9 @@ from pydantic import AfterValidator, Field
 
 from fastcore.limiter.quota import Quota
 from fastcore.proxy.limits import (
-    CONCURRENT_MAX,
     CAPACITY,
     CAPACITY_MAX,
+    CONCURRENT_MAX,
     LIMITS_MAX,
     PARTS_MAX,
     SHARED_RATE_MAX,

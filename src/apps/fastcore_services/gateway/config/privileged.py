@@ -27,9 +27,10 @@ class TokenRequiredError(InvalidSettingsError):
 
 
 def check_unprivileged(text: str, active_text: str) -> None:
-    """Raise TokenRequiredError unless each part of `text` that has a privileged setting is also in `active_text`.
+    """Raise TokenRequiredError if the new config `text` adds or changes a section that has a privileged setting.
 
-    The whole part must be unchanged. Otherwise a secret that it reads could be sent somewhere else.
+    Privileged settings access files, the environment, code or Unix sockets. Their whole section, such as a route, must
+    be the same as in `active_text`. Otherwise a secret that it reads could be sent somewhere else.
     """
     parts = list(_privileged_parts(text))
     active = [content for _, content in _privileged_parts(active_text)] if parts else []

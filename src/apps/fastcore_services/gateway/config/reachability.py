@@ -23,9 +23,12 @@ _DEPTHS = (1, 2, 3, 40)
 
 @dataclass(frozen=True)
 class Shadow:
-    """The routes that take requests which the route at `index` also matches.
+    """A route that is shadowed by routes with higher precedence.
 
-    complete: They take all of them. Otherwise a template or regex takes only the path that a prefix route names.
+    Attributes:
+        index: The index of the shadowed route.
+        winners: The indexes of the routes that receive its requests.
+        complete: True if the route is unreachable. False if it is a prefix route that loses only the prefix itself.
     """
 
     index: int
@@ -34,7 +37,7 @@ class Shadow:
 
 
 def find_shadows(routes: Mapping[int, Route], router: Router) -> Iterator[Shadow]:
-    """Yield the routes that are hidden. `router` must have been built from `routes`."""
+    """Yield a Shadow for each route whose requests go to other routes. `router` must be built from `routes`."""
     for index, route in routes.items():
         winners = []
         for winner in _winners(route, routes, router):
@@ -49,7 +52,7 @@ def find_shadows(routes: Mapping[int, Route], router: Router) -> Iterator[Shadow
 
 
 def _winners(route: Route, routes: Mapping[int, Route], router: Router) -> Iterator[int | None]:
-    """Yield, for each probe, the index of the route that hides `route`, or None if there is none."""
+    """Route sample requests for `route`, and yield for each the index of the route that shadows it, or None."""
     headers, query = _values(route.headers), urlencode(_values(route.query))
     for host in _hosts(route) or (f"{_WORD}.invalid",):
         for method in route.methods or (_WORD.upper(),):
@@ -59,14 +62,15 @@ def _winners(route: Route, routes: Mapping[int, Route], router: Router) -> Itera
 
 
 def _hides(winner: Route, route: Route) -> bool:
-    """Return whether `winner`, which took a probe for `route`, also takes the requests that the probe stands for."""
+    """Return whether `winner`, which matched a sample request for `route`, would also win for all similar requests."""
     if winner is route or not (
         winner.headers.items() <= route.headers.items() and winner.query.items() <= route.query.items()
     ):
         return False
     if route.regex is None and all(item.regex is None for item in (*route.headers.values(), *route.query.values())):
         return True
-    # The probe need not match the route's own regexes, so the winner has not proved its precedence.
+    # The sample request may not match the regexes of `route`, so the result proves nothing. Compare the precedence of
+    # the two routes directly.
     if winner.priority != route.priority:
         return winner.priority > route.priority
     return set(_hosts(route)) <= set(_hosts(winner)) and _kind(winner) < _kind(route)
@@ -90,7 +94,7 @@ def _values(conditions: Mapping[str, Condition]) -> list[tuple[str, str]]:
 
 
 def _paths(route: Route) -> Iterator[str]:
-    """Yield paths that stand for all that the route matches. A regex counts as the prefix that it starts with."""
+    """Yield sample paths that represent all paths matched by `route`. A regex is approximated by its literal prefix."""
     if route.regex is not None:
         pattern = quote(regex.compile(route.regex).literal.rpartition(b"/")[0]) + "/{rest*}"
     else:

@@ -29,7 +29,9 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
 
 
 def access_guards_of(route: Route) -> set[Hashable]:
-    """Return the protections with which the route can deny access."""
+    """Return identifiers for the route's access checks: authentication, scopes, request hook and static error
+    status.
+    """
     guards: set[Hashable] = set()
     if route.auth is not None:
         guards.add(("auth", frozenset(route.auth.providers)))
@@ -44,8 +46,11 @@ def access_guards_of(route: Route) -> set[Hashable]:
 
 
 def guards_of(route: Route, default_limits: tuple[str, ...]) -> set[Hashable]:
-    """Return the route's protections. A request that an upstream could read as one for this route may use another route
-    only if that has all of them."""
+    """Return identifiers for the route's protections, such as authentication, rate limits and transforms.
+
+    The router uses them to prevent bypasses through ambiguous paths. If an upstream could interpret a request as
+    belonging to this route, another route may serve it only if that route has all of these protections.
+    """
     limits = default_limits if route.rate_limits is None else route.rate_limits
     guards = access_guards_of(route) | {("rate_limit", name) for name in limits}
     if route.limits.body_bytes:
@@ -62,8 +67,11 @@ def guards_of(route: Route, default_limits: tuple[str, ...]) -> set[Hashable]:
 def check_table(
     routes: Mapping[int, Route], default_limits: tuple[str, ...], warn: Callable[[Path, str], None]
 ) -> Iterator[tuple[Path, str]]:
-    """Yield the errors that only the whole table shows: rules that the router refuses, duplicates, and unreachable
-    routes whose protection is lost. Other hidden routes are passed to `warn`."""
+    """Validate the route table as a whole, and yield (key path, message) for each error.
+
+    Errors are rules that the router rejects, duplicate routes, and routes that are shadowed by a route with fewer
+    protections, such as authentication. Other shadowed routes are reported through `warn`.
+    """
     builder = RouterBuilder()
     added = {}
     for index, route in routes.items():

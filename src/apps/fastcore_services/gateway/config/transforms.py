@@ -61,7 +61,8 @@ def _parse_placeholder(name: str) -> Part:
     if name in VALUE_PARTS and name not in ("literal", *_NAMED):
         return Part(name)
     known = [*(item for item in VALUE_PARTS if item not in ("literal", *_NAMED)), *(f"{item}.NAME" for item in _NAMED)]
-    shown = name if _PLACEHOLDER_TYPO.fullmatch(name) else "..."  # The braces may be part of a secret.
+    # Quote the name only if it looks like a mistyped placeholder, because it could be part of a secret.
+    shown = name if _PLACEHOLDER_TYPO.fullmatch(name) else "..."
     raise ValueError(f"unknown placeholder {{{shown}}}; known: {', '.join(known)}")
 
 
@@ -75,7 +76,7 @@ def _with_references(value: str) -> str:
 
 
 def _mask_literals(value: str) -> str:
-    """Return a template that only has placeholders, such as `{user}`, as it is. Any other text may be a secret."""
+    """Mask a template that contains literal text, which may be a secret. One with only placeholders is not masked."""
     return masking.MASK if any(part.kind == "literal" and part.text for part in parse_template(value)) else value
 
 

@@ -165,7 +165,8 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
     ):
         yield (
             (*at, "rewrite", "strip_prefix"),
-            f"paths of this route start with {route.path}, not {rewrite.strip_prefix}",
+            f"strip_prefix must be a prefix of the route's path: paths of this route start with {route.path}, not "
+            f"{rewrite.strip_prefix}",
         )
     for group in ("headers", "query"):
         conditions: dict[str, Condition] = getattr(route, group)

@@ -91,7 +91,10 @@ class AuthViews:
         except TableFullError:
             raise falcon.HTTPError(507, description="the revocation table is full until some entries expire") from None
         except TableBusyError:
-            raise falcon.HTTPServiceUnavailable(description="not revoked: a worker is stalled; try again") from None
+            raise falcon.HTTPServiceUnavailable(
+                description="the credential was not revoked: a worker is stalled while holding the revocation table's "
+                "lock; try again"
+            ) from None
         except OSError as error:
             raise falcon.HTTPInternalServerError(
                 description=f"the revocation was not saved and lasts only until a restart: {error.filename}: "

@@ -1,4 +1,4 @@
-"""The response cache in one worker: its memory, the identity of routes in its keys, purging and statistics."""
+"""Sets up the shared response cache in a worker, and provides route IDs for cache keys, purging and statistics."""
 
 import hashlib
 import json
@@ -49,7 +49,8 @@ def open_cache(settings: Gateway, region: Region, maybe_yield: Callable[[], None
             raise ValueError(f"raising cache.max_body above {cache.item_max - HEAD_BYTES} bytes needs a restart")
         return cache
     shards = max(1, min(SHARDS, memory // (3 * item)))  # An entry must fit into half of a shard.
-    item_max = max(item, min(memory // (3 * shards), ITEM_MAX_BYTES))  # Leave a margin for reloads.
+    # Allow larger entries than are needed now, so that a reload can raise `max_body`.
+    item_max = max(item, min(memory // (3 * shards), ITEM_MAX_BYTES))
     try:
         return SharedCache(
             region, section=SECTION, capacity=memory, item_max=item_max, shards=shards, tag_slots=TAG_SLOTS
@@ -94,7 +95,8 @@ def purge(proxy: Proxy, selector: dict[str, str], soft: bool) -> None:
     """
     assert proxy.cache is not None
     for kind, text in selector.items():
-        if text != text.strip() or any(c in text for c in "\r\n"):  # It would match nothing, yet report success.
+        # Such a value would match no entry, but the purge would report success.
+        if text != text.strip() or any(c in text for c in "\r\n"):
             raise ValueError(f"{kind} must not contain line breaks or begin or end with whitespace: {text!r}")
         proxy.purge_cache(kind, text if kind == "tag" else _with_ascii_host(text), soft=soft)
     if not selector:
@@ -104,7 +106,7 @@ def purge(proxy: Proxy, selector: dict[str, str], soft: bool) -> None:
 
 
 def _with_ascii_host(url: str) -> str:
-    """Spell an internationalized host name as clients send it."""
+    """Return `url` with an internationalized host name converted to ASCII (IDNA), as clients send it."""
     authority = urlsplit(url).netloc
     host, colon, port = authority.partition(":")
     return url if host.isascii() else url.replace(authority, host.encode("idna").decode() + colon + port, 1)

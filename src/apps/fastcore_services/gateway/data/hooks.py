@@ -82,7 +82,10 @@ class HookRunner:
         self._greenlet.kill(block=False)
 
     def route(self, route: Route) -> RouteHooks | None:
-        """Return the route's Python steps, or None if it has none. Raises ValueError if a hook cannot be found."""
+        """Register the route's hooks and JSON transforms, and return their settings for the proxy engine.
+
+        Returns None if the route has neither. Raises ValueError if a hook cannot be imported.
+        """
         hooks, requests, responses = route.hooks or Hooks(), route.request_json, route.response_json
         request_json: list[Step] = [("request_json", self._editor(requests).request)] if requests else []
         response_json: list[Step] = [("response_json", self._editor(responses).response)] if responses else []
@@ -137,7 +140,7 @@ class HookRunner:
             call.fail()
 
     def _try_execute(self, pipeline: Pipeline, call: HookCall) -> bool:
-        """Run `function` and complete the call. Log a failure and return False instead."""
+        """Run `pipeline` for `call` and return True. If it raises or times out, log the failure and return False."""
         try:
             self._execute(pipeline, call)
             return True
@@ -162,7 +165,8 @@ class HookRunner:
             if name in JSON_STEPS:
                 returned = step(message)
             else:
-                # With one deadline for the wait and the call, an overload would leave no call enough time to finish.
+                # Waiting for a permit and running the hook have separate timeouts. Under overload, a shared deadline
+                # would leave no call enough time to finish.
                 if not self._permits[name].acquire(timeout=pipeline.seconds):
                     raise QueueTimeoutError
                 try:

@@ -1,6 +1,6 @@
 """Applies a route's JSON transform to the body of a request or a response. Does no I/O.
 
-A transform may be all that keeps a member from the other side, so a body that cannot be transformed is refused.
+A transform may remove sensitive fields, so a body that cannot be transformed is rejected instead of forwarded.
 """
 
 import operator
@@ -12,13 +12,16 @@ from fastcore.hooks import DirectResponse, Request, Response
 from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.data.json_transform import JsonTransform, TooLargeError, split_pointer
 
-GROWTH_FACTOR = 4  # `set` repeats its value for each element of an array. It may add this many times `max_bytes`.
+# A transform may grow a body by at most this multiple of `max_bytes`. The limit is needed because `set` repeats its
+# value for each element of an array.
+GROWTH_FACTOR = 4
 GZIP_MEMBERS_MAX = 64
 DIGEST_HEADERS = ("content-md5", "content-digest", "digest", "repr-digest")
-# No second media type may follow: an upstream could choose that one, and read the document as a form.
+# Matches a single JSON media type. A comma-separated list is rejected, because an upstream could use the second type
+# and parse the body as a form.
 JSON_TYPE = re.compile(r"application/(?!x-www-form-urlencoded)([\w.!#$&^+-]+\+)?json[ \t]*(;[^,]*)?")
 OTHER_CHARSET = re.compile(r"""charset(?!=("?)(utf-?8|us-ascii|iso-8859-1)\1[ \t]*(;|$))""")
-#: Formats in which frameworks offer the same data if the client asks for them.
+# Non-JSON media types in which an upstream may return the same data through content negotiation.
 OTHER_DATA_TYPE = re.compile(r"(application|text)/(?!xhtml)([^;]*[+.-])?(xml|yaml|csv|msgpack|cbor|bson)\b")
 #: Whitespace, byte order marks and the separator of RFC 7464 may precede a document.
 CONTAINER_START = re.compile(rb"[\s\x1e\xef\xbb\xbf\xfe\xff]*[\[{]")
@@ -43,7 +46,7 @@ class JsonEditor:
         self._any_name = re.compile(names.encode())
 
     def request(self, request: Request) -> DirectResponse | None:
-        """Transform the body, or return the response that refuses the request."""
+        """Transform the request body in place and return None, or return a 4xx response if the body is unacceptable."""
         try:
             self._transform_body(request, self._request_transform, self._other_types or "refuse")
         except UnknownCodingError as error:
@@ -67,7 +70,10 @@ class JsonEditor:
                 response.headers.pop(name, None)
 
     def _transform_body(self, message: Request | Response, transform: JsonTransform, other_types: str) -> bool:
-        """Return whether the body was transformed. Raises ValueError if it must not pass as it is."""
+        """Apply `transform` to the message's body in place. Return False if the body is to be forwarded unchanged.
+
+        Raises ValueError if the body can be neither transformed nor safely forwarded.
+        """
         if not message.body:
             return False
         content_type = message.headers.get("content-type", "").lower()
@@ -78,7 +84,10 @@ class JsonEditor:
             return False
         body = _decompressed(message, self._bytes_max)
         if not is_declared and OTHER_DATA_TYPE.match(content_type) and self._may_need_transform(body):
-            raise MediaTypeError("the body may have members to remove, so it must be JSON")
+            raise MediaTypeError(
+                "the route's JSON transform cannot process this Content-Type: the body may have members to "
+                "remove, so it must be JSON"
+            )
         try:
             if not is_declared and not CONTAINER_START.match(body):
                 raise ValueError("the body has JSON members, but is not a JSON document")
@@ -127,7 +136,10 @@ def _decompressed(message: Request | Response, bytes_max: int) -> bytes:
 
 
 def _gunzip(data: bytes, bytes_max: int) -> bytes:
-    """Decompress all members (RFC 1952, 2.2), and at most one byte more than `bytes_max`."""
+    """Decompress gzip `data`, including concatenated members (RFC 1952, section 2.2).
+
+    Raises TooLargeError as soon as the output exceeds `bytes_max`, and ValueError for invalid data.
+    """
     output = b""
     for _ in range(GZIP_MEMBERS_MAX):
         member = zlib.decompressobj(wbits=31)

@@ -182,7 +182,7 @@ class DataPlane:
     # --- control.app.Service ---
 
     def not_ready(self) -> list[str]:
-        """Return why this worker should get no traffic. A failed upstream is no reason: other routes still work."""
+        """Return the reasons why this worker is not ready. A failed upstream does not count, as other routes work."""
         reasons = ["draining: this worker takes no new connections"] if self.proxy.draining else []
         if self.auth is not None and self.auth.revocations.problem:
             reasons.append(self.auth.revocations.problem)
@@ -244,7 +244,7 @@ class DataPlane:
     # --- Internals ---
 
     def _pending_first_checks(self) -> list[str]:
-        """Return the upstreams whose first health checks the gateway's start is waiting for. Reloads never wait."""
+        """Return a not-ready message for each upstream with unchecked targets. After start-up, the list is empty."""
         pending = [
             f"upstream {member.engine.name}: not checked yet: {', '.join(unknown)}"
             for member in (self._upstreams if self._is_starting else ())

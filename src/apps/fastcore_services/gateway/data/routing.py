@@ -23,8 +23,8 @@ Piece = Literal | Parameter | Tail
 # WebSocket tunnels are often idle for long periods, so nginx's default of 60 s would disconnect them.
 TUNNEL_IDLE_SECONDS = 3600.0
 
-# Percentage of an adaptive concurrency limit that each importance may use. All exceed 50, because the limit grows only
-# while more than half of it is in use.
+# Percentage of an upstream's adaptive concurrency limit that a route may use, by its `importance` setting. All values
+# exceed 50, because the limit grows only while more than half of it is in use.
 IMPORTANCE_PERCENT = {"high": 100, "normal": 85, "low": 60}
 
 
@@ -229,7 +229,10 @@ def _static_route(settings: Gateway, index: int, route: Route, dependencies: Rou
 
 
 def request_edits(route: Route) -> tuple[Edit, ...]:
-    """Return the route's header transforms. `response_json` needs the whole body, and by default uncompressed."""
+    """Return the route's request header transforms.
+
+    `response_json` needs the whole body, so it adds transforms that remove Range and, by default, disable compression.
+    """
     own = tuple(edits_of(route.request_headers))
     if route.response_json is None:
         return own

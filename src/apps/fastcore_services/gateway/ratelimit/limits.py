@@ -106,7 +106,7 @@ class RouteLimits:
         return int(counter.value)
 
     def reset(self, name: str, key: Mapping[str, str]) -> bool:
-        """Reset one key on this machine, and return whether it had any usage.
+        """Clear the usage of `key` under rate limit `name` on this machine, and return whether there was any.
 
         Raises:
             KeyError: The limit does not exist.

@@ -32,7 +32,8 @@ log = logging.getLogger("fastcore.gateway")
 
 TRACKED_KEYS_MAX = 65536
 UNITS_MAX = 1 << 18  # Maximum number of extra units in one lease.
-REJECTION_TTL_NS = 1_000_000_000  # Maximum time to cache a rejection, and thus to miss a reset by another gateway.
+# Maximum time for which a rejection by Redis is cached. It bounds how long a reset by another gateway goes unnoticed.
+REJECTION_TTL_NS = 1_000_000_000
 
 
 class QuotaClient:
@@ -65,7 +66,10 @@ class QuotaClient:
         self._greenlet.kill(block=False)
 
     def reset(self, name: bytes, key: bytes, span: int) -> bool:
-        """Reset a key in Redis, and return whether it had any usage. Raises OSError if Redis is unreachable."""
+        """Clear the usage of `key` under rate limit `name` in Redis, and return whether there was any.
+
+        `span` is the time in nanoseconds that a full burst takes to refill. Raises OSError if Redis is unreachable.
+        """
         try:
             return reset_key(self._client, self._key(name, key), span)
         except UNAVAILABLE_ERRORS as error:
@@ -80,7 +84,9 @@ class QuotaClient:
             # Wake up periodically, because another worker may have marked Redis unreachable.
             self._wakeup.wait(self._settings.retry_interval / 1000)
             self._wakeup.clear()
-            epoch = self.queue.epoch  # The epoch must be read before take() reads the usage of the keys.
+            # The epoch changes whenever Redis is marked reachable or unreachable. Read it before take() reads the usage
+            # of the keys, so that a change in between is detected.
+            epoch = self.queue.epoch
             batch = self.queue.take()
             try:
                 if batch.requests and not epoch & 1:
@@ -134,7 +140,7 @@ class QuotaClient:
         return needed + extra
 
     def _key(self, name: bytes, key: bytes) -> bytes:
-        """Return the Redis key. The value is hashed because it can be long and may be a secret."""
+        """Return the Redis key for `key` of rate limit `name`. `key` is hashed because it can be long or secret."""
         return b"%b%b:%b" % (self._settings.prefix.encode(), name, hashlib.sha256(key).hexdigest()[:32].encode())
 
     def _mark_unreachable(self, error: BaseException, epoch: int) -> None:

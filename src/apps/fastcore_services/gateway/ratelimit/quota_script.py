@@ -93,6 +93,10 @@ def _pipeline(client: Any, calls: list[tuple[bytes, list[int]]]) -> list[Any]:
 
 
 def reset_key(client: Any, key: bytes, span_ns: int) -> bool:
-    """Reset a key for all gateways, overriding the usage that they report. Return whether it had any usage."""
+    """Clear a rate limit key in Redis for all gateways, and return whether it had any usage.
+
+    For at least `span_ns`, the refill time of a full burst, the script ignores the usage that gateways report for the
+    key.
+    """
     before = client.set(key, b"0:0r", ex=span_ns // NS + 2, get=True)
     return before not in (None, b"0:0r")

@@ -130,7 +130,7 @@ def _check_access_log(path: str) -> None:
         return
     try:
         if FilePath(path).is_fifo() and os.access(path, os.R_OK | os.W_OK):
-            return  # Opening and closing it would signal end-of-file to its reader.
+            return  # Do not open a FIFO: closing it again would signal end-of-file to its reader.
         # Not durable: the access log is never synced, as in nginx.
         os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o640))
     except OSError as error:

@@ -50,7 +50,10 @@ class Compiler:
         return compiled
 
     def check_unprivileged(self, text: str, active_text: str) -> None:
-        """Raise TokenRequiredError if replacing `active_text` by `text` needs a token, and otherwise as `compile`."""
+        """Raise TokenRequiredError if changing the config from `active_text` to `text` requires a control token.
+
+        Raises OSError if the helper process dies or times out.
+        """
         self._call("check_unprivileged", (text, active_text))
 
     def describe(self, text: str) -> dict[str, Any]:
@@ -108,18 +111,20 @@ def handle_request(operation: str, text: Any, file: str | None, flags: Flags | N
             return None
         if operation == "compile":
             return compile_text(text, file, flags)
-        # The history has an empty text for a start without a config file.
+        # If the gateway started without a config file, the history holds an empty text, which means the default
+        # settings.
         return describe_settings(load_settings(file, text="{}" if is_empty(text) else text, flags=flags))
     except InvalidSettingsError as error:
         return error
 
 
 def main() -> None:
-    # Hooks must resolve as they do in the worker. Its path is applied after our imports, which it could shadow.
+    # Use the worker's sys.path, so that hooks resolve to the same modules. It is set only after this module's imports,
+    # because user modules could shadow them.
     sys.path[:] = sys.argv[1:]
     os.nice(NICE)
     requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # Standard output becomes a log stream, which may drop data.
+    os.dup2(2, 1)  # Redirect stdout to the log, so that printed text cannot corrupt the pickled responses.
     configure_helper_logging()
     with contextlib.suppress(EOFError, KeyboardInterrupt):
         while True:

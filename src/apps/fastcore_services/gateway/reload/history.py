@@ -104,8 +104,13 @@ class History:
             except OSError as error:
                 if self.current() != entry:
                     raise
-                # The workers follow the new index already, and a restart reads the config file, not the history.
-                log.error("reload.directory: %s; a power cut may remove number %d from it", error, entry.number)
+                # The index was replaced and only its fsync failed. Continue, because the workers already use the new
+                # index, and a restart reads the config file instead of the history.
+                log.error(
+                    "reload.directory: %s; a power cut may remove configuration number %d from the history",
+                    error,
+                    entry.number,
+                )
             for expired in {each.number for each in entries} - {each.number for each in kept}:
                 (self.directory / f"{expired}.settings").unlink(missing_ok=True)
         return entry
@@ -169,12 +174,12 @@ class History:
             return ""
 
     def record_refusal(self, reason: str) -> None:
-        """Leave the reason for a refused reload for the worker that requested it. Never raises."""
+        """Save the reason why the master refused a reload, so that the requesting worker can read it. Never raises."""
         with contextlib.suppress(OSError):
             self._write(REFUSAL, reason.encode())
 
     def take_refusal(self) -> str | None:
-        """Return and delete the recorded reason, if there is one."""
+        """Return and delete the saved reason why the master refused the last reload. Return None if there is none."""
         try:
             reason = (self.directory / REFUSAL).read_text()
         except FileNotFoundError:
@@ -215,7 +220,8 @@ class History:
                     file.unlink()
                     continue
                 number, started = map(int, file.read_bytes().split())
-                if started == start_ticks(pid):  # After a reboot or a container restart, another process has the ID.
+                # Compare start times, because the PID may have been reused after a reboot or a container restart.
+                if started == start_ticks(pid):
                     numbers[pid] = number
         return numbers
 
@@ -223,14 +229,14 @@ class History:
 
     def _lock(self, name: str) -> IO[bytes]:
         path = self.directory / f"{name}.lock"
-        path.touch(0o600)  # Not durable: a lock file.
+        path.touch(0o600)  # Not durable: a lock file has no contents, so it needs no fsync.
         lock = path.open("wb")
         fcntl.flock(lock, fcntl.LOCK_EX)
         return lock
 
     def _write(self, name: str, data: bytes) -> None:
         """Replace a file atomically."""
-        # Not durable: the state of running processes, which every start writes again.
+        # Not durable: these files describe running processes and are rewritten at every start, so they need no fsync.
         temporary = self.directory / f".{name}.{os.getpid()}.{next(self._temp_ids)}"
         temporary.touch(0o600)
         temporary.write_bytes(data)

@@ -93,7 +93,7 @@ class Reloader:
             self._greenlets.append(background.spawn(self._watch_file, Path(self._config_source.file)))
 
     def stop_following(self) -> None:
-        """Apply no more changes. Control requests in flight still need the compiler."""
+        """Stop watching for config changes. The validation process keeps running for admin requests in flight."""
         self._is_following = False
         for greenlet in self._greenlets:
             greenlet.kill(block=False)
@@ -146,8 +146,8 @@ class Reloader:
 
         `number` defaults to this worker's configuration. Raises KeyError if it is not in the history.
         """
-        compiled: Compiled = in_thread(self._history.load, self.number if number is None else number)
-        return self._compiler.describe(compiled.text)
+        text = in_thread(self._history.load_text, self.number if number is None else number)
+        return self._compiler.describe(text)
 
     def compare(self, before: int, after: int) -> dict[str, dict[str, Any]]:
         """Return {path: {"from": old, "to": new}} for the settings that differ, with None for an absent setting.
@@ -205,7 +205,7 @@ class Reloader:
         """Return the active configuration. This worker may still run an older one."""
         try:
             return in_thread(self._history.load, (self._history.current() or self._config_source.entry).number)
-        except KeyError:  # Another release wrote the entry.
+        except KeyError:  # The history entry is unreadable, for example because another fastcore version wrote it.
             return self._config_source.compiled
 
     def _verify_change(self, compiled: Compiled, *, has_file: bool) -> list[str]:
@@ -240,7 +240,8 @@ class Reloader:
             in_thread(durable.write, file, text.encode())
             yield
         except Exception:
-            # A failed write has changed the file only if the sync of its directory failed.
+            # Restore the file only if it has changed. A failed atomic write leaves it unchanged, unless only the final
+            # directory fsync failed.
             if previous is not None and in_thread(_read_if_exists, file) != previous:
                 try:
                     in_thread(durable.write, file, previous)
@@ -297,12 +298,16 @@ class Reloader:
                 raise InvalidSettingsError(reason)
             if (entry := self._history.current()) != checked:
                 checked = entry
-                if self._active().text == compiled.text:  # Otherwise it comes from an earlier HUP.
+                # An entry with a different text comes from an earlier SIGHUP and is ignored.
+                if self._active().text == compiled.text:
                     return entry
         return None
 
     def _await_workers(self, number: int) -> dict[int, int]:
-        """Wait up to PROPAGATION_SECONDS for all workers to apply `number`. Return the number that each runs."""
+        """Wait up to PROPAGATION_SECONDS for all workers to apply configuration `number`.
+
+        Returns the number of each worker's active configuration, by process ID.
+        """
         deadline = time.monotonic() + PROPAGATION_SECONDS
         while True:
             running = self._history.running()
@@ -331,7 +336,10 @@ class Reloader:
                     wait_read(watch.fileno(), timeout=POLL_SECONDS)
 
     def _check_file(self, file: Path) -> None:
-        """Reload the config file if it has changed. Its fingerprint is shared, so that a new leader can take over."""
+        """Reload the config file if it has changed.
+
+        The file's last fingerprint is stored in the history, so that another worker can take over watching it.
+        """
         with in_thread(self._history.lock_changes):
             fingerprint = file_version(str(file))
             if fingerprint and fingerprint != self._history.last_fingerprint():
@@ -400,7 +408,9 @@ class Reloader:
             log.info("settings: configuration %d needs new workers", entry.number)
 
     def _switch_to(self, compiled: Compiled) -> bool:
-        """Serve with `compiled`. Return False, and change nothing, if that needs a new worker."""
+        """Apply the configuration `compiled` in this worker. Return False, changing nothing, if it needs new
+        workers.
+        """
         maybe_yield = TimeSlicer(TIME_SLICE_SECONDS)
         maybe_yield.begin()
         settings, route_cache = compiled.settings(self._route_cache, maybe_yield)

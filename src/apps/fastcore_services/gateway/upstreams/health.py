@@ -22,9 +22,7 @@ from fastcore_services.gateway.upstreams.probe_common import CheckFailedError
 
 log = logging.getLogger("fastcore.gateway")
 
-LEASE_RENEWAL_SECONDS = (
-    1.0  # Interval for acquiring or renewing the health check lease, which lasts three times as long.
-)
+LEASE_RENEWAL_SECONDS = 1.0  # Seconds between renewals of the health check lease, which lasts three times as long.
 
 
 def engine_health(upstream: UpstreamModel) -> Health | None:

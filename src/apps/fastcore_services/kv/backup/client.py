@@ -138,9 +138,7 @@ class StoreClient:
         raise AssertionError
 
     def attempts(self, slot: int) -> Iterator[Address]:
-        """Yield the slot's current leader for each attempt, until the caller stops. Raises TimeoutError after
-        TIMEOUT.
-        """
+        """Yield the address of the hash slot's leader once per attempt. Raises TimeoutError after TIMEOUT seconds."""
         return (self.leader(slot) for _ in self.retries(f"no leader of slot {slot} responded"))
 
     def retries(self, message: str) -> Iterator[None]:

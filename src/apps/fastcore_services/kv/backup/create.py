@@ -1,4 +1,4 @@
-"""Creates an online backup: each group's leader writes a regular snapshot, which is then downloaded."""
+"""Creates an online backup: the leader of each Raft group writes a snapshot, which is then downloaded."""
 
 import errno
 import time
@@ -52,7 +52,9 @@ class _ProgressEstimator:
 
 
 def _download_snapshot(store: StoreClient, slot: int, directory: Path, progress: _ProgressEstimator) -> SnapshotFile:
-    """Download the snapshot of the slot's group. Start over if its leader changes during the transfer."""
+    """Download the snapshot of the Raft group that owns `slot`. Start over if its leader changes during the
+    transfer.
+    """
     writes = store.execute(slot, "BACKUP", "BEGIN", slot)
     for address in store.attempts(slot):
         try:

@@ -26,12 +26,15 @@ SADD_BATCH = 10_000
 WRITERS = 32
 """Connections used by a restore. Each command waits for an fsync, which concurrent connections share."""
 PROBE_SECONDS = 5.0
-"""How long an unresponsive node may delay the comparison of prefixes."""
+"""Timeout for each node when the nodes' `leaderless` settings are fetched for comparison."""
 READ_COMMANDS = {"register": ("GET", "PTTL"), "siblings": ("SIBLINGS",), "set": ("SMEMBERS",), "counter": ("GET",)}
 
 
 def fetch_kinds(store: StoreClient) -> dict[str, str]:
-    """Return the kind of each prefix. Raises OSError if the reachable nodes disagree, because keys could be missed."""
+    """Return the CRDT type of each leaderless key prefix.
+
+    Raises OSError if the reachable nodes disagree, because a backup could then miss keys.
+    """
     try:
         expected = _decode_kinds(store.execute(0, "BACKUP", "SPACES"))
     except ReplyError as error:
@@ -71,7 +74,10 @@ def _list_keys(store: StoreClient, prefix: str) -> Iterator[dict[bytes, Address]
 def _list_partition(
     store: StoreClient, nodes: list[Address], prefix: str, partition: int
 ) -> dict[bytes, Address] | None:
-    """List a partition's keys, or return None without a read quorum. Remove unreachable nodes from `nodes`."""
+    """Return {key: address of a node that stores it} for a partition, or None if too few replicas responded.
+
+    Unreachable nodes are removed from `nodes`.
+    """
     found: dict[bytes, Address] = {}
     responses, needed = 0, 1
     for address in list(nodes):
@@ -145,9 +151,9 @@ def _restore_commands(kind: str, key: bytes, value: Any, ttl_ms: int = -1) -> It
 
 
 def check_kinds(store: StoreClient, entries: list[LeaderlessFile]) -> None:
-    """Raise OSError unless the store defines each prefix with the same kind as the backup.
+    """Raise OSError unless `store` has the same CRDT type as the backup for each leaderless key prefix.
 
-    With another kind, all siblings except the last would be lost silently.
+    With another type, all but one of a key's concurrent values could be lost silently.
     """
     configured = fetch_kinds(store)
     for entry in entries:

@@ -112,6 +112,10 @@ def verify(directory: Path, progress: Progress = lambda done, total: None) -> Ba
         done += group.bytes
     for entry in backup.leaderless:
         if digest(directory / entry.file) != entry.checksum:
-            raise OSError(errno.EBADMSG, "the file is damaged", str(directory / entry.file))
+            raise OSError(
+                errno.EBADMSG,
+                "the file is damaged: its checksum does not match the backup manifest",
+                str(directory / entry.file),
+            )
         progress(done := done + entry.bytes, backup.bytes)
     return backup

@@ -51,7 +51,7 @@ BUSY_INTERVAL = 0.2
 """Seconds between ticks during a change. A replica moves in three steps, each of which takes several ticks."""
 PENDING_MAX = 1000
 JOIN_SECONDS = 10.0
-"""Time to join one cluster before an invitation from another is accepted."""
+"""Seconds for which a joining node ignores further invitations after it has accepted one from a cluster."""
 
 
 class _PendingRequest(NamedTuple):
@@ -98,7 +98,8 @@ class Agent:
         self._now = 0.0
         self._invited_at = self._join_sent_at = -inf
         if record.cluster:
-            # If `bootstrap_directories` created the record, this marks it as joined.
+            # A record written by `bootstrap_directories` is not yet marked as joined. Adopting its metadata sets that
+            # flag.
             self._adopt_metadata(record.cluster)
 
     # --- public interface ---
@@ -171,7 +172,10 @@ class Agent:
         if latest.cluster_id:
             raise BootstrapError(f"the cluster has already been bootstrapped; its ID is {latest.cluster_id}")
         if self._plan is None:
-            raise BootstrapError("only a node with `peers` can bootstrap a cluster; this one has `join`")
+            raise BootstrapError(
+                "only a node with `peers` can bootstrap a cluster; this one has `join` in its settings, so it "
+                "can only join an existing cluster"
+            )
         cluster = self._plan.build_metadata(self.status_table.statuses(self._now))
         if self._plan.coordinator == self.me.id:
             self.unsaved = replace(latest, cluster_id=new_cluster_id(), cluster=cluster, joined=True)
@@ -179,13 +183,13 @@ class Agent:
             self._send(self._plan.coordinator, Bootstrap())
 
     def accept_invitation(self, cluster_id: str, directory_id: str) -> None:
-        """Start to join the cluster of a member that has responded, unless this node already belongs to one.
+        """Start joining the cluster `cluster_id`, unless this node already belongs to a cluster.
 
-        Only the initial nodes use the numbers from their settings as IDs. Any other directory could be the successor
-        of one that voted under that ID, so it takes a new ID and joins as a learner.
+        Only the data directories that took part in the bootstrap use the `node` setting as their Raft ID. Any other
+        directory may replace a lost one that has voted under that ID, so it takes a new ID and joins as a learner.
 
         Args:
-            directory_id: The data directory that the cluster has on record for this node's ID, if any.
+            directory_id: The ID of the data directory that the cluster has recorded for this node's ID, or "".
         """
         latest = self.unsaved or self.record
         if latest.joined or self._now < self._invited_at + JOIN_SECONDS:
@@ -201,7 +205,7 @@ class Agent:
         self.unsaved = replace(latest, node=new_node_id(), alias=alias, cluster=None)
 
     def mark_saved(self, record: Record) -> None:
-        """Make `record`, a former value of `unsaved`, current after it has been persisted."""
+        """Adopt `record` as the current node record. The caller has taken it from `unsaved` and written it to disk."""
         self.record = record
         if self.unsaved is record:
             self.unsaved = None
@@ -290,7 +294,8 @@ class Agent:
         known = cluster.nodes.get(self.me.id)
         if self._joining or (known and replace(known, draining=False) == self.me) or cluster.is_excluded(self.me.id):
             return
-        # A leader of an older version drops `leaderless` from every Join, so repeating it at once would never end.
+        # A leader that runs an older fastcore version does not store the `leaderless` field, so the entry would never
+        # match. Rate-limit the Join command in that case, to avoid a busy loop.
         is_dropped = known and replace(known, draining=False) == replace(self.me, leaderless=None)
         if is_dropped and self._now < self._join_sent_at + JOIN_SECONDS:
             return
@@ -340,7 +345,10 @@ class Agent:
                 self._send(leader, TransferRequest(group, to))
 
     def _measure_silence(self, nodes: Iterable[Node], alive: Collection[int]) -> dict[int, float]:
-        """Return the seconds of silence by node, counted from this node's election at the earliest."""
+        """Return the seconds since the last status message of each node that is not in `alive`.
+
+        Time before this node became the metadata leader does not count.
+        """
         assert self._leader_since is not None
         leading_for = self._now - self._leader_since
         return {
@@ -377,7 +385,8 @@ class Agent:
         """Handle a message from another node, and return whether `tick` should run now."""
         latest = self.unsaved or self.record
         if (latest.cluster_id, latest.node) != (self.record.cluster_id, self.me.id):
-            return False  # The message arrived on a connection that was verified for this node's previous identity.
+            # Ignore the message: its connection was authenticated before this node's ID or cluster ID changed.
+            return False
         try:
             return self._handle(sender, messages.decode(payload))
         except msgspec.DecodeError as error:

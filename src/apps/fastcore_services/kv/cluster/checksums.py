@@ -63,7 +63,7 @@ class Checksums:
         self.mismatches: dict[int, Mismatch] = {}
         self._host = host
         self._latest: dict[int, tuple[int, float]] = {}
-        """By group: the index of this node's latest checksum, and when it was first seen."""
+        """For each Raft group, the log index of this node's latest checksum and the time at which it was first seen."""
         self._compared = float("-inf")
 
     @property
@@ -72,13 +72,16 @@ class Checksums:
         return {node for mismatch in self.mismatches.values() for node in mismatch.diverged}
 
     def request(self, groups: Iterable[int]) -> None:
-        """Start checksums of those groups that this node leads, unless one is running."""
+        """Start a replica checksum in each of the Raft `groups` that this node leads, unless one is already running."""
         for number in groups:
             with contextlib.suppress(BlockingIOError):
                 self._host.checksum(number)
 
     def tick(self, cluster: Cluster, me: int, statuses: Mapping[int, NodeStatus], now: float) -> None:
-        """At most once per second, compare the reported checksums and start the one that is most overdue."""
+        """Compare the replicas' reported checksums, and start a new one in the most overdue group that this node leads.
+
+        `me` is this node's ID. Does nothing if the last run was less than a second ago.
+        """
         if now < self._compared + 1:
             return
         self._compared, own = now, statuses[me]
@@ -93,7 +96,11 @@ class Checksums:
             self.request([number])
 
     def _compare(self, number: int, members: Collection[int], results: Mapping[int, tuple[int, str]]) -> None:
-        """Keep a mismatch until its replicas agree at a later index, or those that differed have left the group."""
+        """Record or clear the checksum mismatch of Raft group `number`.
+
+        `results` maps node IDs to (log index, checksum). A mismatch is cleared when the replicas agree at a later
+        index, or when those that differed have left the group.
+        """
         known = self.mismatches.get(number)
         by_index: dict[int, dict[int, str]] = defaultdict(dict)
         if known:

@@ -11,7 +11,7 @@ from statistics import median_low
 from fastcore_services.kv.cluster.messages import NodeStatus
 
 SKEW_MAX = 0.5
-"""Seconds of skew that are not reported. Leaderless keys tolerate the same amount (fc/kv/hlc.h)."""
+"""Clock skew up to this many seconds is not reported. The hybrid logical clock tolerates the same (fc/kv/hlc.h)."""
 
 
 class Clocks:

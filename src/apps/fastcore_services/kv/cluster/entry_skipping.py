@@ -22,12 +22,12 @@ EXCLUDED = (
 
 
 def pending_skips(cluster: Cluster, requested: Collection[EntryId]) -> tuple[EntryId, ...]:
-    """Return the requested entries that are not in the metadata yet."""
+    """Return the log entries in `requested` that the cluster metadata does not yet list as skipped."""
     return tuple(entry for entry in requested if entry[1:] not in cluster.groups[entry[0]].skipped)
 
 
 def describe_pending(cluster: Cluster | None, requested: Collection[EntryId]) -> str:
-    """Return what the node is waiting for, or "" if nothing."""
+    """Return a message about the first skip request that still awaits the other replicas, or "" if there is none."""
     for group, index, term in pending_skips(cluster, requested) if cluster else ():
         return (
             f"group {group} stays closed until `fastcore kv repair --skip-entry {group}:{index}:{term}` has been run "
@@ -37,7 +37,10 @@ def describe_pending(cluster: Cluster | None, requested: Collection[EntryId]) ->
 
 
 def agreed_skips(cluster: Cluster, statuses: Mapping[int, NodeStatus]) -> Iterator[SkipEntry]:
-    """Yield the entries that a majority of the voters, and all replicas on nodes that have not failed, request."""
+    """Yield a SkipEntry command for each log entry that the replicas of its Raft group have agreed to skip.
+
+    Agreement requires a request from a majority of the voters, and from every member that is not marked as failed.
+    """
     for entry in pending_skips(
         cluster, sorted({entry for status in statuses.values() for entry in status.unappliable})
     ):

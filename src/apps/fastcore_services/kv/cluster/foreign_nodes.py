@@ -34,5 +34,5 @@ class ForeignNodes:
         return is_new
 
     def list_recent(self) -> list[ForeignNode]:
-        """Return the nodes with recent contact."""
+        """Return the nodes of other clusters that contacted this node within the last RETENTION_SECONDS."""
         return list(self._seen.values())

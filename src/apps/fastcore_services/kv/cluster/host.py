@@ -18,7 +18,7 @@ class GroupState(TypedDict):
     """The role of each node. An `old voter` votes only until the current configuration change is committed."""
     changing: bool
     up: list[int]
-    """The members that have responded recently. Only the leader sets this and `ready`."""
+    """The members that have responded recently. This list and `ready` are filled only on the group's leader."""
     ready: list[int]
     """The members that have caught up with the leader's log."""
     commit_index: int
@@ -37,7 +37,7 @@ class Host(Protocol):
         """Connect only to nodes that have this cluster ID."""
 
     def set_wrong_cluster(self, wrong: bool) -> None:
-        """While this is set, clients' commands on keys are refused."""
+        """Set whether this node's cluster ID conflicts with its peers'. While it does, commands on keys are refused."""
 
     def is_connected(self, id: int) -> bool:
         """Return whether this node has a connection to node `id`."""
@@ -59,10 +59,10 @@ class Host(Protocol):
         """
 
     def skip_entry(self, number: int, index: int, term: int) -> None:
-        """Ignore an entry of a group's log. Call it before the group is opened."""
+        """Never apply the log entry with this `index` and `term` in Raft group `number`. Call before `open_group`."""
 
     def exclude_member(self, number: int, id: int) -> None:
-        """Make an open group ignore a member, as if it were down."""
+        """Make the open Raft group `number` ignore node `id`, as if that node were down."""
 
     def drop_group(self, number: int) -> None:
         """Delete this node's replica of a group, whether open or not. The node must no longer be a voter."""
@@ -78,7 +78,7 @@ class Host(Protocol):
         """Set the nodes that store leaderless keys. Each item is (node ID, whether it is draining)."""
 
     def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
-        """Set how leaderless prefixes are served; see prefixes.py."""
+        """Set the policies of leaderless keys. Each is (prefix, read quorum, write quorum, refusal message or "")."""
 
     def stats(self) -> Mapping[str, int]:
         """Return the server's statistics, which include `leaderless_keys`."""

@@ -27,7 +27,7 @@ class LeaderStatus(Struct, frozen=True, array_like=True):
     up: tuple[int, ...]
     ready: tuple[int, ...]
     voters: tuple[int, ...] = ()
-    """The voters in Raft, which follow those in the cluster metadata with a delay."""
+    """The voters in the current Raft configuration, which may lag behind the cluster metadata."""
 
 
 class NodeStatus(Struct, frozen=True, tag=1, array_like=True):
@@ -39,13 +39,13 @@ class NodeStatus(Struct, frozen=True, tag=1, array_like=True):
     epoch: int = 0
     """The epoch of the sender's cluster metadata, or 0 if it has none."""
     plan: str = ""
-    """Before bootstrap: `BootstrapPlan.settings`."""
+    """The sender's `peers`, `groups` and `replicas` settings as text. Set only while it waits for the bootstrap."""
     replicas: dict[int, ReplicaStatus] = {}
     led_groups: dict[int, LeaderStatus] = {}
     leaderless_keys: int = 0
     """The number of leaderless keys on the sender, including tombstones."""
     unappliable: tuple[EntryId, ...] = ()
-    """The log entries that this node waits to skip; see entry_skipping.py."""
+    """The log entries that the sender wants to skip once all replicas agree; see entry_skipping.py."""
     candidate: Node | None = None
     """Before bootstrap: the node's entry for the first cluster metadata."""
     time: float = 0.0
@@ -84,7 +84,7 @@ class TransferRequest(Struct, frozen=True, tag=5, array_like=True):
 
 
 class ChecksumRequest(Struct, frozen=True, tag=16, array_like=True):
-    """Requests that the receiver start checksums of those of `groups` that it leads."""
+    """Asks the receiver to start a replica checksum in each listed Raft group that it leads."""
 
     groups: tuple[int, ...]
 

@@ -15,7 +15,7 @@ NAME = "cluster.json"
 SERVER_ID_FILE = "node"
 """The C server writes its node ID to this file when it first opens the directory."""
 CLUSTER_NAME_PREFIX = b"0" * 24
-"""The `node` file of a cluster node is its ID, padded with zeros. That of a standalone node is random."""
+"""Identifies a cluster node's `node` file, which holds a zero-padded node ID. A standalone node's is random hex."""
 STANDALONE = (
     "this directory belongs to a standalone node, but the settings are those of a cluster node. To move its keys, "
     "start it without `peers` and `join`, run `fastcore kv backup`, and run `fastcore kv restore` against a cluster "
@@ -37,7 +37,7 @@ class Record(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "h
     """Whether the cluster metadata has ever listed this node. If it no longer does, the node has been removed."""
     cluster: Cluster | None = None
     cluster_id: str = ""
-    """Random, created at bootstrap, and verified by peers. It is provisional until the node has joined."""
+    """The cluster's random ID, which peers verify on connecting. It may still change until the node has joined."""
     alias: int = 0
     """The node's `node` setting, if that differs from its ID."""
     unappliable: tuple[EntryId, ...] = ()

@@ -29,20 +29,24 @@ class ReplicaManager:
         """
 
     def confirm(self, unconfirmed: Mapping[int, int], epoch: int) -> None:
-        """Allow member changes in these groups and terms once the local metadata has reached `epoch`.
+        """Allow Raft membership changes in the given groups once the local cluster metadata has reached `epoch`.
 
         Args:
-            unconfirmed: The value of `self.unconfirmed` before the epoch was requested.
+            unconfirmed: Maps group numbers to terms. It is the value of `self.unconfirmed` before the epoch was
+                requested.
         """
         self._confirmed |= {number: (term, epoch) for number, term in unconfirmed.items()}
 
     def reconcile(
         self, cluster: Cluster, closed: Collection[int] = ()
     ) -> tuple[dict[int, ReplicaStatus], dict[int, LeaderStatus]]:
-        """Open, drop and reconfigure groups as the metadata requires, and return the replicas and the led groups.
+        """Open, delete and reconfigure this node's Raft groups to match the cluster metadata.
 
         Args:
             closed: Groups that must not be opened yet.
+
+        Returns:
+            The status of each local replica, and the status of each group that this node leads, both by group number.
         """
         local = {member["number"]: member for member in self._host.groups()}
         for number in self._host.stored_groups:
@@ -112,4 +116,4 @@ class ReplicaManager:
         except BlockingIOError:
             pass  # The group is busy. The next tick retries.
         except ValueError as error:
-            log.error("group %d: %s", number, error)
+            log.error("group %d: cannot change the Raft membership: %s", number, error)

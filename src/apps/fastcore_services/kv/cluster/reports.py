@@ -32,8 +32,9 @@ class StatusTable:
         return now - self._last_seen.get(node, float("-inf"))
 
     def leaders(self, now: float) -> dict[int, tuple[int, LeaderStatus]]:
-        """Return each group's leader and its report. The highest term wins, because a deposed leader may still
-        report.
+        """Return {Raft group: (leader's node ID, its status)}.
+
+        If several nodes claim a group, the highest term wins, because a deposed leader may still be reporting.
         """
         found: dict[int, tuple[int, LeaderStatus]] = {}
         for node, status in self.statuses(now).items():

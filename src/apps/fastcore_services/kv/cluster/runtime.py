@@ -103,7 +103,11 @@ class ClusterRuntime:
             self._wake.set()
 
     def submit(self, command: Command) -> tuple[int, str]:
-        """Submit a command, wait, and return the epoch and error as for `ResultCallback`. Raises gevent.Timeout."""
+        """Submit a cluster metadata command and wait for the result. Raises gevent.Timeout.
+
+        Returns:
+            The resulting metadata epoch (0 if the outcome is unknown), and the rejection reason or "".
+        """
         result: AsyncResult[tuple[int, str]] = AsyncResult()
         self.agent.submit(command, lambda epoch, rejection: result.set((epoch, rejection)))
         response = result.get(timeout=RESPONSE_TIMEOUT)
@@ -139,7 +143,7 @@ class ClusterRuntime:
         return Membership(self.agent.me.id, self._profile(), random.Random(), incarnation=int(time.time()))  # noqa: S311
 
     def _apply_cluster_id(self) -> None:
-        """Make connections and gossip verify the record's cluster ID. A new ID resets the gossip state."""
+        """Pass the stored cluster ID to the peer connections and to gossip. A changed ID resets the gossip state."""
         cluster_id = self.agent.record.cluster_id
         if cluster_id != self._gossip.cluster_id:
             log.info("node %d: the cluster ID is %s", self.agent.me.id, cluster_id)
@@ -156,7 +160,8 @@ class ClusterRuntime:
             agent.accept_invitation(datagram.cluster_id, message.directory_id)
             self._wake.set()
         elif datagram.cluster_id and not self._seeds:
-            # The settings of a cluster's first node name no other node, so it asks any member that contacts it.
+            # This node has no seed addresses, as is usual for a cluster's first node. Ping the member that contacted
+            # it, which then responds with an invitation to rejoin.
             self._gossip.send(source, Ping(agent.me.id, 0, [], 0))
 
     def _greet(self, datagram: Datagram, source: Address) -> None:

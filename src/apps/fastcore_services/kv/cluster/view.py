@@ -14,7 +14,7 @@ from fastcore_services.kv.cluster.metadata.state import META, Cluster, Group, No
 from fastcore_services.kv.cluster.prefixes import reconcile_prefixes
 
 LAG_MAX = 256
-"""Log entries that a healthy replica may lack."""
+"""Maximum number of committed log entries by which a replica may lag and still count as healthy."""
 
 
 class NodeView(Struct, frozen=True):
@@ -48,7 +48,7 @@ class NodeView(Struct, frozen=True):
     leaderless_keys: int = 0
     """The number of leaderless keys on the node. They belong to no group, and some may have no other replica."""
     clock_offset: float = 0.0
-    """Seconds that its clock is ahead of the cluster's median; negative if it is behind."""
+    """Seconds by which the node's clock is ahead of the cluster's median; negative if it is behind."""
 
 
 class GroupView(Struct, frozen=True):
@@ -95,7 +95,7 @@ class ClusterView(Struct, frozen=True):
     foreign: list[ForeignNode] = []
     """Nodes of other clusters that this node has recently refused."""
     refused_prefixes: list[str] = []
-    """For each key prefix that this node refuses, how its `leaderless_keys` setting differs from the other nodes'."""
+    """For each key prefix that this node refuses, how its `leaderless` setting differs from the other nodes'."""
 
 
 def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) -> ClusterView:
@@ -129,7 +129,10 @@ def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) ->
 
 
 def find_degraded_groups(cluster: ClusterView) -> list[GroupView]:
-    """Return the groups that have an unhealthy voter, or fewer voters than the number of nodes allows."""
+    """Return the Raft groups that have an unhealthy voter, or fewer voters than the replication factor.
+
+    The replication factor is capped at the number of nodes that are not draining or drained.
+    """
     wanted = min(cluster.replicas, sum(node.state not in ("draining", "drained") for node in cluster.nodes))
     return [group for group in cluster.groups if len(group.healthy) < max(wanted, len(group.voters))]
 
@@ -152,7 +155,10 @@ def _group(
     successor = max((replica.leader for replica in replicas.values()), default=0)
 
     def is_healthy(node: int) -> bool:
-        """Accept the leader's report or the replica's own, because either can be a second out of date."""
+        """Return whether the replica on `node` is a voter that has caught up.
+
+        Either the leader's report or the replica's own is sufficient, because each can be a second out of date.
+        """
         if node not in statuses or (leader_status and node not in leader_status.voters):
             return False
         if leader_status and node in leader_status.ready:

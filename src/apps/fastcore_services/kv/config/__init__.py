@@ -52,13 +52,15 @@ class Timeouts(Section):
     drain: Timeout = 10_000
     """On shutdown, the maximum time to wait for pending writes to reach the disk."""
     linger: Annotated[Duration, Field(le=100)] = 2
-    """Group commit delay: the maximum time that an fsync waits for further writes from the clients that the previous
-    one acknowledged. It never exceeds the duration of the previous fsync, and does not apply to a single writer. 0
-    disables it.
+    """Group commit delay: the maximum time by which an fsync is delayed to include more writes. It waits only for the
+    clients whose writes were in the previous fsync. The delay never exceeds the duration of that fsync, and does not
+    apply to a single writer. 0 disables it.
     """
     election: Annotated[Duration, Field(ge=200, le=60_000)] = 750
-    """In a cluster: followers start an election after one to two times this long without a message from the leader.
-    Nodes may differ: a follower waits at least for its leader's value, which also sets the length of the lease."""
+    """In a cluster: the Raft election timeout. A follower starts an election after one to two times this long without a
+    message from the leader. If nodes have different values, a follower waits at least as long as its leader's value,
+    which also sets the duration of the leader's read lease.
+    """
     stall: Annotated[Duration, Field(ge=10, le=60_000)] = 250
     """In a cluster: a node whose disk or CPU stalls for this long temporarily transfers its leaderships to other nodes.
     Raise it if all nodes stall occasionally, because each leader change interrupts blocking commands and redirects
@@ -114,8 +116,9 @@ class Scripting(Section):
     """Other clients wait while a script runs, and receive `BUSY` once it has run this long. 0: they keep waiting.
     Redis calls it `busy-reply-threshold`."""
     memory: Annotated[Size, Field(ge=1 << 20)] = 128 << 20
-    """Maximum size of a script's Lua heap, including uncollected garbage, and separately of the data that it adds.
-    A script that exceeds it fails without any effect."""
+    """Memory limit for one Lua script. It applies separately to the Lua heap, including uncollected garbage, and to the
+    data that the script adds to the store. A script that exceeds it fails without any effect.
+    """
 
 
 ReadConsistency = Literal["linearizable", "lease", "session", "any"]

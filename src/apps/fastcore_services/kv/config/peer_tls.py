@@ -28,7 +28,7 @@ def check_peer_tls(tls: PeerTls) -> Iterator[Finding]:
 
 
 class PeerTlsWatcher(TlsWatcher):
-    """Keeps `context` current for incoming connections, and `outgoing` for those that this node opens."""
+    """Reloads the TLS contexts for peer connections: `context` for incoming ones and `outgoing` for outgoing ones."""
 
     def __init__(self, settings: PeerTls, region: Region):
         self._peer_name = settings.name

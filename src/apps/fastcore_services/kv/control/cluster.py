@@ -31,7 +31,7 @@ class ReplicaCount(Struct, frozen=True, forbid_unknown_fields=True):
 
 class ChecksumGroups(Struct, frozen=True, forbid_unknown_fields=True):
     groups: list[int] | None = None
-    """The default is all groups."""
+    """The numbers of the Raft groups to checksum. The default is all groups."""
 
 
 class ChecksumsRequested(Struct, frozen=True):
@@ -156,7 +156,9 @@ class ClusterViews:
 
     def _runtime(self) -> ClusterRuntime:
         if self._service.cluster is None:
-            raise falcon.HTTPServiceUnavailable(description="no node runs in this process")
+            raise falcon.HTTPServiceUnavailable(
+                description="the key-value node has not started in this worker process; try again when it is ready"
+            )
         return self._service.cluster
 
     def _submit(self, resp: falcon.Response, command: Command) -> None:

@@ -83,7 +83,8 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
             degraded=True,
         )
     for refusal in cluster.refused_prefixes[:LISTED_MAX]:
-        yield Diagnostic(  # The cluster does not count as degraded, so that a rolling change can proceed.
+        # This diagnostic does not set `degraded`, so that a rolling change of the `leaderless` setting can proceed.
+        yield Diagnostic(
             f"This node refuses some keys, because {refusal}.",
             "Finish the rolling change, or correct this node's setting and restart it.",
         )

@@ -1,4 +1,4 @@
-"""Finds what cannot be read or applied in a data directory, without changing it."""
+"""Finds damaged files and log entries that cannot be applied in a data directory, without modifying it."""
 
 import bisect
 import errno
@@ -137,7 +137,7 @@ class Diagnosis:
             file, position = snapshots.get(0, (None, 0))
             self.sources[0] = Source(0, file, position, functools.partial(self._read_standalone_log, position))
             return
-        # A journal discards what precedes a gap, so each intact stretch of the log gets its own.
+        # A RaftJournal discards all entries before a gap, so use a separate one for each undamaged range of the log.
         journals: dict[int, RaftJournal] = defaultdict(RaftJournal)
         for position, kind, payload in self.log.records():
             journals[bisect.bisect_left(self.damaged_positions, position)].add(kind, payload)
@@ -186,7 +186,7 @@ class Diagnosis:
 
 
 def truncated(source: Source, last: int) -> Source:
-    """Return a source without the entries after position `last`."""
+    """Return a copy of `source` whose log ends at position `last`."""
 
     def read_log(term: int) -> tuple[bool, Iterable[Entry]]:
         has_gap, entries = source.read_log(term)

@@ -28,7 +28,7 @@ SNAPSHOT_MARKER = re.compile(r"snapshot-(\d+)\.expected")
 SNAPSHOT_MAGIC = b"fckvcop2"
 SEGMENT = re.compile(r"[0-9a-f]{16}\.wal")
 PREALLOCATED = ("ballast.tmp", "spare.tmp", "next.tmp")
-"""Files without data, which the log creates again."""
+"""Preallocated files that hold no data. The write-ahead log recreates them, so a repair does not back them up."""
 
 
 class RepairError(Exception):
@@ -41,7 +41,7 @@ def repair_command(path: Path | str, flags: str = "") -> str:
 
 
 def check_no_pending_repair(path: Path) -> None:
-    """Raise OSError if the directory has a mixture of old and new files."""
+    """Raise OSError if an interrupted repair has left a mixture of old and new files in the data directory."""
     if (path / PENDING).exists():
         raise OSError(errno.EILSEQ, "a repair was interrupted")
 
@@ -52,7 +52,7 @@ def names_matching(path: Path, pattern: re.Pattern[str]) -> list[re.Match[str]]:
 
 
 def data_files(path: Path) -> list[str]:
-    """Return the names of the log, the snapshots and the node's identity."""
+    """Return the names of the write-ahead log, snapshot and node identity files in the data directory `path`."""
     names = [match[0] for pattern in (SEGMENT, SNAPSHOT, SNAPSHOT_MARKER) for match in names_matching(path, pattern)]
     fixed = ("wal.state", node_record.SERVER_ID_FILE, node_record.NAME, *PREALLOCATED)
     return names + [name for name in fixed if (path / name).exists()]
@@ -73,7 +73,10 @@ def check_format(path: Path) -> None:
 
 @contextlib.contextmanager
 def locked(path: Path, create: bool) -> Iterator[None]:
-    """Keep nodes and other repairs out. Without `create`, a missing lock file is taken to mean that none is running."""
+    """Lock the data directory against nodes and other repairs. Raises RepairError if it is in use.
+
+    If the lock file is missing and `create` is false, the directory is assumed to be unused and is not locked.
+    """
     with contextlib.ExitStack() as stack:
         if create or (path / LOCK).exists():
             try:
@@ -87,7 +90,7 @@ def locked(path: Path, create: bool) -> Iterator[None]:
 def staging(path: Path) -> Iterator[Path]:
     """Provide an empty directory for new files, and remove it unless `commit` has been called."""
     shutil.rmtree(path / STAGING, ignore_errors=True)
-    (path / STAGING).mkdir(0o700)  # Not durable: it is discarded unless `commit` syncs it.
+    (path / STAGING).mkdir(0o700)  # Not durable: the staging directory needs no fsync here, because `commit` syncs it.
     try:
         yield path / STAGING
     finally:
@@ -106,7 +109,10 @@ def commit(path: Path, replaced: Iterable[str]) -> Path:
 
 
 def complete(path: Path) -> None:
-    """Finish a committed repair. Every step can be repeated."""
+    """Move the replaced files to the backup directory, and the repaired files from `repair.pending` into `path`.
+
+    This is the last step of `commit`. It is idempotent, so it can be run again after a crash.
+    """
     pending = path / PENDING
     if (pending / MANIFEST).exists():
         manifest = json.loads((pending / MANIFEST).read_text())
@@ -122,7 +128,8 @@ def complete(path: Path) -> None:
         durable.remove(pending / MANIFEST)
     for file in list(pending.iterdir()):
         file.rename(path / file.name)
-    if os.geteuid() == 0:  # The node may run as another user.
+    # When run as root, give the new files to the directory's owner, so that the node can open them.
+    if os.geteuid() == 0:
         owner = path.stat()
         files = [path / name for name in (*data_files(path), LOCK)]
         for file in [*files, *path.glob(LEADERLESS), *(path / LEADERLESS).rglob("*")]:

@@ -19,8 +19,8 @@ from fastcore_services.kv.repair.directory import LEADERLESS, RepairError
 
 PARTITIONS = 64
 KEY_HEADER_BYTES = 3
-"""A stored key starts with its partition and its Merkle leaf. The leaf depends on the peer secret; a node corrects it
-on startup.
+"""The size of a stored key's header, which holds its partition and Merkle tree leaf. The leaf depends on the peer
+secret, and the node corrects it on startup.
 """
 EXPIRY_INDEX_FLAG = 0x80
 """A flag in the partition byte that marks the index entry of a tombstone or an expiring value."""
@@ -35,7 +35,11 @@ class Replica:
     has_valid_horizons: bool
 
     def read_horizon(self, record_key: bytes) -> int:
-        """Return a partition's tombstone horizon, which is the first varint of its record."""
+        """Return a partition's tombstone horizon: the timestamp before which a missing key counts as deleted.
+
+        It is the first varint of the partition's record at `record_key`. Returns 0 if this store's horizons are
+        invalid.
+        """
         horizon = 0
         for index, byte in enumerate(self.store.get(record_key, b"") if self.has_valid_horizons else b""):
             horizon |= (byte & 0x7F) << 7 * index
@@ -55,7 +59,7 @@ def rebuild(sources: Sequence[Diagnosis], staged: Path, keep_horizons: bool = Tr
     with contextlib.ExitStack() as stack:
         replicas = []
         for number, source in enumerate(sources):
-            # Not durable: a scratch copy, because opening a store changes it.
+            # Not durable: this temporary copy needs no fsync. It is made because opening a store modifies it.
             copy = shutil.copytree(source.path / LEADERLESS, staged / f"source-{number}")
             stack.callback(shutil.rmtree, copy)
             if source.leaderless_damaged:
@@ -77,7 +81,7 @@ def _open(path: Path) -> lsm.Store:
 def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -> None:
     kinds = {kind for replica in replicas if (kind := replica.store.get(prefix.encode()))}
     if len(kinds) > 1:
-        raise ValueError("its `kind` differs between the nodes")
+        raise ValueError("the prefix's `kind` differs between the nodes")
     for kind in kinds:
         merged.put(prefix.encode(), kind)
     target = merged.keyspace(prefix)

@@ -1,4 +1,4 @@
-"""The ways to repair a data directory, and the choice between them. docs/kv/repair.md explains each.
+"""Selects and performs the repair procedure for a data directory. docs/kv/repair.md explains each procedure.
 
 A replica is never patched on its own, because it would then differ from the others, and could vote as if it still had
 the entries that it acknowledged. Data is rebuilt in place only if no other node has a replica of it.
@@ -27,7 +27,7 @@ from fastcore_services.kv.repair.directory import RepairError, repair_command
 from fastcore_services.kv.repair.replay import Outcome, replay
 
 FIRST_INDEX = 2
-"""A new Raft group starts at index 1, so a snapshot must be later."""
+"""The lowest log index for a rebuilt snapshot. It must exceed 1, the index at which a new Raft group starts."""
 
 
 @dataclass(frozen=True)
@@ -41,10 +41,10 @@ class Options:
     skip_entries: Collection[EntryId] = ()
     entry_timeout: float = 20.0
     merge: Sequence[Path] = ()
-    """The data directories of other survivors, for `force_new_cluster`. They are only read."""
+    """The data directories of other surviving nodes, for `force_new_cluster`. They are not modified."""
     allow_empty_groups: bool = False
     has_cluster_settings: bool = False
-    """The directory was named by the settings of a cluster node."""
+    """Whether the data directory's path came from a config file with cluster settings (`peers` or `join`)."""
 
 
 @dataclass(frozen=True)
@@ -110,7 +110,9 @@ def _open_survivor(path: Path, diagnosis: Diagnosis) -> Iterator[Diagnosis]:
     with contextlib.ExitStack() as stack:
         try:
             if path.samefile(diagnosis.path):
-                raise RepairError("this is the directory that is being repaired")
+                raise RepairError(
+                    "this is the directory that is being repaired; --merge must name another node's data directory"
+                )
             directory.check_format(path)
             stack.enter_context(directory.locked(path, create=False))
             directory.check_no_pending_repair(path)
@@ -119,7 +121,7 @@ def _open_survivor(path: Path, diagnosis: Diagnosis) -> Iterator[Diagnosis]:
                 if other.record.cluster_id != diagnosis.record.cluster_id:
                     raise RepairError("both directories must have the same cluster ID")
             elif not (other.is_clustered and diagnosis.cluster and other.node_id in diagnosis.cluster.nodes):
-                raise RepairError("it does not belong to a node of this cluster")
+                raise RepairError("the directory does not belong to a node of this cluster")
         except RepairError as error:
             raise RepairError(f"cannot merge {path}: {error}") from None
         yield other
@@ -214,7 +216,9 @@ def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
         # The new log starts after every old position, so it cannot be mistaken for the complete history.
         end = create_log(staged, (max(diagnosis.log.beyond, source.position) + 8) // 8 * 8)
         if replay(source, diagnosis.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
-            raise RepairError("another entry failed on the second replay; run the repair again")
+            raise RepairError(
+                "a log entry that was applied during the diagnosis failed on the second replay; run the repair again"
+            )
         durable.write(staged / node_record.SERVER_ID_FILE, diagnosis.node_name or secrets.token_hex(20).encode())
         leaderless.rebuild(_leaderless_sources(diagnosis), staged)
 
@@ -230,11 +234,12 @@ def _rebuild_groups(
     description: list[str],
     others: Sequence[Diagnosis] = (),
 ) -> Plan:
-    """Write a snapshot of each group, with this node as its only member. Group 0 restarts from `identity`.
+    """Return a repair plan that writes a new snapshot of each Raft group, with this node as its only member.
 
     Args:
-        origins: By group, the directory to read it from.
-        others: The other survivors, whose leaderless keys are merged with this node's.
+        identity: The node record to save. Its cluster metadata replaces the contents of group 0.
+        origins: The data directory from which to read each group, by group number.
+        others: The other surviving nodes, whose leaderless keys are merged with this node's.
     """
     replayed = {number: origin for number, origin in origins.items() if number != META and number in origin.sources}
     sources = _leaderless_sources(diagnosis, others)
@@ -249,7 +254,10 @@ def _rebuild_groups(
                 continue
             skip = {*origin.outcomes[number].unappliable, *origin.agreed_skips(number)}
             if replay(origin.sources[number], diagnosis.timeout, skip, save).unappliable:
-                raise RepairError("another entry failed on the second replay; run the repair again")
+                raise RepairError(
+                    "a log entry that was applied during the diagnosis failed on the second replay; run the "
+                    "repair again"
+                )
         create_log(staged, 0)
         durable.write(staged / node_record.SERVER_ID_FILE, b"%040x" % identity.node)
         node_record.save(staged, replace(identity, unappliable=()))
@@ -262,14 +270,20 @@ def _rebuild_groups(
 
 
 def _has_replica(diagnosis: Diagnosis, number: int) -> bool:
-    """Return whether the directory has a replica of a group. An undamaged voter without entries has an empty one."""
+    """Return whether the data directory has a replica of Raft group `number`.
+
+    A group without log entries counts as an empty replica if the node is a voter in it and the directory is undamaged.
+    """
     if number in diagnosis.outcomes and diagnosis.outcomes[number].position:
         return True
     return number in _voting_groups(diagnosis) and not diagnosis.damage
 
 
 def _find_latest_replica(survivors: Sequence[Diagnosis], number: int) -> Diagnosis:
-    """Compare the logs as a Raft election does. Among equal ones, prefer an undamaged directory, then the first."""
+    """Return the surviving data directory with the most up-to-date log of Raft group `number`.
+
+    Logs are compared by term and index, as in an election. Ties go to an undamaged directory, and then to the first.
+    """
 
     def rank(survivor: Diagnosis) -> tuple[int, int, bool]:
         outcome = survivor.outcomes.get(number, Outcome())
@@ -359,7 +373,8 @@ def _replace(diagnosis: Diagnosis) -> Plan:
     ]
     if diagnosis.has_leaderless:
         description.append("Its leaderless keys are kept, and merged with those of the cluster that it joins.")
-    # The node may join another cluster, whose leaderless keys its horizons would declare deleted.
+    # Discard the tombstone horizons. The node may join a different cluster, and that cluster's leaderless keys would
+    # count as deleted if they are older than the horizons.
     sources = [diagnosis] * diagnosis.has_leaderless
     return Plan(
         description,
@@ -369,11 +384,14 @@ def _replace(diagnosis: Diagnosis) -> Plan:
 
 
 def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | None:
-    """Record that this replica has not applied the entries. They are skipped once all replicas agree."""
+    """Return a plan that records this node's request to skip the log `entries`, or None if nothing needs recording.
+
+    The entries are skipped once all replicas have made the same request.
+    """
     identity, cluster = diagnosis.record, diagnosis.cluster
     if diagnosis.damage or identity is None or cluster is None:
         raise RepairError(
-            f"the directory is damaged; skip the entry on the others, and run {repair_command(diagnosis.path)}"
+            f"the directory is damaged; skip the entry on the other nodes, and run {repair_command(diagnosis.path)}"
         )
     requested = set(identity.unappliable)
     for entry in entries:

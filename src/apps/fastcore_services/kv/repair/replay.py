@@ -15,7 +15,7 @@ from fastcore._internal.kvserver import Replay
 from fastcore_services.kv.repair.directory import RepairError
 
 Entry = tuple[int, int, bytes]
-"""The log position (in a cluster, the index), the term or 0, and the payload."""
+"""A log entry: (position, term, payload). The position is the Raft index in a cluster; a standalone node has term 0."""
 
 UNAPPLIABLE_MAX = 100
 """The replay stops after this many failed entries, which suggest another cause such as too little memory."""
@@ -32,14 +32,14 @@ PROGRESS = struct.Struct("QQ")
 
 @dataclass(frozen=True)
 class Source:
-    """The data of one group. A standalone node has only group 0."""
+    """The snapshot and log from which one Raft group is replayed. A standalone node has only group 0."""
 
     group: int
     snapshot: Path | None
     position: int
     """The log position of the snapshot, or 0."""
     read_log: Callable[[int], tuple[bool, Iterable[Entry]]]
-    """Given the snapshot's term, returns whether entries are missing after the snapshot, and those that exist."""
+    """Takes the snapshot's term, and returns (whether the log has a gap after the snapshot, the entries after it)."""
 
 
 @dataclass
@@ -72,7 +72,9 @@ def replay(
     skip: Collection[tuple[int, int]] = (),
     save: Callable[[Replay, int], None] | None = None,
 ) -> Outcome:
-    """Rebuild a group's keys. After each entry that fails, start again without it, so that no part of it remains.
+    """Rebuild a Raft group's keys from its snapshot and log in a child process, and return the outcome.
+
+    If a log entry fails, the replay restarts without that entry, so that none of its partial effects remain.
 
     Args:
         timeout: The CPU seconds that one entry may take.
@@ -123,7 +125,10 @@ def _run(
     progress: mmap.mmap,
     sender: Connection,
 ) -> None:
-    """Send the outcome, or the reason for a failure. `progress` names the entry that is being applied."""
+    """Replay `source` in the child process, and send the Outcome or the failure reason through `sender`.
+
+    `progress` holds the position and term of the current entry, so that the parent can identify it after a crash.
+    """
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     for number in signal.SIGINT, signal.SIGPROF:
         signal.signal(number, signal.SIG_DFL)
@@ -190,7 +195,8 @@ def _decode(payload: bytes) -> Iterator[list[bytes]]:
 
     with contextlib.suppress(IndexError):
         while offset < len(payload):
-            if (count := read_number()) == FLAG_BIT:  # Two memory limits follow.
+            # This marker is followed by two 8-byte memory limits, which are skipped.
+            if (count := read_number()) == FLAG_BIT:
                 offset += 16
             elif count:
                 yield [read_string() for _ in range(count & ~FLAG_BIT)]

@@ -16,7 +16,10 @@ MAC = 16
 
 
 class Greeting(Struct, tag=5, frozen=True, array_like=True):
-    """A member's response to a datagram without its cluster's ID. For a node without a cluster it is an invitation."""
+    """A cluster member's response to a datagram that has a different cluster ID or none.
+
+    A recipient that belongs to no cluster treats it as an invitation to join.
+    """
 
     sender: int
     members_up: int

@@ -95,15 +95,15 @@ class Options(NamedTuple):
     suspicion_max_multiplier: float = 6.0
     """The timeout of an unconfirmed suspicion is this many times longer. 1 gives plain SWIM."""
     health_max: int = 8
-    """The maximum of `Membership.health`. 0 gives plain SWIM."""
+    """Upper limit of Lifeguard's local health multiplier, `Membership.health`. 0 disables it, as in plain SWIM."""
     step_max: float = 0.25
-    """The maximum seconds that count between two steps. Anything longer is treated as a process pause."""
+    """Maximum seconds by which timers advance between two calls of `step`. A longer gap counts as a process pause."""
     retention: float = 3600.0
     """Seconds for which dead and departed members stay in the member table."""
 
 
 class Send(NamedTuple):
-    """An action: the owner must send `message` to the address `to`."""
+    """An action returned by `Membership.step`: the caller must send `message` to the address `to`."""
 
     to: Address
     message: Message
@@ -189,7 +189,7 @@ class Membership:
         return {node: self._time - since for node, since in self._silent_since.items()}
 
     def set_profile(self, profile: Profile) -> None:
-        """Set this member's profile.
+        """Set the address and load information that this member publishes about itself.
 
         Every change is gossiped to the whole cluster, so round volatile values and update them only every few seconds.
         """

@@ -98,7 +98,7 @@ class Gossip:
     def _receive(self) -> None:
         time_slice = TimeSlice()
         while True:
-            time_slice.yield_if_used_up()  # Under a flood, recvfrom never has to wait.
+            time_slice.yield_if_used_up()  # Yield explicitly, because recvfrom never blocks during a packet flood.
             began = time.monotonic()
             packet, source = self._socket.recvfrom(65535)
             datagram = verify_datagram(self._secrets, packet)

@@ -14,9 +14,7 @@ from fastcore_services.kv.cluster.metadata.state import NODES_MAX, Cluster, Grou
 
 
 class CommandRejectedError(ValueError):
-    """A command was rejected, and the metadata is unchanged. The message is deterministic and is sent to the
-    requester.
-    """
+    """A command was rejected, and the cluster metadata is unchanged. The message is sent to the requester."""
 
 
 class Join(Struct, tag=True, frozen=True):
@@ -38,7 +36,10 @@ class Resume(Struct, tag=True, frozen=True):
 
 
 class Fail(Struct, tag=True, frozen=True):
-    """Rebuild the node's replicas elsewhere. Only the node's own Join, which proves it is running, undoes this."""
+    """Mark a node as failed, so that its replicas are rebuilt on other nodes.
+
+    Only a Join command from the node itself, which proves that it is running, clears the mark.
+    """
 
     node: NodeId
 
@@ -83,7 +84,7 @@ class SkipEntry(Struct, tag=True, frozen=True):
     index: int
     term: int
     requested_by: tuple[int, ...]
-    """The nodes that have not applied it. All other members must have failed, and are excluded."""
+    """The nodes that asked to skip the entry. All other members must be marked as failed, and become excluded."""
 
 
 Command = Join | Drain | Resume | Fail | Remove | Replicate | Assign | Move | SkipEntry
@@ -147,8 +148,8 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
         raise CommandRejectedError(f"node {node.id} may have applied a log entry that the other replicas skipped")
     if known:  # Skip the address check: the node's new address may still be listed for another node that has moved.
         return _with_node(cluster, replace(node, draining=known.draining))
-    # A new node with an old node's number or address implies that the old disk is lost. If the old node is still
-    # running, its own Join undoes this.
+    # If the new node has an existing node's number or address, assume that the old node lost its disk, and mark it as
+    # failed and replaced. If the old node is still running, its next Join command clears both marks.
     for other in list(cluster.nodes.values()):
         if node.alias == (other.alias or other.id) or (node.host, node.port) == (other.host, other.port):
             cluster = _with_node(cluster, replace(other, failed=True, replaced=True))
@@ -206,13 +207,13 @@ def _check_members(cluster: Cluster, voters: tuple[int, ...], learners: tuple[in
 
 def _node(cluster: Cluster, number: int) -> Node:
     if number not in cluster.nodes:
-        raise CommandRejectedError(f"there is no node {number}")
+        raise CommandRejectedError(f"there is no node {number} in the cluster")
     return cluster.nodes[number]
 
 
 def _group(cluster: Cluster, number: int) -> Group:
     if number not in cluster.groups:
-        raise CommandRejectedError(f"there is no group {number}")
+        raise CommandRejectedError(f"there is no group {number} in the cluster")
     return cluster.groups[number]
 
 

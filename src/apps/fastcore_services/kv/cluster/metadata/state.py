@@ -26,12 +26,10 @@ META = 0
 GROUPS_MAX = 1024
 NODES_MAX = 1000
 REPLICAS_MAX = 7
-"""Leaves capacity for a learner and for the old voters of a joint configuration within Raft's member limit."""
+"""The maximum replication factor. A Raft group must also fit a learner and, during joint consensus, its old voters."""
 
 NodeId = Annotated[int, Meta(ge=1, le=(1 << 53) - 1)]
-"""A node's ID in the cluster and in Raft. The maximum is the largest integer that all JSON parsers represent
-exactly.
-"""
+"""A node's ID in the cluster and in Raft. The maximum is the largest integer that is exact in all JSON parsers."""
 Host = Annotated[str, Meta(pattern=r"^[0-9A-Za-z._:-]{1,253}\Z")]
 Port = Annotated[int, Meta(ge=1, le=65535)]
 EntryId = tuple[int, int, int]
@@ -69,11 +67,11 @@ class Node(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "hom
     draining: bool = False
     failed: bool = False
     alias: int = 0
-    """The node's `node` setting, if that is not its ID: it joined after the bootstrap, usually to replace a disk."""
+    """The node's `node` setting if that differs from `id`, as it does after a disk replacement. Otherwise 0."""
     replaced: bool = False
-    """A new node has joined with this one's number or address, so it is removed once it holds no replicas."""
+    """Whether a new node has taken over this node's number or address. If so, it is removed once it has no replicas."""
     leaderless: tuple[Leaderless, ...] | None = None
-    """The node's setting; see prefixes.py. None if it is unknown, because older versions do not record it."""
+    """The node's `leaderless` setting; see prefixes.py. None if an older fastcore version wrote this entry."""
 
     @property
     def usable(self) -> bool:
@@ -123,9 +121,7 @@ class Cluster(Struct, frozen=True):
         return any(node in group.excluded for group in self.groups.values())
 
     def group_of(self, key: str | bytes) -> int:
-        """Return the group that owns a key's hash slot. This sorts the groups on each call, so avoid it on hot
-        paths.
-        """
+        """Return the Raft group that owns a key's hash slot. Avoid this on hot paths: each call sorts the groups."""
         slot = crc16_slot(key)
         ranges = sorted((group.slots[0], number) for number, group in self.groups.items() if group.slots)
         return ranges[bisect_right(ranges, (slot, GROUPS_MAX)) - 1][1]

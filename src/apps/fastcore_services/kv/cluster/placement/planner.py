@@ -45,8 +45,8 @@ class PlannerOptions(NamedTuple):
     max_moves: int = 4
     """Maximum number of groups that move concurrently. Each move transfers one snapshot."""
     failure_timeout: float = 300.0
-    """Seconds until an unresponsive node is marked as failed and all its replicas are rebuilt. Restarts should be
-    faster.
+    """Seconds until an unresponsive node is marked as failed and all its replicas are rebuilt. This should be longer
+    than a normal restart.
     """
     down_timeout: float = 5.0
     """Seconds until an unresponsive node stops receiving new replicas."""
@@ -131,7 +131,11 @@ def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int],
 
 
 def next_move(number: int, group: Group, report: Report, live: Collection[int]) -> Move | None:
-    """Return the group's next configuration change, or None if it needs none or must wait for a learner or a quorum."""
+    """Return the next membership change that moves Raft group `number` towards its target nodes.
+
+    `report` comes from the group's leader, and `live` holds the nodes that may receive a replica. Returns None if no
+    change is needed, or if the group must wait for a learner or a quorum.
+    """
     voters, learners, goal = set(group.voters), set(group.learners), set(group.goal)
     leaving = sorted(voters - goal, key=lambda i: (i in report.up, i))  # Unreachable voters leave first.
     newcomers = learners & goal
@@ -162,7 +166,10 @@ def next_move(number: int, group: Group, report: Report, live: Collection[int]) 
 def _plan_transfers(
     cluster: Cluster, reports: Mapping[int, Report], limit: int, unfit: Collection[int]
 ) -> list[LeadershipTransfer]:
-    """Plan leadership transfers so that each node leads its share of its groups. Skip groups that are moving."""
+    """Plan up to `limit` leadership transfers that spread the Raft leaders evenly over the nodes.
+
+    Nodes in `unfit` are avoided. Groups whose membership is changing are skipped.
+    """
     eligible: dict[int, set[int]] = {}
     for number, report in reports.items():
         group = cluster.groups[number]

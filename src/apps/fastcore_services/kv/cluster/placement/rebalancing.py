@@ -42,7 +42,10 @@ def _find_path(
     is_allowed: Callable[[Hop], bool],
     rank: Callable[[Hop], int],
 ) -> list[Hop]:
-    """Return the shortest path from a node above `upper` to a node below `lower`, or [] if there is none."""
+    """Return the shortest chain of moves from an overloaded node to an underloaded one, or [] if there is none.
+
+    A node is overloaded with more than `upper[node]` items, and underloaded with fewer than `lower[node]`.
+    """
     held = defaultdict(list)
     for item, nodes in assignment.items():
         for node in nodes:

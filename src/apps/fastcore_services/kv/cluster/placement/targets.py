@@ -85,13 +85,24 @@ def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
 
 
 def zone_limit(zones: Sequence[str], count: int) -> int:
-    """Return the smallest per-zone limit under which `count` replicas fit, given the zone of each node."""
+    """Return the lowest cap on a group's replicas per zone that still allows `count` replicas to be placed.
+
+    `zones` has the zone of each usable node.
+    """
     sizes = Counter(zones).values()
     return next(limit for limit in range(count + 1) if sum(min(limit, size) for size in sizes) >= count)
 
 
 def fair_shares(nodes: Collection[Node], groups: int, count: int, limit: int) -> dict[int, float]:
-    """Return the ideal number of replicas for each node, dividing by weight first among zones and then within each."""
+    """Return the ideal, possibly fractional, number of replicas that each node should store, by node ID.
+
+    The replicas are divided by weight, first among the zones and then among the nodes of each zone.
+
+    Args:
+        groups: The number of Raft groups.
+        count: The number of replicas of each group.
+        limit: The maximum number of one group's replicas in a single zone.
+    """
     zones = defaultdict(list)
     for node in nodes:
         zones[node.zone].append(node)
@@ -131,7 +142,10 @@ def _ranks(nodes: Mapping[int, Node], groups: Iterable[int]) -> dict[int, dict[i
 
 
 def _trim(nodes: set[int], count: int, limit: int, zones: Mapping[int, str], excess: Callable[[int], Any]) -> set[int]:
-    """Remove and return the nodes that exceed the replica count or the zone limit, most overloaded first."""
+    """Shrink a group's `nodes` to at most `count` in total and `limit` per zone, and return the removed nodes.
+
+    The most overloaded nodes, according to the sort key `excess`, are removed first.
+    """
     removed: set[int] = set()
     while True:
         in_zone = Counter(zones[i] for i in nodes)
@@ -144,8 +158,9 @@ def _trim(nodes: set[int], count: int, limit: int, zones: Mapping[int, str], exc
 
 
 def _retained_voters(cluster: Cluster, number: int, nodes: set[int]) -> list[int]:
-    """Return the unusable voters that must stay because no replacement exists, preferring those that have not
-    failed.
+    """Return the draining or failed voters that must stay in group `number` because `nodes` has too few replacements.
+
+    Draining voters are preferred to failed ones.
     """
     others = [i for i in cluster.groups[number].voters if i not in nodes and not cluster.nodes[i].usable]
     return sorted(others, key=lambda i: (cluster.nodes[i].failed, i))[: cluster.replicas - len(nodes)]
