@@ -98,8 +98,7 @@ class Guard:
 def _require_password(req: falcon.Request, password: SecretStr | None) -> None:
     if password is None:
         raise falcon.HTTPForbidden(
-            description="this service's clients must authenticate, so this endpoint requires a control_token; set one in "
-            "the config file"
+            description="clients must authenticate, so this endpoint requires a control_token; set one in the config"
         )
     if not _has_bearer_token(req, password.get_secret_value()):
         raise falcon.HTTPUnauthorized(

@@ -102,8 +102,7 @@ def requested_span(req: falcon.Request, recorder: Recorder[Any] | None) -> TimeS
     """
     if recorder is None:
         raise falcon.HTTPServiceUnavailable(
-            description="statistics are unavailable because the service is not running in this process; it may be starting "
-            "or stopping"
+            description="statistics are unavailable until the service has started; try again when it is ready"
         )
     if (span := recorder.spans.get(req.get_param("span", default="5m"))) is None:
         raise falcon.HTTPBadRequest(description=f"span must be {SPANS}")
