@@ -147,7 +147,7 @@ class App:
                 raise ValueError(f"duplicate task name {task.name!r}; pass name= to one of the tasks")
             is_periodic = cron is not None or every is not None
             if tz != "UTC" and not is_periodic:
-                raise ValueError("tz requires cron")
+                raise ValueError("tz requires cron: a time zone applies only to a task with a cron schedule")
             self.tasks[task.name] = task
             if is_periodic:
                 self._declared_schedules[task.name] = {"cron": cron, "every": every, "tz": tz}
@@ -235,7 +235,7 @@ class App:
         return Handles(handle for _, handle in built)
 
     def send(self, job: Job) -> bool:
-        """Enqueue a job, and return whether it was created. Raises RejectedError."""
+        """Enqueue a job. Return True if it was created, or False if it is a duplicate. Raises RejectedError."""
         if not self._enqueue_middleware:
             return self._push(job)
         with self._run_middleware([job]):
@@ -250,7 +250,9 @@ class App:
             raise
 
     def send_many(self, jobs: Sequence[Job]) -> list[bool]:
-        """Enqueue jobs, and return whether each was created. Raises BulkEnqueueError."""
+        """Enqueue jobs. Return, for each, True if it was created or False if it is a duplicate. Raises
+        BulkEnqueueError.
+        """
         with self._middleware_context(jobs):
             # Replies are keyed by id, so only the first job with each id is sent.
             repeated = _find_repeated(jobs)
@@ -432,7 +434,10 @@ def _find_repeated(jobs: Sequence[Job]) -> set[int]:
 
 
 def _check_duplicate(job: Job) -> bool:
-    """Return whether a job that the broker calls a duplicate was created by this call. Raises IdInUseError."""
+    """Interpret a DUPLICATE reply: return True if it only resulted from resending this same job.
+
+    Raises IdInUseError if a running job tries to enqueue a job with its own id.
+    """
     if (context := running()) is not None and context.id == job.jid:
         raise IdInUseError(f"job {job.jid} must not enqueue its own id; to run it again, raise Snooze(seconds)")
     return _has_random_id(job)

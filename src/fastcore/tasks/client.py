@@ -51,7 +51,7 @@ class Client(Commands):
         tls: ssl.SSLContext | None = None,
     ):
         self.addresses = read_addresses(url, tls)
-        """The address in use comes first."""
+        """The broker addresses in failover order, starting with the one in use."""
         self.wid, self.timeout, self.tls = wid, timeout, tls
         self._hello = hello or {}
         self._connection: Connection | None = None
@@ -70,7 +70,8 @@ class Client(Commands):
         request = b"%b %b\r\n" % (command.encode(), argument)
         deadline = time.monotonic() + self.timeout
         failures = 0
-        pause = 0.0  # The first failure may only mean that the connection was stale.
+        # Retry immediately the first time, because the failure may only mean that the connection was stale.
+        pause = 0.0
         while True:
             connection = self._get_connection()
             try:
@@ -104,7 +105,10 @@ class Client(Commands):
                 pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
 
     def _fail_over(self, connection: Connection) -> None:
-        """Move to the next address, unless another caller has done so. Pending calls still get their replies."""
+        """Switch to the next broker after `connection` has failed, unless another thread has already switched.
+
+        The old connection is not closed, so calls that are pending on it can still get their replies.
+        """
         with self._mutex:
             if self._connection is connection:
                 self._advance()
@@ -186,7 +190,7 @@ class Client(Commands):
                     **({"wid": self.wid} if self.wid else {}),
                     **(self._hello() if callable(self._hello) else self._hello),
                 }
-                # A broker that hangs must leave time for the others.
+                # Split the timeout among the brokers, so that one unresponsive broker leaves time to try the others.
                 timeout = max(self.timeout / len(self.addresses), min(self.timeout / 2, ATTEMPT_SECONDS_MIN))
                 self._connection = Connection(self.addresses[0], hello, timeout)
             return self._connection

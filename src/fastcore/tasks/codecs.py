@@ -19,7 +19,7 @@ from fastcore.tasks._internal.values import ValuePathError, to_json
 
 EXTENSION_TYPE = 1
 CODEC_TAG = "codec"
-"""Tags a result that a codec has encoded. Its state is the codec's name and the text."""
+"""The type tag of a result that a codec has encoded. The tag's value is [codec name, Base64 text]."""
 JSON_INTEGERS = range(-(10**300), 10**300)  # The broker refuses numbers beyond the range of a double.
 MSGPACK_INTEGERS = range(-(2**63), 2**64)
 
@@ -46,7 +46,7 @@ def _explain(error: Exception) -> str:
 
 
 class Encoder:
-    """Tags the values of one job or one result."""
+    """Serializes one job's arguments or one result, adding type tags to values that the format cannot represent."""
 
     def __init__(self, types: TypeRegistry, codec: Codec | None = None):
         self._types, self._codec = types, codec
@@ -54,14 +54,16 @@ class Encoder:
         self._has_secrets = False
 
     def encode(self, value: Any) -> Any:
-        """Return `value` with type tags. Raises ValuePathError."""
+        """Return `value` in a form that JSON or the codec can represent, with type tags where needed. Raises
+        ValuePathError.
+        """
         try:
             return value if is_plain(value) else self._encode(value, 0)
         except RecursionError:
-            raise ValuePathError("is nested too deeply") from None
+            raise ValuePathError("the value is nested too deeply to serialize") from None
 
     def pack(self, encoded: Any) -> str:
-        """Return the codec's output for encoded values, as Base64 text."""
+        """Serialize the output of `encode` with the codec, and return it as Base64 text."""
         assert self._codec is not None
         text = b64encode(self._codec.encode(encoded)).decode()
         return SECRET_PREFIX + text if self._has_secrets else text
@@ -116,7 +118,8 @@ class Encoder:
             except ValuePathError as error:
                 raise error.inside(key) from None
         if not is_object and all(type(key) is str and key != TAG for key, _ in pairs):
-            is_object = len(dict(pairs)) == len(pairs)  # The keys were instances of str subclasses.
+            # Keys of str subclasses have become plain strings, so a JSON object works unless two of them now collide.
+            is_object = len(dict(pairs)) == len(pairs)
         return dict(pairs) if is_object else self._tag("dict", pairs)
 
     def _encode_object(self, converter: Converter, value: Any, depth: int) -> Any:
@@ -133,7 +136,8 @@ class Encoder:
             return self._tag(converter.name, SECRET_PREFIX + b64encode(text).decode())
         state = self._encode(state, depth + 1)
         if converter.cls in (set, frozenset):
-            state.sort(key=repr)  # Equal sets must be equal on the wire, where `unique_for` compares them.
+            # Sort the items, so that equal sets have identical encodings. The broker compares those for `unique_for`.
+            state.sort(key=repr)
         return self._tag(converter.name, state)
 
     def _tag(self, name: str, state: Any) -> Any:
@@ -155,17 +159,17 @@ class Decoder:
         try:
             return (value, False) if is_plain(value) else (self._decode(value), self._saw_tags)
         except RecursionError:
-            raise ValuePathError("is nested too deeply") from None
+            raise ValuePathError("the value is nested too deeply to deserialize") from None
 
     def unpack(self, codec: str, text: str) -> Any:
-        """Reverse `Encoder.pack`. The result still has its type tags."""
+        """Decode Base64 `text` with the named codec. Pass the result to `decode` to resolve its type tags."""
         return self._find_codec(codec).decode(_read_base64(text))
 
     def _decode(self, value: Any) -> Any:
         cls = type(value)
         if cls is msgpack.ExtType:
             if value.code != EXTENSION_TYPE:
-                raise ValuePathError(f"has the unknown MessagePack extension type {value.code}")
+                raise ValuePathError(f"the encoded value has the unknown MessagePack extension type {value.code}")
             return self._decode_tag(MSGPACK.decode(value.data))
         if cls is dict and TAG in value:
             return self._decode_tag([value[TAG], value["value"]] if value.keys() == {TAG, "value"} else None)
@@ -181,7 +185,9 @@ class Decoder:
 
     def _decode_tag(self, tag: Any) -> Any:
         if type(tag) is not list or len(tag) != 2 or type(tag[0]) is not str:
-            raise ValuePathError("has a malformed type tag")
+            raise ValuePathError(
+                "the encoded value has a malformed type tag; a tag must consist of a type name and a value"
+            )
         name, state = tag
         if name == CODEC_TAG:
             return self._decode(self.unpack(*state))

@@ -33,7 +33,11 @@ class NotUniqueError(RejectedError):
 
 
 class IdInUseError(RejectedError):
-    """The id belongs to a dead job, to the job that is enqueuing it, or to a job outside the chord."""
+    """A job cannot be enqueued because its id is taken.
+
+    The id belongs to a dead job, to the currently running job, or (for a member of a chord) to a job outside that
+    chord.
+    """
 
     code = "IDINUSE"
 

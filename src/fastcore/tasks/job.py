@@ -37,7 +37,10 @@ def new_jid() -> str:
 
 
 def new_enqueue_token(timeout: float) -> dict[str, Any]:
-    """Return the `custom` members by which the broker recognizes a request resent within `timeout` seconds."""
+    """Return a random token and its TTL, as fields for a job's `custom` metadata.
+
+    They let the broker recognize an enqueue request that is resent within `timeout` seconds.
+    """
     return {"enqueue_token": new_jid(), "enqueue_token_ttl": 60 + math.ceil(min(timeout, 86_400))}
 
 

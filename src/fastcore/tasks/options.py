@@ -113,12 +113,14 @@ class Options(Struct, frozen=True, kw_only=True):
 
     @property
     def varies(self) -> bool:
-        """Whether two jobs of the task may differ in `custom`."""
+        """Whether the `custom` metadata must be computed for each job, instead of once per task."""
         return self.id is not None or self.expires is not None or callable(self.unique_key) or callable(self.limit_key)
 
     @property
     def wire_track(self) -> int:
-        """The value of `custom.track`. There, 1 means True, so one second is rounded up to two."""
+        """The `track` option in seconds, as sent to the broker. The protocol uses 1 for True, so one second becomes
+        2.
+        """
         return int(self.track) if self.track is True or not self.track else max(2, math.ceil(self.track))
 
     def static_custom(self, name: str) -> dict[str, Any]:

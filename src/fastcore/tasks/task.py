@@ -47,7 +47,8 @@ class Task(Generic[P, R]):
             self.app.codec(job_options.codec)
         self._custom = job_options.static_custom(self.name)
         self._varies = job_options.varies or job_options.codec is not None
-        self._retry = -1 if job_options.retry == 0 else job_options.retry  # On the wire, 0 deletes a failed job.
+        # Send retry=0 as -1. In the Faktory protocol, 0 deletes a failed job instead of moving it to the dead set.
+        self._retry = -1 if job_options.retry == 0 else job_options.retry
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Any:
         return self.function(*args, **kwargs)
@@ -176,7 +177,7 @@ class Task(Generic[P, R]):
     def _encode(
         self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None, injected: int
     ) -> tuple[Sequence[Any], dict[str, Any]]:
-        """Return the job's `args` and `custom`."""
+        """Serialize a call, and return the job's `args` and its `custom` metadata."""
         job_options = self.job_options
         args, kwargs = self.signature.bind(args, kwargs, injected)
         encoded, custom = self.signature.encode(args, kwargs, injected, job_options.codec)
@@ -192,6 +193,7 @@ class Task(Generic[P, R]):
         if job_options.unique_for is not None:
             if callable(job_options.unique_key):
                 custom["unique_key"] = job_options.unique_key(*args, **kwargs)
-            elif job_options.unique_key is None and kwargs:  # The broker compares only `args`.
+            elif job_options.unique_key is None and kwargs:
+                # The broker's default uniqueness key ignores keyword arguments, so compute one that includes them.
                 custom["unique_key"] = hashlib.sha256(_sorted_json([encoded, custom["kwargs"]])).hexdigest()
         return encoded, custom

@@ -80,7 +80,9 @@ class EagerBroker(Commands):
         return b"OK"
 
     def _push(self, job: dict[str, Any]) -> str:
-        """Run the job unless its id is in use. Return the broker's reply in that case, and otherwise nothing."""
+        """Run the job and return "". If its id is in use, return the error text that a real broker would send
+        instead.
+        """
         jid = job["jid"]
         state = self._tracks.get(jid, {}).get("state")
         if state == "dead":

@@ -74,7 +74,7 @@ class Draft(Generic[R]):
             previous, dependencies = step.task, [handle]
         if len(jobs) > 1:
             _require_distinct_ids(jobs)
-            # If the request is resent after the first step has ended, the chain must not start again.
+            # The enqueue token keeps a resent request from restarting the chain after its first step has ended.
             jobs[0].custom |= {"then": jobs[1:], **new_enqueue_token(self.task.app.timeout)}
         return jobs[0], handle
 
@@ -155,7 +155,8 @@ class Chord(Generic[R]):
         )
         bid = app.broker.new_batch(repr(self.callback), callbacks)
         for job in jobs:
-            job.custom |= {"bid": bid, **new_enqueue_token(app.timeout)}  # A resent member must not count twice.
+            # The enqueue token keeps a resent job from being counted twice in the batch.
+            job.custom |= {"bid": bid, **new_enqueue_token(app.timeout)}
         app.send_many(jobs)
         app.broker.commit_batch(bid)
         callback_handle.created = True

@@ -18,7 +18,8 @@ from fastcore_services.demo.windows import Summary, Window, Windows
 
 CHANNEL = "stats:shop"
 STEP, PANES = 2, 30
-ALLOWED_LATENESS, MAX_CLOCK_SKEW = 2, 1  # seconds
+# Seconds by which an event may be late, and by which its time may be in the future.
+ALLOWED_LATENESS, MAX_CLOCK_SKEW = 2, 1
 BODY_BYTES = 1 << 20
 PENDING_MAX = 100  # Maximum number of windows buffered while the backend is unreachable.
 QUANTILES = 0.5, 0.95, 0.99
@@ -73,7 +74,7 @@ class Analytics:
     def _free_sketches(self) -> None:
         """Free all sketches at exit. Otherwise datasketches prints a long list of leak warnings."""
         self._windows.clear()
-        gc.unfreeze()  # fastcore.worker has frozen all objects created during imports.
+        gc.unfreeze()  # Undo fastcore.worker's gc.freeze(), so that sketches created during imports can be collected.
 
     def _publish(self) -> None:
         """Publish completed windows forever. Failed publications are retried, so a backend restart leaves no gap."""

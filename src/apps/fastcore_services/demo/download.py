@@ -22,8 +22,8 @@ from fastcore_services.common.runtime.exits import FAILED, OK
 from fastcore_services.demo import modules
 
 DEFAULT_REGISTRY = "https://registry.npmjs.org"
-TIMEOUT_SECONDS = 10  # for each connect and read
-MAX_BYTES = 32 << 20  # of a tarball, and of a file in it
+TIMEOUT_SECONDS = 10  # Timeout of each connect and each read.
+MAX_BYTES = 32 << 20  # Size limit for a tarball and for each file in it.
 MARKER = ".fastcore-demo-modules"
 """Marks a directory that this module created and may therefore replace."""
 METADATA = re.compile(r"package\.json|(licen[cs]e|copying|notice)[\w.-]*", re.IGNORECASE)
@@ -83,7 +83,8 @@ def install(directory: Path) -> None:
     durable.make_directory(directory.parent, 0o777)
     with (
         tempfile.TemporaryDirectory(prefix=f".{directory.name}-", dir=directory.parent) as temporary,
-        ThreadPoolExecutor(len(pinned.versions)) as pool,  # All at once, so an unreachable registry costs one timeout.
+        # Download all packages concurrently, so that an unreachable registry costs only one timeout.
+        ThreadPoolExecutor(len(pinned.versions)) as pool,
     ):
         staging = Path(temporary, "new")
         for files in pool.map(lambda package: fetch_package(registry, package, pinned), pinned.versions):
@@ -101,14 +102,14 @@ def install(directory: Path) -> None:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Install the packages unless they are current, and return the exit status."""
+    """Install the demos' npm packages unless the pinned versions are already installed. Return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m fastcore_services.demo.download", description=__doc__)
     parser.add_argument(
         "--modules",
         metavar="DIR",
         type=Path,
         default=os.environ.get("FASTCORE_DEMO_MODULES") or modules.default_directory(),
-        help="where to install them (environment FASTCORE_DEMO_MODULES, or %(default)s)",
+        help="directory in which to install the packages (environment FASTCORE_DEMO_MODULES, or %(default)s)",
     )
     directory = parser.parse_args(argv).modules.resolve()
     if modules.is_current(directory):

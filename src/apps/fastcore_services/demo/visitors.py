@@ -12,7 +12,7 @@ from fastcore_services.demo.analytics import View
 PAGES = "/", "/shoes", "/search", "/hats", "/basket", "/coats", "/checkout", "/socks", "/about", "/returns", "/jobs"
 POPULARITY = [1 / (rank + 1) for rank in range(len(PAGES))]
 PEOPLE = 600
-PERIOD = 0.25  # seconds
+PERIOD = 0.25  # Seconds between batches of simulated page views.
 WAVE = 90  # Seconds between traffic peaks.
 LATE_FRACTION = 0.02  # The fraction of views that are reported late.
 
@@ -30,7 +30,10 @@ def _visit(record: Callable[[list[View]], object]) -> None:
 
 
 def views(rng: random.Random, now: float) -> list[View]:
-    """Return the views of one period: about 60 per second, with more and slower views during a traffic peak."""
+    """Return simulated page views for the last PERIOD seconds.
+
+    There are about 60 per second. During a traffic peak, there are more, and their load times are longer.
+    """
     load = 1 + 0.6 * sin(2 * pi * now / WAVE)
     count = round(rng.gauss(60 * PERIOD * load, 2))
     return [

@@ -49,7 +49,7 @@ class Summary:
         return round(float(self._users.get_estimate()))
 
     def quantiles(self, ranks: list[float]) -> list[float]:
-        """Return the value at each rank (0 to 1), or an empty list if there are no events."""
+        """Return the estimated event value at each quantile in `ranks` (0 to 1), or an empty list without events."""
         return [] if self._values.is_empty() else [float(value) for value in self._values.get_quantiles(ranks)]
 
 

@@ -14,7 +14,7 @@ from fastcore_services.common.runtime.shared_region import size_region
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 
-WEBHOOK_SHARES = 2  # Shares of the file descriptor limit for webhook calls, as for the gateway's upstream connections.
+WEBHOOK_SHARES = 2  # Webhook calls may use this many times `descriptor_share()` file descriptors.
 RESTART_ONLY = [f"memory.{name}" for name in Memory.model_fields]
 
 
@@ -24,7 +24,7 @@ def worker_count(settings: Realtime) -> int:
 
 
 def _clients_max() -> int:
-    return max(1, connection_limit() - descriptor_share())  # One share is left for API requests.
+    return max(1, connection_limit() - descriptor_share())  # Reserve some file descriptors for server API requests.
 
 
 def apply_file_limit(settings: Realtime) -> Realtime:
@@ -50,7 +50,10 @@ def table_bytes(settings: Realtime) -> int:
 
 
 def plan(launch: Launch) -> Plan:
-    """Load the settings and return how to run them. Raises InvalidSettingsError or FileError."""
+    """Load the settings and return the startup plan: gunicorn options, log settings and the app factory.
+
+    Raises InvalidSettingsError or FileError.
+    """
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
     workers = worker_count(settings)

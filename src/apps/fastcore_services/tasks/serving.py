@@ -13,7 +13,10 @@ from fastcore_services.tasks.service import TasksApp
 
 
 def plan(launch: Launch) -> Plan:
-    """Load the settings and return how to run them. Raises InvalidSettingsError or FileError."""
+    """Load the settings and return the startup plan: gunicorn options, log settings and the app factory.
+
+    Raises InvalidSettingsError or FileError.
+    """
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
     is_embedded = settings.store is None

@@ -9,7 +9,8 @@ from urllib.parse import unquote, urlsplit
 
 PORT = 7419
 SCHEMES = ("tcp", "tls", "tcp+tls", "unix")
-_SEPARATOR = re.compile(r",\s*(?=[a-zA-Z+]+://)")  # A comma elsewhere may be part of a password or a path.
+# Split only at commas that precede a URL scheme. Other commas may be part of a password or a path.
+_SEPARATOR = re.compile(r",\s*(?=[a-zA-Z+]+://)")
 
 
 class Address(NamedTuple):
@@ -55,7 +56,9 @@ def read_addresses(brokers: Brokers, tls: ssl.SSLContext | None = None) -> tuple
 
 
 def read_address(url: str | None) -> Address:
-    """Parse the address of exactly one broker. Otherwise the same as `read_addresses`."""
+    """Parse a single broker URL, with the defaults of `read_addresses`. Raises ValueError if it is invalid or a
+    list.
+    """
     address, *others = read_addresses(url)
     if others:
         raise ValueError(f"exactly one broker URL is required, not {len(others) + 1}; use a load balancer for several")
@@ -63,7 +66,7 @@ def read_address(url: str | None) -> Address:
 
 
 def describe(addresses: Sequence[Address]) -> str:
-    """Return the addresses for a message, without passwords."""
+    """Format the addresses for log and error messages, without their passwords."""
     return ", ".join(map(str, addresses))
 
 

@@ -16,7 +16,9 @@ from fastcore._internal.plainjson import has_shape
 from fastcore.tasks._internal.converters import derive_converter, type_name
 from fastcore.tasks._internal.values import ValuePathError, to_json
 
-SHAPE_DEPTH_MAX = 4  # A type alias can refer to itself. More deeply nested values take the slower check.
+# Maximum container nesting for the compiled type check `has_shape`. A limit is needed because type aliases can be
+# recursive; deeper values are checked in Python.
+SHAPE_DEPTH_MAX = 4
 
 _UNIONS = (typing.Union, types.UnionType)
 _PROMOTIONS: dict[Any, Any] = {float: (float, int), complex: (complex, float, int)}  # PEP 484's numeric tower
@@ -24,20 +26,21 @@ _CONTAINER_MODULES = ("builtins", "collections", "collections.abc")
 
 
 def resolve(annotation: Any, namespace: dict[str, Any]) -> Any:
-    """Evaluate one annotation on its own, so that an undefined name affects no other. Errors from `eval` propagate."""
+    """Evaluate one type annotation in `namespace`, resolving forward references. Errors from `eval` propagate."""
     holder = types.SimpleNamespace(__annotations__={"value": annotation})
     return typing.get_type_hints(holder, namespace)["value"]
 
 
 @functools.lru_cache(maxsize=1024)
 def _field_annotations(cls: type) -> dict[str, Any]:
-    """Return the annotations of a class and its bases. One that cannot be resolved is Any."""
+    """Return the field annotations of a class and its bases. Annotations that cannot be resolved become `Any`."""
     found = {}
     for base in reversed(cls.__mro__):
         if base.__module__.partition(".")[0] == "pydantic":
             continue
         namespace = {**vars(base), **getattr(sys.modules.get(base.__module__), "__dict__", {}), base.__name__: base}
-        with contextlib.suppress(NameError):  # Python 3.14 evaluates annotations here.
+        # Python 3.14 evaluates annotations lazily, so an undefined name raises NameError only here.
+        with contextlib.suppress(NameError):
             for name, annotation in inspect.get_annotations(base).items():
                 try:
                     found[name] = resolve(annotation, namespace)
@@ -88,7 +91,10 @@ def find_classes(annotations: Iterable[Any]) -> Iterator[type]:
 
 
 def shape_of(annotation: Any, depth: int = 0) -> Any:
-    """Return a shape for `has_shape` that accepts only matching values. It may reject some of them."""
+    """Convert a type annotation to the pattern that the compiled type check `has_shape` takes.
+
+    The pattern never accepts an invalid value. It may reject valid ones, which then need the full check.
+    """
     annotation = _unwrap(annotation)
     origin, args = get_origin(annotation), get_args(annotation)
     if origin in _UNIONS:
@@ -104,7 +110,7 @@ def shape_of(annotation: Any, depth: int = 0) -> Any:
 
 
 def _checked_class(cls: Any) -> Any:
-    """Return the classes that a value must be an instance of. It is `object` if that cannot be checked."""
+    """Return the `isinstance` argument for the annotation `cls`, or `object` if it cannot be checked at run time."""
     if cls is Any or not isinstance(cls, type) or getattr(cls, "_is_protocol", False):
         return object
     if cls.__module__.startswith("pydantic") and derive_converter(cls) is None:
@@ -230,7 +236,7 @@ def _check_each(items: Iterable[tuple[Any, Any, Check]]) -> None:
 
 
 def convert(value: Any, annotation: Any, load_registered: Mapping[type, Callable[[Any], Any]]) -> Any:
-    """Convert another client's plain JSON to the annotated type. Raises ValuePathError."""
+    """Convert a plain JSON value, as sent by a non-Python producer, to the annotated type. Raises ValuePathError."""
 
     def convert_other(cls: Any, value: Any) -> Any:
         if cls in load_registered:
@@ -256,7 +262,8 @@ def _validate(annotation: Any, value: Any) -> Any:
 
     try:
         return _adapter(annotation).validate_json(to_json(value), by_alias=True, by_name=True)
-    except ValidationError as error:  # Its own message quotes the input, which may contain secrets.
+    except ValidationError as error:
+        # Build a new message, because pydantic's own message quotes the input, which may contain secrets.
         reason = "; ".join(f"{'.'.join(map(str, one['loc']))}: {one['msg']}".lstrip(": ") for one in error.errors())
     raise ValuePathError(reason)
 

@@ -33,7 +33,8 @@ from fastcore.tasks._internal.tls import TlsSession
 from fastcore.tasks.errors import AuthenticationError, RejectedError, UnavailableError
 
 CHUNK = 1 << 18
-UNSENT_MAX = 1 << 15  # Bytes that the kernel may queue. A full send buffer would hide a slow upload's progress.
+# Maximum unsent bytes in the kernel's socket buffer. It is small so that the progress of a slow upload is visible.
+UNSENT_MAX = 1 << 15
 REPLY_MAX = 1 << 30
 ROUNDS_MAX = 1_000_000  # Maximum password hash iterations. Faktory uses 4,000 to 8,000.
 KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
@@ -79,7 +80,9 @@ class Connection:
         self._out: list[bytes] = []
         self._writing = self._has_leader = False
         self._uploaded_at = -math.inf
-        """When a write that had to wait for the broker last made progress."""
+        """Monotonic time at which a large, partly sent request last made progress. Progress postpones the reply
+        timeout.
+        """
 
     @property
     def was_opened(self) -> bool:
@@ -241,8 +244,8 @@ class Connection:
     def _write(self, alone: bool) -> None:
         """Send all buffered requests, including those that other callers add in the meantime.
 
-        If other calls are pending, yield first. Callers that were woken together can then share one packet, which
-        halves the time.
+        Unless this is the only pending call (`alone`), yield to other threads first, so that their requests can share
+        the packet. This halves the time per request.
         """
         try:
             if not alone:
@@ -277,7 +280,10 @@ class Connection:
             self._uploaded_at = time.monotonic()
 
     def _lead_or_follow(self, call: _Call) -> "threading.Lock | None":
-        """Return the lock to wait on, or None if the call has its reply or has become the leader."""
+        """Make this caller the one that reads from the socket, or return a lock on which it must wait.
+
+        Returns None if the caller is now the reader (the leader), or if its reply has already arrived.
+        """
         with self._mutex:
             if call.reply is not _PENDING:
                 return None
@@ -289,7 +295,10 @@ class Connection:
             return call.wakeup
 
     def _read(self, call: _Call, wait: float) -> float:
-        """Receive once, on behalf of all callers. Returns what is left of `wait`."""
+        """Read from the socket once, and hand each complete reply to its caller.
+
+        `wait` is the extra time in seconds that a blocking command may take. Returns how much of it remains.
+        """
         assert self._sock is not None
         try:
             data = self._sock.recv(CHUNK)

@@ -39,7 +39,7 @@ class Converter(NamedTuple):
 
 
 class UnsupportedValueError(ValueError):
-    """Raised by the converters of this module. The message never contains the value, so it is safe to log."""
+    """A value cannot be encoded or decoded. The message never contains the value, so it is safe to log."""
 
 
 def _dump_bytes(value: bytes) -> str:
@@ -47,12 +47,14 @@ def _dump_bytes(value: bytes) -> str:
 
 
 def _dump_datetime(value: datetime | time) -> Any:
-    """Return ISO 8601 text. Add the zone and the fold if that text alone would lose them."""
+    """Encode a datetime or time as ISO 8601 text, or as [text, tzinfo, fold] if text alone would be lossy."""
     zone = value.tzinfo
     if zone is not None and type(zone) not in (timezone, ZoneInfo):
         offset = zone.utcoffset(None)  # Only fixed-offset zones, such as pydantic's or pytz.UTC, return a value.
         if offset is None:
-            raise UnsupportedValueError(f"its tzinfo must be a ZoneInfo or a fixed offset, not {type_name(type(zone))}")
+            raise UnsupportedValueError(
+                f"unsupported time zone: its tzinfo must be a ZoneInfo or a fixed offset, not {type_name(type(zone))}"
+            )
         zone = timezone(offset)
         value = value.replace(tzinfo=zone)
     is_simple = zone is None or (type(zone) is timezone and len(_dump_timezone(zone)) == 1)
@@ -75,7 +77,9 @@ def _dump_timezone(zone: timezone) -> list[Any]:
 
 def _dump_zone_info(zone: ZoneInfo) -> str:
     if zone.key is None:
-        raise UnsupportedValueError("a ZoneInfo must have a key")
+        raise UnsupportedValueError(
+            "a ZoneInfo must have a key such as 'Europe/Berlin'; create it by name, not from a file"
+        )
     return zone.key
 
 
@@ -83,7 +87,9 @@ def _dump_defaultdict(value: defaultdict[Any, Any]) -> list[Any]:
     for name, factory in _DEFAULT_FACTORIES.items():
         if factory is value.default_factory:
             return [name, dict(value)]
-    raise UnsupportedValueError("its default_factory must be list, dict, set, int, float, str or bool")
+    raise UnsupportedValueError(
+        "to serialize a defaultdict, its default_factory must be list, dict, set, int, float, str or bool"
+    )
 
 
 def _builtin(cls: type, dump: Callable[[Any], Any], load: Callable[[Any], Any] | None = None) -> Converter:
@@ -94,7 +100,7 @@ _ADDRESSES = [
     getattr(ipaddress, f"IPv{version}{kind}") for version in "46" for kind in ("Address", "Network", "Interface")
 ]
 BUILTIN_CONVERTERS = [
-    # These four are tagged only when the format cannot represent the value.
+    # int, float, str and dict need a converter only for values that JSON or MessagePack cannot represent, such as NaN.
     _builtin(int, hex, lambda text: int(text, 16)),
     _builtin(float, repr),
     _builtin(
@@ -104,7 +110,8 @@ BUILTIN_CONVERTERS = [
     *(_builtin(cls, list) for cls in (tuple, set, frozenset)),
     *(_builtin(cls, str) for cls in (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_ADDRESSES)),
     _builtin(bytes, _dump_bytes, b64decode),
-    _builtin(bytearray, bytes, lambda data: bytearray(memoryview(data))),  # An integer would be taken for a size.
+    # memoryview rejects an integer, which bytearray() would treat as a size to allocate.
+    _builtin(bytearray, bytes, lambda data: bytearray(memoryview(data))),
     _builtin(complex, lambda value: [value.real, value.imag], lambda parts: complex(*parts)),
     _builtin(Fraction, lambda value: [value.numerator, value.denominator], lambda parts: Fraction(parts[0], parts[1])),
     _builtin(range, lambda value: [value.start, value.stop, value.step], lambda parts: range(*parts)),
@@ -133,13 +140,13 @@ def type_name(cls: type) -> str:
 
 
 def tag_name(cls: type) -> str:
-    """Return the name of one of the application's classes in jobs, which is the same in every process."""
+    """Return the `module:Class` name that identifies an application class in encoded jobs, in every process."""
     module = cls.__module__
     return f"{_importable_name(module) if module in ('__main__', '__mp_main__') else module}:{cls.__qualname__}"
 
 
 def _importable_name(main: str) -> str:
-    """Return the name under which other processes import the module that is this one's main program."""
+    """Return the importable name of the script that runs as the module `main` ("__main__" or "__mp_main__")."""
     module = sys.modules.get(main)
     if (spec := getattr(module, "__spec__", None)) is not None:  # The program was started with `python -m`.
         return str(spec.name)
@@ -180,20 +187,23 @@ def derive_converter(cls: Any) -> Converter | None:
 
 def _dump_member(member: Enum) -> str:
     if type(member).__members__.get(member._name_) is not member:
-        raise UnsupportedValueError("it must be a declared member of its enum")
+        raise UnsupportedValueError("to serialize an enum value, it must be a declared member of its enum")
     return member._name_
 
 
 def _check_fields(received: Collection[str], fields: Collection[str], defaults: Collection[str]) -> None:
     """Check the fields of an object that may have been encoded with another version of its class."""
     if unknown := [name for name in received if name not in fields]:
-        raise UnsupportedValueError(f"this version of the class has no field {unknown[0]!r}")
+        raise UnsupportedValueError(
+            f"this version of the class has no field {unknown[0]!r}, but the encoded object does; the producer "
+            "and the worker must use compatible versions of the class"
+        )
     if missing := [name for name in fields if name not in received and name not in defaults]:
-        raise UnsupportedValueError(f"the required field {missing[0]!r} is missing")
+        raise UnsupportedValueError(f"the required field {missing[0]!r} is missing from the encoded object")
 
 
 def _other_attributes(value: Any, fields: Collection[str]) -> dict[str, Any]:
-    """Return the instance attributes that are neither fields nor caches."""
+    """Return the instance attributes of `value`, except declared `fields`, dunder names and cached properties."""
     slots = [name for base in type(value).__mro__ for name, slot in vars(base).items() if ismemberdescriptor(slot)]
     attributes = {name: getattr(value, name) for name in slots if hasattr(value, name)} | getattr(value, "__dict__", {})
     return {
@@ -213,7 +223,9 @@ def _with_attributes(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
 def _set_attributes(value: Any, attributes: Mapping[str, Any]) -> Any:
     for name, attribute in attributes.items():
         if name.startswith("__"):
-            raise UnsupportedValueError(f"the attribute {name!r} must not be set")
+            raise UnsupportedValueError(
+                f"the attribute {name!r} must not be set by an encoded object, because its name starts with '__'"
+            )
         object.__setattr__(value, name, attribute)
     return value
 
@@ -245,7 +257,10 @@ def _dump_struct(value: msgspec.Struct) -> dict[str, Any]:
         try:
             _load_struct(type(value), fields)
         except Exception:
-            raise UnsupportedValueError("its __post_init__ must accept the values that it has produced") from None
+            raise UnsupportedValueError(
+                "decoding a Struct calls its constructor again, so its __post_init__ must accept the values "
+                "that it has produced"
+            ) from None
     return _with_attributes(value, fields)
 
 

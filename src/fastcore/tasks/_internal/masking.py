@@ -1,6 +1,7 @@
-"""Secrets inside jobs. They travel as marked Base64 text, so they can be masked in any text without parsing it.
+"""Masking of secret job arguments, such as SecretStr values, in logs and API responses.
 
-This is not encryption: a client of the data plane, or of the store, can read them.
+Secrets are encoded as Base64 with a marker prefix, so they can be found in any text without parsing it. This is not
+encryption: anyone with access to the broker's port or its store can read them.
 """
 
 import re

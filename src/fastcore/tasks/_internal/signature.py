@@ -23,11 +23,12 @@ log = logging.getLogger("fastcore.tasks")
 
 Arguments = tuple[Sequence[Any], Mapping[str, Any]]
 
-VARIADIC_FAST_MAX = 16  # Calls with more values in *args than this take the slower check.
+# Calls with more values in *args than this skip the compiled type check and are checked in Python.
+VARIADIC_FAST_MAX = 16
 
 
 class _Slot(NamedTuple):
-    """A parameter or the result."""
+    """The name, annotation and type check of one task parameter, or of the task's return value."""
 
     name: str
     annotation: Any
@@ -65,7 +66,9 @@ class Signature:
             self.min_args = sys.maxsize
         self._resolved: _Annotations | None = None
         self.shapes: tuple[Any, ...] = ()
-        """By position, the shapes of values that match the annotation. Empty until the annotations are resolved."""
+        """The type pattern of each positional parameter, for the compiled type check. Empty until annotations are
+        resolved.
+        """
 
     @property
     def types(self) -> TypeRegistry:
@@ -91,7 +94,10 @@ class Signature:
     def encode(
         self, args: Sequence[Any], kwargs: Mapping[str, Any], injected: int, codec: str | None
     ) -> tuple[Sequence[Any], dict[str, Any]]:
-        """Return a job's `args`, and the members of `custom` that belong to them. Raises SerializationError."""
+        """Serialize a call's arguments. Return the job's `args`, and the `custom` fields needed to decode them.
+
+        `injected` is the number of leading arguments that the broker will add. Raises SerializationError.
+        """
         annotations = self._annotations
         encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
         positional = [self._encode(encoder, annotations.at(index), value) for index, value in enumerate(args, injected)]
@@ -106,7 +112,9 @@ class Signature:
         return positional, custom
 
     def decode(self, job: ReceivedJob) -> Arguments:
-        """Return the arguments for the function. Raises TypeError, and whatever a codec raises."""
+        """Decode a job's arguments, and return (args, kwargs) for the task. Raises TypeError, or the codec's own
+        errors.
+        """
         args, custom = job.args, job.custom
         if _ENCODING_MEMBERS.isdisjoint(custom) and have_shapes(args, self.shapes):
             return args, _NO_KEYWORDS
@@ -115,7 +123,8 @@ class Signature:
         if "codec" in custom:
             own, kwargs = decoder.unpack(custom["codec"], args[-1])
             args = [*args[:-1], *own]
-        # Without these members, the job is plain JSON even if a value looks like a tag. Only results are always typed.
+        # Interpret type tags only if the job sets `codec` or `typed`; otherwise its arguments are plain JSON. A result
+        # passed on from the previous workflow step may always have tags.
         typed = decoder if "codec" in custom or custom.get("typed") else None
         first = decoder if custom.get("takes_result") else typed
         return (
@@ -124,7 +133,9 @@ class Signature:
         )
 
     def encode_result(self, result: Any, codec: str | None) -> Any:
-        """Return the result as JSON values, tagged with its codec's name for readers. Raises SerializationError."""
+        """Serialize a task's return value to JSON values, including the name of `codec` if any. Raises
+        SerializationError.
+        """
         annotations = self._annotations
         encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
         encoded = self._encode(encoder, annotations.result, result)
@@ -165,8 +176,9 @@ class Signature:
 
     @property
     def _annotations(self) -> _Annotations:
-        """The annotations, resolved on first use, when the module's names are all defined. Lock-free for fork
-        safety.
+        """The task's type annotations, resolved on first use so that forward references work.
+
+        No lock is taken, because a fork could leave it held.
         """
         if self._resolved is None:
             self._resolved = self._resolve()

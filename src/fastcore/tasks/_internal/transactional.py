@@ -25,13 +25,13 @@ def check_schema(schema: str) -> str:
 
 
 def configured_schema(schema: str | None) -> str | None:
-    """Return the App's `schema`, or else the variable that also sets the broker's `store_schema`."""
+    """Return the PostgreSQL schema name: `schema` if given, or else FASTCORE_TASKS_STORE_SCHEMA, or else None."""
     schema = os.environ.get(SCHEMA_VARIABLE) or None if schema is None else schema
     return None if schema is None else check_schema(schema)
 
 
 def fetch_schema(broker: Commands) -> str | None:
-    """Return the broker's schema, or None if the request fails."""
+    """Ask the broker which PostgreSQL schema it uses. Return None if the request fails."""
     try:
         server = from_json(broker.call("INFO") or b"{}").get("server", {})
     except AuthenticationError:
@@ -45,7 +45,10 @@ def fetch_schema(broker: Commands) -> str | None:
 
 
 def only_schema(row: Any) -> str:
-    """Return the schema from the result of FIND_SCHEMAS. With several, a guess could reach another installation."""
+    """Return the only task queue schema in `row`, the result of FIND_SCHEMAS.
+
+    Raises UnavailableError unless there is exactly one, because a guess could enqueue into another installation.
+    """
     schemas = _text(row).split()
     if len(schemas) != 1:
         raise UnavailableError(
@@ -55,7 +58,7 @@ def only_schema(row: Any) -> str:
 
 
 def push_statement(schema: str) -> str:
-    """Return the statement whose parameter is a list of jobs as JSON."""
+    """Return the SQL statement that enqueues jobs in `schema`. Its one parameter is a list of JSON-encoded jobs."""
     return f"""SELECT array_to_string("{schema}".push(%s), ' ')"""
 
 

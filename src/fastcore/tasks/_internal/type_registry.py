@@ -28,12 +28,14 @@ class TypeRegistry:
         self._by_class: dict[type, Converter] = {}
         self._by_name: dict[str, Converter] = {}
         self.custom_loaders: dict[type, Callable[[Any], Any]] = {} if parent is None else parent.custom_loaders
-        """The `decode` functions that were registered. They also convert other clients' JSON."""
+        """The `decode` functions from `App.register_type`, by class. They also convert plain JSON from other
+        producers.
+        """
 
     def register(
         self, cls: type, encode: Callable[[Any], Any] | None, decode: Callable[[Any], Any] | None, name: str | None
     ) -> None:
-        """Implement `App.register_type`."""
+        """Allow instances of `cls` in task arguments and results. `App.register_type` documents the parameters."""
         if (encode is None) != (decode is None):
             raise TypeError("encode and decode must be given together")
         if cls in _BUILTIN_BY_CLASS or cls in (list, bool, type(None)):
@@ -44,7 +46,7 @@ class TypeRegistry:
         elif (derived := derive_converter(cls)) is not None:
             converter = derived
         else:
-            raise TypeError(f"{cls.__qualname__} needs encode and decode functions")
+            raise TypeError(f"{cls.__qualname__} needs encode and decode functions; pass both to App.register_type")
         if name is not None:
             if ":" not in name:
                 raise ValueError(f"name must have the form 'module:Class', not {name!r}")
@@ -53,14 +55,14 @@ class TypeRegistry:
         self.add_annotations([cls])
 
     def add_annotations(self, annotations: Iterable[Any]) -> None:
-        """Add the supported classes that `annotations` name."""
+        """Register every serializable class that appears in the given type annotations."""
         for cls in find_classes(annotations):
             if cls not in self._by_class and (converter := derive_converter(cls)) is not None:
                 self._by_class[cls] = converter
                 self._by_name.setdefault(converter.name, converter)
 
     def for_class(self, cls: type) -> Converter | None:
-        """Return the converter for exactly this class, if its name leads back to it."""
+        """Return the converter for exactly this class, or None if it has none or another class has taken its name."""
         if (converter := _BUILTIN_BY_CLASS.get(cls)) is not None:
             return converter
         if cls.__module__ == "pydantic.types" and (

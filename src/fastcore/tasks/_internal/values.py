@@ -12,7 +12,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class ValuePathError(ValueError):
-    """A problem inside a nested value. Each container adds its step to the path while the error propagates."""
+    """An invalid item inside a nested value. As the error propagates, each container prepends its key to `path`."""
 
     def __init__(self, reason: str):
         super().__init__(reason)
@@ -30,13 +30,15 @@ class ValuePathError(ValueError):
         return self
 
     def describe(self, subject: str, root: str) -> str:
-        """Return the message. `subject` names the whole value, and the path starts with `root`."""
+        """Format the error as "SUBJECT: at ROOT.path[0]: reason", where `root` is the name of the outermost value."""
         path = "".join(self.path[:PATH_MAX]) + ("..." if len(self.path) > PATH_MAX else "")
         return f"{subject}: {f'at {root}{path}: ' if path else ''}{self.reason}"
 
 
 def to_json(value: Any) -> bytes:
-    """Encode a request whose arguments and results have already been tagged. Raises SerializationError."""
+    """Encode a request as JSON. Task arguments and results in it must already be serialized. Raises
+    SerializationError.
+    """
     try:
         return _encode(value)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:

@@ -39,7 +39,7 @@ class ExitCause(Struct, frozen=True):
     errtype: str
     reason: str
     culprit: int | None = None
-    """Table index of the only job that fails. None means all running jobs."""
+    """Job table index of the job that caused the exit; only that job fails. None means that all running jobs fail."""
     crash: bool = False
     """Whether the failure counts toward the job's crash limit."""
     fails_jobs: bool = True
@@ -99,7 +99,7 @@ class ChildHandle:
         self.log = LineWriter(sys.stderr)
         """Receives the child's standard error. Each child has its own writer, so that incomplete lines do not mix."""
         self.flush_at: float | None = None
-        """When to write the incomplete line in `log`, if there is one."""
+        """Monotonic time at which to flush an unterminated line of the child's standard error, or None."""
         self._cleanup, self._timeout = settings.cleanup_timeout, settings.heartbeat_timeout
         self._timed_out: dict[int, int] = {}
         """The fencing tokens of jobs whose timeout has been signaled, by table index."""

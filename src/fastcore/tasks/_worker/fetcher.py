@@ -1,4 +1,4 @@
-"""The thread that fetches jobs from the broker for a child's idle slots."""
+"""The thread that fetches jobs from the broker whenever a worker process has free capacity."""
 
 import logging
 import random
@@ -72,7 +72,7 @@ class Fetcher:
         self._thread.start()
 
     def wake(self) -> None:
-        """Wake the thread because a slot is idle or a job table entry has been freed."""
+        """Wake the fetcher thread, because this process may have capacity for more jobs."""
         self._wake.set()
 
     def stop(self) -> None:
@@ -95,7 +95,7 @@ class Fetcher:
                 if isinstance(error, RejectedError):  # The supervisor logs an unreachable broker once for all children.
                     log.error("the broker rejected a fetch: %s", error)
                     self._inflight.table.times[FETCHED] = time.monotonic()
-                # (jitter)
+                # Jitter keeps the workers from retrying at the same time.
                 self._wake.wait(pause * random.uniform(0.5, 1.0))  # noqa: S311
                 pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
                 self._client.close()
@@ -103,9 +103,10 @@ class Fetcher:
             self._on_max_jobs()
 
     def _next_hello(self) -> dict[str, Any]:
-        """Return the HELLO of a new connection. The broker releases the jobs whose fetch reply was lost.
+        """Return the HELLO fields for a new connection to the broker.
 
-        The epoch fences requests on earlier connections, which a stalled broker may still execute.
+        `holds` lists this process's jobs, so that the broker can requeue any others whose fetch reply was lost. `epoch`
+        numbers the connection, so that the broker ignores delayed fetches from earlier ones.
         """
         self._epoch += 1
         return {**self._hello, "holds": self._inflight.jids(), "epoch": self._epoch}
@@ -120,7 +121,8 @@ class Fetcher:
         queued, running, free = self._inflight.counts()
         busy = queued + running
         if busy >= self._inflight.slots or not free:
-            # The supervisor can take prefetched jobs back at any time, and cannot set an event in this process.
+            # Poll while jobs are prefetched, because the supervisor can requeue them without being able to wake this
+            # thread.
             self._wake.wait(RECOUNT_SECONDS if queued else None)
             return 0
         capacity = min(self._inflight.slots - busy + self._prefetch.count(), free, FETCHED_MAX)
@@ -137,7 +139,8 @@ class Fetcher:
             self._inflight.enqueue(jobs, self._prefetch.start_timeout)
             if self._remaining is not None:
                 self._remaining -= len(jobs)
-        elif now - started < WAIT / 2:  # The broker replies immediately to a quiet worker, so avoid a busy loop.
+        elif now - started < WAIT / 2:
+            # The broker replies immediately to a worker that it has told to stop fetching, so avoid a busy loop.
             self._wake.wait(1.0)
 
     def _read(self, text: bytes) -> list[ReceivedJob]:

@@ -118,7 +118,9 @@ def serve(supervisor: Supervisor, host: str, port: int, tls: Callable[[], Server
             reactor = Reactor()
             reactor.start()
             server = WSGIServer(reactor, _application(Health(supervisor)), environ={}, connections_max=CONNECTIONS_MAX)
-            server.listen(listener, tls(), admin=True, borrow=False)  # Starting a process cannot reclaim descriptors.
+            # Do not borrow spare file descriptors for connections: starting a child process needs them and cannot
+            # reclaim them.
+            server.listen(listener, tls(), admin=True, borrow=False)
         except Exception as error:
             started.set_exception(error)
             return

@@ -22,7 +22,8 @@ from fastcore.tasks.outcome import Done, Failed, Released
 log = logging.getLogger("fastcore.tasks.worker")
 
 BEATS_PER_TIMEOUT = 3  # Minimum heartbeats per heartbeat timeout.
-BEAT_SECONDS_MAX = 2.0  # A beat also reconnects. With PostgreSQL, a worker without connections has 5 s to do that.
+# Maximum heartbeat interval. Heartbeats also trigger reconnection, which a PostgreSQL broker may require within 5 s.
+BEAT_SECONDS_MAX = 2.0
 FIRST_REPLY_SECONDS = 2.0  # Seconds to wait for the first reply before the broker counts as unreachable.
 REQUEST_TIMEOUT_MIN = 3.0  # Minimum request timeout, in seconds.
 CLOCK_SKEW_MAX = 60.0  # Assumed maximum clock skew between worker and broker, in seconds.

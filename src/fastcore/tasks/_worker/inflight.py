@@ -87,5 +87,5 @@ class InFlightJobs:
         return [job.jid for state, job in zip(states, self.jobs, strict=True) if state != FREE and job is not None]
 
     def finish(self) -> None:
-        """Make every slot exit once the queued jobs have run."""
+        """Make the pool's job runners exit once the queued jobs have run."""
         self.pipe.put([END] * self.slots)

@@ -15,7 +15,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 CAPACITY = 4096
-SLOTS_MAX = CAPACITY // 2  # Leaves half of the table for jobs whose reports are pending.
+# Maximum concurrent jobs per process. The other half of the table is for jobs whose reports are pending.
+SLOTS_MAX = CAPACITY // 2
 FREE, QUEUED, RUNNING, DONE, ENDED = range(5)
 """DONE means succeeded without a result, which the supervisor can report after a crash. ENDED is any other outcome."""
 
@@ -29,7 +30,7 @@ SIZE = _ENTRIES + _ENTRY.size * CAPACITY
 OVERDUE, FETCHED = range(2)
 
 END = 0xFFFF
-"""Sentinel in the job pipe that makes a slot exit."""
+"""Sentinel in the job pipe that makes the thread or pool that reads it stop taking jobs."""
 
 
 class Entry(NamedTuple):
@@ -106,7 +107,7 @@ class JobPipe:
             return []
 
     def reclaim(self) -> list[int]:
-        """Claim all queued jobs and return their indexes. END sentinels stay in the pipe for the slots."""
+        """Remove all queued jobs from the pipe and return their table indexes. END (shutdown) markers are put back."""
         taken = self.take()
         if sentinels := taken.count(END):
             self.put([END] * sentinels)

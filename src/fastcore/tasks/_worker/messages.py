@@ -17,7 +17,9 @@ DUMP_STACKS_SIGNAL = signal.SIGRTMIN + 6
 """Makes a child dump its stacks to standard error with faulthandler, which works even if the interpreter hangs."""
 BROKER_VARIABLE = "FASTCORE_WORKER_BROKER"
 """Overrides the App's brokers. URLs contain passwords, so they must not appear on the child's command line."""
-LOG_BURST_WAIT = 0.5  # Seconds, for processes without an event loop. Well below the shortest heartbeat timeout.
+# Seconds that logging may block during a burst of output, in processes without an event loop. This is well below the
+# shortest heartbeat timeout.
+LOG_BURST_WAIT = 0.5
 EXIT_LOAD_FAILED = 78
 """Exit status of a child whose App cannot be imported: EX_CONFIG."""
 

@@ -1,7 +1,7 @@
 """Adaptive prefetching: a child fetches just enough extra jobs to amortize the round trip to the broker."""
 
-WINDOW_SECONDS_MIN = 0.01  # Minimum amount of work to prefetch.
-WINDOW_SECONDS_MAX = 0.1  # Maximum amount of work to prefetch, however slow the broker is.
+WINDOW_SECONDS_MIN = 0.01  # Prefetch at least this many seconds' worth of jobs.
+WINDOW_SECONDS_MAX = 0.1  # Prefetch at most this many seconds' worth of jobs, however slow the broker is.
 ROUND_TRIPS = 4  # Prefetched work should last this many round trips to the broker.
 START_TIMEOUT_WINDOWS = 2  # Prefetched jobs are released if they have not started within this many prefetch windows.
 WEIGHT = 1 / 32  # Weight of the newest sample in the moving averages.

@@ -29,7 +29,8 @@ def _fit_limits(settings: Settings) -> int:
     """
     children = sum(group.max_children for group in settings.groups)
     files = raise_file_limit(INHERITED_FILES_MAX)
-    fitting = max(0, files - files // 16 - SUPERVISOR_FILES) // FILES_PER_CHILD  # 1/16 is for the health port.
+    # A sixteenth of the file descriptors is reserved for connections to the health endpoints.
+    fitting = max(0, files - files // 16 - SUPERVISOR_FILES) // FILES_PER_CHILD
     if fitting < children:
         raise OSError(
             f"the limit of {files} open files allows only {fitting} worker processes, not {children}; "

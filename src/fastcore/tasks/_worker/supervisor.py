@@ -53,7 +53,7 @@ class Supervisor:
     def __init__(self, settings: Settings, children_max: int):
         self.settings = settings
         self._children_max = children_max
-        """Includes the children that are being replaced, because they still hold file descriptors."""
+        """Maximum number of child processes, including those being replaced, which still use file descriptors."""
         self.process_groups = [ProcessGroup(group) for group in settings.groups]
         self.children: list[ChildHandle] = []
         self.exit_counts: Counter[str] = Counter()
@@ -134,7 +134,9 @@ class Supervisor:
 
     def _handle_events(self) -> None:
         is_busy = any(child.is_busy for child in self.children)
-        now = time.monotonic()  # Taken before reading, so that a delay in this process does not split a line.
+        # Read the clock before the children's output, so that a stall in this process cannot flush a log line
+        # half-read.
+        now = time.monotonic()
         for key, _ in self._selector.select(BUSY_TICK if is_busy else IDLE_TICK):
             child, handler = key.data
             if child in self.children and not handler(child):  # The child may have been reaped earlier in this loop.
@@ -267,7 +269,7 @@ class Supervisor:
 
     @property
     def broker(self) -> str | None:
-        """The brokers' addresses for messages, or None until a child has loaded the App."""
+        """The brokers' addresses, formatted for log messages. None until a child has loaded the App."""
         return next(
             (describe(process_group.brokers) for process_group in self.process_groups if process_group.brokers), None
         )

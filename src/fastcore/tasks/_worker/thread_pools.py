@@ -21,7 +21,9 @@ OutcomeCallback = Callable[[int, Outcome, float], None]
 
 class Pool(Protocol):
     def run(self) -> None:
-        """Run on the main thread until all slots have read END. TIMEOUT_SIGNAL interrupts jobs that have timed out."""
+        """Run jobs until shutdown. Call it on the main thread, where TIMEOUT_SIGNAL interrupts jobs that have timed
+        out.
+        """
 
 
 class Slot:

@@ -47,7 +47,8 @@ def create_app(node: "Node", rooms: "RoomManager | None" = None) -> "falcon.App[
 
 
 def _document_methods(rooms: "RoomManager") -> Mapping[str, Method]:
-    from fastcore_services.realtime.api.documents import Documents  # Only needed with `collab`.
+    # Imported lazily, because it is only needed if collaborative editing is enabled.
+    from fastcore_services.realtime.api.documents import Documents
 
     return Documents(rooms).table
 

@@ -41,7 +41,7 @@ class WriteRequest(Struct, frozen=True):
 
 
 class Documents:
-    """The `collab_*` methods of the server API, by name in `table`."""
+    """Implements the `collab_*` methods of the server API. `table` maps each method name to its handler."""
 
     def __init__(self, rooms: "RoomManager"):
         self._rooms = rooms

@@ -199,7 +199,10 @@ class Methods:
         return self._send_command("disconnect", msgspec.structs.replace(request, disconnect=close_reason))
 
     def _selects_editors(self, request: requests.Disconnect | requests.Refresh) -> bool:
-        """Return whether the request applies to a user's collaboration connections, which have no client id."""
+        """Return whether the request also applies to the user's Yjs editor connections.
+
+        Editors have no client ID, so only requests that select a whole user apply to them.
+        """
         return self._node.settings.collab is not None and bool(request.user) and not (request.client or request.session)
 
     def _send_command(self, kind: str, request: requests.ClientSelector) -> bytes:
@@ -212,8 +215,9 @@ class Methods:
         return b"{}"
 
     def batch(self, request: requests.Batch) -> bytes:
-        """Execute a batch of commands sequentially. `parallel` is ignored, because commands wait only for the
-        engine.
+        """Execute a batch of commands sequentially, and return their replies as JSON.
+
+        The request's `parallel` flag is ignored, because the commands are too short to benefit from it.
         """
         if len(request.commands) > COMMANDS_MAX:
             raise CommandError(codes.LIMIT_EXCEEDED)

@@ -69,12 +69,13 @@ def read_editor_entries(update: bytes) -> list[Entry]:
     Raises:
         MalformedError: Other editors could not read the update.
     """
-    # Validate before building a list, to save memory: many editors can be suspended in this loop.
+    # Validate the entries before building a list of them. Validation yields to the event loop, so many connections
+    # could otherwise hold such a list in memory at once.
     for entry in _scan_entries(update, ENTRIES_MAX):
         check_json(entry.state)
     entries = read_entries(update)
-    # A client responds to its own removal with the next clock. If the server disconnected it for a clock that is too
-    # large, any editor could get any other disconnected, so these entries are only dropped.
+    # Entries whose clock is too large are dropped, not treated as errors. A Yjs client that sees itself removed replies
+    # with the next clock value, so an attacker could otherwise get it disconnected by removing it at CLOCK_MAX.
     return list({entry.client_id: entry for entry in entries if entry.clock <= CLOCK_MAX}.values())
 
 
@@ -97,12 +98,15 @@ class Awareness:
             MalformedError: A new state is too long. No entry was applied.
         """
         for entry in entries:
-            # Editors repeat the states of others in their own JSON formatting, which can be longer than the original.
+            # Check the size of new states only. Editors echo known states in their own JSON formatting, which can be
+            # longer than the original.
             known = self._clients.get(entry.client_id)
             if len(entry.state) > self._state_max and (known is None or entry.clock > known.entry.clock):
                 raise MalformedError(f"an awareness state of {len(entry.state)} bytes exceeds collab.limits.awareness")
         changed = []
-        owned: int | None = None  # Includes recent departures, or an editor could add and remove ids without bound.
+        # Number of client IDs that this connection owns. Recently removed IDs count too; otherwise an editor could add
+        # and remove IDs without limit.
+        owned: int | None = None
         for entry in entries:
             client = self._clients.get(entry.client_id)
             if client is None:
@@ -152,7 +156,7 @@ class Awareness:
                 del self._clients[client_id]
 
     def present(self, now: float) -> list[Entry]:
-        """Return the latest entry of everyone in the room."""
+        """Return the latest awareness entry of each client in the room, after dropping expired entries."""
         self.expire(now)
         return [client.entry for client in self._clients.values() if client.entry.state != REMOVED]
 

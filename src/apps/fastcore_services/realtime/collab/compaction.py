@@ -58,13 +58,14 @@ def compact(document: Document, size_max: int) -> Compacted:
     for update in (snapshot, *pending):
         loaded.load(update)
     if loaded.state_vector() != document.state_vector() or loaded.deleted != document.deleted:
-        raise MalformedError("the snapshot differs from the document")
+        raise MalformedError("compaction check failed: the snapshot differs from the document")
     return Compacted(snapshot, pending, loaded)
 
 
 def _compact_history(document: Document, history: History) -> Run:
     client, deleted = history.client, document.deleted.get(history.client, ())
-    # If a struct's parent is ambiguous, collecting either candidate could remove the struct from the other one.
+    # Garbage-collect the content of deleted shared types only if every struct has a definite parent. Otherwise a struct
+    # that clients place in a live type could be lost.
     collects_types = not document.has_ambiguous_parents
     writer = _RunWriter(client)
     for index in range(len(history.clocks) - 1):
@@ -86,7 +87,7 @@ def _compact_history(document: Document, history: History) -> Run:
 
 
 class _RunWriter:
-    """Builds a client's run from clock 0, joining consecutive structs where that loses nothing."""
+    """Builds the sequence of one client's Yjs structs from clock 0, merging adjacent structs where that is lossless."""
 
     def __init__(self, client: int):
         self._run = Run(client)

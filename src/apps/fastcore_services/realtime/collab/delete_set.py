@@ -11,7 +11,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, CLOCK_MAX, MalformedError, Reader, number
 
-UNSORTED_MAX = 10_000  # Sorting cannot yield to the event loop. Yjs and Yrs send sorted ranges.
+# Maximum number of ranges per client that the server sorts itself, because sorting blocks the event loop. Yjs and its
+# Rust port Yrs send sorted ranges.
+UNSORTED_MAX = 10_000
 
 DeleteSet = dict[int, Sequence[int]]
 
@@ -45,7 +47,10 @@ def contains(bounds: Sequence[int], clock: int) -> bool:
 
 
 def partition(bounds: Sequence[int], start: int, end: int) -> Iterator[tuple[int, int, bool]]:
-    """Split a clock range at the boundaries, and yield the start and end of each part and whether it is deleted."""
+    """Split the clock range [start, end) at the edges of the deleted ranges in `bounds`.
+
+    Yields (start, end, is_deleted) for each part.
+    """
     index = bisect_right(bounds, start)
     while start < end:
         checkpoint()
@@ -55,7 +60,7 @@ def partition(bounds: Sequence[int], start: int, end: int) -> Iterator[tuple[int
 
 
 def subtract(bounds: Sequence[int], known: Sequence[int]) -> Sequence[int]:
-    """Return the parts of `bounds` that are not in `known`."""
+    """Return the clock ranges of `bounds` that `known` does not cover. Both are flat lists of start and end clocks."""
     if bounds == known:
         return ()
     return _coalesce(
@@ -64,7 +69,7 @@ def subtract(bounds: Sequence[int], known: Sequence[int]) -> Sequence[int]:
 
 
 def unite(known: Sequence[int], added: Sequence[int]) -> Sequence[int]:
-    """Return the union of two sets of ranges that do not overlap. A boundary that both have disappears."""
+    """Return the union of two disjoint sets of clock ranges. Adjacent ranges are merged."""
     united, at = array("I"), 0
     for boundary in added:
         checkpoint()
@@ -101,5 +106,7 @@ def _coalesce(ranges: Iterable[tuple[int, int]]) -> Sequence[int]:
         elif start >= bounds[-2]:
             bounds[-1] = max(bounds[-1], end)
         else:
-            raise MalformedError(f"more than {UNSORTED_MAX} deleted ranges of one client must be sorted")
+            raise MalformedError(
+                f"a delete set with more than {UNSORTED_MAX} deleted ranges of one client must be sorted by clock"
+            )
     return bounds

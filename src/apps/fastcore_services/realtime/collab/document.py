@@ -22,14 +22,17 @@ from fastcore_services.realtime.collab.structs import GC, ID, Header, read_heade
 from fastcore_services.realtime.collab.update import Run, Update, encode_update, parse_update
 from fastcore_services.realtime.collab.values import check_depth
 
-# A struct's parent is one of these, or the ID of a nested type packed as `History.serial << 32 | clock`.
+# Special values for a struct's parent: a root type, or a garbage-collected type. Any other parent is a nested type,
+# whose ID is packed as `History.serial << 32 | clock`.
 _ROOT, _COLLECTED = 0, 1
 
 _Values = TypeVar("_Values", bound=Sequence[object])
 
 
 class History(Run):
-    """The integrated structs of one client, from clock 0, with the parent and nesting depth of each."""
+    """The Yjs structs of one client that have been applied to the document, with each one's parent and nesting
+    depth.
+    """
 
     __slots__ = ("depths", "parents", "serial")
 
@@ -40,14 +43,18 @@ class History(Run):
         self.depths = array("H")
 
     def truncate(self, clock: int) -> None:
-        """Remove the structs from `clock` on, which must be the start of one."""
+        """Remove all structs from `clock` onwards. `clock` must be the first clock of a struct."""
         count = self.find(clock)
         del self.data[self.offsets[count] :], self.clocks[count + 1 :], self.offsets[count + 1 :]
         del self.parents[count:], self.depths[count:]
 
 
 class Change(NamedTuple):
-    """The parts of an update that were new to a document. Loading `integrated`, then `pending`, repeats the change."""
+    """The parts of a Yjs update that a document did not have yet.
+
+    `integrated` was applied, and `pending` waits for missing dependencies. Loading them in that order reproduces the
+    change.
+    """
 
     integrated: bytes
     """The update to relay, or empty if nothing is new. These are the original bytes, unless a part of the update was
@@ -59,7 +66,7 @@ class Change(NamedTuple):
 class _Blocked(NamedTuple):
     awaited: ID
     clock: int
-    """The start of the part of the run that has to wait."""
+    """The clock of the first struct that cannot be applied until `awaited` arrives."""
 
 
 @dataclass(slots=True)
@@ -71,9 +78,11 @@ class _Transaction:
     awaited: dict[int, list[tuple[int, bytes]]] = field(default_factory=dict)
     new_deletions: DeleteSet = field(default_factory=dict)
     new_pending: list[bytes] = field(default_factory=list)
-    """The pending parts of the update itself."""
+    """The parts of the incoming update that must wait for missing dependencies."""
     postponed: list[bytes] = field(default_factory=list)
-    """All runs that became pending: `new_pending`, and parts of released updates that are blocked again."""
+    """All updates that this transaction added to `Document.pending`: `new_pending`, and older pending structs that were
+    retried but still lack a dependency.
+    """
     released: list[bytes] = field(default_factory=list)
 
 
@@ -84,13 +93,13 @@ class Document:
         self.histories: dict[int, History] = {}
         self.deleted: DeleteSet = {}
         self.pending: set[bytes] = set()
-        """The runs that wait for a dependency, each encoded as an update."""
+        """Sequences of structs that wait for a missing dependency, each encoded as a Yjs update."""
         self.has_ambiguous_parents = False
-        """Whether the two neighbours of some struct are in different types, which Yjs itself never produces."""
+        """Whether some struct's left and right origins have different parents. Yjs itself never produces this."""
         self._clients: list[int] = []
         """The clients in the order of `History.serial`, which starts at 1."""
         self._awaited: dict[int, list[tuple[int, bytes]]] = {}
-        """For each client, a heap of the clocks that are awaited, each with an update that waits for it."""
+        """Maps a client ID to a heap of (missing clock, pending update that depends on that clock)."""
 
     def clock(self, client: int) -> int:
         """Return the next expected clock of a client."""
@@ -106,7 +115,11 @@ class Document:
         return bytes(encoded)
 
     def diff(self, clocks: Mapping[int, int]) -> bytes:
-        """Return the update for an editor with this state vector. The protocol requires the whole delete set in it."""
+        """Return a Yjs update with everything that an editor lacks, given its next expected clock per client
+        (`clocks`).
+
+        The update always contains the whole delete set, as the sync protocol requires.
+        """
         sections = {}
         for client, history in self.histories.items():
             checkpoint()
@@ -147,13 +160,14 @@ class Document:
         self._integrate(update.runs, transaction)
 
     def _integrate(self, own: Sequence[Run], transaction: _Transaction) -> None:
-        """Integrate the runs of an update and the pending runs that they release, in dependency order.
+        """Apply an update's struct sequences (`own`), and any pending ones that they unblock, in dependency order.
 
-        The update's own runs go first, so that loading `Change.integrated` gives the same result.
+        The update's own structs go first, so that loading `Change.integrated` later gives the same result.
         """
         runs = list(own)
         ready = list(range(len(runs)))  # A heap of indexes into `runs`.
-        blocked: dict[int, list[tuple[_Blocked, int]]] = {}  # For each awaited client, a heap of such indexes.
+        # Maps a client ID to a heap of the runs (as indexes into `runs`) that wait for that client's structs.
+        blocked: dict[int, list[tuple[_Blocked, int]]] = {}
         while ready:
             checkpoint()
             index = heappop(ready)
@@ -164,7 +178,8 @@ class Document:
             except MalformedError:
                 if index < len(own):
                     raise
-                # The sender of this update is not to blame for a pending run. Drop the rest of that run.
+                # The invalid struct is from an earlier, pending update. Drop the rest of it without failing this
+                # update.
             clock = self.clock(client)
             while (waiting := blocked.get(client)) and waiting[0][0].awaited[1] < clock:
                 heappush(ready, heappop(waiting)[1])
@@ -182,12 +197,15 @@ class Document:
                     transaction.new_pending.append(update)
 
     def _advance(self, run: Run, transaction: _Transaction) -> _Blocked | None:
-        """Integrate the unknown structs of a run, up to the first one with a missing dependency."""
+        """Apply the new structs in `run` until one lacks a dependency. Return where it stopped, or None if all were
+        applied.
+        """
         client = run.client
         clock = self.clock(client)
         if clock < run.start:
             return _Blocked((client, run.start - 1), run.start)
-        # A pending run must still be pending when it is loaded again, even if its first struct has become known.
+        # Check the first struct's dependencies even if the document already has that struct. A run that was stored as
+        # pending must remain pending when the document is reloaded.
         if run.start < clock < run.end and (awaited := self._find_missing(read_header(Reader(run.struct(0))))):
             return _Blocked(awaited, run.start)
         for index in range(run.find(clock), len(run.clocks) - 1):
@@ -241,7 +259,10 @@ class Document:
         return delete_set.contains(self.deleted.get(self._clients[serial - 1], ()), clock)
 
     def _postpone(self, run: Run, stop: _Blocked, transaction: _Transaction) -> bytes:
-        """Make the rest of a run pending, and return it as an update. Return b"" if it is known or already pending."""
+        """Add the structs of `run` from `stop.clock` onwards to the pending set, and return them as an encoded update.
+
+        Returns b"" if the document already has them or they are already pending.
+        """
         if run.end <= self.clock(run.client):
             return b""
         client, clock = stop.awaited

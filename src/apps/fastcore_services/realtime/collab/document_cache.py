@@ -35,10 +35,16 @@ log = logging.getLogger("fastcore.realtime")
 P = ParamSpec("P")
 T = TypeVar("T")
 
-DOCUMENT_BYTES, ITEM_BYTES = 4096, 256  # Overheads that count towards `collab.memory`.
-PENDING_MAX = 10_000  # Runs of structs in one document that wait for missing updates.
-DELETION_HEADROOM = 2  # Deletions may fill a document to this multiple of its limit, because they lead to free space.
-SNAPSHOT_TO_LOG_RATIO = 8  # Compaction takes time in proportion to the snapshot, so it waits for a log of some size.
+# Estimated memory overhead per cached document, and per client or pending update in it. Both count towards
+# `collab.memory`.
+DOCUMENT_BYTES, ITEM_BYTES = 4096, 256
+PENDING_MAX = 10_000  # Maximum number of updates per document that may wait for missing dependencies.
+# Updates that only delete content may grow a document to this multiple of its size limit, because compaction then frees
+# space.
+DELETION_HEADROOM = 2
+# A document is compacted once its snapshot is at most this many times larger than its update log. Compaction time grows
+# with the snapshot, so short logs are not worth it.
+SNAPSHOT_TO_LOG_RATIO = 8
 # Maps an input size in bytes to the number of rooms that may parse larger inputs concurrently.
 PERMITS = {1 << 20: 2, 64 << 10: 4, 2 << 10: 32}
 
@@ -117,17 +123,19 @@ class DocumentCache:
             return entry.document.state_vector(), entry.document.diff(parse_state_vector(state_vector))
 
     def write(self, room: str, data: bytes, is_allowed: Callable[[], bool] = lambda: True) -> None:
-        """Store and relay what is new in an update. It is synced within a second, or by `log_sync.sync`.
+        """Store the new parts of a Yjs update, and send them to the room's editors.
+
+        The update is synced to disk within a second. Call `log_sync.sync` to wait for that.
 
         Args:
-            is_allowed: Called while the room is locked. If it returns False, the update is discarded. It can
-                wait long enough for the document to be removed, and the update must not bring it back.
+            is_allowed: Called once the room is locked. If it returns False, the update is discarded. This keeps a
+                queued update from recreating a document that was removed in the meantime.
 
         Raises:
             MalformedError: The update is invalid. Nothing was stored.
             StorageLimitError: The update exceeds a limit. Nothing was stored.
             UnreadableDocumentError: The stored document is invalid.
-            SyncFailedError: An earlier sync failed. Nothing was stored.
+            SyncFailedError: An earlier disk sync failed. Nothing was stored.
         """
         write = _Write(data, is_allowed, AsyncResult())
         with self._using(room) as entry:
@@ -195,7 +203,8 @@ class DocumentCache:
                 with entry.document.applying(update) as change:
                     size = self._check_limits(entry.document, update, change, size)
             except (MalformedError, StorageLimitError) as error:
-                result.set(error.with_traceback(None))  # The traceback holds the parsed update.
+                # Drop the traceback, which would keep the parsed update in memory.
+                result.set(error.with_traceback(None))
                 continue
             accepted.append(result)
             if change.integrated:
@@ -213,7 +222,8 @@ class DocumentCache:
 
     def _check_limits(self, document: Document, update: Update, change: Change, previous_size: int) -> int:
         """Return the size of `document`, to which `change` has been applied. Raises StorageLimitError."""
-        # Released structs are stored a second time until the next compaction, but have already been counted.
+        # Count at most the update's own size. `change.integrated` can also contain formerly pending structs, which were
+        # counted when they arrived.
         added = min(len(update.data), len(change.integrated)) + sum(map(len, change.pending))
         if not added:
             return previous_size
@@ -225,7 +235,8 @@ class DocumentCache:
         only_deletes = change.integrated.startswith(b"\0") and not change.pending
         if size <= limit * (DELETION_HEADROOM if only_deletes else 1):
             return size
-        # An update that replaces content can fit once the old content is gone. It must still fit into one message.
+        # If the update also deletes content, the document may fit its limit after compaction. The relayed update itself
+        # must still fit into one WebSocket message.
         if update.deleted and len(change.integrated) <= limit:
             with contextlib.suppress(MalformedError):
                 compacted = compact(document, limit)
@@ -254,7 +265,11 @@ class DocumentCache:
 
     @contextlib.contextmanager
     def _caught_up(self, entry: _Entry, input_bytes: int) -> Iterator[None]:
-        """Bring the document up to date, and hold a permit for parsing its new updates and `input_bytes` more."""
+        """Load the room's latest stored updates into the cached document, then run the block.
+
+        A semaphore is held throughout, to limit how many rooms parse large inputs at once. `input_bytes` is the size of
+        the input that the block will parse.
+        """
         changes = self._call(self._store.read, entry.name, entry.version)
         size = input_bytes + len(changes.snapshot or b"") + sum(map(len, changes.updates))
         permit = next((permit for above, permit in self._permits.items() if size > above), Semaphore())
@@ -299,7 +314,8 @@ class DocumentCache:
                 if idle is entry:
                     break
                 self._bytes -= self._entries.pop(idle.name).charged_bytes
-            # A room that is always in use is never idle, so it gives up its own document if such rooms fill the cache.
+            # Rooms that are in use cannot be evicted. If they alone exceed the memory limit, unload this room's
+            # document.
             if self._bytes - entry.charged_bytes > self._settings.memory and not entry.lock.locked():
                 entry.reset(Document(), None)
                 self._charge(entry)

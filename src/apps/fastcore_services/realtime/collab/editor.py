@@ -41,7 +41,8 @@ FAILED, BUSY, FULL_STORE = 4500, 4503, 4507
 NO_CHANGE = b"\0\0"  # The update that y-websocket sends when it has no changes.
 INLINE_BYTES = 2048  # Longer awareness messages are validated in a greenlet, which can yield to other clients.
 MESSAGE_BYTES = 128  # A message in an inbox counts as its length plus this overhead.
-RESERVED_BYTES = 64 << 10  # An inbox can always hold this much, however full the others are.
+# Bytes that each editor may always queue, even if the worker's total limit for queued input is reached.
+RESERVED_BYTES = 64 << 10
 # The close code for each value of `StorageLimitError.limit`.
 CLOSE_CODES = {"document": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}
 
@@ -95,7 +96,8 @@ class Editor:
                     self._update_awareness(message.body)
                 return
         except MalformedError as error:
-            reject(self.client, MALFORMED, str(error))  # Earlier messages are still handled.
+            # Keep the inbox, so that messages received before the invalid one are still processed.
+            reject(self.client, MALFORMED, str(error))
             return
         finally:
             self._time_slice.charge(began)
@@ -109,7 +111,9 @@ class Editor:
             self._adjust_inbox_size(size)
 
     def _adjust_inbox_size(self, size: int) -> None:
-        """Add to the size of the inbox, and pause or resume the connection accordingly."""
+        """Add `size` bytes (which may be negative) to the inbox size, and pause or resume reading from the
+        connection.
+        """
         rooms = self._rooms
         self._inbox_bytes += size
         rooms.inbox_bytes += size
@@ -150,7 +154,7 @@ class Editor:
         if message.kind == SYNC and message.step != STEP1:
             self._write(message.body)
         elif self.client.closing:
-            return  # Only updates matter after the connection has ended.
+            return  # The connection is closing, so skip all messages other than document updates.
         elif message.kind == SYNC:
             self._send_diff(message.body)
         elif message.kind == AWARENESS:
@@ -209,7 +213,11 @@ class Editor:
             self.client.close(close_reason.code, close_reason.reason)
 
     def closed(self, code: int) -> None:
-        """Stay in the room until the inbox is empty, so that removing the document still discards its updates."""
+        """Handle the end of the connection.
+
+        The editor stays in its room until its queued messages are processed, so that deleting the document can still
+        cancel its queued updates.
+        """
         self._close_code = code
         if not self._inbox_bytes:
             self._rooms.leave(self, code)

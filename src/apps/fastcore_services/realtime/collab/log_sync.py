@@ -23,11 +23,13 @@ DELAY_SECONDS = 0.5  # Updates must be durable within one second. This delay lea
 
 
 class SyncFailedError(Exception):
-    """A sync has failed, so the documents are read-only."""
+    """Syncing the document database to disk has failed, so the documents are read-only."""
 
 
 class LogSync:
-    """Syncs the log for one worker. Create it after the database has been opened, so that the log exists."""
+    """Syncs SQLite's write-ahead log to disk for one worker. Create it after opening the database, which creates the
+    log.
+    """
 
     def __init__(self, file: Path, on_failure: Callable[[], None]):
         self._file, self._on_failure = file, on_failure
@@ -66,7 +68,7 @@ class LogSync:
             self._timer = gevent.spawn_later(DELAY_SECONDS, self._sync_scheduled)
 
     def close(self) -> None:
-        """Sync once more, and release the file and the thread."""
+        """Sync the write-ahead log a final time, then close the file and stop the sync thread."""
         if self._timer is not None:
             self._timer.kill()
         self._sync_scheduled()

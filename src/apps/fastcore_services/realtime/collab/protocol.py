@@ -20,7 +20,7 @@ class MalformedError(ValueError):
 
 
 class Reader:
-    """A cursor in lib0's encoding. Every method raises MalformedError for invalid or truncated input."""
+    """Decodes lib0, the binary encoding of Yjs. Every method raises MalformedError for invalid or truncated input."""
 
     __slots__ = ("at", "data")
 
@@ -33,7 +33,7 @@ class Reader:
 
     def byte(self) -> int:
         if self.at >= len(self.data):
-            raise MalformedError(f"unexpected end at byte {self.at}")
+            raise MalformedError(f"truncated Yjs data: unexpected end at byte {self.at}")
         self.at += 1
         return self.data[self.at - 1]
 
@@ -51,7 +51,7 @@ class Reader:
             shift += 7
             if shift > 56:
                 break
-        raise MalformedError(f"invalid number at byte {self.at}")
+        raise MalformedError(f"invalid number at byte {self.at}: the varint is truncated or too large")
 
     def count(self, limit: int, items: str) -> int:
         count = self.number()
@@ -81,7 +81,7 @@ class Reader:
 
     def finish(self) -> None:
         if self:
-            raise MalformedError(f"unexpected data after byte {self.at}")
+            raise MalformedError(f"unexpected data after byte {self.at}, where the Yjs message should end")
 
 
 def number(value: int) -> bytes:

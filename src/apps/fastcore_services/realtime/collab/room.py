@@ -69,7 +69,10 @@ class Room:
         self.publish_awareness(self.awareness.leave(editor))
 
     def send_keepalives(self) -> None:
-        """Send a keepalive to the editors without an awareness state. The others regularly receive their own state."""
+        """Send a keepalive to each editor that has no awareness state, so that it does not time out.
+
+        Editors with a state need none, because the server echoes their periodic awareness updates.
+        """
         self.echoes.clear()
         self.awareness.expire(time.monotonic())
         for editor in self.editors - self.awareness.editors():

@@ -16,9 +16,10 @@ TIMEOUT_SECONDS = 60.0
 
 
 class RoomLocks:
-    """Record locks on two bytes per room of an empty file. The kernel releases them if the worker dies.
+    """Per-room locks between worker processes, implemented as fcntl byte-range locks on one empty file.
 
-    They belong to the process, so the caller must serialize the greenlets that use one room.
+    The kernel releases them if a worker dies. They belong to the whole process, so the caller must serialize the
+    greenlets that use one room.
     """
 
     def __init__(self, directory: str):
@@ -29,11 +30,14 @@ class RoomLocks:
 
     @contextlib.contextmanager
     def holding(self, room: str) -> Iterator[None]:
-        """Hold the lock of a room. Raises TimeoutError."""
+        """Lock `room` against other workers for the duration of the block. Raises TimeoutError after
+        TIMEOUT_SECONDS.
+        """
         turnstile = 2 * int.from_bytes(hashlib.blake2b(room.encode(), digest_size=7).digest())
         deadline = time.monotonic() + TIMEOUT_SECONDS
         try:
-            # A waiting worker holds the turnstile, which keeps a busy one from taking the lock again and again.
+            # The first byte is a turnstile, and the second is the actual lock. A waiting worker holds the turnstile, so
+            # that the current owner cannot starve it by locking again immediately.
             for offset in (turnstile, turnstile + 1):
                 while not self._try_lock(offset):
                     if time.monotonic() > deadline:

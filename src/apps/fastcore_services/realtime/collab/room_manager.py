@@ -29,7 +29,9 @@ HEADER_BYTES = 16  # Upper bound for the header that precedes the update in a sy
 INITIAL_SYNC_BYTES = (
     2 << 20
 )  # Output buffer space for the awareness states and state vector, which precede the document.
-INPUT_DOCUMENTS = 32  # A worker holds this many times `limits.document` in incomplete messages, and again in inboxes.
+# A worker's limit for buffered input, as a multiple of `limits.document`. It applies separately to partially received
+# messages and to queued messages.
+INPUT_DOCUMENTS = 32
 AWARENESS_QUERY_CHANNEL = (
     "\0collab"  # Internal channel on which a worker requests a room's awareness states from the others.
 )
@@ -60,7 +62,7 @@ class RoomManager:
         self._rooms: dict[str, Room] = {}
         self.inbox_max, self.input_max = settings.limits.document, INPUT_DOCUMENTS * settings.limits.document
         self.inbox_bytes = 0
-        """Total size of the inboxes of all editors."""
+        """Total bytes of received messages that are queued for all editors of this worker."""
         queue = INITIAL_SYNC_BYTES + DELETION_HEADROOM * settings.limits.document
         self._connection_options = ConnectionOptions(
             **node.timeouts, queue=queue, incomplete=self.input_max, reads_to_end=True
@@ -138,7 +140,7 @@ class RoomManager:
     def _remove(self, details: Mapping[str, Any]) -> bool:
         room = self._rooms.get(details["room"])
         for editor in list(room.editors) if room is not None else ():
-            editor.permit = Permit("none")  # Discards the updates that are not stored yet.
+            editor.permit = Permit("none")  # Revoking write access discards the editor's queued updates.
             editor.reject(REMOVED, "the document was removed")
         return True
 

@@ -79,15 +79,19 @@ class StorageLimitError(Exception):
 
 
 def check_directory(directory: Path) -> None:
-    """Raise OSError if the directory has another format or lacks a file, which SQLite would silently create again."""
+    """Raise OSError if the data directory has an unsupported format, or if a database file has gone missing.
+
+    SQLite would silently recreate a missing file, which would hide the data loss.
+    """
     directories.require(directory, directories.Format.DOCUMENTS)
     database, log, index = (directory / f"{FILE}{suffix}" for suffix in ("", "-wal", "-shm"))
-    # The other files are created after the database's first page has been synced.
+    # These files are only created after the database's first page is synced, so they prove that a database existed.
     was_used = any(file.exists() for file in (log, index, directory / room_locks.FILE))
     if was_used and not (database.exists() and database.stat().st_size):
         advice = f"put it back, or delete {FILE}* and {room_locks.FILE} to start without documents"
         raise OSError(errno.ENOENT, f"{FILE} is {'empty' if database.exists() else 'missing'}; {advice}")
-    # SQLite creates the log before its index and deletes it last. Another worker may be doing either right now.
+    # An index (-shm) without a log (-wal) means that the log was lost. Check the log twice, because another worker may
+    # be creating or deleting both files right now.
     if not log.exists() and index.exists() and not log.exists():
         advice = f"put it back, or delete {index.name} to start without the latest updates"
         raise OSError(errno.ENOENT, f"{log.name} is missing; {advice}")
@@ -101,7 +105,8 @@ class Store:
         durable.make_directory(directory)
         path = Path(directory) / FILE
         if not path.exists():  # Closing a descriptor of an open database would release its locks.
-            durable.create(path, b"")  # With mode 0600, which SQLite also gives to its other files.
+            # Create the file with mode 0600. SQLite copies this mode to its -wal and -shm files.
+            durable.create(path, b"")
         self._limits, self._worker = limits, os.getpid()
         self._relayed: deque[int] = deque()
         self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None)
@@ -119,7 +124,7 @@ class Store:
     def close(self) -> None:
         try:
             with self._writing():
-                pass  # Records which updates have been relayed.
+                pass  # Even an empty write transaction saves the pending `mark_relayed` calls.
         finally:
             self._db.close()
 
@@ -171,7 +176,11 @@ class Store:
         return room, receipts
 
     def replace(self, name: str, known: Room, snapshot: bytes, pending: Sequence[bytes]) -> Room:
-        """Replace the version `known` with a snapshot and a log of the pending updates. Raises like `append`."""
+        """Replace a room's stored updates with `snapshot`, followed by the `pending` updates that still lack
+        dependencies.
+
+        Returns the new version. Raises LookupError if the stored version is no longer `known`.
+        """
         room = Room(known.id, known.last + len(pending), len(snapshot) + sum(map(len, pending)), known.last)
         with self._writing():
             self._check_version(name, known)
@@ -194,9 +203,10 @@ class Store:
         return found
 
     def unrelayed(self) -> list[tuple[int, str, bytes | None]]:
-        """Return the receipt, room and bytes of each update that its worker may not have relayed.
+        """Return the stored updates that may not have been sent to editors, as (ID for `mark_relayed`, room name,
+        update).
 
-        The bytes are None if the update has been compacted since.
+        The update is None if it has since been compacted into the snapshot.
         """
         return self._db.execute(
             "SELECT untold.id, name, data FROM untold JOIN rooms ON rooms.id = untold.room"
@@ -204,11 +214,14 @@ class Store:
         ).fetchall()
 
     def mark_relayed(self, receipts: Iterable[int]) -> None:
-        """Record with the next write that these updates have been relayed. Can be called from any thread."""
+        """Mark updates as sent to editors, given the IDs that `append` or `unrelayed` returned.
+
+        The marks are saved with the next write transaction. Can be called from any thread.
+        """
         self._relayed.extend(receipts)
 
     def touch(self, names: Iterable[str], now: int) -> None:
-        """Record that these rooms are in use."""
+        """Set the last-use time of the named rooms to `now` (Unix time in seconds), which postpones their expiry."""
         with self._writing():
             self._db.executemany("UPDATE rooms SET used = ? WHERE name = ?", [(now, name) for name in names])
 

@@ -18,7 +18,7 @@ _KIND_MASK, _HAS_KEY, _HAS_RIGHT_ORIGIN, _HAS_ORIGIN = 0x1F, 0x20, 0x40, 0x80
 _XML_ELEMENT, _XML_HOOK, _LAST_TYPE = 3, 5, 6
 
 ID = tuple[int, int]
-"""A client and a clock."""
+"""The ID of a Yjs struct: (client ID, logical clock)."""
 
 
 class Header(NamedTuple):
@@ -32,21 +32,23 @@ class Header(NamedTuple):
     parent: ID | None = None
     """The nested type that contains the struct. None for a root type, and if the neighbours imply the parent."""
     location: bytes = b""
-    """The encoded parent and key of a struct without neighbours."""
+    """The struct's encoded parent and map key. Yjs includes them only if the struct has no left or right origin."""
 
     def dependencies(self) -> list[ID]:
         """Return the IDs that a document must contain before it can integrate the struct."""
         return [target for target in (self.origin, self.right_origin, self.parent) if target is not None]
 
     def continued_after(self, origin: ID) -> "Header":
-        """Return the header of the part of this struct that follows `origin`."""
+        """Return the header for the second half of this struct, when it is split after the element with the ID
+        `origin`.
+        """
         if self.kind == GC:
             return self
         return Header(self.kind, self.has_key, origin, self.right_origin)
 
 
 def read_header(reader: Reader) -> Header:
-    """Parse a struct up to its content. Raises MalformedError."""
+    """Parse the header of a Yjs struct, leaving `reader` at the start of its content. Raises MalformedError."""
     info = reader.byte()
     kind, has_key = info & _KIND_MASK, bool(info & _HAS_KEY)
     if kind in (GC, SKIP):
@@ -64,14 +66,14 @@ def read_header(reader: Reader) -> Header:
     elif is_root == 0:
         parent = reader.number(), reader.number()
     else:
-        raise MalformedError(f"invalid parent at byte {start}")
+        raise MalformedError(f"invalid parent at byte {start} of the Yjs update: the parent flag must be 0 or 1")
     if has_key:
         reader.text()
     return Header(kind, has_key, None, None, parent, reader.since(start))
 
 
 def skip_content(reader: Reader, kind: int) -> int:
-    """Validate the content of a struct, and return the number of clocks that it covers. Raises MalformedError."""
+    """Validate and skip a Yjs struct's content, and return its length in clock ticks. Raises MalformedError."""
     if kind == STRING:
         text = reader.text()
         return len(text) if text.isascii() else len(text.encode("utf-16-le")) // 2
@@ -104,9 +106,9 @@ def skip_content(reader: Reader, kind: int) -> int:
 
 
 def slice_content(reader: Reader, kind: int) -> Callable[[int, int], bytes]:
-    """Return a function that extracts the payload between two offsets from the valid content at `reader`.
+    """Return a function `(start, end)` that slices the struct content at `reader`, with offsets in clock ticks.
 
-    Payloads of one kind can be concatenated, and `encode_struct` accepts the result.
+    The content must have been validated. Slices of the same `kind` can be concatenated and passed to `encode_struct`.
     """
     if kind == STRING:
         # Offsets count UTF-16 code units. Like Yjs, replace each half of a split surrogate pair with U+FFFD.
@@ -125,7 +127,7 @@ def slice_content(reader: Reader, kind: int) -> Callable[[int, int], bytes]:
 
 
 def encode_struct(header: Header, length: int, payload: bytes) -> bytes:
-    """Encode a struct that covers `length` clocks."""
+    """Encode a Yjs struct from its header and content. `length` is the content's length in clock ticks."""
     info, neighbours = header.kind | header.has_key * _HAS_KEY, b""
     for flag, neighbour in ((_HAS_ORIGIN, header.origin), (_HAS_RIGHT_ORIGIN, header.right_origin)):
         if neighbour is not None:

@@ -43,7 +43,7 @@ class Run:
         return bisect_right(self.clocks, clock) - 1
 
     def struct(self, index: int, clock: int = 0) -> bytes:
-        """Return a struct, without its part before `clock`."""
+        """Return the encoded struct at `index`. If `clock` falls inside it, the content before `clock` is cut off."""
         struct = bytes(self.data[self.offsets[index] : self.offsets[index + 1]])
         start, end = self.clocks[index], self.clocks[index + 1]
         if clock <= start:
@@ -54,7 +54,9 @@ class Run:
         return encode_struct(header.continued_after((self.client, clock - 1)), end - clock, payload)
 
     def section(self, clock: int) -> bytes:
-        """Encode the structs from `clock` on, which the run must cover, as this client's section of an update."""
+        """Encode the structs from `clock` onwards as this client's section of a Yjs update. `clock` must be in [start,
+        end).
+        """
         index = self.find(clock)
         count = len(self.clocks) - 1 - index
         head = number(count) + number(self.client) + number(clock)
@@ -68,7 +70,7 @@ class Update(NamedTuple):
     runs: list[Run]
     deleted: DeleteSet
     is_contiguous: bool
-    """Whether the section of each client is exactly one run."""
+    """Whether each client in the update has at least one struct, and no gaps between its structs' clocks."""
 
 
 def parse_update(data: bytes) -> Update:
@@ -126,11 +128,14 @@ def parse_state_vector(data: bytes) -> dict[int, int]:
 
 
 def _check_struct(reader: Reader, client: int, clock: int) -> tuple[int, int]:
-    """Advance past the struct that starts at `clock`, and return its kind and its end."""
+    """Validate and skip the struct that starts at `clock`. Return its content type and the first clock after it."""
     header = read_header(reader)
     for target_client, target_clock in header.dependencies():
         if target_clock >= (clock if target_client == client else CLOCK_MAX):
-            raise MalformedError(f"struct {client}:{clock} must not refer to the later {target_client}:{target_clock}")
+            raise MalformedError(
+                f"Yjs struct {client}:{clock} must not refer to the later {target_client}:{target_clock} (IDs "
+                "are client:clock)"
+            )
     end = clock + skip_content(reader, header.kind)
     if not clock < end <= CLOCK_MAX:
         raise MalformedError(f"struct {client}:{clock} must not be empty or end after clock {CLOCK_MAX}")

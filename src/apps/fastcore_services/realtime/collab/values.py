@@ -11,15 +11,17 @@ from fastcore_services.realtime.collab.protocol import MalformedError, Reader
 DEPTH_MAX = 1000  # Yjs clients recurse into nested values and types, and overflow their stack at a few thousand levels.
 
 _BINARY, _ARRAY, _OBJECT, _STRING, _INTEGER = 116, 117, 118, 119, 125
-# By tag: true, false, BigInt, float64, float32, null and undefined.
+# Payload size in bytes for each fixed-size type tag: true, false, BigInt, float64, float32, null and undefined.
 _FIXED_SIZES = {120: 0, 121: 0, 122: 8, 123: 8, 124: 4, 126: 0, 127: 0}
 _INTEGER_BYTES_MAX = 8
 
-# A match cannot yield, so it covers a bounded part of a string. Group 1 is the closing quote.
+# Matches part of a JSON string. The repetition is bounded, because a regex match blocks the event loop. Group 1 is the
+# closing quote.
 _JSON_STRING_PART = re.compile(rb'(?:[^"\\\x00-\x1f]++|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4}){1,256}+|(")[ \t\r\n]*+')
 _JSON_NUMBER = rb"-?(?:0|[1-9][0-9]*+)(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?"
 _SPACE = rb"[ \t\r\n]*+"
-# A complete value, or (group 1) the first character of a string or of a value with members.
+# Matches a whole number, literal or empty container. Otherwise group 1 captures the opening character of a string,
+# array or object.
 _JSON_VALUE = re.compile(
     rb'%s(?:(?:%s|true|false|null|\[%s\]|\{%s\})%s|(["\[{]))' % (_SPACE, _JSON_NUMBER, _SPACE, _SPACE, _SPACE)
 )

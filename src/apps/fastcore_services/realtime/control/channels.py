@@ -36,7 +36,7 @@ class ChannelDetails(Channel, kw_only=True):
     """The channel's options that differ from the defaults."""
     offset: int
     epoch: str
-    """The epoch of the channel's latest publication, if the channel has history."""
+    """Identifies the current history stream; it changes when the history is reset. Empty without history."""
     publications: Annotated[
         list[Any], msgspec.Meta(description=f"The latest {PUBLICATIONS_MAX} publications, newest first")
     ]

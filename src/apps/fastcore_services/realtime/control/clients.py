@@ -110,7 +110,8 @@ class ClientViews:
         if not replies:
             raise falcon.HTTPNotFound(description=f"client {client!r} is not connected")
         for subscription in replies[0]["subscriptions"]:
-            subscription["server_side"] = subscription.pop("given")  # The field's name in messages between workers.
+            # Workers call this field `given` in their replies; the HTTP API calls it `server_side`.
+            subscription["server_side"] = subscription.pop("given")
         resp.media = replies[0]
 
     def disconnect(self, req: falcon.Request, resp: falcon.Response, client: str) -> None:

@@ -26,7 +26,7 @@ class Workers:
 
     @property
     def node(self) -> "Node":
-        """This worker's node. Raises HTTP 503 if the service has not started."""
+        """The `Node` that holds this worker's sessions and engine. Raises HTTP 503 if the service has not started."""
         node = self._service.node
         if node is None:
             raise falcon.HTTPServiceUnavailable(

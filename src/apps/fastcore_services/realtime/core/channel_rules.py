@@ -72,7 +72,10 @@ class Rules:
         return bool(getattr(options, f"allow_{action}_for_client"))
 
     def _is_open_to(self, channel: str, options: ChannelOptions, user: str) -> bool:
-        """Return False for a private channel, and for a user-limited or personal channel of other users."""
+        """Return whether `user` may access the channel without a token.
+
+        That excludes private (`$`) channels, and channels that are reserved for other users.
+        """
         if channel.startswith(PRIVATE_PREFIX):
             return False
         users = self._listed_users(channel, options)
@@ -81,7 +84,8 @@ class Rules:
     def _listed_users(self, channel: str, options: ChannelOptions) -> list[str] | None:
         """Return the users that a personal or user-limited channel is reserved for, and None for other channels."""
         if self._personal is not None and channel.startswith(self._personal):
-            return [channel.removeprefix(self._personal)]  # This applies whatever the namespace allows.
+            # A personal channel is reserved for its user, regardless of the namespace's options.
+            return [channel.removeprefix(self._personal)]
         if options.allow_user_limited_channels and USER_SEPARATOR in channel:
             return channel.rpartition(USER_SEPARATOR)[2].split(",")
         return None

@@ -63,7 +63,7 @@ def identity(claims: Fields) -> Identity:
 
 
 def webhook_identity(result: Fields) -> Identity:
-    """Read the connect webhook's result, which must name a user. An empty name requests an anonymous connection."""
+    """Parse the connect webhook's result. It must have a `user` field; an empty value means an anonymous client."""
     if result.get("user") is None:
         raise ValueError("result.user is required")
     return Identity(
@@ -91,7 +91,9 @@ def grant(fields: Fields) -> Grant:
 
 
 def check_not_expired(fields: Fields, now: float) -> None:
-    """Raise CommandError (error 110) if `expire_at` has passed, at the top level or in one of `subs`."""
+    """Raise CommandError (110, expired) if `expire_at` has passed, in `fields` or in any of its subscriptions
+    (`subs`).
+    """
     for part in (fields, *_subs(fields).values()):
         if 0 < (_seconds(part, "expire_at") or 0) <= now:
             raise CommandError(EXPIRED)

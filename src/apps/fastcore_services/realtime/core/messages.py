@@ -112,7 +112,9 @@ class ClientInfo(Struct, frozen=True, omit_defaults=True):
 
 
 CLIENT_FIELD = b',"client":"'
-"""In an encoded ClientInfo, the bytes before the first occurrence identify the user. Quotes in a name are escaped."""
+"""The separator after the user field of an encoded ClientInfo, used to extract the user without parsing. It cannot
+occur inside a user ID, where quotes are escaped.
+"""
 
 
 class SubscribeResult(Struct, omit_defaults=True):

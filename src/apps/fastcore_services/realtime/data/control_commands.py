@@ -37,7 +37,7 @@ class ControlCommands:
     def _subscribe(self, details: Details) -> None:
         since = details["recover_since"]
         request, channel_grant = SubscribeRequest(), grant(details)
-        if since:  # The backend does not need the permission that clients need for recovery.
+        if since:  # Force recovery on, because the server API may request it even where clients are not allowed to.
             request = SubscribeRequest(recover=True, **since)
             channel_grant = channel_grant._replace(override={"force_recovery": True, **channel_grant.override})
         for session in self._selected_sessions(details):
@@ -99,7 +99,7 @@ def _subscribe(session: "Session", channel: str, request: SubscribeRequest, chan
     try:
         result = subscription_handlers.add_subscription(session, channel, request, channel_grant, is_server_side=True)
     except CommandError:
-        return  # The API validated the channel before it sent the command.
+        return  # This is not expected, because the server API validated the channel before it sent the command.
     except EngineError as failure:
         log.log(failure.level, "client %s: server-side subscription to %s failed: %s", session.id, channel, failure)
         return

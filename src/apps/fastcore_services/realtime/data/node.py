@@ -150,7 +150,9 @@ class Node:
         return (session for _, session in self._connect_deadlines if session.awaits_connect or session.is_closed)
 
     def missed(self, slot: int) -> None:
-        """Notify the subscribers of the channel in `slot` that they have missed publications."""
+        """Notify a channel's subscribers that they have missed publications. `slot` is its index in the channel
+        table.
+        """
         for session in self.fanout.subscribers(slot):
             session.missed(slot)
 

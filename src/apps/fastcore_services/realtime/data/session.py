@@ -36,8 +36,11 @@ log = logging.getLogger("fastcore.realtime")
 GRACE_SECONDS = 25  # Time that a client has to refresh an expired token.
 UNREAD_BYTES = 256 << 10  # A client's commands are paused while it has more than this many bytes of unread replies.
 POLL_SECONDS = 0.02  # Interval for checking whether a paused client has read its replies.
-LARGE_REPLY_BYTES = 1 << 20  # Centrifugo disconnects a client that has more than this queued.
-WORKER_UNREAD_BYTES = 128 << 20  # A large reply disconnects its client only if the worker has this many unread bytes.
+# Replies above this size count as large. The value matches Centrifugo's limit on a client's output queue.
+LARGE_REPLY_BYTES = 1 << 20
+# Once a worker's clients have this many unread reply bytes in total, a client that requests another large reply is
+# disconnected.
+WORKER_UNREAD_BYTES = 128 << 20
 WORK_MAX = 1_000  # Maximum queued operations per session. Exceeding it disconnects the client.
 
 HANDLERS: Mapping[str, Callable[["Session", Any], bytes]] = {
@@ -203,7 +206,10 @@ class Session:
             self.client.resume()
 
     def _continue_later(self, commands: deque[Command], unread: int) -> None:
-        """Wait for the next time slice and for the client to read. Queued work, such as a revocation, runs first."""
+        """Resume executing `commands` once other clients have had CPU time and this client has read its `unread` bytes.
+
+        Operations queued in the meantime, such as a server-side unsubscribe, run first.
+        """
         self._time_slice.yield_if_used_up()
         while unread and self.client.unread and not self.client.closing:
             gevent.sleep(POLL_SECONDS)
@@ -235,7 +241,10 @@ class Session:
         return error_reply(command.id, *error)
 
     def _handle_one_way(self, command: Command) -> None:
-        """Accept a `send` command or a pong other than the literal `{}`. Any other command disconnects the client."""
+        """Handle a command that gets no reply: `send`, or a pong. Any other command disconnects the client.
+
+        Pongs that are exactly `{}` are handled by the connection and never get here.
+        """
         if command.send is None and (command.id or command.ping is not None or not self.client.pong()):
             raise DisconnectError(codes.BAD_COMMAND)
 
@@ -255,7 +264,9 @@ class Session:
             self.client.follow(slot, ring, offset)
 
     def schedule_delivery(self, cursor: Cursor) -> None:
-        """Schedule delivery from `cursor`. It starts after the subscribe reply has been sent."""
+        """Schedule delivery of a channel's publications from the position `cursor`, once the subscribe reply has been
+        sent.
+        """
         self._pending_deliveries.append((cursor.slot, cursor.ring, cursor.position.offset))
 
     def push(self, channel: str, kind: str, body: bytes) -> None:
@@ -273,7 +284,10 @@ class Session:
     # --- gaps, expiry and disconnection ---
 
     def missed(self, slot: int) -> None:
-        """Handle a gap in the channel in `slot`. A positioned subscription must receive nothing after the gap."""
+        """Handle lost publications in the channel whose index in the channel table is `slot`.
+
+        If the subscription tracks its offset, delivery stops and the client is made to resubscribe.
+        """
         for subscription in self.subscriptions.values():
             if subscription.slot == slot and subscription.is_positioned:
                 self.client.unsubscribe(slot)
@@ -285,8 +299,9 @@ class Session:
                 self._force_resubscribe(subscription)
 
     def _force_resubscribe(self, subscription: Subscription) -> None:
-        """Make the client resubscribe, or reconnect for a server-side subscription. Only the client knows its
-        offset.
+        """Make the client resubscribe, so that it can recover from its last received offset.
+
+        For a server-side subscription, the client has to reconnect instead.
         """
         if subscription.is_server_side:
             self.disconnect(codes.MISSED)
@@ -294,8 +309,9 @@ class Session:
             subscription_handlers.end(self, subscription, codes.INSUFFICIENT_STATE)
 
     def overrun(self) -> None:
-        """Handle a ring buffer overrun by each channel's `slow` policy. `disconnect` in any channel takes
-        precedence.
+        """Handle a client so slow that its undelivered messages were overwritten in the ring buffer.
+
+        Each channel's `slow` setting decides what happens. If any of them is `disconnect`, the client is disconnected.
         """
         if any(subscription.options.slow == "disconnect" for subscription in self.subscriptions.values()):
             self.disconnect(codes.SLOW)

@@ -235,7 +235,9 @@ def end(session: "Session", subscription: Subscription, close_reason: CloseReaso
 
 
 def revoke(session: "Session", channel: str) -> None:
-    """End the subscription to `channel` as `end` does, including one in progress. An empty name means all channels."""
+    """Unsubscribe the client from `channel` immediately, even if it is still subscribing. An empty name means all
+    channels.
+    """
     for subscription in _selected(session, channel):
         _stop_delivery(session, subscription)
     session.submit(_revoke, session, channel)

@@ -97,7 +97,7 @@ class Engine(Protocol):
         """
 
     def remove_history(self, channel: str) -> None:
-        """Delete the channel's history and start a new epoch."""
+        """Delete the channel's history and change its epoch, which invalidates the offsets that clients have."""
 
     def add_presence(self, channel: str, client: str, info: bytes) -> None:
         """Add the client to the channel's presence set. `info` is its encoded ClientInfo."""

@@ -54,7 +54,9 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
 
 
 def _serialize(media: Any) -> str:
-    """Return a response's JSON with its secrets masked. Raw values keep the digits that they were sent with."""
+    """Encode a response as JSON with its secrets masked. Numbers in job payloads are copied verbatim, without
+    rounding.
+    """
     return mask_secrets(msgspec.json.encode(media).decode())
 
 

@@ -48,7 +48,7 @@ class Sample(Struct):
     now: int
     queues: dict[str, QueueSample]
     last_seen: dict[str, QueueSample]
-    """Also has the queues that no longer exist, because their counters continue if they reappear."""
+    """The latest sample of every queue, including deleted ones, whose counters continue if they are recreated."""
 
 
 def _row(before: QueueSample | None, sample: QueueSample, now: int, seconds: float) -> list[float]:
@@ -78,7 +78,9 @@ def _aggregate(rows: list[list[float]]) -> list[float]:
 
 
 class History(Recorder[Sample]):
-    """Samples the queues about once per second, and feeds the samples to the charts and to `demand`."""
+    """Samples queue statistics about once per second, for the web UI's charts and the autoscaling estimator
+    `demand`.
+    """
 
     def __init__(
         self, store: JobStore, demand: DemandEstimator, lock: "AbstractContextManager[Any]", clock: Callable[[], int]

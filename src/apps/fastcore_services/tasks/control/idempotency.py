@@ -23,7 +23,8 @@ from fastcore_services.tasks.core.job import to_json
 HEADER = "Idempotency-Key"
 LOCK_MS = 10_000
 
-_KEY = re.compile(r'"([ -~]{1,255})"|([!#-~][ -~]{0,254})')  # A structured-field string, or bare text.
+# Matches an Idempotency-Key value: a quoted string (RFC 8941) or unquoted text.
+_KEY = re.compile(r'"([ -~]{1,255})"|([!#-~][ -~]{0,254})')
 _members = msgspec.json.Decoder(dict[str, Raw]).decode
 
 
@@ -34,7 +35,7 @@ class Record(Struct, array_like=True):
     seed: str
     locked_until: int
     owner: str
-    """Makes each attempt's lock unique."""
+    """A random ID of the request attempt that has locked this key."""
     status: int = 0
     """HTTP status of the stored response, or 0 if there is none yet."""
     response: bytes = b""
@@ -53,7 +54,9 @@ class Idempotency:
         self._access, self._ttl = access, ttl
 
     def protect(self, endpoint: Endpoint) -> Endpoint:
-        """Return the endpoint with support for the header. Other methods than POST are idempotent already."""
+        """Return a copy of a POST endpoint that honours the Idempotency-Key header. Other endpoints are returned
+        unchanged.
+        """
         if endpoint.method != "POST":
             return endpoint
         in_progress = "a request with this Idempotency-Key is in progress"
@@ -88,9 +91,10 @@ class Idempotency:
         try:
             handler(req, resp, **names)
         except falcon.HTTPError as error:
-            if error.status_code == 400:  # Nothing has happened, so the client may correct the request.
+            if error.status_code == 400:  # The invalid request had no effect, so free the key for a corrected request.
                 self._swap(key, record, None)
-            elif error.status_code >= 500:  # The outcome is unknown or temporary, so a retry runs again.
+            elif error.status_code >= 500:
+                # After a server error, unlock the key without storing the response, so that a retry is executed again.
                 self._swap(key, record, finish())
             else:
                 self._swap(key, record, finish(status=error.status_code, response=(error.description or "").encode()))
@@ -98,7 +102,11 @@ class Idempotency:
         self._swap(key, record, finish(status=resp.status_code, response=to_json(resp.media)))
 
     def _lock(self, key: str, fingerprint: bytes) -> Record:
-        """Return the key's record, which either has a response or is now locked for this request."""
+        """Lock an idempotency key for this request, unless it has a stored response, and return the key's record.
+
+        Raises HTTP 409 if another request has locked the key, and 422 if the key was used with another request hash
+        (`fingerprint`).
+        """
         now = self._access.server.clock()
         wanted = Record(fingerprint, new_jid(), now + LOCK_MS, new_jid())
         current = self._swap(key, None, wanted)
@@ -121,9 +129,10 @@ class Idempotency:
 
 
 def identify_job(req: falcon.Request, text: bytes, index: int, prefix: str = "") -> bytes:
-    """Return the JSON of the request's job number `index` with a jid, which is the same in each retry.
+    """Return the job JSON `text`, adding a job id that starts with `prefix` if it has none.
 
-    A generated jid starts with `prefix`.
+    If the request has an Idempotency-Key, the id is derived from that key's record and from `index`, the job's position
+    in the request. A retry therefore generates the same id.
     """
     try:
         members: dict[str, Any] = _members(text)
@@ -132,9 +141,10 @@ def identify_job(req: falcon.Request, text: bytes, index: int, prefix: str = "")
         seed, ttl = req.context.idempotency
         digest = hashlib.sha256(f"{seed} {index}".encode()).hexdigest()
         custom = bytes(members.get("custom", b"null"))
-        if custom == b"null" or custom.startswith(b"{"):  # `read_job` rejects anything else.
+        # If `custom` is neither null nor an object, `read_job` rejects the job later.
+        if custom == b"null" or custom.startswith(b"{"):
             own = {} if custom == b"null" else _members(custom)
             members["custom"] = {"enqueue_token": digest[24:48], "enqueue_token_ttl": ttl, **own}
     except (msgspec.DecodeError, RecursionError):
-        return text  # `read_job` rejects it.
+        return text  # Pass malformed JSON through; `read_job` reports the error later.
     return to_json({"jid": prefix + digest[:24], **members})

@@ -37,7 +37,9 @@ _REQUEST_FIELDS = frozenset((*JobRequest.__struct_fields__, "backtrace", "create
 def check_job_request(text: bytes) -> None:
     """Raise InvalidJobError for unknown fields and masked secrets. `read_job` reports all other errors."""
     if MASKED.encode() in text:
-        raise InvalidJobError("the job contains a masked secret; send the secret itself")
+        raise InvalidJobError(
+            "the job contains a masked secret (a placeholder from an API response); send the secret itself"
+        )
     try:
         pending = [msgspec.json.decode(text)]
     except (msgspec.DecodeError, RecursionError):
@@ -158,7 +160,10 @@ def describe_deferral(track: Track) -> str:
 
 
 def job_details(job: Job | None, track: Track, explanation: dict[str, Any] | None) -> JobDetails:
-    """Combine a job, its status and its explanation. `job` is None if it has ended or is not enqueued yet."""
+    """Build the API response for a job from its stored data, its status and the reasons why it is not running.
+
+    `job` is None if the job has ended or is not enqueued yet.
+    """
     details = JobDetails(jid=track.jid, state=API_STATES.get(track.state, track.state))
     for name in (
         "percent",

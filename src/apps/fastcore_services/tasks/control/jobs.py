@@ -191,7 +191,10 @@ def build_filter(
 
 
 def _inspect(store: JobStore, now: int, jid: str) -> tuple[Job | None, Track, dict[str, Any] | None]:
-    """Return a job, its state and why it does not run. With PostgreSQL, it can be enqueued or end between two reads."""
+    """Return a job, its status and the reasons why it is not running. Raises HTTP 404 for an unknown job.
+
+    With PostgreSQL, these reads are not atomic: the job can be enqueued or finish between them.
+    """
     job, track = store.job(jid), store.track(jid, now)
     if track.state == "unknown":
         raise falcon.HTTPNotFound(description=NO_SUCH_JOB)

@@ -128,11 +128,14 @@ def _find(store: JobStore, name: str) -> StoredSchedule:
 
 
 def _stored_job_if_unchanged(store: JobStore, sent: StoredSchedule) -> Raw | None:
-    """Return the stored job if `sent` repeats what GET returned, so that saving a schedule keeps its secrets."""
+    """Return the stored job template if the one in `sent` equals it with its secrets masked, or else None.
+
+    This lets a client PUT back a schedule from a GET response without overwriting its secrets.
+    """
     for stored in store.schedules():
         if stored.name == sent.name and MASKED.encode() in bytes(sent.job):
             shown = msgspec.json.decode(mask_secrets(bytes(stored.job).decode()))
-            # Comparing text distinguishes 1 from 1.0 and true.
+            # Compare the encoded JSON, because Python's == treats 1, 1.0 and True as equal.
             if len({msgspec.json.encode(job, order="sorted") for job in (shown, msgspec.json.decode(sent.job))}) == 1:
                 return stored.job
     return None

@@ -31,7 +31,10 @@ class StoreAccess:
     def server(self) -> TaskServer:
         server = self._service.server
         if server is None:
-            raise falcon.HTTPServiceUnavailable(description="the broker is not running in this process")
+            raise falcon.HTTPServiceUnavailable(
+                description="the broker is not running in this process; start it with `fastcore tasks`, or check the "
+                "gunicorn worker class"
+            )
         return server
 
     def read(self, query: Callable[[JobStore, int], T]) -> T:
@@ -87,7 +90,9 @@ def to_http_error(refused: RejectedError) -> falcon.HTTPError:
 
 
 def describe_failure(server: TaskServer, reason: str) -> str:
-    """Return what clients may know about a failure of the store."""
+    """Return a client-safe message for a store failure. Database errors are hidden, because they name hosts and
+    roles.
+    """
     return DATABASE_UNAVAILABLE if server.store.is_remote else f"the store is read-only: {reason}"
 
 

@@ -69,6 +69,7 @@ def step_ids(steps: Sequence[Raw | bytes]) -> list[str]:
     remaining = [_read_step(step) for step in steps]
     while remaining:
         jids += [step.jid for step in remaining if step.jid]
-        custom = remaining[-1].custom  # `next_step` replaces the `then` of all but the last step.
+        # Only the last step's nested chain runs, because `next_step` overwrites the `then` list of the other steps.
+        custom = remaining[-1].custom
         remaining = (custom and custom.then) or []
     return jids

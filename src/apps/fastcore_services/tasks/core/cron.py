@@ -40,7 +40,7 @@ class Schedule(Struct, omit_defaults=True):
     def check(self, now: int) -> None:
         """Raise InvalidJobError if the schedule or its job is invalid."""
         if not self.name.isprintable():
-            raise InvalidJobError("name must be printable")
+            raise InvalidJobError("the schedule's name must be printable text, without control characters")
         if bool(self.cron) == bool(self.every):
             raise InvalidJobError("a schedule must set exactly one of cron or every")
         try:
@@ -85,7 +85,9 @@ class Schedule(Struct, omit_defaults=True):
         return msgspec.json.encode({**self.job_members(), "jid": f"cron-{self.name}-{tick // 1000}"})
 
     def job_members(self) -> dict[str, Raw]:
-        """Return the job's members, without the `jid` and `at` that a schedule from an earlier version may have."""
+        """Return the JSON fields of the job template, except `jid` and `at`, which older releases allowed in
+        schedules.
+        """
         members = msgspec.json.decode(self.job, type=dict[str, Raw])
         return {name: value for name, value in members.items() if name not in ("jid", "at")}
 

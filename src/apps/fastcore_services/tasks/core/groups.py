@@ -42,7 +42,10 @@ class Group(Struct, array_like=True):
         return [text for text in due if text]
 
     def pending_steps(self) -> dict[str, bool]:
-        """Map the jids that will come from the callbacks not pushed yet to whether they require success."""
+        """Return the job ids of the callbacks that are not enqueued yet, and of the jobs chained after them.
+
+        Each id maps to True if the job runs only when the whole batch succeeds.
+        """
         callbacks = ((self.complete, self.complete_state, False), (self.success, self.success_state, True))
         return {jid: needs for text, state, needs in callbacks if text and not state for jid in step_ids([text])}
 

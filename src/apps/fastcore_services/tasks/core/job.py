@@ -77,7 +77,9 @@ class Custom(Struct, omit_defaults=True):
 
     @property
     def is_linked(self) -> bool:
-        """Whether ending the job affects other state: a unique key, limit, result, chain, batch or receipt."""
+        """Whether ending the job must update other state: a unique key, limit, result, chain, batch or deduplication
+        record.
+        """
         return bool(self.unique_for or self.limit or self.track or self.then or self.bid or self.uses_receipts)
 
 
@@ -120,7 +122,7 @@ class Job(Struct, array_like=True):
     custom: bytes = b""
     """The JSON of `custom` without the outer braces."""
     linked: bool = False
-    """Cached value of `Custom.is_linked`."""
+    """Whether ending the job must update other state, such as a batch or limit. Caches `Custom.is_linked`."""
     expires: int | None = None
     unique: bytes = b""
     """Uniqueness key, or empty if the job is not unique."""
@@ -280,7 +282,7 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
     for number, then in enumerate(custom.then or ()):
         try:
             build_job(next_step([then], b"null"), job.run_at)
-            step_ids([then])  # Unlike the line above, this also reads the earlier values of a repeated member.
+            step_ids([then])  # This also validates duplicated JSON keys, of which `build_job` sees only the last value.
         except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
             raise InvalidJobError(f"{error} - in `$.custom.then[{number}]`") from None
     if custom.unique_for:

@@ -7,7 +7,7 @@ import re
 from itertools import accumulate
 
 NESTING_MAX = 513
-"""Levels of arrays and objects: a job's own object, and the 512 that fc/proto/json.h allows in one of its members."""
+"""Maximum JSON nesting depth: one level for the job object, plus the 512 that the C parser (fc/proto/json.h) allows."""
 TOO_DEEP = f"JSON must not be nested more than {NESTING_MAX} levels deep"
 
 _ESCAPE = re.compile(rb"\\.", re.DOTALL)

@@ -86,7 +86,7 @@ def fail(job: Job, report: Failed, now: int, random: Random, crashes_max: int) -
 
 
 def reject_result(done: Done) -> Failed | None:
-    """Return a final failure if the result is unreadable, so that it cannot be stored or passed to another job."""
+    """Validate a successful job's result. Return None if it is usable, or else a non-retryable failure for the job."""
     if not done.result:
         return None
     text = bytes(done.result)
@@ -110,7 +110,10 @@ def worker_lost(worker: str) -> Failed:
 
 
 def dead_letter_not_unique(job: Job, holder: str, now: int) -> None:
-    """Mark a chained job as dead because another job holds its unique key. It has no producer to reject it to."""
+    """Mark a chained job as dead because the job `holder` has the same unique key.
+
+    The broker creates chained jobs itself, so there is no client to return an error to.
+    """
     reason = f"could not be enqueued: the unique key is held by job {holder}"
     log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, reason)
     job.failure, job.died = Failure.truncated(now, "NotUnique", reason), now

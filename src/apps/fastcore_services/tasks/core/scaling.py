@@ -21,8 +21,11 @@ STANDING_BACKLOG_FRACTION = (
     0.2  # Fraction of the target wait that is kept as a standing backlog, so that workers stay busy.
 )
 DRAIN_SECONDS = 5.0  # Minimum time to drain a backlog. Reacting faster than workers boot would oscillate.
-HEADROOM_LATE = 3.0  # ln 20. With headroom of this factor times (service time / target wait), 5% of jobs are late.
-HEADROOM_QUEUED = 1.75  # With headroom of this factor times sqrt(load), 5% of jobs wait at all (Halfin and Whitt).
+# ln 20. With this many times (service time / target wait) spare worker slots, 5% of jobs miss the target wait.
+HEADROOM_LATE = 3.0
+# With this many times sqrt(busy slots) spare worker slots, only 5% of jobs have to wait (Halfin and Whitt's square-root
+# staffing rule).
+HEADROOM_QUEUED = 1.75
 WORKER_TOLERANCE = 0.1  # A shortfall of up to this fraction of a worker does not start another worker.
 
 

@@ -28,9 +28,11 @@ class Worker:
     """The signal sent to the worker: "quiet", "terminate", or empty."""
     rss_kb: int = 0
     epoch: int = 0
-    """The highest epoch in a HELLO to this broker, or 0. Connections with a lower one get no jobs."""
+    """The highest connection sequence number that the worker has sent in HELLO, or 0. Its older connections get no
+    jobs.
+    """
     recorded: int = 0
-    """The last value of `seen` that a shared store has recorded."""
+    """The last heartbeat time (`seen`) that has been written to PostgreSQL."""
 
     def add_queues(self, queues: Iterable[str]) -> None:
         """Record queues that the worker fetches from, dropping the earlier ones beyond QUEUES_MAX."""

@@ -39,15 +39,17 @@ class ClientConnection(Protocol):
         self.disconnect_recorded = False
         """Whether the store has been notified that this worker connection closed."""
         self.epoch = 0
-        """From HELLO. If it is not 0, the worker lists the jobs it has received whenever it reconnects."""
+        """The connection's sequence number from HELLO, or 0. Workers that send one also list their jobs when they
+        reconnect.
+        """
         self.last_reply = b""
-        """The last reply. The client may not have received it until it sends another request."""
+        """The most recent reply. Its delivery is uncertain until the client sends another request."""
         self.busy = False
         """Whether a request is executing or blocked. Later requests must wait for it."""
         self.ended = False
         """Whether the connection has stopped accepting requests."""
         self._unsent: list[bytes] = []
-        """Replies that the connection's full queue refused. No requests are read or executed while there are any."""
+        """Replies that did not fit into the output buffer. No requests are read or executed until they are sent."""
         self._postponed: list[bytes] = []
         self._closing = False
         self._half_closed = False
@@ -76,7 +78,7 @@ class ClientConnection(Protocol):
                 self._server.executor.on_requests(self)
 
     def _hash_password(self) -> None:
-        """Compute the expected hash, which takes milliseconds, without delaying the authenticated connections."""
+        """Compute the expected password hash. This takes milliseconds, so only one runs per event loop iteration."""
         with self._server.hash_lock:
             if self.ended:
                 return
@@ -89,7 +91,10 @@ class ClientConnection(Protocol):
         return self._owes_replies()
 
     def _owes_replies(self) -> bool:
-        """Return whether a half-closed connection must stay open. A worker's must not, or it would be given jobs."""
+        """Return whether to keep a half-closed connection open to send outstanding replies.
+
+        A worker's connection is never kept open, because it could be given jobs that it cannot acknowledge.
+        """
         return self.worker is None and bool(self.pending or self._unsent)
 
     def connection_lost(self, exc: BaseException | None) -> None:

@@ -89,7 +89,9 @@ class Dispatcher:
             if not 1 <= len(hello.wid) <= 255 or "\0" in hello.wid:
                 raise BadRequestError("wid must be a string of 1 to 255 characters, without NUL")
             if hello.epoch and hello.holds is None:
-                raise BadRequestError("epoch requires holds")
+                raise BadRequestError(
+                    "invalid HELLO: epoch requires holds, the list of job ids that the worker currently has"
+                )
             if hello.beat_timeout is not None and not BEAT_TIMEOUT_MIN <= hello.beat_timeout <= BEAT_TIMEOUT_MAX:
                 raise BadRequestError(
                     f"beat_timeout must be between {BEAT_TIMEOUT_MIN:g} and {BEAT_TIMEOUT_MAX} seconds"
@@ -99,7 +101,11 @@ class Dispatcher:
             client.worker = self.store.hello(hello.wid, fields, now, timeout)
             if hello.holds is not None:
                 if not self.store.release_unheld(client.worker, frozenset(hello.holds), hello.epoch, now):
-                    raise RejectedError("STALE", f"the worker has already connected with an epoch above {hello.epoch}")
+                    raise RejectedError(
+                        "STALE",
+                        "outdated connection: the worker has already connected with an epoch above "
+                        f"{hello.epoch}; reconnect with a higher epoch",
+                    )
                 client.epoch, client.worker.epoch = hello.epoch, max(hello.epoch, client.worker.epoch)
         client.supports_extensions = hello.fastcore is not None
         client.authenticated = True

@@ -27,7 +27,8 @@ from fastcore_services.tasks.store.interface import DATABASE_UNAVAILABLE, JobSto
 log = logging.getLogger("fastcore.tasks")
 
 POLL_SECONDS = 1.0  # Maximum interval between checks of the blocked requests.
-TICK_SECONDS = 0.1  # The longest sleep between checks for maintenance, which a request can make due sooner.
+# Maximum sleep between checks for due store maintenance. It is short because a request can move that deadline up.
+TICK_SECONDS = 0.1
 
 
 class GreenletExecutor:
@@ -78,7 +79,7 @@ class GreenletExecutor:
             self._store.disconnect(client.worker, self._clock())
 
     def fail(self, reason: str) -> None:
-        """Report the store as unavailable until the next tick succeeds."""
+        """Report the store as unavailable until its next periodic maintenance run (`tick`) succeeds."""
         if not self.failed:
             log.error("the store cannot be used: %s", reason)
         self.failed = DATABASE_UNAVAILABLE
@@ -102,7 +103,9 @@ class GreenletExecutor:
         while client.requests and not client.ended and not self._stopping:
             began = time.monotonic()
             reply = self._call_store(self._dispatcher.execute, client, client.requests.popleft(), self._clock())
-            if client.ended:  # If this was HELLO, the connection had no worker yet when it was lost.
+            # The connection closed during the request. If that was HELLO, the newly registered worker must be
+            # disconnected too.
+            if client.ended:
                 self.on_disconnect(client)
             if isinstance(reply, DeferredReply):
                 if not client.ended:  # The connection may have closed during the store call.
@@ -114,7 +117,8 @@ class GreenletExecutor:
             self._reply(client, reply or protocol.error(DATABASE_UNAVAILABLE, "UNAVAILABLE"))
             if not client.authenticated:
                 client.close()
-            if client.requests:  # A request that does not need the database never waits.
+            # Yield between pipelined requests. Those that need no database access would otherwise starve other clients.
+            if client.requests:
                 time_slice.charge(began)
                 time_slice.yield_if_used_up()
         client.busy = False

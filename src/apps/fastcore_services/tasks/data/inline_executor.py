@@ -25,8 +25,8 @@ from fastcore_services.tasks.store.interface import LocalStore, RejectedError, S
 
 FETCH = b"FETCH"
 DISK_FULL_RETRY_MS = 1000  # Delay before maintenance is retried when the disk is full.
-CLIENT_SLICE_MS = 2  # After this time, a connection's next request waits for the next round.
-ITERATION_MS = 10  # After this time, the next round waits until the event loop has polled the sockets.
+CLIENT_SLICE_MS = 2  # Maximum time spent on one connection's requests before the other connections are served.
+ITERATION_MS = 10  # Maximum time spent executing requests before yielding to the event loop.
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -110,7 +110,8 @@ class InlineExecutor:
             at = self._next_tick()
             times.append(None if at is None else at / 1000)
             due = self._store.next_due(self._waiters.queues(), now) if self._waiters else None
-            # A job that was already due but not fetched is blocked for another reason.
+            # Ignore jobs that were already due at the last check. They could not be fetched, so waking for them would
+            # busy-loop.
             if due is not None and due > self._checked_at:
                 times.append(due / 1000)
         nearest = min((time for time in times if time is not None), default=None)
@@ -131,7 +132,8 @@ class InlineExecutor:
             self._serve(list(ready), now, until)
             if self._waiters:
                 self._serve_waiters(now)
-            if not self._ready or self._clock() >= until:  # A connection that got its job is ready again.
+            # Serving a blocked FETCH can make its connection's later requests runnable, so loop until none is left.
+            if not self._ready or self._clock() >= until:
                 break
         self._store.ended.clear()
         if self._unsynced_replies:
@@ -140,7 +142,9 @@ class InlineExecutor:
     def _disconnect_worker(self, client: ClientConnection, worker: Worker, now: int) -> None:
         with contextlib.suppress(RejectedError):  # The disk is full. `tick` removes the worker once it times out.
             self._store.disconnect(worker, now)
-        if not client.epoch:  # With an epoch, the worker's next HELLO lists the jobs that it received.
+        # This worker does not list its jobs when it reconnects, so treat those in its last reply as possibly
+        # undelivered.
+        if not client.epoch:
             for jid in leases_in(client.last_reply):
                 self._store.mark_unconfirmed(worker, jid, now)
 

@@ -109,7 +109,9 @@ class Hello(Struct):
     holds: list[str] | None = None
     """Ids of the jobs that a reconnecting worker holds. Its other leases were never delivered, and are requeued."""
     epoch: Annotated[int, Meta(ge=0, lt=1 << 62)] = 0
-    """With `holds`: the number of this fetch connection. Connections with a lower one get no more jobs."""
+    """A sequence number that a worker increases on each reconnect; requires `holds`. Its older connections get no
+    jobs.
+    """
 
 
 def password_hash(password: str, salt: str, rounds: int) -> str:
@@ -121,7 +123,10 @@ def password_hash(password: str, salt: str, rounds: int) -> str:
 
 
 def verify_password(hello: Hello, password: str, salt: str, expected: str) -> bool:
-    """Return whether `hello` has the `expected` hash. Without `v` it is of version 1, which hashes only once."""
+    """Return whether HELLO contains the `expected` password hash.
+
+    A HELLO without the version field `v` uses protocol version 1, which hashes the password only once.
+    """
     wanted = expected if hello.v is not None else password_hash(password, salt, 1)
     given = hello.pwdhash
     return bool(wanted) and isinstance(given, str) and hmac.compare_digest(given.encode(), wanted.encode())

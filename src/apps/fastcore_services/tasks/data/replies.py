@@ -28,7 +28,7 @@ class DeferredReply(Struct, frozen=True, eq=False):
     queues: tuple[str, ...] = ()
     """Queues in which a new job wakes the request."""
     ids: tuple[str, ...] = ()
-    """Entries of `JobStore.ended` that wake the request."""
+    """Ids of the jobs or batches whose completion or failure wakes the request."""
 
 
 Reply = bytes | DeferredReply

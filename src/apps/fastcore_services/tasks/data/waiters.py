@@ -16,7 +16,7 @@ class Waiter:
         self.is_polling = False
         """Whether the store is currently being polled for this request."""
         self.is_outdated = False
-        """Something changed while `is_polling` was set, so the result may be out of date."""
+        """Whether the awaited job ended during the current poll, so that the store must be polled again."""
         self.timed_out = False
         """Whether the request has timed out."""
 

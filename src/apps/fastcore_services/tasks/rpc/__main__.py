@@ -23,7 +23,7 @@ async def serve(settings: ServerSettings) -> None:
 
 
 def main() -> None:
-    # These signals reach the whole process group, but the broker must stop first.
+    # Ignore the shutdown signals, which reach the whole process group. This process must exit only after the broker.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     configure_helper_logging()

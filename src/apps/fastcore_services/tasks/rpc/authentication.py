@@ -1,4 +1,4 @@
-"""Authentication of gRPC calls. It runs before a request is read, so a rejected call holds no memory and no slot."""
+"""Authentication of gRPC calls. It runs before the request body is read, so rejected calls use few resources."""
 
 import asyncio
 import hmac
@@ -44,7 +44,12 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
 
     async def _reject_unauthenticated(self, requests: object, context: "grpc.aio.ServicerContext") -> None:
         name = "the broker's password" if self._password else "the control token"
-        await abort(context, CallError(pb.REASON_WRONG_PASSWORD, f"send {name} as metadata: authorization: Bearer ..."))
+        await abort(
+            context,
+            CallError(
+                pb.REASON_WRONG_PASSWORD, f"authentication failed; send {name} as metadata: authorization: Bearer ..."
+            ),
+        )
 
 
 async def _reject_overload(requests: object, context: "grpc.aio.ServicerContext") -> None:

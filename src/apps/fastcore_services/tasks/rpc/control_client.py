@@ -49,7 +49,8 @@ class ControlClient:
         """Return one page of a listing and the cursor of the next page, which is empty after the last page."""
         status, text, link_header = await asyncio.to_thread(self._send, "GET", f"/{path}?{urlencode(query)}", None)
         found = msgspec.json.decode(self._check_status(status, text), type=kind)
-        target = link_header[1:].partition(">")[0]  # </jobs?state=dead&after=...>; rel=next
+        # Extract the URL from a Link header such as `</jobs?state=dead&after=...>; rel=next`.
+        target = link_header[1:].partition(">")[0]
         return found, parse_qs(urlsplit(target).query).get("after", [""])[0]
 
     @staticmethod

@@ -31,13 +31,14 @@ STOP_SECONDS = 5.0  # Time allowed for the child to exit before it is killed.
 
 
 class GrpcProcess:
-    """Runs and restarts the gRPC server. Only the leading gunicorn worker starts it."""
+    """Runs and restarts the gRPC server process. Only the gunicorn worker that is elected leader starts it."""
 
     def __init__(self, settings: Tasks, metrics: Metrics, control: WSGIServer):
         """Create the private sockets and start supervising. `control` must not have a listener yet."""
         self._settings, self._metrics = settings, metrics
         self._directory = create_process_directory("fastcore-tasks-")
-        # TMPDIR can be longer than the 107 bytes of a socket's path, so both processes go through a descriptor.
+        # Unix socket paths are limited to 107 bytes, and TMPDIR can be longer. Both processes therefore address the
+        # directory through /proc/self/fd.
         self._directory_fd = os.open(self._directory, os.O_PATH)
         short_path = f"/proc/self/fd/{self._directory_fd}"
         self.socket = socket.socket(socket.AF_UNIX)

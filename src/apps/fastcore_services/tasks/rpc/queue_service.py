@@ -66,7 +66,11 @@ class Batch(Struct):
 
 
 def _push_text(job: Any, jid: str) -> bytes:
-    """Return the job's JSON. A chosen id gets a token, because the request is resent if the connection breaks."""
+    """Encode a protobuf job as JSON for PUSH.
+
+    If the caller chose the job's id, a random enqueue token is added. The broker then does not report a duplicate when
+    the request is resent after a connection failure.
+    """
     members = job_to_fields(job, jid)
     if job.id:
         members["custom"] = new_enqueue_token(2 * TIMEOUT_SECONDS) | members.get("custom", {})

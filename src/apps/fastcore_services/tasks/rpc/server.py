@@ -61,7 +61,7 @@ class Server:
             token = address.password
         services = {"Queue": self._queue, "Admin": AdminService(ControlClient(control, token, settings.control_tls))}
         options = {**OPTIONS, "grpc.max_receive_message_length": settings.message_bytes}
-        # Each client may also need a connection to the broker, and some descriptors are needed for other purposes.
+        # Allow client connections 3/8 of the open file limit. The rest is for their broker connections and other files.
         options["grpc.max_allowed_incoming_connections"] = raise_file_limit() * 3 // 8 // len(settings.listen)
         authenticator = Authenticator(address.password, token, public_calls=max(1, settings.calls // 10))
         self._server = grpc.aio.server(

@@ -33,7 +33,7 @@ class ServerSettings(Grpc):
     host.
     """
     control_tls: ClientTlsOrTrue | None = None
-    """`true`, or a mapping, if the control plane uses HTTPS."""
+    """Set this if the control plane uses HTTPS: `true` for the defaults, or a mapping of TLS client settings."""
     control_token: SecretStr | None = None
     """Bearer token of the control plane."""
     control_token_file: str | None = None

@@ -148,7 +148,8 @@ class WorkStream:
                 self._held.update(job.id for job in jobs)
                 await self._respond(jobs=jobs)
             else:
-                await self._beat_once()  # An empty reply may mean that the worker was signalled to be quiet.
+                # An empty reply may mean that the worker was told to stop fetching, which a heartbeat reveals.
+                await self._beat_once()
 
     async def _beat(self) -> None:
         while True:

@@ -16,7 +16,7 @@ from fastcore_services.tasks.store.interface import RejectedError
 log = logging.getLogger("fastcore.tasks")
 
 DUPLICATE = "DUPLICATE"
-"""The code of a push that changed nothing. It is an outcome, not an error."""
+"""The reply code for a push that was ignored because its job id already exists. Clients do not treat it as an error."""
 ID_IN_USE = "IDINUSE"
 DIFFERENT_JOB_RUNNING = "a different job with this id is running"
 
@@ -26,7 +26,7 @@ class Receipt(Struct, array_like=True):
 
     token: str
     blocks_until: int
-    """Until then, other pushes of the id are duplicates."""
+    """Until this time, any push with the same job id is a duplicate."""
     until: int
 
     def applies_to(self, options: Custom, now: int) -> bool:
@@ -35,25 +35,29 @@ class Receipt(Struct, array_like=True):
 
 
 def make_receipt(options: Custom, succeeded: bool, now: int) -> Receipt | None:
-    """Return the receipt for a job that ends now, if it needs one."""
+    """Return the deduplication record to keep for a job that ends now, or None if its options require none."""
     blocks_for = (options.dedupe_for or 0) if succeeded else 0
     keep_for = max(blocks_for, options.enqueue_token_ttl if options.enqueue_token else 0)
     if not keep_for:
         return None
-    # Without `dedupe_for` the id is free at once, also for a broker whose clock is behind.
+    # Without `dedupe_for`, store 0 instead of `now`, so that even a broker with a slow clock lets the id be reused at
+    # once.
     return Receipt(options.enqueue_token or "", now + blocks_for * 1000 if blocks_for else 0, now + keep_for * 1000)
 
 
 def too_many_receipts(maximum: int) -> RejectedError:
-    """Return the reply to a request that needs a receipt at the limit. Evicting one could run a job twice."""
+    """Return the error for a request that would exceed `maximum` deduplication records.
+
+    Old records are not evicted to make space, because a job could then run twice.
+    """
     return RejectedError("FULL", f"the limit of {maximum} deduplication records has been reached (limits.receipts)")
 
 
 def resolve_id_conflict(job: Job, existing: Job | Receipt | None, is_running: bool = False) -> RejectedError | None:
-    """Return the reply to a push whose id is in use. None means that it repeats the request that created the job.
+    """Return the rejection for a push whose job id is in use, or None if the push is a resend of the original request.
 
     Args:
-        existing: The holder of the id, or None if nothing more is known about it.
+        existing: The job or deduplication record that has this id, or None if it is not available.
     """
     options = job.options
     stored = existing.options if isinstance(existing, Job) else None
@@ -72,10 +76,10 @@ def resolve_id_conflict(job: Job, existing: Job | Receipt | None, is_running: bo
 
 
 def is_harmless(reply: str) -> bool:
-    """Return whether a Faktory client receives success for `reply`, which is a code and a message.
+    """Return whether a push rejection (`reply`, as "CODE message") should be reported to a Faktory client as success.
 
-    Its protocol cannot report a duplicate, and it may be resending. A job that differs from a running one is not a
-    resend, and is typically that job's attempt to enqueue its own successor.
+    That applies to duplicates, which the Faktory protocol cannot report and which may be resends. The exception is a
+    job that differs from the running job with the same id.
     """
     return reply.startswith(DUPLICATE + " ") and not reply.endswith(DIFFERENT_JOB_RUNNING)
 

@@ -50,7 +50,9 @@ class StoreRules(Struct, frozen=True, kw_only=True):
     jobs_max: int = 10_000_000
     """Maximum number of waiting and leased jobs. Further pushes are rejected with FULL."""
     receipts_max: int = 10_000_000
-    """Maximum number of receipts and idempotency records. Requests that need another are rejected with FULL."""
+    """Maximum number of job deduplication and Idempotency-Key records. Requests that need another are rejected with
+    FULL.
+    """
     crashes_max: int = 5
     dead_days: float = 180.0
     worker_timeout: int = 60_000
@@ -145,7 +147,9 @@ class Track(Struct, omit_defaults=True):
 
     @property
     def is_deferred(self) -> bool:
-        """Whether the job exists but is not enqueued yet: a later workflow step, or a job that was just committed."""
+        """Whether the job is not in a queue yet: a later workflow step, or a job from an SQL transaction that just
+        committed.
+        """
         return self.state == "pending" or self.waits_for is not None
 
     @property
@@ -203,9 +207,14 @@ class JobStore(Protocol):
         """Register a worker's connection. `timeout` overrides the heartbeat timeout, in milliseconds."""
 
     def release_unheld(self, worker: Worker, holds: Collection[str], epoch: int, now: int) -> bool:
-        """Requeue the worker's jobs that are not in `holds`, because their fetch replies were lost.
+        """Requeue the jobs that are leased to a reconnecting worker but never reached it.
 
-        Return False, and do nothing, if the worker has already sent a higher `epoch`. An epoch of 0 means none.
+        Args:
+            holds: Ids of the jobs that the worker has received.
+            epoch: The sequence number of the worker's connection, or 0 if it sends none.
+
+        Returns:
+            False, without changing anything, if the worker has already connected with a higher `epoch`.
         """
 
     def claim(self, worker: Worker, queues: Sequence[str], n: int, now: int) -> list[bytes]:
@@ -229,13 +238,15 @@ class JobStore(Protocol):
         """Record a heartbeat and return the ids of the worker's cancelled jobs."""
 
     def find_worker(self, wid: str, now: int) -> Worker | None:
-        """Return the worker to pass to `beat`, or None if it is unknown."""
+        """Return the live worker with the id `wid`, or None if it is unknown."""
 
     def list_workers(self, now: int, with_jobs: bool = False) -> list[Worker]:
         """Return the living workers of all brokers. Their `jobs` may be empty unless `with_jobs` is true."""
 
     def signal_worker(self, wid: str, state: str) -> None:
-        """Set a worker's state to "quiet" or "terminate". The latter is final. Unknown workers are ignored."""
+        """Tell a worker to stop fetching ("quiet") or to exit ("terminate", which is final). Unknown workers are
+        ignored.
+        """
 
     # --- time ---
 

@@ -21,7 +21,10 @@ ENTRY_OVERHEAD = 64  # Bytes reserved for a publication's history key and the di
 
 
 def open_history(region: Region, capacity: int) -> SharedCache:
-    """Open the history with the largest entry size that the cache allows, which is just under half a shard."""
+    """Open the shared cache that stores channel history, with `capacity` bytes.
+
+    Its entry size limit is set to the maximum, which is just under half of one cache shard.
+    """
     item_max = min(capacity // HISTORY_SHARDS // 2 - 1024, 1 << 30)
     return SharedCache(region, section="history", capacity=capacity, shards=HISTORY_SHARDS, item_max=item_max)
 
@@ -169,7 +172,8 @@ class EmbeddedEngine:
 
     # --- presence ---
 
-    # A counted client is always in this worker's presence table, so that a successor can remove it after a crash.
+    # A client is added to the presence table before it is counted, and uncounted before it is removed. If this worker
+    # crashes, its replacement can therefore correct the counts from the table.
 
     def add_presence(self, channel: str, client: str, info: bytes) -> None:
         is_new = self._presence.info(channel, client) is None

@@ -12,7 +12,7 @@ from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineEr
 
 CLAIM_SECONDS = 5.0  # A key whose worker died in the middle of publishing becomes free again after this time.
 WAIT_SECONDS = 0.1  # Maximum time to wait for another worker. Equal to the lock timeout of the channel table.
-FILL_MAX = 0.9  # The cache must never fill up, because it would then evict unexpired keys.
+FILL_MAX = 0.9  # New keys are refused above this fill ratio, because a full cache would evict unexpired keys.
 SWEEP_SECONDS = 60.0  # Expired keys are freed this often, so that their memory is reused.
 FULL_SWEEP_SECONDS = 1.0  # Interval for freeing expired keys while the table is full.
 
@@ -45,7 +45,9 @@ class IdempotencyKeys:
             value = f"{position.offset} {position.epoch}".encode()
             self._cache.set(name, value, IDEMPOTENCY_SECONDS, now=self._clock())
         except TimeoutError as error:
-            raise EngineError(f"the idempotency keys are locked: {error}") from None
+            raise EngineError(
+                f"the idempotency keys are locked by another worker; retry the publication: {error}"
+            ) from None
         return position
 
     def _claim(self, name: bytes) -> Position | None:

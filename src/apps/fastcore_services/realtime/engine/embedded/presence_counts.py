@@ -23,10 +23,10 @@ from fastcore_services.realtime.core.messages import CLIENT_FIELD
 SECTION = "presence-counts"
 CHANNEL_BYTES, USER_BYTES, CLIENT_BYTES = 16, 8, 8
 COUNTS = struct.Struct("II")
-LOCK_SECONDS = 0.1  # A worker that is stopped while it holds the lock must not stop the others.
+LOCK_SECONDS = 0.1  # Timeout for the table's lock, so that a suspended worker that holds it cannot block the others.
 RETRY_SECONDS = 1.0
 PENDING_MAX = 100_000
-FILL_MAX = 0.9  # Updating the counts allocates memory, so a removal needs free space too.
+FILL_MAX = 0.9  # New clients are refused above this fill ratio, because even removing a client allocates table memory.
 
 
 class PresenceCounts:
@@ -39,7 +39,9 @@ class PresenceCounts:
         self._size = size if existing is None else existing.size
         self._table: SharedSkipList[bytes] = SharedSkipList(region, SECTION, self._size, key=bytes)
         self._pending: deque[tuple[bytes, bool | None]] = deque()
-        """Changes that wait for the lock: a member and whether it is present, or a channel to recount and None."""
+        """Changes that wait for the table's lock: (member key, True) adds a client, (member key, False) removes one,
+        and (channel key, None) recounts a channel.
+        """
         self._retry: gevent.Greenlet[[], None] | None = None
 
     def get(self, channel: str) -> tuple[int, int]:

@@ -24,7 +24,7 @@ log = logging.getLogger("fastcore.realtime")
 CONTROL_CHANNEL = "\x00workers"  # The NUL prefix makes this channel inaccessible to clients.
 CONTROL_QUEUE_MAX = 10_000  # Maximum number of queued control messages.
 HEADER_BYTES = 40  # Space reserved for a frame header and the digits of an offset.
-PAGE_BYTES = 256 << 10  # A reply from the history ends with the publication that reaches this size.
+PAGE_BYTES = 256 << 10  # History is read from Redis in pages of about this many bytes.
 
 
 class RedisEngine:
@@ -147,7 +147,8 @@ class RedisEngine:
         if since.offset == position.offset:
             return position, []
         missed, current = self._read(channel, options, "XRANGE", since.offset + 1, "+", limit)
-        if not current.epoch:  # The epoch has ended. The next publication makes subscribers resubscribe.
+        # Redis no longer has this history stream. The next publication makes subscribers resubscribe.
+        if not current.epoch:
             return position, None
         is_complete = current.epoch == position.epoch and current.offset - since.offset == len(missed)
         return current, missed if is_complete else None

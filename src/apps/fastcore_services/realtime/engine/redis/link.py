@@ -34,9 +34,10 @@ BACKOFF_MAX_SECONDS = 2.0  # Maximum delay between connection attempts.
 STABLE_SECONDS = 5.0  # A connection that lasts this long resets the reconnect backoff.
 FRAMES_PER_YIELD = 128  # Number of frames to read before yielding to other greenlets.
 COMMANDS_PER_WRITE = 512  # Maximum number of commands per write.
-READS_MAX = 8  # Concurrent reads of history or presence.
-LONG_READS_MAX = 2  # Concurrent reads of history that need several pages.
-LONG_READ_WAIT_SECONDS = 4.0  # Clients wait 5 s for a reply.
+READS_MAX = 8  # Maximum concurrent reads of history or presence per connection.
+LONG_READS_MAX = 2  # Maximum concurrent history reads that span several pages.
+# Maximum wait before a multi-page read can start. It is below the 5 s that clients wait for a reply.
+LONG_READ_WAIT_SECONDS = 4.0
 
 ReplyCallback = Callable[[Any], object]
 """Called with a command's reply or error. It receives EngineError if the connection is lost first."""
@@ -144,7 +145,9 @@ class Link:
         permits, seconds = (self._long_reads, LONG_READ_WAIT_SECONDS) if is_long else (self._reads, self._timeout)
         if not permits.acquire(timeout=seconds):
             kind = EngineError if self.is_up else EngineUnavailableError
-            raise kind(f"too many reads are waiting for Redis at {self.name}")
+            raise kind(
+                f"too many reads are waiting for Redis at {self.name}; retry the history or presence request later"
+            )
         try:
             yield
         finally:

@@ -27,8 +27,10 @@ CLIENTS_PER_COMMAND = 1000  # Maximum number of clients in one command.
 
 
 class SharedPresence:
-    """Stores presence in Redis. The local `table` lists the entries to renew, and those to remove after a worker
-    dies.
+    """Stores channel presence in Redis, where entries expire unless they are renewed.
+
+    `table` is a shared-memory copy of this worker's entries. The worker uses it to renew them, and if the worker dies,
+    its replacement uses it to delete them from Redis.
     """
 
     def __init__(self, topics: Topics, table: Presence, timeout: float):
@@ -63,8 +65,8 @@ class SharedPresence:
         self._topics.execute(channel, *scripts.REMOVE_PRESENCE.call(self._keys(channel), client))
 
     def _check_running(self) -> None:
-        """Raise EngineError after `stop`, which has removed all entries. A slow Redis can delay a removal until
-        then.
+        """Raise EngineError if `stop` has been called. If Redis is slow, sessions can still be unsubscribing at that
+        point.
         """
         if self._is_stopped:
             raise EngineError("the worker is shutting down")

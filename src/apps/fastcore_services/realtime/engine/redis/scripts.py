@@ -22,7 +22,9 @@ from fastcore_services.realtime.core.messages import CLIENT_FIELD
 META_SECONDS = 30 * 24 * 3600
 """How long a channel keeps its epoch and offset after its publications have expired."""
 UNUSED_SECONDS = 60
-"""The lifetime of an epoch without publications, unless subscribers renew it. Clients can invent channel names."""
+"""TTL of the metadata of a channel without publications, unless subscribers renew it. It is short because clients can
+subscribe to arbitrarily many channel names.
+"""
 
 
 class Script(NamedTuple):
@@ -147,7 +149,7 @@ return {offset, epoch, found, reached}
 """
 )
 
-# KEYS: meta. ARGV: the least number of milliseconds for which the epoch is kept.
+# Extends the TTL of a channel's metadata hash (KEYS[1]) to at least ARGV[1] milliseconds.
 RENEW = _script("""
 if redis.call('PTTL', KEYS[1]) < tonumber(ARGV[1]) then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
 """)

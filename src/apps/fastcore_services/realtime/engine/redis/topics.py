@@ -32,7 +32,7 @@ log = logging.getLogger("fastcore.realtime")
 RETRY_SECONDS = 1.0  # Interval between attempts to restore lost subscriptions.
 SWEEP_SECONDS = 15.0  # Interval between sweeps. A topic without clients in two consecutive sweeps is unsubscribed.
 OPENED_MAX = 4096  # This many new topics trigger an early sweep, so that unused channel names cannot accumulate.
-RENEW_SECONDS = 600.0  # Minimum interval between renewals of an epoch without publications.
+RENEW_SECONDS = 600.0  # Minimum interval between TTL renewals for the Redis metadata of a channel without publications.
 RESUBSCRIBE_BATCH = 16  # Channels that are resubscribed at a time. Their replays must fit into Redis's output buffer.
 REPLAY_MAX = 300  # Maximum publications replayed per channel after a reconnect. With more, clients must recover.
 REPLAY_BYTES_MAX = 1 << 20
@@ -66,7 +66,9 @@ class Topic:
         """The channel's names for clients, in Redis, and in the ring buffer."""
         self.history_ttl, self.is_pinned = history_ttl, is_pinned
         self.offset = self.epoch = 0
-        """The channel's position in the ring buffer. Epoch 0 means that it is not known yet."""
+        """Offset and epoch of the last publication copied to the ring buffer. Epoch 0 means that they are not known
+        yet.
+        """
         self.link: Link | None = None
         self.is_confirmed = False
         """Whether Redis has confirmed the subscription."""
@@ -74,7 +76,7 @@ class Topic:
         """Set once the subscription is active and incoming messages continue from `offset`."""
         self.is_idle = False
         self.waiters = 0
-        """Calls of `Topics.open` that have not returned yet."""
+        """Number of `Topics.open` calls that are waiting for this subscription to become active."""
         self.renew_at = math.inf
         self.last_error: object = "no reply"
         """The reason why the subscription is not active."""
@@ -231,7 +233,14 @@ class Topics:
         start_epoch: bool = False,
         max_bytes: int = REPLAY_BYTES_MAX,
     ) -> tuple[object, ...]:
-        """Return the command for `scripts.READ`. With `start_epoch`, a channel without an epoch gets one."""
+        """Build the Redis command that reads a channel's position and history.
+
+        Args:
+            history_ttl: In milliseconds.
+            command: XRANGE or XREVRANGE, which reads at most `limit` publications from offset `first` to `last`.
+            start_epoch: Start a new history stream if the channel has none.
+            max_bytes: Stop reading once the publications reach this size.
+        """
         keys = [self.key(channel, ":meta"), self.key(channel, ":history")]
         if isinstance(first, int):  # The offset comes from a client and may be out of range.
             first = min(max(first, 0), OFFSET_MAX)
@@ -252,7 +261,8 @@ class Topics:
         if isinstance(reply, Exception):
             self._mark_lost(topic, reply)
         elif topic.is_confirmed:
-            topic.renew_at = time.monotonic() + SWEEP_SECONDS  # The epoch may be new, with a short lifetime.
+            # Renew the channel's metadata soon, because it has a short TTL if it was just created.
+            topic.renew_at = time.monotonic() + SWEEP_SECONDS
             offset, epoch, missed = int(reply[0]), int(reply[1], 16), reply[2]
             if epoch == topic.epoch and len(missed) == offset - since:
                 for number, entry in enumerate(missed, since + 1):
@@ -260,7 +270,8 @@ class Topics:
                         self._put(topic, push(topic.channel, "pub", entry), number, epoch)
             topic.offset, topic.epoch = offset, epoch
             try:
-                self._ring.set_position(topic.name, offset, epoch)  # Reports a gap to subscribers at another position.
+                # Subscribers that are not at this position are notified that they have missed publications.
+                self._ring.set_position(topic.name, offset, epoch)
             except RING_ERRORS as error:
                 self._mark_lost(topic, error)
             else:
@@ -292,7 +303,10 @@ class Topics:
         gevent.wait(waiting, timeout=self._timeout)
 
     def _sweep_idle(self) -> None:
-        """Unsubscribe from topics that had no clients in two sweeps. The delay lets a returning client reuse one."""
+        """Periodically unsubscribe from Redis channels that had no clients in two consecutive checks.
+
+        The delay lets a reconnecting client reuse the subscription.
+        """
         while True:
             self._is_sweep_due.wait(SWEEP_SECONDS)
             used = 0
@@ -315,7 +329,10 @@ class Topics:
             self._is_sweep_due.clear()
 
     def _renew_epoch(self, topic: Topic) -> None:
-        """Keep the epoch of a channel without publications for at least `history_ttl` after its subscribers leave."""
+        """Extend the TTL of a channel's Redis metadata while it has no publications.
+
+        Clients can then still recover for at least `history_ttl` after they disconnect.
+        """
         now = time.monotonic()
         if topic.history_ttl and not topic.offset and now >= topic.renew_at:
             interval = max(RENEW_SECONDS, topic.history_ttl / 1000)

@@ -38,7 +38,7 @@ from fastcore_services.tasks.store.duplicates import Receipt
 from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
 
 UNTIL_SYNC: Final = "memory"
-"""The durability of all writes. The broker calls `Database.sync` before it replies, so that writes share a sync."""
+"""Durability level of all writes: they are buffered until the broker calls `Database.sync` before it replies."""
 
 JOB_PARENT, BATCH_PARENT = b"j", b"b"
 

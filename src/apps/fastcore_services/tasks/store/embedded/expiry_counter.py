@@ -6,7 +6,10 @@ BUCKET_MS = 60_000
 
 
 class ExpiryCounter:
-    """An upper bound: a record counts until the end of the minute in which it expires, even if it is replaced."""
+    """Counts unexpired records, in one-minute buckets of expiry time.
+
+    The count is an upper bound: a record is counted until the end of its bucket, even if it was overwritten.
+    """
 
     def __init__(self) -> None:
         self._counts: dict[int, int] = {}

@@ -140,7 +140,10 @@ cdef class Intake:
         return p
 
     cdef dict enqueue(self, uint64_t now):
-        """Store and index the jobs that were read. Return None, having done nothing, if an id may be in use."""
+        """Store and index the parsed jobs, and return the number added per queue.
+
+        Returns None, without storing anything, if one of the job ids may already be in use.
+        """
         cdef fc_read r
         cdef fc_value v
         cdef size_t i
@@ -215,7 +218,7 @@ cdef class Intake:
 
 
 cdef bint has_repeated_id(const fc_jobtext *jobs, size_t n) except -1:
-    """Look for two equal ids with an open-addressing hash table."""
+    """Return whether two of the `n` jobs have the same id. Uses an open-addressing hash table."""
     cdef size_t i, slot, size = 4
     cdef bint found = False
     cdef fc_hash_key key

@@ -18,7 +18,7 @@ from fastcore_services.tasks.core.limits import Limit, Starts, Usage
 
 KEYS_MAX = 10_000_000
 QUEUES_MAX = 65_536
-"""Producers can push to this many different queues while the broker runs."""
+"""Maximum number of distinct queues that producers can push to between two restarts of the broker."""
 INDEX_QUEUES_MAX = (1 << 24) - 1
 """The index's own queue limit. It is much higher than QUEUES_MAX, because jobs are stored before they are indexed, and
 workflow steps cannot be rejected.
@@ -187,7 +187,11 @@ class QueueIndex:
             self._admit(str(entry.id), now)
 
     def _admit(self, key: str, now: int) -> None:
-        """Move as many of the key's jobs to `ready` as its limit allows, and schedule the next wake-up."""
+        """Move jobs with the limit key `key` from `throttled` to `ready`, as far as their rate or concurrency limit
+        allows.
+
+        Also schedules the next check of that limit.
+        """
         limit_state = self.key_limits[key]
         free = limit_state.available(now) - limit_state.admitted
         if free > 0:

@@ -51,7 +51,7 @@ class MemoryState:
         """Ids of tracked jobs that have ended, until the executor has woken their waiters."""
         self.counters = QueueCounters()
         self.receipts = ExpiryCounter()
-        """Counts receipts and idempotency records."""
+        """Counts the job deduplication records and Idempotency-Key records, for `limits.receipts`."""
         self.dead = 0
         self._token = self._tokens_end = int.from_bytes(db.meta.get(TOKEN) or b"\0", "big")
         self._recover(now)
@@ -86,7 +86,9 @@ class MemoryState:
             if lease.unconfirmed or (not clean_shutdown and lease.claimed > newest - UNCONFIRMED_MS):
                 self.mark_unconfirmed(lease, now)
         if clean_shutdown:
-            with contextlib.suppress(RejectedError):  # Even the reserve is used up, so no lease can be written either.
+            # If the disk is too full even for this deletion, no lease can be written either, so the marker stays
+            # accurate.
+            with contextlib.suppress(RejectedError):
                 db.delete(db.meta, CLOSED)
         leases, add = self.leases, self.waiting.add
         for _, value in db.jobs.scan(fill_cache=False):

@@ -114,7 +114,10 @@ class EmbeddedStore(AdminMixin, PushMixin):
         return self.push_each(slow_path, now) if slow_path else {}
 
     def _fast_path_capacity(self) -> int:
-        """Return how many jobs the fast path may take. It cannot check the number of queues."""
+        """Return how many more jobs the compiled fast path for pushes may enqueue without exceeding `limits.jobs`.
+
+        Returns 0 once the limit on distinct queues is reached, because the fast path does not enforce that limit.
+        """
         if len(self.counters.pushed) >= QUEUES_MAX:
             return 0
         return self._memory.rules.jobs_max - len(self._memory.waiting) - len(self._memory.leases)
@@ -353,7 +356,7 @@ class EmbeddedStore(AdminMixin, PushMixin):
         for expired in self._memory.lease_expiries.claim(SINGLE_QUEUE, now, CHUNK_SIZE):
             self._memory.lease_expiries.add(
                 expired.id, SINGLE_QUEUE, 0, expired.run_at
-            )  # Keep the entry until the transaction commits.
+            )  # Put the entry back: it must stay in the expiry index until the transaction commits.
             lease = self._memory.leases[str(expired.id)]
             if lease.unconfirmed:
                 txn.released(lease, 0)

@@ -280,7 +280,8 @@ class Transaction:
             seconds = (receipt.until - self._now) / 1000
             self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._memory.db.receipts)
             self._memory.receipts.add(receipt.until, self._now)
-        if state != "success" or not options.then:  # Otherwise the next step replaces this job in its batch.
+        # Count the job as ended in its batch, unless the next job of its chain takes its place there.
+        if state != "success" or not options.then:
             self._count_in_batch(options, ended=1, done=int(state == "success"))
             self._save_result(job, options, result)
         if options.track_seconds:
@@ -364,7 +365,8 @@ class Transaction:
             memory.db.write(self._batch, urgent=not self._pushed or bool(self._ended_leases))
         for lease in self._ended_leases.values():
             memory.remove_lease(lease, now)
-        # Remove throttled jobs first. Removing a ready job admits a throttled one, which must still exist on disk.
+        # Remove rate- or concurrency-limited jobs before ready ones. Removing a ready job promotes a limited job, which
+        # fails if this transaction has just deleted that job from disk.
         for job in sorted(self._removed, key=lambda job: job.jid in memory.waiting.ready):
             memory.waiting.discard(job, now)
         for job in self._added.values():

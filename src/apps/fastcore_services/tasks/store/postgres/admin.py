@@ -61,7 +61,9 @@ class AdminMixin:
         self._sessions = Sessions(db, membership)
         self.counters = QueueCounters()
         self._removed: set[str] = set()
-        """Deleted queues, hidden until they are used again. Their lanes remain, because brokers cache lane ids."""
+        """Names of deleted queues, hidden from listings until they are used again. Their rows in the `lanes` table
+        remain, because brokers cache those row ids.
+        """
 
     # --- statistics ---
 

@@ -65,7 +65,10 @@ def _is_unique_until_start(job: Job) -> bool:
 
 
 def _try_start(row: JobRow, limit_states: dict[str, LimitState], txn: Transaction, full: set[str]) -> bool:
-    """Start the job if its limits allow it. Otherwise requeue it, add any exhausted key to `full` and return False."""
+    """Start the job and return True if its rate and concurrency limits allow it.
+
+    Otherwise requeue it and return False. If the job's own limit was exhausted, its name is added to `full`.
+    """
     applicable = [
         limit_states[name] for name in (limit_name(row.job), f"queue:{row.job.queue}") if name in limit_states
     ]

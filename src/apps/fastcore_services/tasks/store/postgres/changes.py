@@ -16,7 +16,7 @@ BATCH_BYTES_MAX = 16 << 20
 """Approximate maximum size of the jobs in one transaction. A single caller's change is never split."""
 
 ID_TAKEN = "TAKEN"
-"""The code of a push whose id is in use. `JobIds.resolve_conflict` turns it into a reply."""
+"""The database's rejection code for a job id that is in use. `JobIds.resolve_conflict` derives the client's reply."""
 
 _encode = msgspec.json.Encoder().encode
 
@@ -80,13 +80,15 @@ class Change(Struct):
     """`removed_steps` and `added_steps` are the parameters of `fastcore.index_steps`."""
 
     def names(self) -> tuple[set[str], set[str]]:
-        """Return the names of its preconditions, as `ConflictError` reports them.
+        """Return the names of the rows that this change depends on, as two sets: (exclusive, shared).
 
-        No other change in the same transaction may have a name of the first set. Those of the second can be shared.
+        Changes can be merged into one transaction only if all their common names are shared ones. `ConflictError`
+        reports the same names.
         """
         # This runs for every request and most sections are empty, so plain loops are cheaper than generators.
         own = {"term"} if self.terms else set()
-        for jobs in (self.ends, self.moves, self.pushes):  # Refused pushes are reported by jid.
+        # Pushes count as exclusive too, because the database identifies a rejected push only by its job id.
+        for jobs in (self.ends, self.moves, self.pushes):
             for job in jobs:
                 own.add(job.jid)
         for jid in self.steps:

@@ -24,7 +24,9 @@ REQUEST_BYTES_MAX, BATCH_BYTES_MAX = 1 << 20, 16 << 20
 ROUNDS_MAX = 10
 """Maximum number of attempts per claim when the jobs found are expired or throttled."""
 FLOOR_UPDATE_JOBS = 1000
-"""Number of claims from a lane between updates of its floor (scan start). Bounds the dead tuples scanned."""
+"""A lane (one queue and priority) has its index scan start advanced after this many claimed jobs. That bounds the dead
+tuples that each scan must skip.
+"""
 LEASE_CACHE_MS = 10_000
 """How long a lease stays in `Claims.recent`."""
 SERVER_MS = 20_000
@@ -57,7 +59,7 @@ class UncertainClaim(Struct):
     """A claim whose result may have been lost, so that the database has leases that no worker received."""
 
     delivered: set[int]
-    """The tokens of the leases that did arrive."""
+    """Fencing tokens of the leases that this broker did receive from the database."""
     until: int | None = None
 
 
@@ -79,7 +81,9 @@ class Claims:
         self._admission = Admission(limits, committer)
         self._claimed_from: set[Lane] = set()
         self.recent: dict[str, Lease] = {}
-        """A cache of this broker's recent leases of unlinked jobs, by jid. The database checks each entry on use."""
+        """This broker's recent leases by job id, so that simple jobs can be acknowledged without reading their rows.
+        The database validates each entry on use.
+        """
         self._number = 0
         self._uncertain: dict[int, UncertainClaim] = {}
         """Claims whose results may have been lost, by claim number."""
@@ -109,11 +113,14 @@ class Claims:
         return claimed
 
     def _mark_uncertain(self, delivered: set[int]) -> None:
-        if len(self._uncertain) < UNCERTAIN_MAX:  # In an outage, only the first claims can have reached the database.
+        # Dropping later entries is safe: in a long outage, only the first claims can have reached the database.
+        if len(self._uncertain) < UNCERTAIN_MAX:
             self._uncertain[self._number] = UncertainClaim(delivered)
 
     def clean_up(self, now: int) -> None:
-        """Release the leases that were lost on the way from the database, and evict old entries from `recent`."""
+        """Requeue jobs that the database leased but whose query result was lost. Also evict old entries from the lease
+        cache.
+        """
         self.recent = {jid: lease for jid, lease in list(self.recent.items()) if lease.claimed > now - LEASE_CACHE_MS}
         if not (claims := dict(self._uncertain)):
             return
@@ -128,7 +135,10 @@ class Claims:
                 del self._uncertain[number]
 
     def _claim_more(self, requests: list[ClaimRequest], claimed: list[list[JobRow]], now: int) -> bool:
-        """Claim the jobs that are still missing. Return whether another round may find more."""
+        """Lease jobs for the requests that have fewer than they asked for, and append them to `claimed`.
+
+        Returns whether calling again may find more jobs.
+        """
         epochs: dict[str, int] = {}
         for request in requests:
             epochs[request.wid] = max(request.epoch, epochs.get(request.wid, 0))
@@ -157,7 +167,10 @@ class Claims:
     def _distribute(
         self, requests: list[ClaimRequest], wanted: list[int], now: int
     ) -> tuple[list[int], list[dict[str, Any]]]:
-        """Plan a call of `fastcore.claim`. Return the request index for each job slot, and the lanes to read."""
+        """Build the arguments of the SQL function `fastcore.claim`, given the number of jobs `wanted` by each request.
+
+        Returns the index of the request that gets each job, and the lanes (queue and priority pairs) to read.
+        """
         by_queues: dict[tuple[str, ...], list[int]] = {}
         for number, request in enumerate(requests):
             if wanted[number] > 0:
@@ -173,7 +186,10 @@ class Claims:
         return slots, parts
 
     def _choose_lanes(self, queues: tuple[str, ...], n: int, now: int) -> Iterator[tuple[list[int], int]]:
-        """Yield (lane ids, maximum number of jobs) in the order in which to claim."""
+        """Yield (lane ids, maximum number of jobs) in the order in which to claim up to `n` jobs from `queues`.
+
+        A lane holds the jobs of one queue with one priority.
+        """
         is_first = True
         for queue in queues:
             ready = self._lanes.ready(queue, now)
@@ -188,7 +204,10 @@ class Claims:
     def _execute_claim(
         self, workers: list[str], epochs: dict[str, int], parts: list[dict[str, Any]], now: int, size: int
     ) -> list[tuple[int, JobRow]]:
-        """Run `fastcore.claim`, update the lanes' cached due times, and return (slot, row) for each claimed job."""
+        """Lease jobs with the SQL function `fastcore.claim`, and return (index into `workers`, row) for each job.
+
+        Also updates the cached time at which each queue's next job is due.
+        """
         versions = {id: self._lanes.by_id[id].version for part in parts for id in part["lanes"]}
         rows = self._db.run(
             "SELECT * FROM fastcore.claim(%s, %s, %s, %s, %s, %s, %s)",

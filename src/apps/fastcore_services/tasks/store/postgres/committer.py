@@ -42,13 +42,16 @@ class Committer:
         rng: Random,
         notify: Callable[[list[tuple[int, int]], list[str]], None],
     ):
-        """Set up commits. `notify` receives (lane id, due time) for new jobs, and the ids of jobs that ended."""
+        """Create a committer that calls `notify(new_jobs, ended_ids)` after commits, to wake blocked clients.
+
+        `new_jobs` holds (lane id, due time) pairs, where a lane is one queue and priority.
+        """
         self._db, self._lanes, self._limits, self._job_counts = db, lanes, limits, job_counts
         self._rules, self._rng, self._notify = rules, rng, notify
         self._changes = ChangeWriter(db)
         self.ids = JobIds(db)
         self.ended: set[str] = set()
-        """The set exposed as `JobStore.ended`."""
+        """Ids of tracked jobs that have ended, and of batches with a failed member. Exposed as `JobStore.ended`."""
 
     def begin(self, now: int) -> Transaction:
         return Transaction(self._lanes, self._rules, now, self._rng, self._unique_holder, self.ids)
@@ -90,7 +93,9 @@ class Committer:
         self.reopen(txn.reopened.union(outcome.limits), txn.now)
 
     def reopen(self, limits: Iterable[str], now: int) -> None:
-        """Unpark jobs under limits that may have capacity again, and wake waiting workers."""
+        """Requeue jobs held back by the named rate or concurrency limits, as far as these allow, and wake waiting
+        workers.
+        """
         if limits := frozenset(limits):
             self._notify(self._limits.reopen(limits, now), [])
 

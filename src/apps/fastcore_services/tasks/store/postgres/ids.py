@@ -19,20 +19,27 @@ class JobIds:
     def __init__(self, db: ConnectionPool):
         self._db, self._lookup = db, JobLookup(db)
         self.suspected: set[str] = set()
-        """The ids of workflow steps that the database has just found in use. Other steps need no lookup."""
+        """Ids of workflow steps that a failed commit has reported as in use. Only these are looked up before the
+        retry.
+        """
         self.receipts = 0
-        """The number of receipts and idempotency records at the last `count_receipts`."""
+        """The number of job deduplication records and Idempotency-Key records, as of the last `count_receipts`."""
         self._count_at = 0
 
     def count_receipts(self, now: int) -> None:
-        """Update `receipts`, unless counting has used up its share of the time."""
+        """Recount the deduplication records, unless this query has recently used more than TIME_FRACTION_MAX of the
+        time.
+        """
         if now >= self._count_at:
             started = time.monotonic()
             [(self.receipts,)] = self._db.run(_COUNT, {"now": now})
             self._count_at = now + round((time.monotonic() - started) * 1000 / TIME_FRACTION_MAX)
 
     def holders(self, jobs: Sequence[Job], now: int) -> dict[str, JobRow | Receipt]:
-        """Return the row or receipt that holds each job's id. Rows are read first, because they turn into receipts."""
+        """Return the existing job row or deduplication record for each job whose id is in use, by job id.
+
+        Job rows are read first, so that a job that ends between the two queries is not missed.
+        """
         found: dict[str, JobRow | Receipt] = {**self._lookup([job.jid for job in jobs])}
         others = {job.jid: job for job in jobs if job.jid not in found and job.options.uses_receipts}
         if others:
@@ -43,7 +50,10 @@ class JobIds:
         return found
 
     def holder_of_step(self, job: Job, now: int) -> Job | Receipt | None:
-        """Return the job or receipt that holds a step's id, if an earlier commit reported a conflict."""
+        """Return the job or deduplication record that already has this workflow step's id.
+
+        Returns None without a query, unless an earlier commit has reported a conflict for the id.
+        """
         if job.jid not in self.suspected:
             return None
         self.suspected.discard(job.jid)
@@ -52,7 +62,11 @@ class JobIds:
 
     @staticmethod
     def resolve_conflict(job: Job, holder: JobRow | Receipt | None, was_resent: bool = False) -> RejectedError | None:
-        """Return the reply to a push. `was_resent`: this broker may have sent the insertion twice."""
+        """Return the rejection for a push whose job id belongs to `holder`, or None if the push itself created that
+        job.
+
+        `was_resent` means that this broker may have sent the INSERT twice, after a connection failure.
+        """
         if not isinstance(holder, JobRow):
             return resolve_id_conflict(job, holder)
         if was_resent and (holder.job.enqueued, holder.job.members) == (job.enqueued, job.members):
@@ -62,7 +76,7 @@ class JobIds:
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
     ) -> bytes | None:
-        """Implement `JobStore.swap_idempotency_record`."""
+        """Compare and swap the record of an Idempotency-Key, and return the current record. See `JobStore`."""
         values = {"key": key, "expected": expected, "record": record, "until": until, "now": now}
         if record is None:
             self._db.run("DELETE FROM fastcore.idempotency_keys WHERE key = %(key)s AND record = %(expected)s", values)
@@ -75,7 +89,7 @@ class JobIds:
         return rows[0][0] if rows else None
 
     def prune(self, now: int) -> bool:
-        """Delete expired rows, and return whether more may remain."""
+        """Delete a batch of expired deduplication and Idempotency-Key records. Return whether more may remain."""
         return max(len(self._db.run(query, {"now": now, "most": PRUNE_MAX})) for query in _PRUNE) == PRUNE_MAX
 
 

@@ -19,15 +19,17 @@ from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 BATCH_JOBS = 200  # Number of jobs moved per transaction. Each can be a megabyte.
 BYTES_MAX = 16 << 20
-"""The size limit of a job, and roughly that of a batch."""
+"""Maximum size of one imported job in bytes, and the approximate maximum for all jobs of one import."""
 _COLUMNS = (
     "xid::text, id, jid,"
     " CASE WHEN sum(octet_length(job)) OVER (ORDER BY id) - octet_length(job) >= 16 << 20 THEN NULL"
     " WHEN octet_length(job) > 16 << 20 THEN left(job, 1000) ELSE job END, octet_length(job)"
 )
-"""The text is NULL for the rows that must wait for the next batch, and truncated if it exceeds BYTES_MAX."""
+"""Columns to read from the inbox. The job's JSON is NULL once the earlier rows total BYTES_MAX, and truncated if it
+alone exceeds that size.
+"""
 _ARGUMENT_OPTIONS = ("kwargs", "typed", "codec")
-"""The members of `custom` without which the SDK would pass other arguments to the task."""
+"""The fields of `custom` that determine a task's arguments. They are kept when an invalid job is dead-lettered."""
 
 _members = msgspec.json.Decoder(dict[str, Raw]).decode
 _encode = msgspec.json.encode
@@ -40,7 +42,10 @@ class Inbox:
         self._db, self._committer, self._membership = db, committer, membership
 
     def import_pending(self, now: int) -> bool:
-        """Move a batch of jobs out of the inbox, as the leader. Return whether there were any."""
+        """Move a batch of jobs from the `inbox` table to their queues, and return whether any were moved.
+
+        Only the leader broker may call this.
+        """
         # The inbox is usually empty, and planning the statement below costs several times as much as this one.
         if not self._db.run("SELECT 1 FROM fastcore.come_in(1)"):
             return False
@@ -73,7 +78,10 @@ class Inbox:
             self._move(rows, self._committer.begin(now), now)
 
     def _move(self, rows: list[Row], base: Transaction, now: int) -> bool:
-        """Delete the rows and store their jobs, alive or dead, in one transaction. Return whether it committed."""
+        """Delete the inbox rows and enqueue their jobs in one transaction. Return whether it committed.
+
+        Invalid jobs are moved to the dead set.
+        """
         jobs: list[Job] = []
         for xid, id, jid, text, size, *_ in rows:
             if text is None:
@@ -97,7 +105,8 @@ class Inbox:
                 self._committer.commit(txn)
             except ConflictError as conflict:
                 refused = {job.jid: job for job in jobs if f"id {job.jid}" in conflict.names}
-                if not refused:  # Another broker leads, or has moved one of these jobs.
+                # This broker is no longer the leader, or another broker has already imported one of these jobs.
+                if not refused:
                     return False
                 self._committer.ids.suspected.difference_update(refused)
                 holders = self._committer.ids.holders(list(refused.values()), now)
@@ -107,7 +116,10 @@ class Inbox:
 
 
 def _dead_letter(job: Job, holder: JobRow | Receipt | None, now: int) -> bool:
-    """Turn a refused job into a dead one that can be stored. Return False if it is a duplicate instead."""
+    """Mark a job that the database rejected as dead and return True, or return False to drop it as a duplicate.
+
+    `holder` is the existing job or deduplication record with the same id, if there is one.
+    """
     if holder is None and not job.died and (bid := job.options.bid):
         _mark_dead(job, f"there is no open batch {bid}", now)
         return True
@@ -119,7 +131,7 @@ def _dead_letter(job: Job, holder: JobRow | Receipt | None, now: int) -> bool:
 
 
 def _unreadable(jid: str | None, text: str, error: str, now: int) -> Job:
-    """Return a dead job that has as much of the original as can be read, so that its producer can find it by id."""
+    """Build a dead job from invalid job JSON, keeping the valid fields so that its producer can still find it by id."""
     with contextlib.suppress(InvalidJobError, KeyError, msgspec.DecodeError, RecursionError):
         members = _members(text)
         kept: dict[str, object] = {name: members[name] for name in ("jid", "jobtype", "args")}
@@ -127,7 +139,8 @@ def _unreadable(jid: str | None, text: str, error: str, now: int) -> Job:
             kept["custom"] = {
                 name: raw for name, raw in _members(members["custom"]).items() if name in _ARGUMENT_OPTIONS
             }
-        with contextlib.suppress(InvalidJobError, KeyError):  # The queue may be absent, or be the problem.
+        # Try to keep the queue name too, unless it is missing or invalid.
+        with contextlib.suppress(InvalidJobError, KeyError):
             return _mark_dead(read_job(_encode({**kept, "queue": members["queue"]}), now), error, now)
         return _mark_dead(read_job(_encode(kept), now), error, now)
     wrapped = {"jobtype": "unreadable", "args": [text]}

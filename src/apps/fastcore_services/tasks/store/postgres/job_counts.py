@@ -9,12 +9,13 @@ from msgspec import Struct
 
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
-FAST_COUNT_SECONDS = 0.2  # A count that takes at most this many seconds is never cached.
-TIME_FRACTION_MAX = 0.02  # Maximum fraction of time spent on slower counts.
+FAST_COUNT_SECONDS = 0.2  # If the query that counts jobs takes at most this long, its result is not cached.
+# A slow counting query is repeated so rarely that it runs for at most this fraction of wall-clock time.
+TIME_FRACTION_MAX = 0.02
 
 
 class LaneCount(Struct):
-    """Job counts for one lane and state."""
+    """Counts of the jobs that have one state and one lane (a queue and priority)."""
 
     due: int
     delayed: int
@@ -22,7 +23,7 @@ class LaneCount(Struct):
 
 
 class JobCounts:
-    """Cached job counts by state and lane."""
+    """Cached job counts by state and lane (a queue and priority)."""
 
     def __init__(self, db: ConnectionPool, clock: Callable[[], float]):
         self._db, self._clock = db, clock
@@ -40,7 +41,9 @@ class JobCounts:
         return self._counts
 
     def refresh(self, now: int) -> None:
-        """Recount to include other brokers' changes, unless the time budget is used up."""
+        """Recount the jobs to include other brokers' changes, unless counting would exceed TIME_FRACTION_MAX of the
+        time.
+        """
         if self._clock() >= self._next:
             self._recount(now)
 

@@ -33,7 +33,9 @@ class Lane:
         self.version = 0
         """Incremented for each new job, so that the result of an older query cannot move `due` later."""
         self.claimed = self.claimed_until = 0
-        """Number of jobs claimed since the lane's floor was raised, and the latest due time among them."""
+        """Number of jobs claimed since the lane's index scan start was last advanced, and the latest due time among
+        them.
+        """
 
     def expect(self, due: int) -> None:
         """Record that the lane may have a job due at `due`."""
@@ -47,7 +49,7 @@ class Lane:
 
 
 class Lanes:
-    """This broker's cache of lanes, paused queues and queue limits."""
+    """This broker's cache of lanes (queue and priority pairs), paused queues and queue limits."""
 
     def __init__(self, db: ConnectionPool):
         self._db = db
@@ -91,7 +93,10 @@ class Lanes:
         return self._by_queue.get(queue, [])
 
     def lane(self, queue: str, priority: int, beyond_limit: bool = False) -> Lane:
-        """Return the lane, creating it if needed. Raises RejectedError if there are too many lanes."""
+        """Return the lane for a queue and priority, creating it if needed.
+
+        Raises RejectedError if that would exceed LANES_MAX lanes, unless `beyond_limit` is set.
+        """
         lane = self._find(queue, priority)
         if lane is None:
             with self._create_lock:  # Only one of the concurrent callers creates the lane.

@@ -17,12 +17,15 @@ from fastcore_services.tasks.store.postgres.rows import TAKEN, JobLookup, JobRow
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 BATCH_JOBS = 200  # Number of jobs per transaction. Each can be a megabyte.
-PASS_JOBS = 5000  # Maximum number of jobs per call, so that the leader can renew its membership in between.
+# Maximum number of leases per maintenance pass, so that the leader broker has time to renew its own heartbeat.
+PASS_JOBS = 5000
 AUDIT_MS = RESERVE_RANGE[0] * 1000 // 3
-"""The interval of `audit`, and the age of the leases that it examines. Each gets a timer before it can expire."""
+"""Interval between runs of `Leases.audit`, which creates expiry timers for leases of at least this age. It is a third
+of the shortest lease, so every lease has a timer before it expires.
+"""
 
 Tokens = dict[str, int]
-"""Leases, as the fencing token for each jid."""
+"""A set of leases, as a mapping from job id to fencing token."""
 
 
 class Leases:
@@ -49,7 +52,11 @@ class Leases:
         self._end(leases, now, lambda txn, row: txn.released(row, 0))
 
     def release_unheld(self, wid: str, holds: Collection[str], now: int, epoch: int = 0, departs: bool = False) -> bool:
-        """Requeue the worker's jobs that are not in `holds`. Return False, and do nothing, if `epoch` is outdated."""
+        """Requeue the jobs leased to worker `wid`, except those that it reports having (`holds`).
+
+        Returns False, and changes nothing, if the worker has already connected with a sequence number above `epoch`.
+        `departs` means that the worker is shutting down.
+        """
         [(last_token,)] = self._db.run("SELECT fastcore.fence(%s, %s, %s)", (wid, epoch, departs))
         if last_token is None:
             return False
@@ -60,7 +67,9 @@ class Leases:
         return True
 
     def set_timers(self, ends: list[tuple[JobRow, int]], *, replace: bool) -> None:
-        """Set when each lease expires. Unless `replace` is true, a lease keeps the timer that it has."""
+        """Store lease expiry times, given as (job row, Unix milliseconds). Existing ones change only if `replace` is
+        true.
+        """
         self._db.run(
             "INSERT INTO fastcore.lease_timers AS t SELECT * FROM unnest(%s::text[], %s::bigint[], %s::bigint[])"
             " ON CONFLICT (jid) DO UPDATE SET token = excluded.token, until = excluded.until"
@@ -106,7 +115,11 @@ class Leases:
         return len(rows) == PASS_JOBS
 
     def audit(self, now: int) -> bool:
-        """Give timers to long-running leases, and end those that no worker can have. Return whether there are more."""
+        """Create expiry timers for long-running leases, and end leases that were never delivered or whose worker is
+        gone.
+
+        Returns whether more leases may remain to be checked.
+        """
         rows = self._db.run(
             "SELECT jid, token, worker IN (SELECT wid FROM fastcore.sessions) FROM fastcore.leases() l"
             " WHERE claimed <= %s AND (worker NOT IN (SELECT wid FROM fastcore.sessions)"
@@ -116,7 +129,7 @@ class Leases:
         abandoned = {jid: token for jid, token, has_session in rows if not has_session}
         for batch in _batches({jid: token for jid, token, has_session in rows if has_session}):
             current = self._current(batch)
-            # In this state, the broker stopped before it had checked the job's limits and replied.
+            # A job that is still TAKEN was claimed by a broker that stopped before it sent the job to the worker.
             abandoned |= {row.job.jid: row.token for row in current if row.state == TAKEN}
             self.set_timers([(row, row.reserved_until) for row in current if row.is_leased], replace=False)
         self._end(abandoned, now, _lose, self._metrics.lost)

@@ -19,7 +19,8 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import limit_name
 
 _decode_starts = msgspec.json.Decoder(Starts).decode
-UNPARK_MAX = 1000  # Maximum number of jobs unparked at once. Starting them unparks the next ones.
+# Maximum number of held-back jobs that are requeued at once. When they start, the next ones are requeued.
+UNPARK_MAX = 1000
 
 
 class LimitState(Struct):
@@ -47,7 +48,9 @@ class LimitState(Struct):
 
 
 class Limits:
-    """Reads limit usage, and parks and unparks jobs."""
+    """Reads the usage of rate and concurrency limits, holds back (parks) jobs that exceed them, and requeues those
+    later.
+    """
 
     def __init__(self, db: ConnectionPool, lanes: Lanes):
         self._db, self._lanes = db, lanes
@@ -82,7 +85,10 @@ class Limits:
         return self.load([*own, *queues])
 
     def queue_capacity(self, queue: str, now: int) -> int:
-        """Return how many of the queue's jobs may start. If none may, skip its lanes until that can change."""
+        """Return how many jobs the queue's limit allows to start now.
+
+        If it allows none, the queue is not polled again until the limit may have capacity.
+        """
         versions = {lane: lane.version for lane in self._lanes.of_queue(queue)}
         limit_state = self.load([f"queue:{queue}"]).get(f"queue:{queue}")
         if limit_state is None:
@@ -95,11 +101,14 @@ class Limits:
         return available
 
     def park(self, name: str, now: int) -> None:
-        """Park the waiting jobs of an exhausted limit."""
+        """Take the waiting jobs of the exhausted limit `name` out of their queues, so that fetches do not scan them."""
         self._db.run("SELECT fastcore.put_aside(%s, %s)", (name, now))
 
     def reopen(self, names: Iterable[str], now: int) -> list[tuple[int, int]]:
-        """Unpark as many jobs as the limits allow, and return (lane id, due time) for the affected lanes."""
+        """Requeue as many held-back jobs as the named limits now allow.
+
+        Returns (lane id, due time) for each lane (queue and priority) that may have new jobs.
+        """
         return self._reopen((frozenset(names), now))
 
     def _reopen_all(self, requests: list[tuple[frozenset[str], int]]) -> list[list[tuple[int, int]]]:
@@ -109,7 +118,8 @@ class Limits:
         lanes = [(lane.id, now) for queue in queues for lane in self._lanes.of_queue(queue)]
         for limit_state in self.load(name for name in names if name.startswith("key:")).values():
             available_at = limit_state.next_available_at(now) if limit_state.has_parked else None
-            if available_at is not None:  # Otherwise parked jobs wait until a running job ends.
+            # Requeue held-back jobs for the time at which the limit next has capacity, if that time is known.
+            if available_at is not None:
                 available = min(max(1, limit_state.available(available_at)), UNPARK_MAX)
                 rows = self._db.run("SELECT fastcore.let_in(%s, %s, %s)", (limit_state.name, available, available_at))
                 lanes += [(id, available_at) for (id,) in rows]

@@ -16,7 +16,9 @@ INBOX_MS = 50
 """Polling interval for transactionally enqueued jobs. Producers do not use NOTIFY, which would serialize commits."""
 SWEEP_MS = 1000
 PURGE_INTERVAL_MS = 60_000
-CHUNK_SIZE = 200  # Number of rows per step. Jobs can be large, and the leader must renew its membership in between.
+# Number of rows per maintenance step. It is small because jobs can be large, and the leader broker must send its own
+# heartbeat between steps.
+CHUNK_SIZE = 200
 
 
 class Maintenance:
@@ -59,7 +61,8 @@ class Maintenance:
         """Run the maintenance tasks that are due, if this broker is the leader."""
         if self._membership.term is None:
             return
-        # This comes first, right after the caller has checked that heartbeats were not interrupted.
+        # Expire workers first, right after the caller has checked for a database outage, which would make live workers
+        # look dead.
         if self._expire_at <= now:
             self._expire_at = now + SWEEP_MS
             self._expire_at = min(self._expire_at, self._leases.expire_workers(now) or self._expire_at)
@@ -85,7 +88,10 @@ class Maintenance:
                 self._purge_at = now
 
     def _sweep_limits(self, now: int) -> None:
-        """Unpark jobs that were left parked because a broker died right after ending a job under their limit."""
+        """Requeue held-back jobs whose limit has capacity again.
+
+        The broker that ends a job normally does this, but it may have crashed first.
+        """
         names = [name for (name,) in self._db.run("SELECT fastcore.crowded(%s, %s)", (self._limit_cursor, CHUNK_SIZE))]
         self._limit_cursor = names[-1] if len(names) == CHUNK_SIZE else ""
         self._committer.reopen(names, now)

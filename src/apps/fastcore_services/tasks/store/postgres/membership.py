@@ -15,7 +15,7 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 log = logging.getLogger("fastcore.tasks")
 
-BEATS = 4  # Renewals per lease.
+BEATS = 4  # Number of heartbeats that a broker sends per membership timeout.
 CLOCK_TOLERANCE_MS = 1000
 """Smaller changes of the difference between this host's clock and the database's are ignored."""
 
@@ -24,7 +24,12 @@ class Membership:
     """This broker's registration, leadership term and clock offset."""
 
     def __init__(self, db: ConnectionPool, lease: int, timer: Callable[[], float]):
-        """`lease` is how many milliseconds a membership lasts without renewal. `timer` is monotonic, in seconds."""
+        """Create an unregistered membership; `join` registers it.
+
+        Args:
+            lease: Milliseconds after which the membership expires without a heartbeat.
+            timer: A monotonic clock, in seconds.
+        """
         self._db, self.lease, self._timer = db, lease, timer
         self._name = f"{socket.gethostname()}:{os.getpid()}"
         self.id = 0
@@ -35,19 +40,24 @@ class Membership:
         """Milliseconds by which the database's clock is ahead of this broker's. Memberships and workers expire by the
         database's clock, so that a broker with a wrong clock does not expire them."""
         self._skew = self._boot_time = 0
-        """As last measured with the system clock: how far the database is ahead, and the result of `_boot_time`."""
+        """The last measured offset of the database's clock from the system clock, and this host's boot time, both in
+        milliseconds. They are used to detect clock changes.
+        """
         self._next_beat = 0
         self._failures, self._renewed = db.failures, timer()
 
     def at(self, now: int) -> int:
-        """Convert a time to the database's clock."""
+        """Convert `now` (Unix milliseconds) from this broker's clock to the database's clock."""
         return now + self.ahead
 
     def follow_clock(self) -> None:
-        """Correct `ahead` if a clock has been set or has drifted."""
+        """Measure the offset between the database's clock and this host's, and update `ahead` if the offset has
+        changed.
+        """
         boot_time, before = _boot_time(), _system_time()
         [(db_time,)] = self._db.run("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")
-        # A slow reply widens the range, so it is not mistaken for a change.
+        # The true offset lies within this range. A slow query only widens it, so latency is not mistaken for a clock
+        # change.
         minimum, maximum = db_time - _system_time(), db_time - before
         if not minimum - CLOCK_TOLERANCE_MS <= self._skew <= maximum + CLOCK_TOLERANCE_MS:
             # Session expiry times may have been written with the wrong offset.
@@ -58,7 +68,7 @@ class Membership:
         self._boot_time = boot_time
 
     def follow_clock_if_set(self) -> None:
-        """Call `follow_clock` if this host's clock has been set. Otherwise this sends no query."""
+        """Measure the database's clock offset again if this host's system clock has been changed."""
         if abs(_boot_time() - self._boot_time) > CLOCK_TOLERANCE_MS:
             self.follow_clock()
 
@@ -69,7 +79,8 @@ class Membership:
         self.ahead, self._skew = db_time - now, db_time - before
         recently = self.at(now) + self.lease - 2 * (self.lease // BEATS)
         if not self._db.run("SELECT 1 FROM fastcore.brokers WHERE id <> %s AND until > %s", (self.id, recently)):
-            self._extend_sessions(now)  # No broker was there to receive heartbeats.
+            # No broker was running to receive heartbeats, so give the workers time to reconnect.
+            self._extend_sessions(now)
         self.beat(now)
 
     @property
@@ -77,11 +88,11 @@ class Membership:
         return 0 if self._was_interrupted() else self._next_beat
 
     def _was_interrupted(self) -> bool:
-        """Return whether the database failed, or it or this process stalled, since the last renewal."""
+        """Return whether a query has failed, or half of the membership timeout has passed, since the last heartbeat."""
         return self._db.failures != self._failures or self._timer() - self._renewed > self.lease / 2000
 
     def beat(self, now: int) -> None:
-        """Renew the membership, and the leadership if this broker has it or it is vacant."""
+        """Send this broker's heartbeat. This also renews its leadership, or makes it the leader if there is none."""
         failures, began = self._db.failures, self._timer()
         self.follow_clock()
         if self._was_interrupted():
@@ -95,7 +106,9 @@ class Membership:
         self._db.run("SELECT fastcore.extend_sessions(%s)", (self.at(now),))
 
     def condition(self) -> dict[str, Any]:
-        """Return an entry for `Change.terms`."""
+        """Return a precondition for `Change.terms` that fails the transaction if this broker is no longer the
+        leader.
+        """
         return {"broker": self.id, "term": self.term}
 
     def leave(self) -> None:

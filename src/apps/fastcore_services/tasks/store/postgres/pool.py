@@ -43,7 +43,10 @@ class ConnectionPool:
     """Runs statements on a bounded number of reusable connections."""
 
     def __init__(self, dsn: str, schema: str = "fastcore", max_size: int = 8):
-        """Raises ValueError if `schema` would need quoting, and StoreUnavailableError if `dsn` is malformed."""
+        """Create a pool of up to `max_size` connections, without connecting yet.
+
+        Raises ValueError if `schema` is not a plain identifier, and StoreUnavailableError if `dsn` is malformed.
+        """
         if not re.fullmatch("[A-Za-z_][A-Za-z0-9_]{0,62}", schema):
             raise ValueError(
                 f"schema: {schema!r} must be 1 to 63 letters, digits or underscores, and must not start with a digit"

@@ -19,7 +19,9 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 FLUSH_MS = 250
 """The delay before a request other than HELLO and BEAT is recorded as a heartbeat."""
 RESOLUTION = 60
-"""Requests other than HELLO and BEAT are recorded at most this many times per worker timeout."""
+"""A worker's requests other than HELLO and BEAT are written as heartbeats at most this many times per worker
+timeout.
+"""
 RECONNECT_MS_MIN = 5000
 HELLO_BYTES_MAX = 4096
 
@@ -27,7 +29,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Info(Struct):
-    """The part of a session that only operators read."""
+    """Descriptive data about a worker's session, shown in the admin API and web UI."""
 
     started: int
     connections: int = 0
@@ -49,7 +51,7 @@ def reconnect_ms(timeout: int) -> int:
 
 
 def _is_small(hello: dict[str, Any]) -> bool:
-    """Return whether `hello` is safe to include in a statement that all workers' heartbeats share."""
+    """Return whether a worker's HELLO fields are small and shallow enough to store with the batched heartbeats."""
     text = _encode(hello)
     return len(text) <= HELLO_BYTES_MAX and not is_too_deep(text)
 
@@ -67,7 +69,9 @@ class Sessions:
         self.flush_at: int | None = None
 
     def connect(self, wid: str, hello: dict[str, Any], timeout: int, now: int) -> Worker:
-        """Count a new connection."""
+        """Register a new connection of worker `wid`, and return the worker. `timeout` is its heartbeat timeout in
+        ms.
+        """
         worker = self._connected.setdefault(wid, Worker(wid, timeout, now, started=now))
         described: dict[str, Any] = {name: hello[name] for name in ("hostname", "pid", "labels") if name in hello}
         worker.hello = described if _is_small(described) else {}
@@ -79,7 +83,9 @@ class Sessions:
         return worker
 
     def disconnect(self, worker: Worker, now: int) -> None:
-        """Count a closed connection. The last one shortens the session to `reconnect_ms`."""
+        """Record that a worker's connection has closed. After its last one, the worker has `reconnect_ms` to
+        reconnect.
+        """
         worker.connections -= 1
         if self._connected.get(worker.wid) is worker:
             self.touch(worker, now, force=True)
@@ -88,7 +94,10 @@ class Sessions:
                 self._disconnected.add(worker.wid)
 
     def touch(self, worker: Worker, now: int, *, force: bool = False) -> None:
-        """Note a request of the worker. `force` has the next flush record it, however recent the last record is."""
+        """Count a worker's request as a heartbeat, to be written by a later `flush`.
+
+        The write is skipped if a heartbeat was written recently, unless `force` is set.
+        """
         worker.seen = now
         if (force or now - worker.recorded >= worker.timeout // RESOLUTION) and self._connected.get(
             worker.wid
@@ -147,7 +156,9 @@ class Sessions:
         }
 
     def signal(self, wid: str, state: str) -> None:
-        """Set the state of a worker that has a session. "terminate" is final."""
+        """Tell a worker to stop fetching ("quiet") or to exit ("terminate", which is final). Unknown workers are
+        ignored.
+        """
         self.flush()
         self._db.run(
             "INSERT INTO fastcore.workers AS w (wid, state, process)"

@@ -109,7 +109,9 @@ class PostgresStore(AdminMixin, PushMixin):
         self._poll_at = clock()
         self._not_before = 0
         self._watched: set[str] = set()
-        """Unfinished jobs that a client has asked about while this broker receives no notifications."""
+        """Ids of unfinished jobs whose status a client has requested. They are polled while LISTEN/NOTIFY is
+        unavailable.
+        """
         self._membership.join(clock())
         self._lanes.refresh()
         self._wakeups = Wakeups(db, self._membership, self._on_notification)
@@ -227,7 +229,9 @@ class PostgresStore(AdminMixin, PushMixin):
         if has_new_queues:
             worker.add_queues(queues)
         self._sessions.touch(worker, now, force=has_new_queues)
-        if now - worker.recorded > worker.timeout // 2:  # The leader must not find a new lease on an expired session.
+        # Write the worker's heartbeat first. Otherwise the leader broker could consider it dead and requeue the new
+        # jobs.
+        if now - worker.recorded > worker.timeout // 2:
             self._sessions.flush()
         if worker.quiet:
             return []
@@ -286,7 +290,8 @@ class PostgresStore(AdminMixin, PushMixin):
 
     def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:
         if graceful:
-            self._sessions.flush()  # A HELLO that was recorded later would undo the departure.
+            # Write any pending HELLO first. If it were written afterwards, it would register the departed worker again.
+            self._sessions.flush()
             self._leases.release_unheld(worker.wid, (), now, departs=True)
         self._sessions.disconnect(worker, now)
 
@@ -329,7 +334,9 @@ class PostgresStore(AdminMixin, PushMixin):
         return self._lanes.next_due(names)
 
     def _poll(self, now: int) -> None:
-        """Look for changes of other brokers. A notification may be lost, and behind a pooler there are none."""
+        """Poll the database for other brokers' changes. NOTIFY can be lost, and does not work through a connection
+        pooler.
+        """
         self._poll_at = now + (POLL_MS if self._wakeups.listens else FAST_POLL_MS)
         self._awaited = {queue: at for queue, at in self._awaited.items() if at > now - AWAITED_MS}
         self._lanes.refresh()

@@ -59,11 +59,14 @@ class Transaction:
     # --- enqueueing ---
 
     def admit(self, job: Job, *, follows: bool = False) -> None:
-        """Enqueue a job. `follows` marks a job that cannot be rejected, because no producer awaits a reply.
+        """Enqueue a job.
+
+        Args:
+            follows: The broker enqueues this job itself, so there is no client to return an error to.
 
         Raises:
-            RejectedError: The job needs a new lane, and there are too many. With `follows`, it is dead-lettered
-                instead.
+            RejectedError: There are too many combinations of queue and priority. With `follows`, the job is
+                dead-lettered instead.
         """
         try:
             lane = self._lanes.lane(job.queue, job.priority)
@@ -98,9 +101,9 @@ class Transaction:
         self.require(job)
 
     def require(self, job: Job) -> None:
-        """Make the whole change fail if this admitted job's id is in use or its batch is closed.
+        """Make the whole transaction fail if `job`, which was passed to `admit`, has an id in use or a closed batch.
 
-        A dead job counts as a failed member of its batch, whether or not that is closed.
+        A dead job is instead counted as a failed member of its batch, even if the batch is closed.
         """
         self.change.steps.append(job.jid)
         if job.died:
@@ -205,7 +208,9 @@ class Transaction:
             self.reopened.add(name)
 
     def done_unlinked(self, jid: str, queue: str, token: int) -> None:
-        """Complete a leased job that is not linked to anything, which does not require its row."""
+        """Complete a leased job without reading its row. The job must have no chain, batch, limit or similar
+        options.
+        """
         if queue in self._lanes.limits:
             self.reopened.add(f"queue:{queue}")
         self.change.ends.append(End(jid, LEASED, token))
@@ -239,7 +244,9 @@ class Transaction:
         self.change.starts.append({"name": limit_state.name, "was": limit_state.version, **used})
 
     def put_back(self, row: JobRow, state: str) -> None:
-        """Return a claimed job that may not start to the waiting or parked state."""
+        """Undo the claim of a job that a limit keeps from starting. `state` is WAITING, or PARKED to hold the job
+        back.
+        """
         self._move(row, state)
 
     # --- unique keys, results and batches ---
@@ -252,7 +259,8 @@ class Transaction:
         self.ended += abandoned
         if (receipt := duplicates.make_receipt(options, state == "success", self.now)) is not None:
             self.change.receipts.append({"jid": job.jid, **msgspec.structs.asdict(receipt)})
-        if state != "success" or not options.then:  # Otherwise the next step replaces this job in its batch.
+        # Count the job as ended in its batch, unless the next job of its chain takes its place there.
+        if state != "success" or not options.then:
             self._count_in_batch(_batch_position(row), options, result, ended=1, done=int(state == "success"))
         if seconds := options.track_seconds:
             self.ended.append(job.jid)

@@ -21,7 +21,7 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
 SEND_INTERVAL_SECONDS = 0.005  # Minimum interval between a broker's notifications, in seconds.
 RECONNECT_SECONDS = 1.0  # Delay before reconnecting to the database.
-START_SECONDS = 30.0  # The broker starts without notifications if the database takes longer than this.
+START_SECONDS = 30.0  # Maximum time that startup waits for the LISTEN connection before it continues without one.
 BYTES_MAX = 7900  # Maximum payload size. PostgreSQL's limit is 8000 bytes.
 
 log = logging.getLogger("fastcore.tasks")
@@ -92,7 +92,9 @@ class Wakeups:
         text = msgspec.json.encode(notification).decode()
         if len(text.encode()) <= BYTES_MAX:
             self._db.run("SELECT fastcore.tell(%s, %s)", (self._channel, text))
-        elif len(notification.ended) > 1:  # Polling finds lanes, but not jobs that have ended.
+        elif len(notification.ended) > 1:
+            # Split the oversized payload instead of truncating it, because polling cannot discover which jobs have
+            # ended.
             half = len(notification.ended) // 2
             self._send(Notification(notification.broker, notification.lanes, notification.ended[:half]))
             self._send(Notification(notification.broker, ended=notification.ended[half:]))
@@ -125,7 +127,7 @@ class Wakeups:
                 self._on_notification(Notification(0, is_all=False))  # Poll for the notifications that were missed.
                 self._send(
                     Notification(self._membership.id)
-                )  # A broker that believes it is alone sends no notifications.
+                )  # Announce this broker, because the others send notifications only if they know of another broker.
                 self._first_attempt_done.set()
                 for message in connection.notifies():
                     if self._closing.is_set():
