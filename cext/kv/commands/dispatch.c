@@ -5,7 +5,7 @@
 
 #include "kv/keyspace/internal.h"
 
-#define SLOTS 1024u        /* a power of two, several times the number of commands */
+#define SLOTS 1024u        /* Hash table size: a power of two, several times the number of commands. */
 #define NAME_MAX_BYTES 16u /* Lookup compares only the first and last 8 bytes of a name. */
 
 typedef struct name {

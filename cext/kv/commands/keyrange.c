@@ -77,8 +77,8 @@ bool ks_index_build_step(fc_keyspace *k)
 
 typedef struct key_bound {
     fc_slice key;
-    bool unbounded; /* "-" or "+" */
-    bool excluded;  /* "(" */
+    bool unbounded; /* The bound is "-" or "+" (infinite). */
+    bool excluded;  /* The bound starts with "(" (exclusive). */
 } key_bound;
 
 typedef struct range {

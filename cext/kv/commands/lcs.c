@@ -32,7 +32,8 @@ static bool read_options(const fc_slice *args, uint32_t argc, options *o, fc_res
     return !(o->length && o->indexes);
 }
 
-/* table[i * (b.n + 1) + j]: the length for the first i bytes of a and the first j of b. */
+/* Builds the table in which element i * (b.n + 1) + j is the LCS length of the first i bytes of `a` and the first j
+ * bytes of `b`. Returns NULL if memory is exhausted. */
 static uint32_t *compare(fc_slice a, fc_slice b)
 {
     size_t row = b.n + 1;

@@ -6,7 +6,8 @@
 
 #include "kv/keyspace/entry.h"
 
-#define REPEATED_BYTES_MAX (256u << 20) /* Maximum bytes that a command may rescan because of repeated keys. */
+/* Maximum bytes that a command may rescan because it names the same key several times. */
+#define REPEATED_BYTES_MAX (256u << 20)
 
 bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit)
 {

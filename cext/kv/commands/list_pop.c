@@ -20,7 +20,7 @@ static uint64_t at_most(const edit *x, int64_t count)
     return (uint64_t)count < length ? (uint64_t)count : length;
 }
 
-/* key [count] */
+/* Implements `LPOP key [count]`, or RPOP if `back` is set. */
 static int pop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool back)
 {
     int64_t count = 1;

@@ -164,7 +164,7 @@ int ks_cmd_sdiffstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     return store(k, subtract, args, argc, call, out);
 }
 
-/* numkeys key [key ...] [LIMIT n] */
+/* Implements `SINTERCARD numkeys key [key ...] [LIMIT n]`. */
 int ks_cmd_sintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t n, limit = 0;

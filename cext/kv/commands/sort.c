@@ -10,9 +10,10 @@
 #include "kv/keyspace/list.h"
 #include "kv/keyspace/zset.h"
 
-/* Patterns multiply the input, so SORT bounds the bytes that they make it look up, compare and return. */
+/* Maximum bytes that SORT may look up, compare and return for BY and GET patterns, which can refer to far more data
+ * than the input holds. */
 #define PATTERN_BYTES_MAX (1ull << 30)
-#define LOOKUP_BYTES 16u /* charged for each use of a pattern */
+#define LOOKUP_BYTES 16u /* Overhead that each BY or GET lookup counts towards PATTERN_BYTES_MAX. */
 
 typedef struct item {
     fc_slice text;
@@ -23,7 +24,7 @@ typedef struct item {
 
 typedef struct request {
     const fc_slice *args;
-    fc_slice by, store; /* p is NULL when not given */
+    fc_slice by, store; /* The BY pattern and STORE key; p is NULL if the option is absent. */
     uint32_t argc, gets;
     int64_t offset, count;
     bool alpha, descending, no_sort;
@@ -119,7 +120,7 @@ static int by_number(const void *x, const void *y)
     return order ? order : in_order(a, b);
 }
 
-/* Items without a weight sort first. */
+/* Compares sort keys bytewise, for ALPHA. Items whose BY key is missing sort first. */
 static int by_weight(const void *x, const void *y)
 {
     const item *a = x, *b = y;
@@ -198,7 +199,7 @@ static void emit_to_list(void *l, fc_slice text) { list_push(l, true, text.p != 
 
 static void add_size(void *bytes, fc_slice text) { *(uint64_t *)bytes += LOOKUP_BYTES + text.n; }
 
-/* Return the bytes that `pattern` makes SORT handle for these items; stop counting once the bound is exceeded. */
+/* Returns the bytes that a BY or GET pattern looks up for these items. Stops counting above PATTERN_BYTES_MAX. */
 static uint64_t pattern_cost(fc_keyspace *k, fc_slice pattern, const item *items, size_t n, const fc_call *call)
 {
     uint64_t cost = 0;
@@ -214,7 +215,8 @@ static bool check_cost(uint64_t cost, fc_resp_out *out)
     return cost <= PATTERN_BYTES_MAX;
 }
 
-/* Check the cost of the result for `count` items, before any of it is built. False: replied with an error. */
+/* Checks that the result for `count` items stays within PATTERN_BYTES_MAX and, with STORE, the memory limit, before it
+ * is built. Returns false after an error reply. */
 static bool check_result(fc_keyspace *k, const request *r, const item *items, size_t count, const fc_call *call,
                          fc_resp_out *out)
 {

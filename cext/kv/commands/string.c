@@ -23,8 +23,8 @@ enum { NX = 1, XX = 2, IFEQ = 4, GET = 8, KEEPTTL = 16, PERSIST = 32, TIMES = 64
 
 typedef struct options {
     unsigned given;
-    fc_slice expected; /* IFEQ */
-    fc_slice time;     /* TIMES: EX, PX, EXAT or PXAT */
+    fc_slice expected; /* The value that IFEQ compares with. */
+    fc_slice time;     /* The argument of EX, PX, EXAT or PXAT. */
     time_unit unit;
     bool from_now;
 } options;

@@ -10,8 +10,8 @@
 
 typedef struct zadd_options {
     bool only_new, only_existing, only_greater, only_less;
-    bool counts_changed; /* CH */
-    bool increment;      /* INCR */
+    bool counts_changed; /* CH option: the reply also counts updated members. */
+    bool increment;      /* INCR option: add to the score instead of replacing it. */
 } zadd_options;
 
 static bool *option_of(zadd_options *r, fc_slice word)

@@ -27,7 +27,7 @@ static uint32_t at_most(const edit *x, int64_t count)
     return count < size ? (uint32_t)count : size;
 }
 
-/* key [count] */
+/* Implements `ZPOPMIN key [count]`, or ZPOPMAX if `last` is set. */
 static int pop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool last)
 {
     int64_t count = 1;

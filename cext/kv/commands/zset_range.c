@@ -10,8 +10,8 @@ typedef enum kind { ANY, RANKS, SCORES, NAMES } kind;
 
 typedef struct range {
     kind kind;
-    int64_t start, stop; /* RANKS */
-    zset_bound min, max; /* SCORES, NAMES */
+    int64_t start, stop; /* Bounds of a range by rank. */
+    zset_bound min, max; /* Bounds of a score or lexicographic range. */
     bool reverse;
     int64_t offset, limit; /* A negative limit means no limit. */
 } range;

@@ -63,7 +63,7 @@ void crdt_context_normalize(context *c)
     c->all.len = (kept + 1) * sizeof *all;
 }
 
-/* Return the number of ranges that start before `dot`, in (actor, time) order. */
+/* Return the number of ranges that start before the update ID `dot`, in (actor, time) order. */
 static size_t count_ranges_before(const dot_range *all, size_t n, fc_stamp dot)
 {
     size_t low = 0;

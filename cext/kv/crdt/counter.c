@@ -7,7 +7,8 @@
 
 typedef struct actor_entry {
     uint64_t actor;
-    uint64_t time, deleted_time; /* deleted_time <= time */
+    /* Timestamps of the actor's last increment, and of the last one that was deleted (never later). */
+    uint64_t time, deleted_time;
     int64_t sum, deleted_sum;
 } actor_entry;
 
@@ -72,8 +73,9 @@ static actor_entry join(actor_entry a, actor_entry b)
     return a;
 }
 
-/* Treat `p` as deleted if the other replica lacks it although its horizon covers it: that replica has purged the
- * tombstone. `other` is that replica's entry for the actor (which a delayed message may have restored), or NULL. */
+/* Return `p`, marked as deleted if the other replica has deleted it and purged the tombstone. That is the case if the
+ * replica lacks `p` although it has seen all updates up to the timestamp `horizon`. `other` is that replica's entry for
+ * the same actor (possibly restored by a delayed message), or NULL. */
 static actor_entry apply_horizon(actor_entry p, const actor_entry *other, uint64_t horizon)
 {
     return p.time <= horizon && (!other || other->time < p.time) ? delete_entry(p) : p;
@@ -111,9 +113,13 @@ static uint64_t latest(fc_slice body)
     return time;
 }
 
-/* Return the local actor's entry. A fully deleted entry restarts from zero, because it may have been purged and then
- * restored with an outdated sum by a delayed message. Equal deleted_time still implies equal deleted_sum: the
- * deletion's timestamp lies between the old and the new increment, and the deleting actor resets its own sum. */
+/* Return the counter entry of the writer stamp.actor. If all its increments were deleted, return a new entry that
+ * starts from zero, because the old one may have been purged and then restored with an outdated sum by a delayed
+ * message.
+ *
+ * Merging requires that entries with the same deleted_time have the same deleted_sum. The restart preserves this,
+ * because the deletion's timestamp lies between the old and the new increment, and the deleting actor resets its own
+ * sum. */
 static actor_entry own_entry(fc_slice body, fc_stamp stamp)
 {
     for (actor_entry p; next_entry(&body, &p);)

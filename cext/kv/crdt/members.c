@@ -89,7 +89,8 @@ static bool is_new(const side *to, fc_stamp dot)
     return dot.time > to->horizon && !crdt_context_contains(&to->known, dot);
 }
 
-/* Write a member with the dots that survive the merge. Writes nothing if none survive. */
+/* Write a member with those of its dots (IDs of the updates that added it) that neither side has removed. Writes
+ * nothing if none remain. */
 static bool merge_member(const side *a, fc_slice a_dots, const side *b, fc_slice b_dots, fc_slice text, fc_grow *out)
 {
     size_t begin = out->len;

@@ -10,7 +10,9 @@
 
 typedef struct member {
     fc_slice text;
-    fc_slice dots; /* Encoded dots, followed by the rest of the state. Empty if the member is absent. */
+    /* Encoded IDs of the updates that added the member, followed by the rest of the state. Empty if the member is
+     * absent. */
+    fc_slice dots;
 } member;
 
 /* Decode the next item and advance `s`. Return false at the end or on malformed input; a malformed dot clears `s`. */
@@ -20,7 +22,8 @@ bool crdt_put_text(fc_grow *out, fc_slice text);
 bool crdt_put_dot(fc_grow *out, fc_stamp dot);
 /* Return the encoded causal context at the start of `body`, and advance `body` past it. */
 fc_slice crdt_split_context(fc_slice *body);
-/* Add the range from the actor's previous update up to `stamp`, so that the actor's history has no gap. */
+/* Extend the causal context `seen` from the writer's previous update in `body` up to `stamp`, so that the writer's
+ * history has no gap. */
 void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp);
 
 #endif

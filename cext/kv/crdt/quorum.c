@@ -18,7 +18,8 @@ fc_quorum_status fc_quorum_tally(uint32_t n, uint32_t needed, uint32_t yes, uint
     return n < needed + no ? FC_QUORUM_FAILED : FC_QUORUM_WAIT;
 }
 
-/* Merge all responses. The running result has the highest horizon of the responses merged so far. */
+/* Merge the replicas' responses into `merged`, using `spare` as scratch space. Each step uses the highest stability
+ * horizon (fc/kv/horizon.h) of the responses merged so far. */
 static int merge_responses(const fc_crdt_side *responses, uint32_t count, fc_grow *merged, fc_grow *spare)
 {
     uint64_t horizon = 0;
@@ -35,7 +36,8 @@ static int merge_responses(const fc_crdt_side *responses, uint32_t count, fc_gro
     return 0;
 }
 
-/* Determine whether merging `merged` would change the replica's state. A tombstone that it may purge does not count. */
+/* Set *stale if the replica that sent `response` needs read repair, because `merged` would change its state. A missing
+ * tombstone that is old enough to purge needs no repair. */
 static int needs_repair(fc_crdt_side response, fc_slice merged, fc_grow *spare, bool *stale)
 {
     spare->len = 0;

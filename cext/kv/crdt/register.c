@@ -1,5 +1,5 @@
-/* Last-writer-wins register, encoded as time, actor, expiry and value. A deletion inferred from the stability horizon
- * has the same stamp as the value that it deletes, and wins the tie. */
+/* Last-writer-wins register, encoded as time, actor, expiry and value. When a merge infers that another replica has
+ * deleted a value (apply_horizon), the tombstone gets that value's timestamp, and wins the tie. */
 #include "fc/kv/hlc.h"
 #include "internal.h"
 
@@ -46,8 +46,9 @@ static int compare(const content *a, const content *b)
     return crdt_compare_bytes(a->value, b->value);
 }
 
-/* Treat `c` as deleted if the other replica lacks it although its horizon covers it: that replica has purged the
- * tombstone. `other` is that replica's value, or NULL. */
+/* Return `c`, or a tombstone if the other replica has deleted it and purged its own tombstone. That is the case if the
+ * replica lacks `c` although it has seen all updates up to the timestamp `horizon`. `other` is that replica's value, or
+ * NULL. */
 static content apply_horizon(content c, const content *other, uint64_t horizon)
 {
     if (c.time <= horizon && (!other || other->time < c.time))

@@ -10,8 +10,10 @@
 #include "fc/base/event.h"
 #include "snapshot.h"
 
-#define LONG_TEXT 4096u /* CRC32C is several times faster than SipHash, and a string is hashed in one step. */
-#define KEY_COST 64u    /* Bytes charged to a step for each bucket and key. */
+/* Length in bytes beyond which strings are hashed with CRC32C. It is several times faster than SipHash, which matters
+ * because hashing one string cannot be interrupted. */
+#define LONG_TEXT 4096u
+#define KEY_COST 64u /* Overhead in bytes that each bucket and key counts towards a checksum step's work limit. */
 
 static uint64_t combine(uint64_t state, uint64_t value) { return fc_hash_mix(fc_hash_mix(state + 1) ^ value); }
 
@@ -30,7 +32,7 @@ static void add_item(value_checksum *v, kv_type type, fc_slice text)
         v->sum = combine(v->sum, hash);
     else if (type == KV_SET)
         v->sum += hash;
-    else if (v->items++ % 2 == 0) /* a field or a score; the next item completes the pair */
+    else if (v->items++ % 2 == 0) /* First half of a (field, value) or (score, member) pair. */
         v->first = hash;
     else
         v->sum += combine(v->first, hash);
@@ -95,13 +97,13 @@ static void add_key(fc_keyspace *k, const entry *e)
         c->work += string_of(e).n;
     } else if (ks_ops_of(e->type)->bytes(e->value) > VIEW_MIN) {
         if (!ks_queue_view(k, e))
-            fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
+            fc_fatal("cannot compute a replica checksum: out of memory; aborting");
         k->snapshot.views[k->snapshot.view_n - 1].checksum = v;
         return;
     } else {
         c->scratch.len = 0;
         if (ks_ops_of(e->type)->write(e->value, &c->scratch) < 0)
-            fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
+            fc_fatal("cannot compute a replica checksum: out of memory; aborting");
         add_serialized(&v, e->type, &c->scratch);
         c->work += c->scratch.len;
     }
@@ -110,7 +112,8 @@ static void add_key(fc_keyspace *k, const entry *e)
 
 static fc_slice hash_of(const entry *e) { return (fc_slice){(const char *)&e->hash, sizeof e->hash}; }
 
-/* This hook can run repeatedly for a key whose version does not change. The key must be counted only once. */
+/* Adds a key to the running checksum just before a command modifies it. This can be called repeatedly for one key, so
+ * `counted` ensures that it is added only once. */
 void ks_checksum_before_change(fc_keyspace *k, const entry *e)
 {
     if (dict_put(k->snapshot.checksum.counted, hash_of(e), (fc_slice){0}))
@@ -137,7 +140,7 @@ static void add_part(fc_keyspace *k, size_t bytes)
     c->scratch.len = 0;
     int more = ks_ops_of(p->type)->view_write(p->value, bytes, &c->scratch);
     if (more < 0)
-        fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
+        fc_fatal("cannot compute a replica checksum: out of memory; aborting");
     add_serialized(&p->checksum, p->type, &c->scratch);
     c->work += c->scratch.len;
     if (!more) {

@@ -248,7 +248,7 @@ static void undo_from_clone(const undo_record *r)
     dict_free(clone, UINT32_MAX);
 }
 
-/* A pack is small enough to be saved whole. */
+/* Starts recording changes in the undo log. A packed dict is small, so it is copied whole instead. */
 void dict_track(void *value)
 {
     dict *d = value;

@@ -9,7 +9,8 @@
 #include "member_table.h"
 #include "pack.h"
 
-/* Redis packs up to 512 hash fields, but a lookup then scans 256 on average. */
+/* Limits of the compact (listpack-like) encoding. Redis allows 512 hash fields, but a linear lookup would then scan 256
+ * on average. */
 #define DICT_PACK_COUNT 128u /* Maximum number of names in a pack. */
 #define DICT_PACK_TEXT 64u   /* Maximum length of a packed name or value, in bytes. */
 

@@ -16,7 +16,8 @@ void *ks_collection_new(kv_type type, const fc_hash_key *key)
 
 uint64_t ks_collection_count(kv_type type, const void *value)
 {
-    if (type == KV_LIST || type == KV_STREAM) /* A stream's header item counts, so an empty stream keeps its key. */
+    /* The count includes a stream's header item, so that the key of an empty stream is not deleted. */
+    if (type == KV_LIST || type == KV_STREAM)
         return ((const list *)value)->count;
     return type == KV_ZSET ? zset_count(value) : dict_count(value);
 }

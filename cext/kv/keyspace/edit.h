@@ -22,7 +22,8 @@ typedef struct edit {
 
 /* Starts an edit, with a new empty collection if the key is missing. */
 edit edit_begin(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out);
-/* Starts an edit of an existing key. If the key is missing, replies with `absent` and returns a NULL value. */
+/* Starts an edit of an existing key. If the key is missing, calls `absent` to write the reply and returns an edit whose
+ * value is NULL. */
 edit edit_existing(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
                    void (*absent)(fc_resp_out *out));
 /* Starts an edit of an entry that the caller has already looked up. */

@@ -186,7 +186,8 @@ void ks_delete(fc_keyspace *k, entry *e, const fc_call *call)
 void ks_before_change(fc_keyspace *k, entry *e)
 {
     if (FC_UNLIKELY(k->trial.on))
-        ks_trial_before_change(k, e); /* The rollback restores the entry before a snapshot continues. */
+        /* A running snapshot needs no copy, because this change is rolled back before the snapshot continues. */
+        ks_trial_before_change(k, e);
     else if (FC_UNLIKELY(k->snapshot.on))
         ks_snapshot_before_change(k, e);
 }
@@ -208,9 +209,11 @@ void ks_signal_ready(fc_keyspace *k, fc_slice key)
 
 /* --- strings ------------------------------------------------------------------------------------------------------ */
 
-#define STRING_SLACK_MAX (1u << 20) /* Spare capacity counts against no memory limit. */
+/* Maximum spare capacity of a growing string. It is capped because memory limits do not count it. */
+#define STRING_SLACK_MAX (1u << 20)
 
-/* Resizes an external string. With `edits`, preserves its contents and reserves capacity for growth. */
+/* Resizes a separately allocated string to n bytes and points *p at them. With `edits` (APPEND, SETRANGE), preserves
+ * its contents and reserves capacity for growth. */
 static entry *resize_external(fc_keyspace *k, entry *e, size_t n, bool edits, char **p)
 {
     bool was_inline = !(e->flags & EXTERNAL);

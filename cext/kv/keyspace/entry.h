@@ -23,12 +23,14 @@ typedef struct lazy_free {
 typedef struct value_checksum {
     uint64_t key; /* Hash of the key's name, type and expiry time. */
     uint64_t sum, items;
-    uint64_t first; /* Hash of the first half of a pair. */
+    uint64_t first; /* Hash of a field or score whose value or member comes next. */
     bool started;
 } value_checksum;
 
 typedef struct keyspace_checksum {
-    struct dict *counted; /* Hashes of the keys that were added ahead of the walk. NULL: no checksum is running. */
+    /* Hashes of the keys that were checksummed early because they were about to change. NULL if no checksum is
+     * running. */
+    struct dict *counted;
     uint64_t now_ms, sum;
     size_t work; /* Bytes hashed in the current step. */
     fc_grow scratch;
@@ -47,7 +49,8 @@ typedef struct trial {
     bool on;
     fc_grow log; /* Array of undo_record. */
     uint64_t changes, retained;
-    uint64_t now_ms, index, table_bytes; /* The values before the trial, as is `stats`. */
+    /* These fields and `stats` are saved by fc_keyspace_trial_begin for the rollback. */
+    uint64_t now_ms, index, table_bytes;
     fc_keyspace_stats stats;
 } trial;
 
@@ -61,7 +64,7 @@ struct fc_keyspace {
     fc_keyspace_stats stats;
     const fc_keyspace_ops *ops;
     void *owner;
-    fc_grow ready; /* Length-prefixed keys that the current command has made ready. */
+    fc_grow ready; /* Length-prefixed keys on which the current command may have unblocked clients. */
     key_index key_index;
     trial trial;
     table *flushed;
@@ -74,7 +77,7 @@ struct fc_keyspace {
         uint64_t at;    /* Position of the table scan. */
         bool walked;
         fc_grow buffered; /* Records of keys that were serialized just before a change. */
-        size_t emitted;   /* Bytes of those records that have been emitted. */
+        size_t emitted;   /* Bytes of `buffered` already written to the snapshot. */
         view *views;
         uint32_t view_n, view_capacity;
         keyspace_checksum checksum;
@@ -99,7 +102,8 @@ static inline uint64_t time_of(const fc_keyspace *k, uint64_t now_ms)
 {
     return now_ms > k->now_ms ? now_ms : k->now_ms;
 }
-/* The time for TTL replies and key listings. */
+/* Returns the Unix time in milliseconds for TTL replies and key listings: the latest of the wall clock, the command's
+ * timestamp and the last write. */
 static inline uint64_t clock_of(const fc_keyspace *k, const fc_call *call)
 {
     return time_of(k, call->clock_ms > call->now_ms ? call->clock_ms : call->now_ms);
@@ -155,9 +159,9 @@ bool ks_snapshot_adopt(fc_keyspace *k, const void *value);
 
 void ks_trial_entry_added(fc_keyspace *k, entry *e);
 void ks_trial_before_change(fc_keyspace *k, entry *e);
-/* Call before `n` bytes of a string are written at `offset`. */
+/* Saves the old contents in the undo log before `n` bytes of a string are overwritten at `offset`. */
 void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n);
-/* Takes ownership of the table. */
+/* Moves the table that FLUSHALL replaced into the undo log, which takes ownership of it. */
 void ks_trial_table_flushed(fc_keyspace *k, table *old);
 
 /* --- sweep.c ------------------------------------------------------------------------------------------------------ */
@@ -171,7 +175,8 @@ bool ks_lazy_free_step(fc_keyspace *k, uint32_t items);
 
 /* --- limits.c ----------------------------------------------------------------------------------------------------- */
 
-/* Return whether the unexpired keys and `extra` more bytes exceed `limit`; false if the limit is 0. */
+/* Returns whether the size of all unexpired keys plus `extra` bytes exceeds `limit` bytes. A limit of 0 means
+ * unlimited. */
 bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit);
 
 /* --- keyrange.c --------------------------------------------------------------------------------------------------- */

@@ -20,7 +20,7 @@ typedef struct entry entry;
 
 fc_slice entry_key(const entry *e);
 kv_type entry_type(const entry *e);
-void *entry_value(const entry *e); /* Only for collections. */
+void *entry_value(const entry *e); /* Returns the entry's collection. Must not be called for a string. */
 /* Returns the key's entry, or NULL if it is missing or expired. Deleting the key or changing its string or TTL
  * invalidates the pointer. Must be called before ks_add_collection, to remove an expired entry. */
 entry *ks_find(fc_keyspace *k, fc_slice key, const fc_call *call);
@@ -30,7 +30,8 @@ entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *
 /* Stores a collection under `key`, which must not exist. */
 entry *ks_add_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call);
 void ks_delete(fc_keyspace *k, entry *e, const fc_call *call);
-/* Call these around each change to a value, so that snapshots and trials can save it. `bytes` is the change in size. */
+/* Call these before and after each change to a value, so that a running snapshot or the undo log can save the old
+ * state. `bytes` is the change in size. */
 void ks_before_change(fc_keyspace *k, entry *e);
 void ks_after_change(fc_keyspace *k, entry *e, int64_t bytes, const fc_call *call);
 /* Schedules fc_keyspace_ops.ready for `key` after the current command. */
@@ -40,7 +41,8 @@ const fc_hash_key *ks_hash_key(const fc_keyspace *k);
 
 /* --- limits.c: bounds on what one command may cost. Both return false after they have replied with an error. */
 
-/* Check that the command may allocate `bytes`, which its arguments do not bound. Unexpired entries stay in place. */
+/* Checks that a result of `bytes` bytes fits within the hard memory limit; otherwise replies with OOM and returns
+ * false. It may free expired keys, but pointers to other entries stay valid. */
 bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out);
 
 /* The sizes of the collections that a command combines. Missing keys count as empty. */
@@ -48,7 +50,8 @@ typedef struct source_sizes {
     uint64_t distinct; /* Total size in bytes, counting a repeated key once. */
     uint64_t first, smallest;
 } source_sizes;
-/* Measure the sources, and check that repeated keys do not multiply the work. REQUIRES: no key holds a string. */
+/* Stores the sizes of a set operation's input collections in `sizes`. Replies with an error and returns false if large
+ * keys are repeated too often. REQUIRES: no key holds a string. */
 bool ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
                         fc_resp_out *out);
 /* Return whether a difference of `n` sources is cheaper to compute by copying the first and removing the others. */
@@ -59,15 +62,17 @@ static inline bool subtracts_by_removal(const source_sizes *sizes, uint32_t n)
 
 /* --- operations that each collection type implements -------------------------------------------------------------- */
 
-#define VIEW_MIN (1u << 16) /* Larger than any packed dict or sorted set. */
+/* Snapshots serialize collections above this many bytes incrementally. It must exceed the size of any packed dict or
+ * sorted set. */
+#define VIEW_MIN (1u << 16)
 
 typedef struct collection_ops {
     /* Frees up to `items` items, and the collection after the last one. Returns false if another call is needed. */
     bool (*free)(void *value, uint32_t items);
     /* Returns a size that depends only on the contents, so that replicas agree on memory use. */
     uint64_t (*bytes)(const void *value);
-    void *(*clone)(const void *value); /* Implements COPY. */
-    void (*track)(void *value);        /* Makes changes reversible until the trial is rolled back (undo.h). */
+    void *(*clone)(const void *value);             /* Implements COPY. */
+    void (*track)(void *value);                    /* Starts recording changes to the value in the undo log (undo.h). */
     int (*write)(const void *value, fc_grow *out); /* Serializes the value. Returns 0, or -1 if `out` cannot grow. */
     /* A view produces the same bytes as `write`, but incrementally while the value changes. It is used for values over
      * VIEW_MIN bytes. A value has at most one view, and `free` returns false until it ends. view_write returns 1
@@ -76,7 +81,7 @@ typedef struct collection_ops {
     int (*view_write)(void *value, size_t bytes, fc_grow *out);
     void (*view_end)(void *value);
     void *(*read)(const char *p, size_t n, const fc_hash_key *key); /* Returns NULL if the data is corrupt. */
-    const char *(*encoding)(const void *value);                     /* OBJECT ENCODING */
+    const char *(*encoding)(const void *value);                     /* Returns the name that OBJECT ENCODING reports. */
 } collection_ops;
 
 extern const collection_ops ks_list_ops, ks_set_ops, ks_zset_ops, ks_hash_ops, ks_stream_ops;

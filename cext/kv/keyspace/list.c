@@ -335,7 +335,8 @@ static int write_list(const void *value, fc_grow *out)
     return 0;
 }
 
-/* The packs at the start of the snapshot. The list copies them on write. */
+/* The list's nodes (packs) as they were when a snapshot began to serialize it. They are shared with the list, which
+ * copies them on write. */
 struct list_view {
     uint32_t used, at;
     pack *packs[];

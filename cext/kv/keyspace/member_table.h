@@ -57,9 +57,9 @@ member *members_find(const members *t, fc_slice name);
 /* Appends a member. Its name must not be in the table. */
 void members_add(members *t, member *m);
 void members_remove(members *t, member *m);
-/* Reverses members_remove: puts the member back at its position, and the one that took it back at the end. */
+/* Reverses members_remove: puts `m` back at its old index, and moves the member that filled the gap back to the end. */
 void members_restore(members *t, member *m);
-/* Sets `tracked` until the trial is rolled back, which also restores `bytes`. */
+/* Enables undo logging for the table. The rollback disables it again and restores t->bytes. */
 void members_track(members *t);
 /* Replaces `old` with `m`, which must be a copy with the same name. */
 void members_replace(members *t, const member *old, member *m);
@@ -74,7 +74,8 @@ void members_view_begin(members *t, member_writer *write);
 /* Appends about `bytes` of the view. Returns 1 if more remains, 0 when done, or -1 if `out` cannot grow. */
 int members_view_write(members *t, size_t bytes, fc_grow *out);
 void members_view_end(members *t); /* Finishes or cancels the view. */
-/* Saves a member for the active view. Call it before changing a value; inserts and removals need no call. */
+/* Saves the member at index `at` for a snapshot in progress. Call it before changing a value; inserts and removals need
+ * no call. */
 void members_save_for_view(members *t, uint32_t at);
 
 /* Frees up to `items` members, and the table after the last one. Returns false if members remain or a view is active. A

@@ -15,7 +15,7 @@
 #define SNAPSHOT_HEADER 'K'
 #define SNAPSHOT_FORMAT 1
 #define SNAPSHOT_PART 'P'
-#define SNAPSHOT_IN_PARTS 128u /* Shares a byte with entry.flags. */
+#define SNAPSHOT_IN_PARTS 128u /* Record flag: the value is in preceding 'P' records. Must not overlap entry.flags. */
 
 /* Returns whether the entry belongs in the snapshot and has not been written yet. */
 static inline bool needs_snapshot(const fc_keyspace *k, const entry *e)
@@ -23,7 +23,8 @@ static inline bool needs_snapshot(const fc_keyspace *k, const entry *e)
     return e->version <= k->snapshot.since && reversed(e->hash) >= k->snapshot.at;
 }
 
-/* Queues a large collection in its current state. False: out of memory. */
+/* Captures the current state of a large collection and queues it for incremental serialization. Returns false if memory
+ * is exhausted. */
 bool ks_queue_view(fc_keyspace *k, const entry *e);
 void ks_end_first_view(fc_keyspace *k);
 

@@ -71,7 +71,8 @@ static bool load_key(fc_keyspace *k, const record *r)
     const fc_call call = {.index = r->version};
     entry *e = ks_find(k, r->key, &call);
     if (e != NULL)
-        return true; /* A duplicate: the key was saved for a change that did not happen, and then scanned. */
+        /* Ignore a duplicate. A key is written twice if it was saved before a command that then left it unchanged. */
+        return true;
     if (r->type == KV_STRING) {
         e = ks_put_string(k, r->key, NULL, r->value, false, &call);
         e->flags |= r->flags & EDITED;
@@ -86,8 +87,8 @@ static bool load_key(fc_keyspace *k, const record *r)
     return true;
 }
 
-/* Sets, hashes and sorted sets start with their size, so loading fails if a part is missing. Lists and streams do not.
- */
+/* Loads a multi-part value that follows damage in the snapshot, and so may be incomplete. Sets, hashes and sorted sets
+ * start with their item count, which reveals a missing part. Lists and streams cannot be verified and are dropped. */
 static void load_suspect(fc_keyspace *k, record *r)
 {
     r->value = (fc_slice){k->parts.p, k->parts.len};

@@ -108,7 +108,7 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 
 static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
 {
-    /* A command can call the before-change hook again after an edit. Only the first state belongs in the snapshot. */
+    /* Skip a collection that a command has just emptied and is deleting: its original contents were already saved. */
     if (e->type != KV_STRING && ks_collection_count(e->type, e->value) == 0)
         return true;
     bool large = e->type != KV_STRING && (ks_ops_of(e->type)->bytes(e->value) > VIEW_MIN || view_of(k, e->value));
@@ -129,7 +129,8 @@ static bool write_next_bucket(fc_keyspace *k, fc_grow *out)
     return true;
 }
 
-/* Buffered records are length-prefixed so that they can be emitted one at a time. */
+/* Serializes a key that the running snapshot still needs, just before a command modifies it. The record is buffered
+ * with a length prefix, so that records can be emitted one at a time. */
 void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
 {
     fc_grow *buffered = &k->snapshot.buffered;

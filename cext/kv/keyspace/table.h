@@ -20,10 +20,10 @@ enum { /* entry.flags */
        HAS_TIMER = 2, /* A timer is allocated before the entry, even if EXPIRES is clear. */
        EXTERNAL = 4,  /* The string has its own allocation. */
        EDITED = 8,    /* Modified by APPEND or SETRANGE, so OBJECT ENCODING reports "raw", as in Redis. */
-       /* Only during a trial (undo.h): */
+       /* These flags are set only while changes are recorded in the undo log (undo.h). */
        SAVED = 16,    /* The undo log can restore this key. */
-       BORROWED = 32, /* The value belongs to a saved entry and must not be freed. */
-       TRACKED = 64,  /* The borrowed collection records its changes. */
+       BORROWED = 32, /* The value is shared with the undo log's copy of the entry and must not be freed. */
+       TRACKED = 64,  /* The collection records its changes in the undo log. */
 };
 
 /* A string that is too long to be stored inline in its entry. */
@@ -37,7 +37,7 @@ typedef struct external_string {
 struct entry {
     uint64_t version, hash;
     union {
-        void *value; /* collections */
+        void *value; /* A hash, list, set, sorted set or stream. */
         external_string *external;
         struct {
             uint32_t n, capacity;

@@ -8,7 +8,8 @@
 
 #define KEPT_BYTES 65536u /* Undo log capacity retained between trials. */
 
-/* Collections have no pointer to their keyspace. Each hook below sets this before a collection can change. */
+/* The undo log that undo_add appends to. It is thread-local because collections have no pointer to their keyspace. The
+ * ks_trial_* functions set it before a collection can change. */
 static _Thread_local trial *current;
 
 void undo_add(undo_record record, size_t retained)
@@ -83,7 +84,8 @@ void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n
     if (!(e->flags & BORROWED))
         return;
     external_string *external = e->external;
-    if (offset + n > external->capacity) { /* It is about to be reallocated, so continue with a copy. */
+    /* The write would reallocate the string, which the undo log still needs, so continue with a copy. */
+    if (offset + n > external->capacity) {
         e->external = memcpy(ks_malloc(sizeof *external + external->n), external, sizeof *external + external->n);
         e->external->capacity = external->n;
         e->flags &= (uint8_t)~BORROWED;
@@ -96,7 +98,8 @@ void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n
 
 /* --- FLUSHALL ----------------------------------------------------------------------------------------------------- */
 
-/* The table is empty, because later records have been undone. */
+/* Undoes FLUSHALL by restoring the old table. The current table is empty, because all later changes have been
+ * undone. */
 static void undo_flush(const undo_record *r)
 {
     fc_keyspace *k = r->target;
@@ -138,7 +141,7 @@ void fc_keyspace_trial_rollback(fc_keyspace *k)
     trial *t = &k->trial;
     if (!t->on)
         return;
-    fc_wheel_rewind(&k->t.wheel, t->now_ms); /* Removing expired keys advances it. */
+    fc_wheel_rewind(&k->t.wheel, t->now_ms); /* Removing expired keys may have advanced the timer wheel. */
     for (const undo_record *r = (void *)t->log.p; t->log.len > 0;) {
         t->log.len -= sizeof *r;
         r[t->log.len / sizeof *r].undo(&r[t->log.len / sizeof *r]);

@@ -14,7 +14,7 @@
 #include "fc/base/base.h"
 
 typedef struct undo_record {
-    void (*undo)(const struct undo_record *record); /* Reverses the step and takes over `old`. */
+    void (*undo)(const struct undo_record *record); /* Reverses the change and takes ownership of `old`. */
     void *target, *old;
     uint64_t number;
 } undo_record;

@@ -78,7 +78,8 @@ static void put_packed(zset *z, fc_slice name, double score)
 
 /* --- table and skip list encoding --------------------------------------------------------------------------------- */
 
-/* The size ignores the node's height, which is random and differs between replicas. */
+/* Returns the bytes that a member counts towards memory use. This ignores the skip list node's height, which is random
+ * and differs between replicas. */
 static uint64_t cost_of(fc_slice name) { return sizeof(rank_node) + sizeof(rank_link) + name.n + sizeof(member_slot); }
 
 static void set_score(zset *z, rank_node *m, double score)
@@ -290,7 +291,7 @@ static void undo_from_clone(const undo_record *r)
     zset_free(clone, UINT32_MAX);
 }
 
-/* A pack is small enough to be saved whole. */
+/* Starts recording changes in the undo log. A packed sorted set is small, so it is copied whole instead. */
 static void zset_track(void *value)
 {
     zset *z = value;

@@ -36,7 +36,8 @@ static void set_defaults(fc_leaderless_options *o)
 
 static bool begins_with(const char *text, const char *prefix) { return strncmp(text, prefix, strlen(prefix)) == 0; }
 
-/* Validate the settings of space `i`. Returns an error message, or NULL if they are valid. */
+/* Validate the settings of the leaderless key prefix at index `i`. Returns an error message, or NULL if they are
+ * valid. */
 static const char *validate_space(const fc_leaderless_options *o, uint32_t i)
 {
     const fc_leaderless_space *s = &o->spaces[i];
@@ -77,7 +78,7 @@ void fc_leaderless_adjust(fc_leaderless *a, const char *prefix, uint32_t r, uint
 
 /* --- startup ------------------------------------------------------------------------------------------------------ */
 
-/* Return a space's ID in peer messages: a hash of the settings that must match on all nodes. */
+/* Return the ID of a key prefix in peer messages: a hash of the settings that must match on all nodes. */
 static uint32_t name_of(const fc_hash_key *secret, const fc_leaderless_space *s)
 {
     char text[FC_LEADERLESS_PREFIX + 2];

@@ -104,8 +104,8 @@ void fc_leaderless_receive(leaderless *a, uint64_t from, fc_slice text)
         a->stats.rejected_messages++;
         return;
     }
-    /* A peer's time is adopted however far ahead it is. The peer may have stored it while a clock was wrong, and
-     * refusing it would partition the cluster until that time arrives. */
+    /* Adopt the peer's hybrid clock however far ahead it is. The peer may have persisted it while a wall clock was
+     * wrong, and rejecting its messages would partition the cluster until real time caught up. */
     fc_hlc_advance(&a->clock, time);
     HANDLERS[kind](a, from, rest);
 }

@@ -18,8 +18,9 @@
 #define PURGE_INDEX 0x80u
 #define SWEEP_MS 100u
 #define SWEEP_KEYS 128u
-#define CLOCK_KEY ((fc_slice){"\0clock", 6}) /* No prefix starts with a NUL byte. */
-#define QUORUM_SUFFIX "\xff"                 /* Neither a partition number nor valid UTF-8. */
+#define CLOCK_KEY ((fc_slice){"\0clock", 6}) /* Cannot collide with a key prefix, which never starts with NUL. */
+/* Cannot collide with other metadata keys: 0xFF is neither a partition number nor valid UTF-8. */
+#define QUORUM_SUFFIX "\xff"
 #define END_OF_TIME (UINT64_MAX / FC_HLC_MS)
 
 /* --- storage keys ------------------------------------------------------------------------------------------------- */
@@ -93,8 +94,9 @@ int leaderless_save_partition(leaderless *a, partition *p)
     return error;
 }
 
-/* Store a key's new state and update the Merkle tree. With `purge`, the horizon that allows the purge is written in
- * the same batch. Returns 1 if the state changed, 0 if not, or an error. */
+/* Store a key's new CRDT state and update the Merkle tree. `purge` means that a tombstone is being removed, so the
+ * stability horizon (fc/kv/horizon.h) that permits this is persisted in the same batch. Returns 1 if the state changed,
+ * 0 if not, or an error. */
 static int store_state(leaderless *a, partition *p, fc_slice key, fc_slice before, fc_slice after, bool purge)
 {
     fc_batch b = {0};
@@ -117,8 +119,9 @@ static int store_state(leaderless *a, partition *p, fc_slice key, fc_slice befor
     return !same;
 }
 
-/* Dropping an expired value deletes it on all replicas, so it must have expired by all their clocks. The horizon does
- * not show that: one wrong clock can move it into the future. */
+/* Return the earliest wall clock among this node and the partition's peers, in Unix milliseconds, or 0 if one is
+ * unknown. Purging an expired value deletes it on all replicas, so it must have expired by all their clocks. The
+ * stability horizon is no proof of that, because one wrong clock can move it into the future. */
 static uint64_t earliest_wall_clock(const leaderless *a, const partition *p)
 {
     uint64_t earliest_ms = a->wall_checked_ms && a->now_ms >= a->wall_checked_ms ? a->wall_ms : 0;
@@ -301,7 +304,8 @@ static int load_entry(leaderless *a, space *keyspace, fc_slice at, fc_slice stat
     if (!purge_entry) {
         fc_hash_tree_change(p->tree, key, (fc_slice){0}, state);
         p->keys++;
-        fc_hlc_advance(&a->clock, fc_crdt_latest(state)); /* A new change must win even if the clock was set back. */
+        /* New writes must get later timestamps than stored ones, even if the wall clock was set back. */
+        fc_hlc_advance(&a->clock, fc_crdt_latest(state));
     }
     uint32_t leaf = (uint32_t)(uint8_t)at.p[1] << 8 | (uint8_t)at.p[2];
     return leaf == fc_hash_tree_leaf(p->tree, key) ? 0 : rehash_entry(a, keyspace, at, state, purge_entry);
@@ -330,8 +334,9 @@ static int load_parts(leaderless *a, space *keyspace)
     return 0;
 }
 
-/* Record n and w. If n has changed or w has grown, a new read quorum may miss the replicas that acknowledged an earlier
- * write, so every partition must join again. Older versions left no record; their settings count as unchanged. */
+/* Persist the replica count N and the write quorum W. If N has changed or W has grown, a read quorum may miss the
+ * replicas that acknowledged an earlier write, so every partition must resynchronize. If no values are stored (older
+ * versions), they count as unchanged. */
 static int record_quorum(leaderless *a, space *keyspace)
 {
     char name[FC_LEADERLESS_PREFIX + 1];
@@ -372,7 +377,7 @@ static int load(leaderless *a, space *keyspace)
     return error;
 }
 
-/* Return 1 if the space has keys or tombstones, 0 if it is empty, or an error. */
+/* Return 1 if any keys or tombstones are stored under the key prefix, 0 if none are, or an error. */
 static int has_entries(leaderless *a, const space *keyspace)
 {
     fc_scan *scan;
@@ -386,8 +391,9 @@ static int has_entries(leaderless *a, const space *keyspace)
     return result;
 }
 
-/* Record the kind. Only an empty space may change it, and then starts as a new replica.
- * REQUIRES: the partitions are not loaded yet, so that writing them resets their records. */
+/* Persist the CRDT kind of a key prefix. The kind may change only while the prefix has no keys, and this node then
+ * resynchronizes like a new replica. REQUIRES: the partitions are not loaded yet, so that saving them resets their
+ * stored metadata. */
 static int record_kind(leaderless *a, const space *keyspace, fc_leaderless_error *detail)
 {
     static const char *const NAMES[] = {[FC_CRDT_REGISTER] = "register",

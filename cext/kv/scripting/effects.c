@@ -25,11 +25,14 @@
 #include "scripting.h"
 
 #define SLICE_NS (10 * FC_NS_PER_MS)
-#define BATCH_NS (40 * FC_NS_PER_MS)  /* After this time, the remaining requests are left for the next entry. */
-#define FOLLOWER_NS (5 * FC_NS_PER_S) /* A follower's log grows while a script keeps it from applying entries. */
-#define WRITES_NS (5 * FC_NS_PER_S)   /* Applying an entry cannot yield, so its commands must not take too long. */
-#define DRAIN_NS FC_NS_PER_S          /* A script that has run this long does not delay a shutdown. */
-#define REPLIES_MAX (1u << 30)        /* Offsets in a batch have 32 bits. */
+/* Time budget for the scripts of one log entry. Remaining requests go into the next. */
+#define BATCH_NS (40 * FC_NS_PER_MS)
+/* Time limit of a script on a follower, which cannot apply log entries meanwhile. */
+#define FOLLOWER_NS (5 * FC_NS_PER_S)
+/* Time limit for a script's write commands, which block the event loop when they are applied. */
+#define WRITES_NS (5 * FC_NS_PER_S)
+#define DRAIN_NS FC_NS_PER_S   /* During shutdown, a script is aborted once it has run this long. */
+#define REPLIES_MAX (1u << 30) /* Bounds the bytes of replies in one batch, whose offsets have 32 bits. */
 #define RETAINED_BYTES 65536u
 
 #define NO_EFFECT " The script had no effect."
@@ -44,14 +47,16 @@ static const char BUSY[] = "BUSY Redis is busy running a script. You can only ca
 
 /* --- effects ------------------------------------------------------------------------------------------------------ */
 
-/* The limits on effects and replies bound the output batch, so only a lack of memory makes it fail to grow. */
+/* Aborts the process if an append to the output batch failed. Its size limits were checked earlier, so the only
+ * possible cause is a lack of memory. */
 static void require_memory(bool added)
 {
     if (!added)
         fc_out_of_memory(0);
 }
 
-/* Checks before a request adds `more` bytes to the output batch. */
+/* Returns whether the running request may record `more` bytes of writes or Pub/Sub messages within limits.request. If
+ * not, marks the request as aborted. */
 static bool effects_fit(scripts *x, size_t more)
 {
     if (!x->stop && batch_bytes(x->output) - x->output_before + more > x->s->settings.request_bytes)
@@ -90,7 +95,8 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* XREAD does not block in a script. */
         kvs_reply_null_array(out);
     if (writes && fc_keyspace_trial_stats(k).changes != before.changes && !is_oom_error(out)) {
-        x->memory = kvs_transaction_memory_limits(x->batch_memory); /* A script should rarely fail halfway. */
+        /* Relax the memory limit after the first write, so that a script rarely fails halfway. */
+        x->memory = kvs_transaction_memory_limits(x->batch_memory);
         require_memory(kvs_args_pack(entry, args, argc));
         x->output->grows |= (command->flags & FC_COMMAND_GROWS) != 0;
         x->applied++;
@@ -124,7 +130,7 @@ static void limit_reply(scripts *x)
     PUT_ERROR(out, "ERR The script's reply must not exceed limits.output");
 }
 
-/* Adds an item with the reply that is in the server's output. */
+/* Moves the reply in server.out to the output batch, as the result of request `it`. */
 static void end_result(scripts *x, const item *it, script_result *result)
 {
     fc_resp_out *out = &x->s->out;
@@ -134,7 +140,8 @@ static void end_result(scripts *x, const item *it, script_result *result)
     out->n = 0;
 }
 
-/* The reply is stored as one more effect, unless the script was rejected: after NOSCRIPT or OOM, the client retries. */
+/* Runs a script that is wrapped in the idempotency command ONCE, and stores its reply under the token with an extra
+ * write. Nothing is stored if the script was rejected (NOSCRIPT or OOM), so that the client can retry. */
 static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->s->out;
@@ -166,7 +173,7 @@ static void run_script(scripts *x, const item *it)
     x->client = it->client;
     x->slot = result.slot;
     s->out.protocol = it->client->protocol;
-    if (as_server_command(it->command)) /* SCRIPT in a transaction */
+    if (as_server_command(it->command)) /* A SCRIPT subcommand that was queued in a transaction. */
         as_server_command(it->command)->run(it->client, args, argc);
     else if (it->command == &kvs_once_command)
         run_script_once(x, args, argc);
@@ -178,7 +185,8 @@ static void run_script(scripts *x, const item *it)
     end_result(x, it, &result);
 }
 
-/* Passes on an ordinary command. A write also runs now, because later scripts must see its changes. */
+/* Copies a command that is not a script to the output batch. A write also runs now, because later scripts must see its
+ * changes. */
 static void copy_command(scripts *x, const item *it)
 {
     server *s = x->s;
@@ -204,7 +212,8 @@ static void copy_command(scripts *x, const item *it)
     require_memory(kvs_batch_add_copy(x->output, x->input, it, args[argc - 1].p + args[argc - 1].n));
 }
 
-/* The trial sees the state to which the entry will be applied, so WATCH is checked here and is not logged. */
+/* Runs a MULTI/EXEC block of a batch with scripts. The keyspace is in exactly the state to which the log entry will be
+ * applied, so watched keys are checked here and need not be logged. */
 static void run_transaction(scripts *x, const item *it)
 {
     batch *b = x->output;
@@ -234,7 +243,8 @@ static void run_transaction(scripts *x, const item *it)
         effects_fit(x, 0);
 }
 
-/* Replaces all output of a request that was stopped with an error. A transaction is discarded as a whole. */
+/* Runs one request of the batch. If it is aborted, its recorded writes and replies are replaced with an error; a
+ * transaction is discarded as a whole. */
 static void run_request(scripts *x, const item *it)
 {
     batch *b = x->output;
@@ -265,7 +275,8 @@ static void run_request(scripts *x, const item *it)
     end_result(x, it, &result);
 }
 
-/* A stopped request ends the trial, because its changes cannot be rolled back on their own. */
+/* Runs the batch's requests to record their writes, then rolls the keyspace back. An aborted request ends the run,
+ * because its changes cannot be undone separately from earlier ones. */
 static void run_trial(void *arg)
 {
     scripts *x = arg;
@@ -287,7 +298,8 @@ static void run_trial(void *arg)
              kvs_coarse_ns() < until_ns);
     bool may_report_expiry = x->has_plain_reads || fc_keyspace_trial_stats(sh->keyspace).changes > 0;
     fc_keyspace_trial_rollback(sh->keyspace);
-    /* An entry without commands is needed only to make the expiry of keys final (expiry.c). */
+    /* Drop a log entry without commands, unless its timestamp is needed to make the expiry of keys permanent
+     * (expiry.c). */
     if (x->output->entry.len == ENTRY_HEADER_BYTES && !(may_report_expiry && kvs_shard_may_have_overdue_keys(sh)))
         x->output->entry.len = 0;
 }
@@ -315,7 +327,8 @@ static void swap_buffers(scripts *x)
     x->on_fiber = !x->on_fiber;
 }
 
-/* Returns true if the trial has ended. */
+/* Resumes the script fiber until the coarse clock reaches `yield_at_ns`. Returns true if it has finished, or false if
+ * it has yielded. */
 static bool run_until(scripts *x, uint64_t yield_at_ns)
 {
     x->yield_at_ns = yield_at_ns;
@@ -331,7 +344,7 @@ static void end_trial(scripts *x)
     if (x->was_suspended) {
         if (s->host)
             fc_raft_group_pause(s->scripting->replica.group, false);
-        kvs_clients_release_all_held(s); /* Held clients must run before the next trial starts. */
+        kvs_clients_release_all_held(s); /* Let waiting clients run before the next batch of scripts starts. */
         FOR_SHARDS(s, sh)
         if (shard_is_busy(sh))
             fc_loop_later(s->loop, &sh->propose);
@@ -398,7 +411,7 @@ scripts *kvs_scripts_of(server *s)
     }
     x->s = s;
     x->resume.fn = continue_trial;
-    x->out = x->reply = /* Errors must always fit. */
+    x->out = x->reply = /* Use a minimum buffer limit, so that an error reply always fits. */
         fc_resp_out_growing(s->settings.output_bytes > RETAINED_BYTES ? s->settings.output_bytes : RETAINED_BYTES, 2);
     return s->scripts = x;
 }

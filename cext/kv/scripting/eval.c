@@ -8,12 +8,15 @@
 #include "kv/server/reply.h"
 #include "scripting.h"
 
-#define CACHE_MAX (32u << 20)     /* A larger cache is flushed. Clients send their scripts again after NOSCRIPT. */
+/* The script cache is flushed above this many bytes. Clients resend their scripts after NOSCRIPT. */
+#define CACHE_MAX (32u << 20)
 #define ENVIRONMENT "environment" /* Lua registry key of the scripts' environment table. */
 #define CHUNK_NAME "@user_script"
 #define SOURCE_PIECE 1024u
-#define LOAD_CPU_NS FC_NS_PER_S /* SCRIPT LOAD cannot yield, and the compiler takes quadratic time for some input. */
-/* One instruction can take time proportional to the heap, so the hook runs more often as the heap grows. */
+/* CPU time limit for compiling in SCRIPT LOAD, which blocks the event loop. Some input takes quadratic time. */
+#define LOAD_CPU_NS FC_NS_PER_S
+/* One Lua instruction can take time proportional to the heap size, so the instruction-count hook that interrupts
+ * scripts runs more often as the heap grows. */
 #define HOOK_WORK_BYTES (256u << 20)
 #define HOOK_HEAP_MIN (1u << 20)
 
@@ -51,7 +54,8 @@ void kvs_script_check(lua_State *L)
     lua_error(L);
 }
 
-/* Also yields, which covers the garbage collector and the C functions that build large values. */
+/* Lua's allocator, which enforces the script memory limit. It also yields to the event loop, so that garbage collection
+ * and C functions that build large values cannot block the server. */
 static void *allocate(void *ctx, void *p, size_t before, size_t n)
 {
     scripts *x = ctx;
@@ -113,7 +117,7 @@ typedef struct task {
     char name[SCRIPT_NAME_BYTES];
     fc_slice source; /* The part that is not compiled yet. If p is NULL, the script is only known by name. */
     uint64_t compile_until_ns;
-    const fc_slice *args; /* keys, then arguments */
+    const fc_slice *args; /* The script's KEYS, followed by its ARGV. */
     uint32_t keys, argc;
     bool found, started;
 } task;
@@ -146,14 +150,14 @@ static const char *read_source(lua_State *L, void *ctx, size_t *n)
     return piece;
 }
 
-/* Leaves the function on the stack. Bytecode is refused because Lua does not verify it. The source has at most
- * limits.request bytes, too few to overflow the lexer's counters (CVE-2025-46819). */
+/* Compiles a script and leaves its function on the Lua stack. Bytecode is rejected because Lua does not verify it. The
+ * source has at most limits.request bytes, too few to overflow the lexer's counters (CVE-2025-46819). */
 static void compile(lua_State *L, task *t)
 {
     if (t->source.n && t->source.p[0] == LUA_SIGNATURE[0])
         luaL_error(L, "Error compiling script (new function): the script must be source text");
-    /* The parser does not protect the chunk name from the garbage collector (CVE-2025-49844). Strings are interned, so
-     * this reference does. */
+    /* Keep the chunk name on the stack, because the parser does not protect it from the garbage collector
+     * (CVE-2025-49844). Lua interns strings, so this is the same object that the parser uses. */
     lua_pushliteral(L, CHUNK_NAME);
     t->compile_until_ns = thread_cpu_ns() + LOAD_CPU_NS;
     int error = lua_load(L, read_source, t, CHUNK_NAME);
@@ -167,7 +171,7 @@ static void compile(lua_State *L, task *t)
     lua_setfield(L, LUA_REGISTRYINDEX, t->name);
 }
 
-/* Pushes the task's function, if it is cached or has a source. */
+/* Pushes the script's function from the cache, or compiles it if its source was given. Sets task.found. */
 static int load_task(lua_State *L)
 {
     task *t = lua_touserdata(L, 1);
@@ -220,7 +224,7 @@ static int run_task(lua_State *L)
     return 0;
 }
 
-/* Also drops the last script's arguments. */
+/* Clears the last script's KEYS and ARGV, then runs a full garbage collection. */
 static int collect_garbage(lua_State *L)
 {
     lua_getfield(L, LUA_REGISTRYINDEX, ENVIRONMENT);
@@ -230,8 +234,8 @@ static int collect_garbage(lua_State *L)
     return 0;
 }
 
-/* Returns false after replying with an error. The memory limit does not count the cache. Outside protected mode, only
- * functions that cannot raise an error are called. */
+/* Calls `function` in Lua's protected mode, under a memory limit that excludes the script cache. Returns false after
+ * replying with an error. This function itself is unprotected, so it must not use Lua calls that can raise an error. */
 static bool run_protected(server *s, lua_CFunction function, task *t)
 {
     scripts *x = kvs_scripts_of(s);
@@ -325,7 +329,7 @@ static void script_command(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
-/* Never called: effects.c replaces these commands with their effects. */
+/* Never called: scripts run in effects.c before logging, and only their writes are applied. */
 static int eval(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)k, (void)args, (void)argc, (void)call, (void)out;

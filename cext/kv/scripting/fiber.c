@@ -5,7 +5,8 @@
 #include <sys/mman.h>
 #include <ucontext.h>
 
-/* Lua allows 200 nested C calls, some with a buffer of 8 KB. Only the pages that are used take memory. */
+/* The fiber's stack must fit Lua's 200 nested C calls, some with an 8 KB buffer. Only the pages that are used take
+ * memory. */
 #define STACK_BYTES (8u << 20)
 #define GUARD_BYTES (256u << 10)
 
@@ -27,11 +28,11 @@ struct fiber {
     void *arg;
     char *mapping;
     bool returned;
-    const void *caller_stack; /* AddressSanitizer must be told of each switch. */
+    const void *caller_stack; /* Bounds of the caller's stack, which AddressSanitizer needs at each stack switch. */
     size_t caller_bytes;
 };
 
-/* makecontext passes only ints. */
+/* Entry point of a fiber. Its pointer arrives in two halves, because makecontext passes only ints. */
 static void fiber_main(unsigned high, unsigned low)
 {
     fiber *f = (fiber *)(uintptr_t)((uint64_t)high << 32 | low);

@@ -8,9 +8,9 @@
 
 typedef struct fiber fiber;
 
-/* Returns NULL if there is no memory. */
+/* Creates a fiber that will run function(arg). Returns NULL if memory is exhausted. */
 fiber *kvs_fiber_new(void (*function)(void *arg), void *arg);
-/* REQUIRES: the function is not suspended. */
+/* Frees a fiber and its stack. REQUIRES: the fiber is not suspended inside its function. */
 void kvs_fiber_free(fiber *f);
 /* Calls the function, or resumes it if it is suspended. Returns true if it has returned, false if it has yielded. */
 bool kvs_fiber_run(fiber *f);

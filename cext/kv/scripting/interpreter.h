@@ -21,10 +21,10 @@
 struct scripts {
     server *s;
 
-    /* The interpreter. Its registry has the compiled scripts by name. */
+    /* The Lua interpreter. Its registry caches the compiled scripts by SHA1 digest. */
     lua_State *L; /* NULL until it is needed */
     size_t used, limit;
-    size_t rehook_at; /* When `used` exceeds this, the hook's interval must be shortened. */
+    size_t rehook_at; /* Heap size in bytes above which the hook that interrupts scripts must run more often. */
     uint32_t allocations;
 
     /* The batch that is running in s->scripting. */
@@ -34,7 +34,7 @@ struct scripts {
     const batch *input;
     batch *output;
     uint32_t next_item; /* Index of the next item of `input`. */
-    uint64_t applied;   /* The value of shard.applied once the effects so far are applied. */
+    uint64_t applied;   /* The value that shard.applied will have after the writes recorded so far. */
     uint64_t yield_at_ns;
     fc_memory_limits batch_memory;
     bool has_plain_reads;
@@ -44,8 +44,9 @@ struct scripts {
 
     /* The request that is running: a script, or a transaction. */
     uint64_t started_ns;
-    uint64_t writes_ns;   /* Time spent in the request's write commands. */
-    size_t output_before; /* batch_bytes(output) at its start, plus the bytes of its replies */
+    uint64_t writes_ns; /* Time spent in the request's write commands. */
+    /* Bytes of `output` that do not count towards this request's size limit: earlier requests, and its own replies. */
+    size_t output_before;
     int64_t memory_before;
     fc_memory_limits memory; /* Limits for the request's next write. */
     const char *stop;        /* The error that aborts the request and discards its effects, or NULL. */
@@ -61,7 +62,7 @@ struct scripts {
 
 /* --- effects.c ---------------------------------------------------------------------------------------------------- */
 
-/* Returns NULL if there is no memory. */
+/* Returns the server's scripting state, creating it on first use. Returns NULL if memory is exhausted. */
 scripts *kvs_scripts_of(server *s);
 /* Lets the event loop run if the time slice is used up. */
 void kvs_script_yield_if_due(scripts *x);
@@ -80,8 +81,8 @@ bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args,
 /* Frees the interpreter and with it the script cache. */
 void kvs_script_close_interpreter(scripts *x);
 scripts *kvs_script_context(lua_State *L);
-/* Yields if that is due, and raises an error if the script must stop. Every loop in C that a script controls calls it.
- */
+/* Yields to the event loop if the time slice is used up, and raises a Lua error if the script was aborted. Every C loop
+ * whose length a script controls must call this. */
 void kvs_script_check(lua_State *L);
 void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES]);
 
@@ -96,7 +97,7 @@ extern const luaL_Reg kvs_script_pattern_functions[];
 
 /* --- values.c ----------------------------------------------------------------------------------------------------- */
 
-/* Pushes the reply at `p` and returns its end. */
+/* Pushes the RESP reply at `p` onto the Lua stack as a value, and returns a pointer past the reply. */
 const char *kvs_script_push_reply(lua_State *L, const char *p);
 /* Pops a value and writes it as a reply. */
 void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth);

@@ -6,10 +6,10 @@
 
 #include "interpreter.h"
 
-#define DEPTH_MAX 5000     /* nested quantifiers and captures */
-#define CHECK_STEPS 65536u /* about one step per byte compared */
-#define OPEN (-1)          /* capture.n: it has not been closed yet */
-#define POSITION (-2)      /* capture.n: it is "()" */
+#define DEPTH_MAX 5000     /* Maximum recursion depth of the matcher (quantifiers and captures). */
+#define CHECK_STEPS 65536u /* Steps (about one per byte compared) between checks for yielding or aborting. */
+#define OPEN (-1)          /* Value of capture.n for a capture that is not closed yet. */
+#define POSITION (-2)      /* Value of capture.n for a position capture, "()". */
 
 typedef struct capture {
     const char *p;
@@ -35,7 +35,7 @@ static void charge(matcher *m, size_t steps)
 
 /* --- character classes. As in Lua 5.1, a pattern ends at its first NUL. ------------------------------------------- */
 
-/* Returns whether `c` matches "%" followed by `name`. */
+/* Returns whether `c` is in the Lua character class `name`, such as 'd' for %d. */
 static bool in_named_class(unsigned char c, unsigned char name)
 {
     static const char NAMES[] = "acdlpsuwx";
@@ -48,7 +48,7 @@ static bool in_named_class(unsigned char c, unsigned char name)
     return (found ? TESTS[found - NAMES](c) != 0 : c == 0) == (lower == name);
 }
 
-/* `p` points after "[", and `close` at "]". */
+/* Returns whether `c` matches a [set]. `p` points after the "[", and `close` at the "]". */
 static bool in_set(unsigned char c, const unsigned char *p, const unsigned char *close)
 {
     bool negated = *p == '^', found = false;
@@ -67,7 +67,7 @@ static fc_slice read_class(matcher *m, const char *p)
     if (*p == '%' && !p[1])
         luaL_error(m->L, "malformed pattern (ends with '%%')");
     if (*p == '[') {
-        size_t first = p[1] == '^' ? 2 : 1; /* A "]" there is a member. */
+        size_t first = p[1] == '^' ? 2 : 1; /* A "]" that comes first in a set is a literal character. */
         for (n = first; p[n] != ']' || n == first; n += p[n] == '%' && p[n + 1] ? 2 : 1)
             if (!p[n])
                 luaL_error(m->L, "malformed pattern (missing ']')");
@@ -92,7 +92,7 @@ static bool accepts(matcher *m, const char *s, fc_slice class) { return s < m->e
 
 static const char *match(matcher *m, const char *s, const char *p);
 
-/* %bxy; `pair` points at x. */
+/* Matches %bxy, a balanced run from x to y, at `s`. `pair` points at x. Returns the end of the match, or NULL. */
 static const char *match_balanced(matcher *m, const char *s, const char *pair)
 {
     if (!pair[0] || !pair[1])
@@ -120,7 +120,8 @@ static const char *match_repeated_capture(matcher *m, const char *s, int index)
     return memcmp(s, c.p, (size_t)c.n) == 0 ? s + c.n : NULL;
 }
 
-/* `p` points at a parenthesis. Matches the rest of the pattern too, and restores the captures if that fails. */
+/* Opens or closes the capture whose parenthesis is at `p`, then matches the rest of the pattern. Restores the captures
+ * if that fails. */
 static const char *match_from_parenthesis(matcher *m, const char *s, const char *p)
 {
     const char *end;
@@ -143,7 +144,8 @@ static const char *match_from_parenthesis(matcher *m, const char *s, const char 
     return end;
 }
 
-/* A class followed by "*", "+" or "-". Matches the rest of the pattern too. */
+/* Matches a character class with the quantifier "*", "+" or "-", then the rest of the pattern. Returns the end of the
+ * match, or NULL. */
 static const char *match_from_repetition(matcher *m, const char *s, fc_slice class)
 {
     const char *rest = class.p + class.n + 1, *end = NULL;
@@ -160,7 +162,7 @@ static const char *match_from_repetition(matcher *m, const char *s, fc_slice cla
     return end;
 }
 
-/* %f[set]; `*p` points at "[" and is moved past the set. */
+/* Matches the frontier pattern %f[set] at `s`. `*p` points at the "[" and is advanced past the set. */
 static const char *match_frontier(matcher *m, const char *s, const char **p)
 {
     if (**p != '[')
@@ -290,7 +292,8 @@ static int find_or_match(lua_State *L, bool find)
 static int string_find(lua_State *L) { return find_or_match(L, true); }
 static int string_match(lua_State *L) { return find_or_match(L, false); }
 
-/* The upvalues are the subject, the pattern and the offset at which to continue. */
+/* The iterator of string.gmatch. Its upvalues are the subject string, the pattern and the offset at which to
+ * continue. */
 static int next_match(lua_State *L)
 {
     matcher m;
@@ -314,7 +317,7 @@ static int string_gmatch(lua_State *L)
     return 1;
 }
 
-/* Expands the replacement string in the third argument. */
+/* Appends gsub's replacement string (Lua argument 3) to `result`, expanding %0 to %9. */
 static void add_template(matcher *m, luaL_Buffer *result, fc_slice whole)
 {
     size_t n;
@@ -333,11 +336,12 @@ static void add_template(matcher *m, luaL_Buffer *result, fc_slice whole)
     }
 }
 
-/* Adds the value that the table or function in the third argument gives for the match. */
+/* Appends the replacement that gsub's table or function (Lua argument 3) gives for the match. */
 static void add_looked_up(matcher *m, luaL_Buffer *result, fc_slice whole)
 {
     lua_State *L = m->L;
-    kvs_script_check(L); /* A C function runs no instructions that the hook could count. */
+    /* Check explicitly: a replacement function written in C never triggers Lua's instruction hook. */
+    kvs_script_check(L);
     if (lua_istable(L, 3)) {
         push_capture(m, 0, whole);
         lua_gettable(L, 3);

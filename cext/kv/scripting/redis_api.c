@@ -14,8 +14,8 @@
 
 static const char NOT_ALLOWED[] = "ERR This Redis command is not allowed from script";
 
-/* In a cluster, a script sees one group. It may read all of that group's key names, but use only the keys of its slot.
- */
+/* Returns whether a script on a cluster node may run the command. Its keys must be in the script's hash slot.
+ * Whole-keyspace commands may only read, and see only the script's shard. */
 static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
     uint32_t slot;
@@ -35,7 +35,8 @@ static void run_server_command(scripts *x, const fc_command *c, const fc_slice *
         fc_resp_put_integer(&x->reply, kvs_pubsub_count_receivers(x->s, sharded, args[1]));
         return;
     }
-    /* Scripts read the replication ID to detect lost writes, but a cluster's ID does not change when it is restored. */
+    /* Scripts use the replication ID in INFO to detect lost writes. That is unsafe in a cluster, whose ID does not
+     * change when it is restored from a backup. */
     if (!strcmp(c->name, "info") && (x->s->host || argc != 2 || !arg_is(args[1], "replication"))) {
         PUT_ERROR(&x->reply, "ERR Scripts can call only INFO REPLICATION, and only on a standalone node");
         return;
@@ -87,7 +88,8 @@ static int fail(lua_State *L, const char *message)
     return lua_error(L);
 }
 
-/* Lua would keep only 14 digits. Redis formats arguments with %.17g. */
+/* Converts the number at stack `index` to a string with %.17g, as Redis does. Lua's own conversion keeps only 14
+ * digits. */
 static void replace_number_with_text(lua_State *L, int index)
 {
     char text[32];
@@ -104,7 +106,8 @@ static int call(lua_State *L, bool raise)
     int argc = lua_gettop(L);
     if (argc == 0)
         return fail(L, "ERR Please specify at least one argument for this redis lib call");
-    fc_slice few[ARGS_ON_STACK]; /* A longer list belongs to Lua, because an error skips the rest of this function. */
+    /* A longer array is allocated as Lua userdata, so that it does not leak if a Lua error unwinds this function. */
+    fc_slice few[ARGS_ON_STACK];
     fc_slice *args = argc <= ARGS_ON_STACK ? few : lua_newuserdata(L, (size_t)argc * sizeof *args);
     for (int i = 0; i < argc; i++) {
         if (lua_type(L, i + 1) == LUA_TNUMBER)

@@ -10,8 +10,8 @@
 
 #include "interpreter.h"
 
-#define PROXIES "proxies" /* In the registry: the set of read-only tables. */
-#define UNPACK_MAX 8000   /* LUAI_MAXCSTACK */
+#define PROXIES "proxies" /* Lua registry key of the set of read-only tables. */
+#define UNPACK_MAX 8000   /* Limit on the results of unpack(); equals Lua's LUAI_MAXCSTACK. */
 
 static const char PRELUDE[] =
     "local proxies = ...\n"
@@ -38,12 +38,12 @@ static const char PRELUDE[] =
     "end})\n"
     "return read_only(globals)\n";
 
-/* A wrapper has the library's function as its upvalue. */
+/* Calls the standard library function that the current wrapper replaces, which is stored in its first upvalue. */
 static int call_original(lua_State *L) { return lua_tocfunction(L, lua_upvalueindex(1))(L); }
 
 /* --- base --------------------------------------------------------------------------------------------------------- */
 
-/* Lua 5.1.5 overflows when it computes the number of results (CVE-2025-46817). */
+/* Replaces unpack(), whose result count can overflow in Lua 5.1.5 (CVE-2025-46817). */
 static int base_unpack(lua_State *L)
 {
     luaL_checktype(L, 1, LUA_TTABLE);
@@ -69,8 +69,9 @@ static int base_pcall(lua_State *L)
     return results;
 }
 
-/* Lua calls the handler of an error that a hook raised with hooks disabled, so nothing could stop it. This calls it
- * after the stack has been unwound. Without the debug library, a script cannot tell the difference. */
+/* Replaces xpcall(). When a hook raises an error, Lua runs the error handler with hooks disabled, so a looping handler
+ * could not be killed. This version calls the handler after the stack has been unwound, which scripts cannot detect
+ * without the debug library. */
 static int base_xpcall(lua_State *L)
 {
     luaL_checkany(L, 2);
@@ -94,7 +95,8 @@ static int base_xpcall(lua_State *L)
 
 /* --- table -------------------------------------------------------------------------------------------------------- */
 
-/* Checks the table in the first argument, and returns its length. The table library ignores __newindex. */
+/* Raises an error if argument 1 is a read-only table, and otherwise returns its length. This check is needed because
+ * the table library bypasses __newindex. */
 static int check_writable(lua_State *L)
 {
     luaL_checktype(L, 1, LUA_TTABLE);
@@ -111,7 +113,8 @@ static int check_writable(lua_State *L)
     return (int)length;
 }
 
-/* A table of 31 elements can have a length of 2**30, so the loops that call this are not bounded by its size. */
+/* Copies t[from] to t[to] in argument 1, and periodically lets the script yield or abort. A sparse table of 31 elements
+ * can have a length of 2**30, so the memory limit does not bound the calling loop. */
 static void move_element(lua_State *L, int from, int to)
 {
     if (from % 1024 == 0)
@@ -145,7 +148,7 @@ static int table_remove(lua_State *L)
     return 1;
 }
 
-/* The upvalue is the script's comparison function, or nil. */
+/* Interruptible comparator for table.sort. Its upvalue is the script's comparison function, or nil. */
 static int compare(lua_State *L)
 {
     kvs_script_check(L);
@@ -185,7 +188,8 @@ static int string_rep(lua_State *L)
     return 1;
 }
 
-/* The C library's generator would be shared with other scripts and with the rest of the process. */
+/* Replaces math.random with a per-script generator. The C library's would share its state with other scripts and the
+ * rest of the process. */
 static int math_random(lua_State *L)
 {
     double part = (double)(fc_hash_next(&kvs_script_context(L)->random) >> 11) / (double)(1ull << 53);

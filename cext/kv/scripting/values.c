@@ -149,7 +149,8 @@ void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth)
         luaL_error(L, "the result must not nest more than %d tables", DEPTH_MAX);
     luaL_checkstack(L, 6, "the result is too deeply nested");
     switch (lua_type(L, -1)) {
-    case LUA_TNUMBER: /* Out of range, the conversion is undefined in C. This is what Redis returns on x86-64. */
+    /* Casting an out-of-range double is undefined in C, so return INT64_MIN, as Redis does on x86-64. */
+    case LUA_TNUMBER:
         fc_resp_put_integer(out, fabs(lua_tonumber(L, -1)) < 0x1p63 ? (int64_t)lua_tonumber(L, -1) : INT64_MIN);
         break;
     case LUA_TSTRING:

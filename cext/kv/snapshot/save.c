@@ -236,7 +236,8 @@ static int finish_writer(snapshot_writer *w)
 static void on_written(fc_loop *loop, fc_job *job)
 {
     snapshot_writer *w = FC_CONTAINER_OF(job, snapshot_writer, job);
-    if (!w->cancelled && w->sh->s->scripting == w->sh) { /* The keyspace has uncommitted changes. */
+    /* Retry later: a suspended script has uncommitted changes in the keyspace. */
+    if (!w->cancelled && w->sh->s->scripting == w->sh) {
         fc_loop_post(loop, job);
         return;
     }
@@ -291,7 +292,7 @@ void kvs_snapshot_cancel(shard *sh)
     sem_post(&w->ready);
     pthread_join(w->thread, NULL);
     fc_keyspace_snapshot_end(sh->keyspace);
-    if (!w->job_posted) /* Otherwise on_written frees the writer. */
+    if (!w->job_posted) /* If a job is still posted, its callback on_written frees the writer instead. */
         free_writer(w);
 }
 

@@ -24,8 +24,7 @@
  *  1. A key's CRDT kind is a setting of its keyspace and never changes.
  *  2. Each update has a unique stamp, and the timestamps of an actor increase (fc/kv/hlc.h).
  *  3. An actor has all of its own updates. A node that may have lost some, for example by restoring a backup, must use
- *  a
- *     new actor ID. It waits fc_hlc.ahead_ms before it writes, so that its timestamps exceed those it issued before.
+ *     a new actor ID. It waits fc_hlc.ahead_ms before it writes, so that its timestamps exceed those it issued before.
  *  4. A replica merges its own update before it sends anything else to another replica.
  *  5. State loaded from the local disk is assigned, not merged. A merge would treat it as deleted by the horizon.
  *
