@@ -1,7 +1,6 @@
 """Task queue SDK: declare tasks with `@app.task` and run them in the background. See docs/tasks/sdk.md."""
 
 from fastcore.tasks.app import App
-from fastcore.tasks.backoff import DelayList, Exponential, Fixed, Linear
 from fastcore.tasks.codecs import Codec
 from fastcore.tasks.context import Context, Discard, Retry, Snooze, current
 from fastcore.tasks.errors import (
@@ -19,6 +18,7 @@ from fastcore.tasks.errors import (
 from fastcore.tasks.handle import Handle
 from fastcore.tasks.job import Job
 from fastcore.tasks.options import Options
+from fastcore.tasks.retry_policies import DelayList, Exponential, Fixed, Linear
 from fastcore.tasks.task import Task
 from fastcore.tasks.workflow import chain, chord, group
 

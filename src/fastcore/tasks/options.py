@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from fastcore._internal.plainjson import is_plain
 from fastcore.limiter.quota import Quota
-from fastcore.tasks.backoff import Backoff, parse_backoff
+from fastcore.tasks.retry_policies import Backoff, parse_backoff
 
 YEAR = 366 * 86_400
 RANGES = {

@@ -186,7 +186,7 @@ def test_realtime_delivers_publications_over_fragmented_tls(pki: Pki, tmp_path: 
             client.subscribe("news")
             publications = client.publications("news")
             for number, text in enumerate(payloads(transfers)):
-                (client.send_request if number % 10 else server.api)("publish", channel="news", data=text)
+                (client.command if number % 10 else server.api)("publish", channel="news", data=text)
                 assert next(publications)["data"] == text
     finally:
         server.stop()

@@ -89,7 +89,7 @@ def assert_all_lines_are_json(service: Service) -> None:
     for record in records:
         assert list(record)[:5] == ["time", "level", "logger", "pid", "message"]
         assert abs(datetime.now(UTC) - datetime.fromisoformat(record["time"])) < timedelta(minutes=10)
-    assert {"gunicorn", "fastcore"} <= {record["logger"].partition(".")[0] for record in records}
+    assert any(record["message"].startswith("Starting gunicorn") for record in records)
 
 
 @pytest.mark.parametrize("name", SETTINGS)

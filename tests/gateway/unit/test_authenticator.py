@@ -16,7 +16,7 @@ import pytest
 from fastcore.metrics import Metrics
 from fastcore.proxy import REASONS
 from fastcore.shm import Region
-from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth import authenticator
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.auth.revocations import TableFullError, tag, token_tag

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, header_lines, subject_bytes
 from fastcore_services.gateway.config.auth import ApiKeys
 from tests.support.gateway.verifiers import accepted, jwt_verifier, reason

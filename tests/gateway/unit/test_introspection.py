@@ -9,7 +9,7 @@ import gevent
 import gevent.event
 import pytest
 
-from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.introspection import Introspector
 from fastcore_services.gateway.config.auth import Introspection
 from tests.support.tokens import NOW

@@ -40,7 +40,7 @@ def test_subject_revocation_does_not_cover_tokens_issued_later() -> None:
 def test_ecdsa_signature_malleability_does_not_evade_revocation() -> None:
     """If (r, s) is a valid signature, so is (r, n - s). Both must give the same revocation tag."""
     from fastcore_services.common.jwt import jwk
-    from fastcore_services.common.jwt.jws import parse
+    from fastcore_services.common.jwt.parser import parse
     from tests.support.gateway.verifiers import jwt_verifier, reason
 
     first = token("ES256")

@@ -3,8 +3,9 @@
 from typing import Any
 
 from fastcore_services.common.jwt import jwk as keys
-from fastcore_services.common.jwt.jws import CredentialError
-from fastcore_services.gateway.auth.verifiers import Identity, JwtVerifier, KeysNeededError, StaticKeys
+from fastcore_services.common.jwt.parser import CredentialError
+from fastcore_services.gateway.auth.jwt_verifier import JwtVerifier, StaticKeys
+from fastcore_services.gateway.auth.verifiers import Identity, KeysNeededError
 from fastcore_services.gateway.config.auth import Jwt
 from tests.support.tokens import AUDIENCE, ISSUER, NOW, SECRET
 

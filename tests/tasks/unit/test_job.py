@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.tasks.core import chains, retry
+from fastcore_services.tasks.core import chains, retry_backoff
 from fastcore_services.tasks.core.job import Custom, Failure, InvalidJobError, Job, read_job, retry_policy, unique_key
 from fastcore_services.tasks.core.nesting import NESTING_MAX
 from fastcore_services.tasks.core.timestamps import format_time
@@ -174,7 +174,7 @@ def test_next_chain_step_receives_result_and_remaining_steps() -> None:
 # --- retry backoff ---
 
 
-def policy_of(spec: Any) -> retry.Policy:
+def policy_of(spec: Any) -> retry_backoff.Policy:
     return retry_policy(read(custom={"backoff": spec}))
 
 
@@ -199,9 +199,9 @@ def test_backoff_uses_full_jitter_and_is_bounded() -> None:
     curve = policy_of({"kind": "exponential"})
     assert curve.wait(3, lambda: 0.5) == pytest.approx(4)
     assert curve.wait(3, lambda: 0.999) == pytest.approx(8, rel=0.01)
-    assert retry.DEFAULT.wait(2, lambda: 0.999) == 2**4 + 15 + 29 * 3
-    for each in (retry.DEFAULT, curve, policy_of({"kind": "linear", "step": 1e7})):
-        assert each.wait(1_000_000, lambda: 0.9) <= retry.SECONDS_MAX
+    assert retry_backoff.DEFAULT.wait(2, lambda: 0.999) == 2**4 + 15 + 29 * 3
+    for each in (retry_backoff.DEFAULT, curve, policy_of({"kind": "linear", "step": 1e7})):
+        assert each.wait(1_000_000, lambda: 0.9) <= retry_backoff.SECONDS_MAX
 
 
 @pytest.mark.parametrize(

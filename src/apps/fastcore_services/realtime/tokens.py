@@ -9,7 +9,7 @@ from fastcore_services.common.jwt.config import static_keys
 from fastcore_services.common.jwt.issuer_http import fetcher
 from fastcore_services.common.jwt.jwk import Key, KeySet, parse_set
 from fastcore_services.common.jwt.jwks import RemoteKeys
-from fastcore_services.common.jwt.jws import CredentialError, Token, numeric_date, parse
+from fastcore_services.common.jwt.parser import CredentialError, Token, numeric_date, parse
 from fastcore_services.realtime.config.settings import Tokens
 from fastcore_services.realtime.core.claims import check_not_expired
 

@@ -31,7 +31,7 @@ EXAMPLES = f"""\
   fastcore worker shop.jobs:app --queue urgent --queue default --queue mail=threads:8
                                                 urgent before default; mail in a dedicated process
   fastcore worker shop.jobs:app --autoscale 1:20 --target-wait 10s
-                                                scale so that 19 of 20 jobs start within 10 s
+                                                scale so that 95% of jobs start within 10 s
   fastcore worker shop.jobs:app --reload        restart on code changes, for development
 
   kill -TERM <pid>    stop fetching, wait up to --grace for running jobs, and requeue the rest

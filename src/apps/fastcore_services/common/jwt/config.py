@@ -16,7 +16,7 @@ from fastcore_services.common.config.referenced_files import describe_error, fin
 from fastcore_services.common.config.units import Duration, Timeout, parse_address
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt import jwk
-from fastcore_services.common.jwt.jws import CredentialError, base64url
+from fastcore_services.common.jwt.parser import CredentialError, base64url
 
 # Maximum allowed clock skew in ms. RFC 7519, section 4.1.4, suggests "no more than a few minutes".
 LEEWAY_MAX = 300_000

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from fastcore_services.common.jwt.jws import KID_MAX, CredentialError, base64url, json_object
+from fastcore_services.common.jwt.parser import KID_MAX, CredentialError, base64url, json_object
 
 ALGORITHMS = (
     *(f"{family}{bits}" for family in ("HS", "RS", "PS", "ES") for bits in (256, 384, 512)),

@@ -28,17 +28,18 @@ from fastcore_services.common.jwt import jwk
 from fastcore_services.common.jwt.config import static_keys
 from fastcore_services.common.jwt.issuer_http import fetcher
 from fastcore_services.common.jwt.jwks import RemoteKeys
-from fastcore_services.common.jwt.jws import CredentialError, json_object, numeric_date, parse
+from fastcore_services.common.jwt.parser import CredentialError, json_object, numeric_date, parse
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.auth.background_thread import BackgroundThread
 from fastcore_services.gateway.auth.certificate_verifier import CertificateVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
+from fastcore_services.gateway.auth.jwt_verifier import JwtVerifier, Keys, StaticKeys
 from fastcore_services.gateway.auth.result_cache import AuthResult, AuthResultCache
 from fastcore_services.gateway.auth.revocation_file import RevocationFile
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, INDEX_MEMORY, MEMORY, Revocations, tag, token_tag
-from fastcore_services.gateway.auth.verifiers import Keys, KeysNeededError, StaticKeys, Verifier, create_verifier
-from fastcore_services.gateway.config.auth import Jwt, Provider, RouteAuth
+from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, KeysNeededError, Verifier
+from fastcore_services.gateway.config.auth import ApiKeys, Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
@@ -165,7 +166,7 @@ class AuthService:
         source = credential(number, name, provider, scopes)
         if old is not None and old.provider == provider:
             return ProviderState(number, name, provider, scopes, old.verifier, old.remote, source, old.verified)
-        verifier, remote = self._create_verifier(name, provider)
+        verifier, remote = self.__create_verifier(name, provider)
         if remote and self._started:
             remote.start()
         verified = self._metrics.counter(
@@ -426,3 +427,12 @@ def credential(number: int, name: str, provider: Provider, scopes: dict[str, int
     source = "header" if provider.api_keys.header else "query"
     carrier = provider.api_keys.header or provider.api_keys.query or ""
     return Credential(number, fingerprint, source, carrier, forward=provider.forward)
+
+
+def _create_verifier(jwt: Jwt | None, api_keys: ApiKeys | None, keys: Keys | None) -> Verifier:
+    """Return a JWT verifier if `jwt` is set, and otherwise an API key verifier."""
+    if jwt is not None:
+        assert keys is not None
+        return JwtVerifier(jwt, keys)
+    assert api_keys is not None
+    return ApiKeyVerifier(api_keys)

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.verifiers import Identity
 from fastcore_services.gateway.config.tls import CertificateAuth
 

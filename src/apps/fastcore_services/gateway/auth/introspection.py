@@ -6,7 +6,7 @@ from urllib.parse import quote_plus, urlencode
 import gevent.lock
 
 from fastcore_services.common.jwt.issuer_http import PostForm, form_poster
-from fastcore_services.common.jwt.jws import CredentialError, json_object, numeric_date
+from fastcore_services.common.jwt.parser import CredentialError, json_object, numeric_date
 from fastcore_services.gateway.auth.verifiers import Identity, audience_matches, parse_scopes
 from fastcore_services.gateway.config.auth import Introspection
 

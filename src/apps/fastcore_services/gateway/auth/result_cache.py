@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from fastcore import proxy as engine
 from fastcore.sharedcache import SharedCache
-from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, Revocations, tag, token_tag
 from fastcore_services.gateway.auth.verifiers import Identity, KeysNeededError, Verifier, header_lines, subject_bytes
 from fastcore_services.gateway.config.auth import Provider

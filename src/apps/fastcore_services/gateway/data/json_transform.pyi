@@ -1,3 +1,12 @@
+"""Applies JSON Pointer (RFC 6901) operations to a JSON document (RFC 8259), without holding the GIL.
+
+Numbers and strings keep their exact text. The document is parsed into a tree whose nodes point into that text, and each
+pointer takes one pass over the tree, so the cost is linear in the document's size whatever its shape.
+
+All operations read a pointer in the same way. At an array, an index or `-` selects one element. Any other token applies
+to every element, at any depth of nested arrays.
+"""
+
 from collections.abc import Mapping, Sequence
 from typing import Any, Self, final
 
@@ -9,7 +18,13 @@ def split_pointer(pointer: str) -> tuple[str, ...]:
 
 @final
 class JsonTransform:
-    """A fixed list of operations, run in the order of the arguments. Several threads may use it at once."""
+    """A fixed list of operations, run in the order of the arguments. Several threads may use it at once.
+
+    Args:
+        growth_max: How many characters `rename` and `set` may add to a document, beyond one use of each.
+        refuse_other_case: Refuse a document with a member whose name differs only in letter case from a token of
+            `remove`, `rename` or `set`, unless another pointer or a new name has that spelling at the same location.
+    """
 
     def __new__(
         cls,
@@ -22,4 +37,9 @@ class JsonTransform:
         refuse_other_case: bool,
     ) -> Self: ...
     def apply(self, document: bytes) -> bytes:
-        """Return the compact text of the transformed UTF-8 `document`. Raises TooLargeError or ValueError."""
+        """Return the compact text of the transformed UTF-8 `document`, without a byte order mark.
+
+        Raises:
+            TooLargeError: The operations add too much.
+            ValueError: The document is invalid, has a duplicate member name, or a value cannot be set in it.
+        """

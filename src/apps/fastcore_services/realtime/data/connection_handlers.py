@@ -4,7 +4,7 @@ import time
 from typing import TYPE_CHECKING
 
 from fastcore import __version__
-from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.claims import Grant, Identity, identity, seconds_left
 from fastcore_services.realtime.core.codes import CommandError, DisconnectError

@@ -4,7 +4,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
-from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.claims import Grant, channel_token, seconds_left

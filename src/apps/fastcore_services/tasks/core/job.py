@@ -11,11 +11,11 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from fastcore_services.tasks.core import retry
+from fastcore_services.tasks.core import retry_backoff
 from fastcore_services.tasks.core.chains import next_step, step_ids
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
-from fastcore_services.tasks.core.retry import Backoff
+from fastcore_services.tasks.core.retry_backoff import Backoff
 from fastcore_services.tasks.core.timestamps import format_time, parse_time
 
 NAME_MAX = 255  # Maximum length of a jid, job type or queue name, in bytes.
@@ -299,9 +299,9 @@ def unique_key(jobtype: str, queue: str, args: Any) -> bytes:
     return hashlib.sha256(_sorted_json([jobtype, queue, args])).digest()[:16]
 
 
-def retry_policy(job: Job) -> retry.Policy:
+def retry_policy(job: Job) -> retry_backoff.Policy:
     """Return the job's retry backoff policy."""
-    return job.options.backoff or retry.DEFAULT
+    return job.options.backoff or retry_backoff.DEFAULT
 
 
 def _parse_time(text: str, name: str) -> int:

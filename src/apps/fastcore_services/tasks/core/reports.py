@@ -8,7 +8,7 @@ from msgspec import Raw, Struct
 
 from fastcore_services.tasks.core.job import Failure, Job, retry_policy
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
-from fastcore_services.tasks.core.retry import Random
+from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import time_after
 
 RAN_MAX_MS = 30 * 86_400_000

@@ -11,7 +11,7 @@ from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job, check_queue_names
 from fastcore_services.tasks.core.limits import Limit, next_available_at
-from fastcore_services.tasks.core.retry import Random
+from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.embedded.database import (
     JOB_PARENT,

@@ -28,7 +28,7 @@ from fastcore_services.tasks.core.reports import (
     run_time_ms,
     worker_lost,
 )
-from fastcore_services.tasks.core.retry import Random
+from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.store.duplicates import too_many_receipts
 from fastcore_services.tasks.store.embedded.admin import AdminMixin

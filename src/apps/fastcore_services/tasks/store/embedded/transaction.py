@@ -9,7 +9,7 @@ from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Custom, Job, build_job, to_json
 from fastcore_services.tasks.core.reports import Failed
-from fastcore_services.tasks.core.retry import Random
+from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import time_after
 from fastcore_services.tasks.store import duplicates
 from fastcore_services.tasks.store.embedded.database import (

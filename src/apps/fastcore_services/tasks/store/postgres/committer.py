@@ -7,7 +7,7 @@ import msgspec
 from fastcore_services.tasks.core import chains
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import build_job
-from fastcore_services.tasks.core.retry import Random
+from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres.changes import ChangeWriter, Outcome
 from fastcore_services.tasks.store.postgres.ids import JobIds

@@ -57,7 +57,7 @@ class ConnectionPool:
         except (psycopg.Error, ValueError):  # libpq's message quotes the malformed part, which may be the password.
             raise StoreUnavailableError("the connection string is malformed or has an unknown parameter") from None
         self._conninfo = make_conninfo("", **(DEFAULT_TIMEOUTS | {"application_name": "fastcore"} | options))
-        self._release_unique_key_at_end: list[psycopg.Connection[Row]] = []
+        self._idle: list[psycopg.Connection[Row]] = []
         self._permits = threading.BoundedSemaphore(max_size)
         self.failure = ""
         """The last database error, or empty if the last statement succeeded."""
@@ -96,21 +96,21 @@ class ConnectionPool:
         with self._permits:
             for _ in range(ATTEMPTS_MAX):
                 try:
-                    connection, used = self._release_unique_key_at_end.pop(), True
+                    connection, used = self._idle.pop(), True
                 except IndexError:
                     connection, used = self.connect(), False
                 try:
                     cursor = connection.execute(query, parameters, binary=True)
                     rows = cursor.fetchall() if cursor.description else []
                 except (errors.DeadlockDetected, errors.SerializationFailure):
-                    self._release_unique_key_at_end.append(connection)
+                    self._idle.append(connection)
                     continue
                 except psycopg.Error as error:
                     if error.sqlstate == CONFLICT_SQLSTATE:
-                        self._release_unique_key_at_end.append(connection)
+                        self._idle.append(connection)
                         raise ConflictError(frozenset(_names(error))) from None
                     if not connection.broken:
-                        self._release_unique_key_at_end.append(connection)
+                        self._idle.append(connection)
                         if isinstance(error, psycopg.DataError | errors.ProgramLimitExceeded):
                             raise RejectedError(
                                 "ERR", f"invalid value: {error.diag.message_primary or error}"
@@ -125,7 +125,7 @@ class ConnectionPool:
                     self.lost_results += 1
                     connection.close()
                     raise
-                self._release_unique_key_at_end.append(connection)
+                self._idle.append(connection)
                 self.failure = ""
                 return rows
         raise StoreUnavailableError(
@@ -138,7 +138,7 @@ class ConnectionPool:
 
     def close(self) -> None:
         """Close all idle connections."""
-        free, self._release_unique_key_at_end = self._release_unique_key_at_end, []
+        free, self._idle = self._idle, []
         for connection in free:
             connection.close()
 

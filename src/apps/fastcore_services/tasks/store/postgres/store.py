@@ -18,7 +18,7 @@ from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, reject_result, run_time_ms
-from fastcore_services.tasks.core.retry import Random
+from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.store.duplicates import resolve_id_conflict, too_many_receipts

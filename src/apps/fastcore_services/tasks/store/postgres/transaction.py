@@ -7,7 +7,7 @@ import msgspec
 from fastcore_services.tasks.core import chains, limits, reports
 from fastcore_services.tasks.core.job import DEFAULT_PRIORITY, Custom, Failure, Job, build_job
 from fastcore_services.tasks.core.reports import Failed
-from fastcore_services.tasks.core.retry import Random
+from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time, time_after
 from fastcore_services.tasks.store import duplicates
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, Track
