@@ -72,7 +72,7 @@ static void end_window(fc_adaptive *a, uint64_t now_ns)
         return;
     }
     if (a->probing)
-        return; /* All requests were dropped, so keep probing. */
+        return; /* All requests in this window were dropped, so keep measuring the baseline latency. */
     if (a->samples > 0 && o->probe_ns == 0)
         add_to_baseline(a, average);
     if (a->drops == 0) {

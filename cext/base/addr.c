@@ -38,7 +38,8 @@ size_t fc_addr_text(const fc_addr *a, char out[FC_ADDR_TEXT_MAX])
         memcpy(out, "unix", 5);
         return 4;
     }
-    if (a->is_v4) { /* Every proxied request formats an address, and this is ten times faster than inet_ntop. */
+    /* Format IPv4 by hand. That is ten times faster than inet_ntop, and every proxied request formats an address. */
+    if (a->is_v4) {
         char *p = out;
         for (int i = 12; i < 16; i++) {
             unsigned v = a->ip[i];

@@ -12,7 +12,7 @@
 #define UNLIMITED UINT64_MAX
 #define DEFAULT_MOUNT "/sys/fs/cgroup"
 #define DEFAULT_PERIOD_US 100000
-#define CPUS_MAX 8192 /* The largest CONFIG_NR_CPUS. */
+#define CPUS_MAX 8192 /* The most CPUs that a Linux kernel can be configured for (CONFIG_NR_CPUS). */
 
 typedef struct search {
     const char *root, *controller;
@@ -134,7 +134,7 @@ static uint64_t smallest_limit(const char *root, const char *controller, uint64_
     if (!f)
         return s.smallest;
     char *line = NULL;
-    for (size_t size = 0; getline(&line, &size, f) > 0;) { /* hierarchy:controllers:path */
+    for (size_t size = 0; getline(&line, &size, f) > 0;) { /* Each line has the form hierarchy:controllers:path. */
         char *rest = line;
         strsep(&rest, ":");
         const char *controllers = strsep(&rest, ":"), *path = strsep(&rest, "\n");

@@ -39,7 +39,8 @@ bool fc_event_take(fc_event *event)
     bool found = count || dropped;
     if (count) {
         *event = queue[first];
-        first = --count ? (first + 1) % FC_EVENT_QUEUE_MAX : 0; /* Restarting at 0 leaves most pages untouched. */
+        /* An empty queue restarts at index 0, so that most of its memory pages are never touched. */
+        first = --count ? (first + 1) % FC_EVENT_QUEUE_MAX : 0;
     } else if (dropped) {
         *event = (fc_event){.level = FC_EVENT_WARNING, .group = FC_EVENT_NO_GROUP, .dropped = dropped};
         snprintf(event->text, sizeof event->text, "dropped %" PRIu64 " log events because the queue was full", dropped);

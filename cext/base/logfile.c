@@ -19,33 +19,36 @@
 #include "fc/base/clock.h"
 #include "fc/base/logline.h"
 
-#define GATHER_MS 100      /* Long enough for large writes under load, and short enough for tail -f. */
-#define HANDOFF_MS 10      /* The longest that fc_logfile_write waits for the thread. */
+/* How long a batched log collects lines: long enough for large writes under load, and short enough for tail -f. */
+#define GATHER_MS 100
+#define HANDOFF_MS 10      /* The longest that fc_logfile_write waits for the writer thread. */
 #define RETRY_MS 64        /* The longest pause between attempts to write to a full output. */
 #define STALLED_MS 1000    /* An output that has accepted nothing for this long is stalled. */
-#define DRAIN_MIN_MS 100   /* Even a stalled output gets this long to resume. */
+#define DRAIN_MIN_MS 100   /* fc_logfile_drain waits at least this long, even for a stalled output. */
 #define DRAIN_SKIP_MS 4000 /* After this long, a drain skips to the last TAIL_BYTES of each buffer. */
 #define DRAIN_MAX_MS 5000
 #define TAIL_BYTES (8 * 1024)
 #define NOTICE_MAX 256 /* Space after each buffer for the line that reports drops. */
 #define SHARED_PIPE_BYTES (256 * 1024)
-#define SHARED_WRITE_MAX (16 * 1024) /* A longer write could use the capacity reserved for another process. */
+/* Maximum write to a shared pipe or socket. A longer one could use the space reserved for another process. */
+#define SHARED_WRITE_MAX (16 * 1024)
 
 struct fc_logfile {
     pthread_t thread;
     pthread_mutex_t lock;
     pthread_cond_t ready, idle; /* `idle` is also signalled when the buffers are swapped. */
-    char *path;                 /* NULL for an immediate log. */
+    char *path;                 /* File path, or NULL for a log from fc_logfile_adopt. */
     int fd;
     _Atomic mode_t type;
-    bool nonblocking; /* write_some never waits. */
+    bool nonblocking; /* Writes to `fd` never block. */
     _Atomic bool reserve_capacity;
     char *filling, *writing;
     size_t used, size;
     bool has_thread, closing, detached;
-    bool torn;                    /* A failed write stopped inside a line. Only the current writer uses it. */
-    _Atomic bool pending;         /* The thread has work, and is the only writer until it clears this. */
-    _Atomic bool skip_to_tail;    /* A drain is running out of time. */
+    bool torn; /* A failed write stopped inside a line. Only the current writer uses it. */
+    /* The writer thread has lines to write. No other thread writes to `fd` until it clears this flag. */
+    _Atomic bool pending;
+    _Atomic bool skip_to_tail;    /* fc_logfile_drain is near its deadline, so only the newest lines are written. */
     _Atomic uint64_t progress_ns; /* When `pending` was set, or the output last accepted data. */
     uint64_t busy_since_ns;       /* When the thread was woken, or last swapped the buffers. */
     uint64_t next_handoff_ns;
@@ -83,8 +86,8 @@ static bool reserves_capacity(const fc_logfile *log)
     return log->reserve_capacity && (S_ISFIFO(log->type) || S_ISSOCK(log->type));
 }
 
-/* Return false if the rest of the output's capacity is reserved. A socket polls as writable only while it is at most a
- * quarter full, and pipes get the same limit here. */
+/* Return whether this process may write without using the space reserved for other processes. A socket polls as
+ * writable only while it is at most a quarter full, and pipes get the same limit here. */
 static bool has_capacity(const fc_logfile *log)
 {
     if (!reserves_capacity(log))
@@ -254,7 +257,7 @@ static mode_t file_type(int fd)
     return fstat(fd, &st) == 0 ? st.st_mode & S_IFMT : 0;
 }
 
-/* Takes ownership of `fd`, which may be the -1 of a failed call. */
+/* Create a log that takes ownership of `fd`. Returns NULL if `fd` is negative or allocation fails. */
 static fc_logfile *create(int fd, size_t buffer_bytes)
 {
     if (fd < 0)
@@ -312,7 +315,8 @@ fc_logfile *fc_logfile_open(const char *path, size_t buffer_bytes)
 static int reopen_nonblocking(int fd)
 {
     unsigned number;
-    bool is_terminal = isatty(fd) && ioctl(fd, TIOCGPTN, &number) < 0; /* Opening a pty master creates a new one. */
+    /* Exclude pty masters, because reopening one would create a new pty. */
+    bool is_terminal = isatty(fd) && ioctl(fd, TIOCGPTN, &number) < 0;
     if (!is_terminal && !S_ISFIFO(file_type(fd)))
         return -1;
     char path[32];
@@ -326,7 +330,8 @@ fc_logfile *fc_logfile_adopt(int fd, size_t buffer_bytes, uint64_t *dropped)
     fc_logfile *log = create(reopened >= 0 ? reopened : fcntl(fd, F_DUPFD_CLOEXEC, 0), buffer_bytes);
     if (log) {
         log->dropped = dropped;
-        log->nonblocking = reopened >= 0 || S_ISSOCK(log->type) || (S_ISCHR(log->type) && !isatty(fd)); /* /dev/null */
+        /* A character device other than a terminal, such as /dev/null, is assumed not to block. */
+        log->nonblocking = reopened >= 0 || S_ISSOCK(log->type) || (S_ISCHR(log->type) && !isatty(fd));
     }
     return log;
 }
@@ -334,7 +339,8 @@ fc_logfile *fc_logfile_adopt(int fd, size_t buffer_bytes, uint64_t *dropped)
 void fc_logfile_reserve_capacity(fc_logfile *log)
 {
     if (S_ISFIFO(log->type) && fcntl(log->fd, F_GETPIPE_SZ) < SHARED_PIPE_BYTES)
-        fcntl(log->fd, F_SETPIPE_SZ, SHARED_PIPE_BYTES); /* If this is refused, the reserve is smaller. */
+        /* If the pipe cannot be enlarged, less space is reserved for other processes. */
+        fcntl(log->fd, F_SETPIPE_SZ, SHARED_PIPE_BYTES);
     log->reserve_capacity = true;
 }
 
@@ -343,7 +349,8 @@ int fc_logfile_reopen(fc_logfile *log)
     int fd = open_path(log->path);
     if (fd < 0)
         return -errno;
-    /* dup3 keeps the number: the thread may be inside write() with it, and finishes that write on the old file. */
+    /* dup3 keeps the descriptor number valid. If the writer thread is inside write(), it finishes that write on the old
+     * file. */
     int rc = dup3(fd, log->fd, O_CLOEXEC) < 0 ? -errno : 0;
     log->type = file_type(log->fd);
     close(fd);
@@ -445,13 +452,15 @@ bool fc_logfile_put(fc_logfile *log, const char *line, size_t n)
     bool fits = append(log, line, n);
     if (fits)
         wake_thread(log);
-    if (was_low && log->used >= log->size / 2) /* This ends the thread's wait for more lines. */
+    /* The buffer is now half full, so the writer thread should stop waiting for more lines. */
+    if (was_low && log->used >= log->size / 2)
         pthread_cond_signal(&log->ready);
     pthread_mutex_unlock(&log->lock);
     return fits;
 }
 
-/* Write what the output accepts at once, and return its length. The thread retries after errors and reports them. */
+/* Write as much as the output accepts without blocking, and return the number of bytes written. The writer thread
+ * retries after errors and reports them. */
 static size_t write_directly(fc_logfile *log, const char *text, size_t n)
 {
     size_t done = 0;
@@ -467,8 +476,8 @@ static size_t write_directly(fc_logfile *log, const char *text, size_t n)
     return done;
 }
 
-/* Give the thread time to write, so that a crash right after the call loses nothing. A slow output gets at most a tenth
- * of the caller's time. */
+/* Wait briefly for the writer thread, so that a crash right after the call loses no lines. If the output is slow, the
+ * caller spends at most a tenth of its time waiting. */
 static void await_handoff(fc_logfile *log)
 {
     uint64_t start = fc_monotonic_ns();
@@ -482,8 +491,8 @@ static void await_handoff(fc_logfile *log)
         log->next_handoff_ns = start + 10 * waited;
 }
 
-/* Wait until `n` more bytes fit. The deadline belongs to the thread's current buffer and not to this call, so a slow or
- * stalled output delays only a caller that fills a whole buffer within `wait_ms`. */
+/* Wait until `n` more bytes fit in the buffer. `wait_ms` counts from when the writer thread began its current buffer,
+ * so a slow or stalled output delays only a caller that fills a whole buffer within that time. */
 static void await_capacity(fc_logfile *log, size_t n, uint32_t wait_ms)
 {
     while (n > log->size - log->used && n <= log->size && log->has_thread) {
@@ -512,8 +521,8 @@ void fc_logfile_write(fc_logfile *log, const char *text, size_t n, uint32_t burs
             wake_thread(log);
             done += length;
         }
-        /* The next call tries again to start the thread. Until then, the caller itself writes to a regular file,
-         * because these lines may explain the shortage of memory or processes. */
+        /* If the writer thread could not start, write to a regular file directly, because these lines may explain the
+         * shortage of memory or processes. The next call tries to start the thread again. */
         if (!log->has_thread && S_ISREG(log->type))
             write_buffer(log);
         if (was_idle && !log->nonblocking)

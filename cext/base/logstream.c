@@ -12,7 +12,8 @@
 #include "fc/base/clock.h"
 #include "fc/base/logfile.h"
 
-/* Entries are reused but never freed, so that a signal handler can walk the list. */
+/* An entry in the list of log outputs. Entries are reused but never freed, so that a signal handler can walk the
+ * list. */
 typedef struct output {
     struct output *next;
     fc_logfile *_Atomic log; /* NULL if the entry is unused. */
@@ -24,13 +25,14 @@ typedef struct output {
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static output *_Atomic outputs;
-static _Atomic int drains; /* No log may be freed while a drain is in progress. */
+/* Number of calls that are waiting for buffered lines to be written. No log may be freed unless it is 0. */
+static _Atomic int drains;
 static uint64_t *dropped_lines;
 static bool reserve_capacity;
 static _Atomic uint32_t burst_wait_ms = 100;
 static struct sigaction previous_abort;
 
-/* Unlike fstat, this does not contact the server of a network filesystem, which may be stalled. */
+/* Use statx, which, unlike fstat, need not contact the possibly stalled server of a network file system. */
 bool fc_logstream_identify(int fd, dev_t *device, ino_t *inode)
 {
     struct statx cached;
@@ -64,8 +66,8 @@ static void prune(void)
     }
 }
 
-/* Descriptors of one regular file have equal keys if they write at the same position. Standard output and standard
- * error are assumed to share their offset (2>&1), because containers usually forbid kcmp(2). */
+/* Return a key that is equal for descriptors of one regular file that write at the same position. Standard output and
+ * standard error are assumed to share their offset (2>&1), because containers usually forbid kcmp(2). */
 static int offset_key(int fd)
 {
     if (fcntl(fd, F_GETFL) & O_APPEND)
@@ -133,7 +135,8 @@ static void on_abort(int number)
     int saved = errno;
     fc_logstream_drain();
     sigaction(number, &previous_abort, NULL);
-    previous_abort = (struct sigaction){.sa_handler = SIG_DFL}; /* That handler may in turn chain to this one. */
+    /* Prevent a loop in case the previous handler chains back to this one. */
+    previous_abort = (struct sigaction){.sa_handler = SIG_DFL};
     raise(number);
     errno = saved;
 }

@@ -25,7 +25,7 @@ static void process_block(uint32_t state[4], const unsigned char *p)
     uint32_t a = state[0], b = state[1], c = state[2], d = state[3], words[16];
     for (unsigned i = 0; i < 16; i++)
         words[i] = load_le32(p + 4 * i);
-#pragma GCC unroll 64 /* Makes the indexes and shifts constant, which triples the speed. */
+#pragma GCC unroll 64 /* Unrolling makes the indexes and shifts constant, which triples the speed. */
     for (unsigned i = 0; i < 64; i++) {
         uint32_t mixed = i < 16 ? d ^ (b & (c ^ d)) : i < 32 ? c ^ (d & (b ^ c)) : i < 48 ? b ^ c ^ d : c ^ (b | ~d);
         unsigned word = i < 16 ? i : i < 32 ? 5 * i + 1 : i < 48 ? 3 * i + 5 : 7 * i;

@@ -79,7 +79,7 @@ static void generate_points(const fc_ring_options *options, fc_slice name, uint3
             out[i] = (ranked_point){fc_hash_next(&stream), rank};
         return;
     }
-    char text[FC_RING_NAME_MAX + 12]; /* The name, '-', up to ten digits and a NUL. */
+    char text[FC_RING_NAME_MAX + 12]; /* Space for the node name, '-', up to ten digits and a NUL. */
     memcpy(text, name.p, name.n);
     for (uint32_t i = 0; i < count; i += 4) {
         uint32_t digest[4];

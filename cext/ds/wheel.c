@@ -36,7 +36,7 @@ static void unlink_timer(fc_timer **ring, fc_timer *t)
 /* --- slot assignment --- */
 
 typedef struct location {
-    int level; /* -1 for the list of due timers. */
+    int level; /* Wheel level, or -1 for the list of due timers. */
     unsigned slot;
 } location;
 

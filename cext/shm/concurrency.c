@@ -3,7 +3,7 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define MAGIC 0x31636e6f636366ull /* Stored last during initialization. */
+#define MAGIC 0x31636e6f636366ull /* Written last, to mark the memory as initialized. */
 
 typedef struct head {
     uint64_t magic;

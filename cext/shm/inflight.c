@@ -3,7 +3,7 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define MAGIC 0x317468676c666366ull /* Stored last during initialization. */
+#define MAGIC 0x317468676c666366ull /* Written last, to mark the memory as initialized. */
 #define PID_BITS 24u
 #define PID_MASK ((1ull << PID_BITS) - 1)
 
@@ -63,7 +63,7 @@ int64_t fc_inflight_acquire(fc_inflight *f, uint64_t fingerprint, uint32_t limit
         if (*held <= limit)
             return (int64_t)(first + i);
         *held = limit;
-        /* A plain store is safe, because only a live holder changes its word. */
+        /* A plain store is safe, because no other process changes a permit while its holder is alive. */
         __atomic_store_n(&bucket[i], 0, __ATOMIC_RELEASE);
         return FC_INFLIGHT_REFUSED;
     }

@@ -4,9 +4,11 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define MAGIC 0x3172696d696c6366ull /* Stored last during initialization. */
+#define MAGIC 0x3172696d696c6366ull /* Written last, to mark the memory as initialized. */
 #define WAYS 8u
-#define CLAIM (1ull << 63) /* Marks a state word as a claim. The other bits hold its serial number. */
+/* Marks an entry as a claim, that is, an unfinished insertion. The state's other bits hold the claim's serial
+ * number. */
+#define CLAIM (1ull << 63)
 /* An insertion considers the second bucket only if the first has at most this many free entries. Most lookups then end
  * in the first bucket, and few bucket pairs fill up. */
 #define SPARE 2u
@@ -29,7 +31,7 @@ typedef struct head {
 _Static_assert(sizeof(head) == 2 * FC_CACHE_LINE && sizeof(fc_limiter_entry) == 16,
                "the table must match the documented layout");
 
-/* The two candidate buckets of a key. Among competing claims, the one at the lowest index wins. */
+/* The two candidate buckets of a key. If processes insert the key concurrently, the entry at the lowest index wins. */
 typedef struct bucket_pair {
     fc_limiter_entry *bucket[2];
 } bucket_pair;
@@ -125,7 +127,7 @@ static inline fc_limiter_entry *find_in(fc_limiter_entry *bucket, uint64_t finge
     return NULL;
 }
 
-/* Return the key's entry or NULL. With `claims`, an unresolved claim also matches. */
+/* Return the key's entry or NULL. If `claims` is set, an entry that is still being inserted also matches. */
 static inline fc_limiter_entry *find(const bucket_pair *w, uint64_t fingerprint, uint64_t *state, bool claims)
 {
     fc_limiter_entry *e = find_in(w->bucket[0], fingerprint, state, claims);
@@ -159,7 +161,7 @@ static bool resolve_claim(const bucket_pair *w, uint64_t fingerprint, fc_limiter
     return swap_state(claimed, claim, state);
 }
 
-/* Return whether an entry with this fingerprint and state is empty, expired or an abandoned claim. */
+/* Return whether an entry with this fingerprint and state is empty, expired or left by an abandoned insertion. */
 static inline bool is_free(const fc_limiter *l, uint64_t fingerprint, uint64_t state, uint64_t now_ns)
 {
     if (fingerprint == 0)

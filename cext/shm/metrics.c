@@ -7,10 +7,11 @@
 #include "fc/shm/region.h"
 
 #define MAGIC 0x316972746d6366ffull
-#define CLEANING 0x80000000u /* PID flag: this process is cleaning up the slot of a dead worker. */
+/* Flag in a slot's PID field: the process with that PID is cleaning up the slot of a dead worker. */
+#define CLEANING 0x80000000u
 
 typedef struct head {
-    uint64_t magic; /* Stored last during initialization. */
+    uint64_t magic; /* Written last, to mark the memory as initialized. */
     uint32_t version;
     fc_pidlock lock;
     fc_metrics_limits limits;

@@ -19,7 +19,9 @@ bool fc_pid_alive(uint32_t pid)
     char path[32], stat[128];
     snprintf(path, sizeof path, "/proc/%u/stat", pid);
     int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) /* The process has just exited, unless /proc is not mounted or open failed for another reason. */
+    /* A missing file means that the process has just exited, provided that /proc is mounted. After any other error,
+     * assume that it is alive. */
+    if (fd < 0)
         return errno != ENOENT || access("/proc/self", F_OK) != 0;
     ssize_t n = read(fd, stat, sizeof stat - 1);
     close(fd);
@@ -47,7 +49,9 @@ uint32_t fc_pidlock_acquire(fc_pidlock *lock, uint64_t wait_ns)
             uint64_t now = fc_monotonic_ns();
             if (deadline == 0)
                 deadline = now + wait_ns;
-            else if (now >= deadline && owner) /* After a failed takeover, `owner` can be 0, which means success. */
+            else if (now >= deadline && owner)
+                /* A failed takeover can set `owner` to 0. Retry in that case, because returning 0 would report
+                 * success. */
                 return owner;
         }
         sched_yield();

@@ -5,7 +5,7 @@
 
 #include "fc/shm/pidlock.h"
 
-#define MAGIC 0x52434446u /* "FDCR" */
+#define MAGIC 0x52434446u /* The bytes "FDCR" in little-endian order. */
 
 typedef struct head {
     uint32_t magic, version;

@@ -8,7 +8,7 @@
 
 #include "fc/shm/pidlock.h"
 
-#define MAGIC 0x316e676572636600ull /* Stored last during initialization. */
+#define MAGIC 0x316e676572636600ull /* Written last, to mark the memory as initialized. */
 #define MAX_ALIGN (2ull << 20)
 
 typedef struct entry {
@@ -50,7 +50,8 @@ int fc_region_create(fc_region *r, uint64_t size)
     int fd = memfd_create("fastcore-region", MFD_CLOEXEC | MFD_ALLOW_SEALING);
     if (fd < 0)
         return FC_REGION_ESYS;
-    (void)fchmod(fd, 0600); /* The default is 0777. /proc already restricts access, so a failure does no harm. */
+    /* A memfd has mode 0777 by default. /proc already restricts access to it, so errors are ignored. */
+    (void)fchmod(fd, 0600);
     if (ftruncate(fd, (off_t)size) != 0 || fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL) != 0 ||
         map(r, fd, size) != 0) {
         close(fd);
@@ -195,9 +196,9 @@ const char *fc_region_strerror(int64_t error)
     case FC_REGION_ESIZE:
         return "size is out of range or does not match the region's header";
     case FC_REGION_EFULL:
-        return "not enough free space in the region";
+        return "not enough free space in the region for the new shared memory section";
     case FC_REGION_EDIR:
-        return "the region's directory of sections is full";
+        return "the region's directory of sections is full; the limit is 64 sections";
     case FC_REGION_ECONFLICT:
         return "the section already exists with a different size or alignment";
     case FC_REGION_EBUSY:

@@ -7,8 +7,8 @@ static bool should_claim_oldest(const fc_jobindex *ix, const job_queue *q)
     return q->claims_since_oldest + 1 == ix->options.oldest_every;
 }
 
-/* Return the highest-priority band with a due job or, for an anti-starvation claim, the band with the oldest due
- * job. */
+/* Return the band (the queue's jobs of one priority) to claim from. This is the highest-priority band with a due job
+ * or, periodically to prevent starvation, the band with the oldest due job. */
 static const job_band *band_due(const fc_jobindex *ix, const job_queue *q, uint64_t now)
 {
     bool oldest = should_claim_oldest(ix, q);
@@ -43,11 +43,13 @@ static const job_queue *first_listed(const fc_jobindex *ix, const uint32_t *queu
     return NULL;
 }
 
-/* Compare stride scheduling passes, allowing for wraparound. Clamping keeps them less than half the range apart. */
+/* Return whether the stride scheduling counter `pass` is ahead of `other`, allowing for wraparound. The counters are
+ * always less than half the range apart. */
 static bool ahead(uint64_t pass, uint64_t other) { return (int64_t)(pass - other) > 0; }
 
-/* Return the queue with a due job and the lowest pass, and store its next pass in `*pass`. Busy queues stay within
- * JOB_STRIDE of each other, so a queue that lags further was idle, and its lag is clamped to JOB_STRIDE. */
+/* Among the queues with a due job, return the one with the lowest pass (its virtual time in stride scheduling), and
+ * store its next pass in `*pass`. Busy queues stay within JOB_STRIDE of each other, so a queue that lags further was
+ * idle, and its lag is clamped to JOB_STRIDE. */
 static const job_queue *lowest_pass(const fc_jobindex *ix, const uint32_t *queues, size_t n, uint64_t now,
                                     uint64_t *pass)
 {

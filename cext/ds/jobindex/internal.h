@@ -15,8 +15,10 @@
 #include "idtable.h"
 
 #define JOB_PREFIX 10u
-#define JOB_NAMED 0x10u    /* Kind byte for string IDs, which sort after numeric IDs. */
-#define JOB_STRIDE 720720u /* Divisible by weights 1 to 16. Other weights have an error of about 0.1%. */
+#define JOB_NAMED 0x10u /* Kind byte for string IDs, which sort after numeric IDs. */
+/* In stride scheduling, a claim advances a queue by JOB_STRIDE / weight. The division is exact for weights 1 to 16;
+ * other weights have an error of about 0.1%. */
+#define JOB_STRIDE 720720u
 #define PURGE_STEP 4u
 
 /* A band: all jobs in a queue that have the same priority. */
@@ -29,14 +31,14 @@ typedef struct job_band {
 
 typedef struct job_queue {
     uint64_t count;
-    uint64_t first_run_at; /* Earliest run_at of any band; FC_JOB_NEVER if the queue is empty. */
+    uint64_t first_run_at; /* Earliest due time of any job in the queue; FC_JOB_NEVER if the queue is empty. */
     uint64_t pass;
     uint32_t weight, claims_since_oldest;
     uint32_t number, next_dropped;
     uint16_t bands, bands_capacity;
     bool paused, dropped;
     uint8_t name_len;
-    job_band *band; /* Bands in descending priority order. */
+    job_band *band; /* One job_band for each priority in use, highest first. */
     char name[];
 } job_queue;
 

@@ -167,7 +167,7 @@ int fc_jobindex_move(fc_jobindex *ix, const fc_job *job, uint32_t queue, uint32_
         return 0;
     fc_skiplist_item old, moved;
     fc_skiplist_entry(&ix->list, job->entry, &old);
-    char value[1 + FC_JOB_NAME_MAX]; /* Copied because the list may move in memory when it grows. */
+    char value[1 + FC_JOB_NAME_MAX]; /* The value is copied, because the skip list may move in memory when it grows. */
     memcpy(value, old.value.p, old.value.n);
     job_key from = copy_key(old.key), key = from;
     fc_job target = {.queue = queue, .priority = (uint8_t)priority, .run_at = run_at};

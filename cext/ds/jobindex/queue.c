@@ -4,7 +4,7 @@
 
 /* --- bands ------------------------------------------------------------------------------------------------------ */
 
-/* Return the number of bands with a higher priority. */
+/* Return how many of the priorities in use in the queue are higher than `priority`. */
 static uint16_t rank_of(const job_queue *q, uint8_t priority)
 {
     uint16_t i = 0;

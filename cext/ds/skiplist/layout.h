@@ -15,13 +15,17 @@
 #include "fc/ds/skiplist.h"
 #include "fc/shm/pidlock.h"
 
-#define SKIP_MAGIC 0x31746c7069636600ull /* Stored last during initialization. */
+#define SKIP_MAGIC 0x31746c7069636600ull /* Written last, to mark the memory as initialized. */
 #define SKIP_VERSION 1u
-#define SKIP_SLOTS 14u                     /* 14 slot indexes of 4 bits and an 8-bit count fill the order word. */
-#define SKIP_LEVELS 16u                    /* Each level needs seven times more insertions, so this is never reached. */
-#define SKIP_LONG 17u                      /* Length marker for keys longer than the 16-byte inline prefix. */
-#define SKIP_SMALL 64u                     /* Chunks of up to this many units have one free list per size. */
-#define SKIP_CLASSES (SKIP_SMALL + 1 + 27) /* Larger chunks have one free list per power of two. */
+/* Keys per block. 14 slot indexes of 4 bits and an 8-bit count fill the 64-bit `order` field. */
+#define SKIP_SLOTS 14u
+/* Maximum height. It is never reached, because each further level needs seven times as many insertions. */
+#define SKIP_LEVELS 16u
+#define SKIP_LONG 17u /* Length marker for keys longer than the 16-byte inline prefix. */
+/* Free chunks of up to this many 8-byte units have one free list per size. */
+#define SKIP_SMALL 64u
+/* Number of free lists. Chunks larger than SKIP_SMALL have one per power of two. */
+#define SKIP_CLASSES (SKIP_SMALL + 1 + 27)
 
 typedef struct skip_head {
     uint64_t magic;
@@ -44,7 +48,8 @@ typedef struct skip_head {
 typedef struct skip_block {
     uint64_t order; /* Bits 4i..4i+3 hold the slot of rank i, with the free slots last. Bits 56..63 hold the count. */
     uint32_t version;
-    uint32_t next, prev; /* `prev` may temporarily point too far left, but never too far right. */
+    /* Neighbors on this level. `prev` may temporarily point too far left, but never too far right. */
+    uint32_t next, prev;
     uint32_t level;
     uint64_t first[SKIP_SLOTS];  /* Key bytes 0..7, big-endian and zero-padded. */
     uint32_t refs[SKIP_SLOTS];   /* The entry in a leaf, or the child in an inner block. */

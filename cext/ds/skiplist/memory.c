@@ -313,14 +313,14 @@ const char *fc_skiplist_strerror(int error)
     case FC_SKIPLIST_EFULL:
         return "the skip list is full";
     case FC_SKIPLIST_ESIZE:
-        return "key, value or memory size is out of range";
+        return "the skip list's key, value or memory size is out of range";
     case FC_SKIPLIST_EFORMAT:
         return "the memory does not hold a skip list of the requested size and key type";
     case FC_SKIPLIST_EBUSY:
-        return "another process holds the write lock";
+        return "another process holds the write lock of the skip list";
     case FC_SKIPLIST_ENOMEM:
         return "out of memory";
     default:
-        return "the read buffer is too small";
+        return "the read buffer is too small for the skip list item";
     }
 }

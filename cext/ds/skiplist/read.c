@@ -123,7 +123,8 @@ static void find_child(const fc_skiplist *l, position *p, const skip_probe *k)
     p->rank = k ? skip_child(l, p->b, p->order, k) : skip_count(p->order) - 1;
 }
 
-/* Return whether the block starts at or before the key. An empty block counts, because its successor might. */
+/* Return whether the block starts at or before the key. Also returns true for an empty block, so that the search
+ * continues to the next block. */
 static bool begins_below(const fc_skiplist *l, uint32_t ref, const skip_probe *k)
 {
     bool exact;
@@ -346,7 +347,8 @@ static void copy_words(char *to, const uint64_t *from, size_t n)
     }
 }
 
-/* Copy the cursor's item to buf + keep. Returns RETRY if it may have been removed meanwhile. */
+/* Copy the cursor's item into `buf` after the first `keep` bytes. Returns RETRY if the item may have been removed
+ * meanwhile. */
 static int copy_item(const fc_skiplist *l, fc_skiplist_cursor *c, char *buf, size_t keep, size_t cap)
 {
     position p = {.b = skip_block_at(l, c->block), .version = c->version, .generation = c->generation};

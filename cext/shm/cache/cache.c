@@ -1,6 +1,6 @@
 #include "internal.h"
 
-#define MAGIC 0x3165686361636600ull /* "\0fcache1" */
+#define MAGIC 0x3165686361636600ull /* The bytes "\0fcache1" in little-endian order. */
 #define BLOCKS_MAX (1u << 30)
 #define BUCKET_BLOCKS 5 /* Blocks per 8-word index bucket, which limits the load factor to 5/8. */
 
@@ -85,7 +85,9 @@ int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag)
         return FC_CACHE_ETAGS;
     uint32_t slot = slot_of(c, tag);
     uint64_t now = __atomic_load_n(&cache_tags_of(c)[slot].now, __ATOMIC_ACQUIRE);
-    if (now > stamp->generation) /* Invalidated since the stamp was taken. */
+    /* The tag was invalidated after the stamp was taken. Store the older generation, so that the invalidation applies
+     * to the entry. */
+    if (now > stamp->generation)
         now = stamp->generation;
     stamp->tags[stamp->len++] = (uint64_t)slot << CACHE_TAG_BITS | (now & CACHE_TAG_MASK);
     return 0;
@@ -102,7 +104,8 @@ void fc_cache_invalidate(fc_cache *c, fc_slice tag, bool soft)
 {
     cache_tag *t = &cache_tags_of(c)[slot_of(c, tag)];
     uint64_t *latest = &cache_head_of(c)->generation;
-    /* A region inherited through USR2 from a version that counted per slot may have slots ahead of `latest`. */
+    /* Older versions counted generations per tag slot. In shared memory inherited from one through a SIGUSR2 upgrade, a
+     * slot may therefore be ahead of `latest`. */
     atomic_max(latest, __atomic_load_n(&t->now, __ATOMIC_ACQUIRE));
     uint64_t generation = __atomic_add_fetch(latest, 1, __ATOMIC_ACQ_REL);
     atomic_max(&t->now, generation);
@@ -170,7 +173,8 @@ const char *fc_cache_strerror(int64_t error)
         return "entry is too large: key, metadata and value must fit in item_max, and the key must be at most 65535 "
                "bytes";
     case FC_CACHE_EFULL:
-        return "too many insertions are in progress, or they have reserved all available space";
+        return "too many insertions are in progress, or they have reserved all available space in the cache; retry "
+               "later";
     case FC_CACHE_ETAGS:
         return "an entry must have at most 255 tags";
     case FC_CACHE_ELOST:

@@ -14,7 +14,7 @@
 #define CACHE_DEAD UINT32_MAX /* Owner value of an abandoned lock or insertion that needs cleanup. */
 
 typedef struct cache_head {
-    uint64_t magic; /* Stored last during initialization. */
+    uint64_t magic; /* Written last, to mark the memory as initialized. */
     uint32_t version;
     fc_pidlock lock; /* Held during initialization. */
     fc_cache_options options;
@@ -28,7 +28,8 @@ typedef struct cache_head {
     } counts[CACHE_STRIPES];
 } cache_head;
 
-/* A tag slot. Every invalidation sets `now` to a new cache-wide generation; `hard` follows unless it is soft. */
+/* Invalidation state of the tags that hash to one slot. Every invalidation sets `now` to a new cache-wide generation.
+ * One that removes entries, instead of marking them stale, also sets `hard`. */
 typedef struct cache_tag {
     uint64_t now, hard;
 } cache_tag;
@@ -44,8 +45,9 @@ typedef struct cache_record { /* An insertion in progress. */
     uint64_t ticket;
 } cache_record;
 
-typedef struct cache_queue {       /* The entries of one tenant, in the order of insertion. */
-    uint32_t oldest, newest, hand; /* Block numbers, or 0. A SIEVE hand of 0 starts at the oldest entry. */
+typedef struct cache_queue { /* The entries of one tenant, in the order of insertion. */
+    /* Block numbers, or 0 for none. `hand` is where SIEVE eviction resumes; 0 means at the oldest entry. */
+    uint32_t oldest, newest, hand;
     uint32_t blocks;
 } cache_queue;
 
@@ -59,7 +61,7 @@ typedef struct cache_shard {
     uint32_t top;           /* Highest block number ever allocated. */
     uint32_t used, pending; /* Blocks held by entries and by insertions in progress. */
     uint32_t entries;
-    uint32_t last_tenant; /* The queues above this one are empty. */
+    uint32_t last_tenant; /* The eviction queues of all tenants with a higher ID are empty. */
     uint32_t unused[2];
     uint64_t stored, evicted, removed, repairs;
     cache_record records[FC_CACHE_INSERTIONS];
@@ -88,7 +90,7 @@ typedef struct cache_entry {
     uint32_t meta_len;
     uint16_t key_len;
     uint8_t tags;
-    uint8_t pending; /* Set for a claim placeholder, which has no value. */
+    uint8_t pending; /* Set if the entry is a placeholder from fc_cache_claim, which has no value yet. */
     uint32_t last, blocks;
     uint32_t older, newer; /* Eviction queue links. */
 } cache_entry;

@@ -134,7 +134,7 @@ int fc_cache_put_write(fc_cache *c, fc_cache_put *put, const void *p, size_t n, 
     return 0;
 }
 
-/* Free the reserved blocks after the first `need`. */
+/* Keep the first `need` blocks that the insertion reserved, and free the rest. */
 static void trim(fc_cache *c, cache_shard *s, fc_cache_put *put, uint32_t need)
 {
     cache_meta *meta = cache_meta_of(c, s);

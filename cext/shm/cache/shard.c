@@ -93,11 +93,12 @@ void cache_remove(fc_cache *c, cache_shard *s, uint32_t b)
     retire(c, s, b);
 }
 
-/* Returns the queue to evict from: one whose oldest entry has expired, with its hand on that entry, or else that of the
- * largest tenant. */
+/* Return the tenant queue to evict from. Prefer a queue whose oldest entry has expired, and point its SIEVE hand at
+ * that entry. Otherwise choose the tenant that uses the most blocks. */
 static cache_queue *choose_queue(const fc_cache *c, cache_shard *s, uint64_t now)
 {
-    cache_queue *largest[2] = {&s->queues[0], &s->queues[FC_CACHE_GUESTS]}; /* Indexed by is_guest. */
+    /* The largest queue of a regular tenant ([0]) and of a guest tenant ([1]). */
+    cache_queue *largest[2] = {&s->queues[0], &s->queues[FC_CACHE_GUESTS]};
     uint32_t guest_blocks = 0;
     for (uint32_t tenant = 0; tenant <= s->last_tenant; tenant++) {
         cache_queue *q = &s->queues[tenant];
@@ -205,8 +206,8 @@ static cache_word *find_same_key(const fc_cache *c, const cache_shard *s, uint32
     return NULL;
 }
 
-/* Return a free index word in the emptier of the key's two buckets. In the rare case that both are full, evict one of
- * their entries, preferably an unvisited one. */
+/* Return a free index slot in the emptier of the key's two hash buckets. In the rare case that both are full, evict one
+ * of their entries, preferably one without a recent hit. */
 static cache_word *find_free_word(fc_cache *c, cache_shard *s, uint64_t hash)
 {
     cache_word *best = NULL;

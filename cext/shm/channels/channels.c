@@ -4,7 +4,7 @@
 
 #include "internal.h"
 
-#define MAGIC 0x31736c6e68636366ull /* Stored last during initialization. */
+#define MAGIC 0x31736c6e68636366ull /* Written last, to mark the memory as initialized. */
 #define FRAME_MAX (1ull << 30)      /* Record sizes must fit in 32 bits. */
 
 static bool is_power_of_two(uint64_t n) { return n && (n & (n - 1)) == 0; }
@@ -84,7 +84,7 @@ const char *fc_channels_strerror(int64_t error)
     case FC_CHANNELS_EBIG:
         return "the message is too long for the ring buffer";
     case FC_CHANNELS_EREADERS:
-        return "too many reader processes; the limit is 64";
+        return "too many reader processes; the limit is 64 per channel table";
     default:
         return strerror(errno);
     }

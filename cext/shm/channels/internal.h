@@ -7,7 +7,8 @@
 #include "fc/shm/region.h"
 
 #define CHANNELS_NOT_NOTIFIED UINT32_MAX
-#define CHANNELS_MS_MAX ((1ull << 48) - 1) /* Almost 9,000 years. */
+/* Largest millisecond timestamp that fits in 48 bits (almost 9,000 years). */
+#define CHANNELS_MS_MAX ((1ull << 48) - 1)
 
 typedef struct channels_reader {
     uint32_t pid;
@@ -20,11 +21,11 @@ typedef struct fc_channels_slot {
     uint64_t last_offset;
     uint64_t readers;
     uint64_t used_ms;
-    uint32_t epoch; /* 0 if the slot is free. */
+    uint32_t epoch; /* Identifies the channel's current sequence of offsets; 0 if the slot is free. */
     uint32_t version_epoch;
     uint64_t version;
     uint64_t history_until_ms : 48; /* When the latest publication in the history expires. */
-    uint64_t tenant : 16;           /* The cache tenant of that publication. */
+    uint64_t tenant : 16;           /* Cache tenant of the publisher of the latest publication in the history. */
 } channels_slot;
 
 /* Redo record for an update to a slot and the ring, valid while `is_set` is non-zero. Applying it is idempotent, so the
@@ -68,7 +69,7 @@ void channels_wake(const fc_channels *c, uint64_t readers, uint32_t max_delay_ms
 void channels_reap_readers(const fc_channels *c);
 
 /* --- slots.c: all functions except channels_lock require the lock --- */
-int channels_lock(const fc_channels *c); /* Returns 0 or FC_CHANNELS_EBUSY. */
+int channels_lock(const fc_channels *c); /* Lock the channel table. Returns 0, or FC_CHANNELS_EBUSY on timeout. */
 void channels_unlock(const fc_channels *c);
 void channels_commit(const fc_channels *c, const channels_intent *next);
 channels_slot *channels_find(const fc_channels *c, const uint64_t id[2]); /* Return the channel's slot, or NULL. */

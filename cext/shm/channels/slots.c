@@ -6,7 +6,8 @@
  * 8, they can still fail at 63%, so two more buckets take the overflow and keep the table usable up to 75%. */
 #define CHOICES 2u
 #define BUCKETS (2u * CHOICES)
-#define HISTORY_RESERVE (BUCKETS * WAYS / 4u) /* Candidate slots in which subscriptions cannot evict history. */
+/* A new subscription cannot evict a channel with history if only this many candidates for eviction remain. */
+#define HISTORY_RESERVE (BUCKETS * WAYS / 4u)
 
 static void apply_intent(const fc_channels *c)
 {
@@ -80,8 +81,9 @@ static channels_slot *find_free(const fc_channels *c, const uint64_t id[2], uint
     return free;
 }
 
-/* Returns the least recently used slot of the tenant that has the most of these slots. As in the cache, guests compete
- * as one tenant first. The slots are a random sample of the table, so no table-wide counts are needed. */
+/* Find the tenant (publisher) that owns the most of `slots`, and return its least recently used slot. As in the cache,
+ * anonymous publishers first count as one tenant. The slots are a random sample of the table, so no table-wide counts
+ * are needed. */
 static channels_slot *oldest_of_largest_tenant(channels_slot *const *slots, uint32_t count)
 {
     uint8_t held[FC_CACHE_TENANTS] = {0};

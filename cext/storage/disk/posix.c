@@ -15,9 +15,11 @@
 
 #include "fc/storage/disk_posix.h"
 
-#define WRITEBACK_WINDOW_BYTES (4u << 20) /* Writeback in flight before a writer blocks: 2 ms at 2 GB/s. */
-/* Linux sizes a folio of the page cache by the write that creates it, and ext4 visits all of its blocks on each later
- * write. With folios of 1 MiB that was a quarter of the cost of appending a small record. */
+/* Bytes of writeback that may be in flight before a writer blocks (2 ms at 2 GB/s). */
+#define WRITEBACK_WINDOW_BYTES (4u << 20)
+/* Size of each write that fills a file with zeros. Linux sizes a page cache folio by the write that creates it, and
+ * ext4 visits all of the folio's blocks on each later write. With 1 MiB folios, that took a quarter of the time of a
+ * small append. */
 #define ZERO_WRITE_BYTES (64u << 10)
 
 typedef struct posix_disk {
@@ -38,8 +40,8 @@ typedef struct posix_file {
 
 static void end_operation(posix_disk **d) { atomic_fetch_sub(&(*d)->operations, 1); }
 
-/* Keep the disk's descriptors open until the calling function returns, so that their numbers cannot be reused under it.
- */
+/* Keep the disk's descriptors open until the calling function returns, so that their numbers cannot be reused while it
+ * runs. */
 #define HOLD_DESCRIPTORS(d)                                                       \
     __attribute__((cleanup(end_operation))) posix_disk *held = (posix_disk *)(d); \
     atomic_fetch_add(&held->operations, 1);                                       \
@@ -130,7 +132,7 @@ static int posix_list(fc_disk *d, const char *name, fc_disk_name_fn fn, void *ct
 
 static int posix_sync_dir(fc_disk *d, const char *name)
 {
-    if (!*name) /* Needs no new descriptor, so it cannot fail with EMFILE. */
+    if (!*name) /* Sync the root through its open descriptor, which cannot fail with EMFILE. */
         return check_errno(fsync(dir_of(d)));
     int fd = open_dir(d, name);
     if (fd < 0)
@@ -274,7 +276,7 @@ static int64_t posix_size(fc_file *f)
     return fstat(fd_of(f), &stat) < 0 ? -errno : (int64_t)stat.st_size;
 }
 
-/* Closing alone would leave a lock in place for as long as a forked child has the descriptor. */
+/* Unlock and close the file. Closing alone would keep the lock for as long as a forked child has the descriptor. */
 static void close_descriptor(posix_file *f)
 {
     if (f->locked_by != 0 && f->locked_by == getpid())
@@ -291,7 +293,8 @@ static void posix_close_file(fc_file *file)
     if (f->fd >= 0)
         LIST_REMOVE(f, link);
     pthread_mutex_unlock(&d->files_lock);
-    if (f->fd >= 0) /* Outside the lock: closing a removed file frees its blocks, which is slow. */
+    /* Close after releasing files_lock, because closing a removed file frees its blocks, which is slow. */
+    if (f->fd >= 0)
         close_descriptor(f);
     free(f);
 }
@@ -340,7 +343,7 @@ void fc_disk_close_descriptors(fc_disk *disk)
 static int sync_parent(int dir)
 {
     if (faccessat(dir, "..", W_OK, AT_EACCESS) < 0 && (errno == EACCES || errno == EROFS))
-        return 0; /* This user did not create the entry. */
+        return 0; /* The parent is not writable, so this user cannot have created the directory. */
     int parent = openat(dir, "..", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (parent < 0)
         return errno == EACCES ? check_errno(syncfs(dir)) : -errno;
@@ -369,7 +372,7 @@ int fc_disk_open(const char *path, bool create, fc_disk **out)
     }
     *d = (posix_disk){.disk = {&posix_ops}, .dir = dir};
     pthread_mutex_init(&d->files_lock, NULL);
-    /* An empty directory may also come from a process that died between mkdir and the sync. */
+    /* Sync the parent of any empty directory, because its creator may have died between mkdir and that sync. */
     int error = create && posix_list(&d->disk, "", stop_at_first_name, NULL) <= 0 ? sync_parent(dir) : 0;
     if (error) {
         posix_close(&d->disk);

@@ -39,7 +39,7 @@ typedef struct sim_name {
     char text[FC_DISK_NAME_MAX + 1];
 } sim_name;
 
-/* An unsynced, atomic directory change: link `set` to `file` and remove `unset`. */
+/* An unsynced, atomic directory change: it points the entry `set` at `file` and removes the entry `unset`. */
 typedef struct sim_name_change {
     struct sim_name_change *next;
     sim_name *set, *unset;
@@ -84,7 +84,8 @@ bool sim_is_dir(sim_disk *d, const char *text, sim_inode **dir);
 bool sim_is_empty(sim_disk *d, const sim_inode *dir);
 /* Check that a new path is not too long and that its parent exists. */
 int sim_check_name(sim_disk *d, const char *text);
-/* Link `set` to `file` and remove `unset` in the cache. Either name may be NULL. */
+/* Point the name `set` at `file` and remove the name `unset`, without making either durable. Either name may be
+ * NULL. */
 int sim_change_names(sim_disk *d, const char *set, sim_inode *file, sim_name *unset);
 /* Persist the directory's pending changes, or discard them if `lost` is set. */
 void sim_sync_entries(sim_disk *d, const sim_inode *dir, bool lost);

@@ -178,7 +178,7 @@ block_status block_prev(block_cursor *c)
 }
 
 #define LINE 64u
-#define PREFETCH_MAX 2048u /* One restart interval of 16 entries of 120 bytes. */
+#define PREFETCH_MAX 2048u /* Maximum bytes to prefetch: about one restart interval (16 entries of 120 bytes). */
 
 /* Prefetch the cache lines that a search will read, so that the misses overlap. */
 static void prefetch(const block_cursor *c, uint32_t from, uint32_t to)

@@ -9,7 +9,7 @@
 #define SMALL_PART 10u /* The small queue gets 1/10 of a shard, as in the S3-FIFO paper. */
 #define USES_MAX 3u
 #define LINE 64u
-#define PREFETCH_MAX 4352u /* A 4 KiB block plus its last entry. */
+#define PREFETCH_MAX 4352u /* Maximum bytes to prefetch: a 4 KiB block plus the entry that overflows it. */
 #define BLOCK_GUESS 4096u  /* Block size assumed when sizing the ghost table. */
 
 enum { SMALL, MAIN, NOWHERE };
@@ -166,7 +166,8 @@ static void evict(const fc_block_cache *c, shard *s, fc_block *b)
     fc_block_release(b);
 }
 
-/* Consume the block's ghost entry, if any. It expires after as many evictions as the shard has blocks. */
+/* Remove the record of the block's recent eviction (its ghost entry), and return whether there was one. A ghost entry
+ * expires after as many evictions as the shard has blocks. */
 static bool take_ghost(const fc_block_cache *c, shard *s, uint64_t hash)
 {
     ghost *g = &s->ghosts[hash & c->ghost_mask];

@@ -130,7 +130,7 @@ static void level_seek(fc_iter *it, fc_slice user, uint64_t tag)
         return;
     fc_iter_seek(li->inner, user, tag);
     update_current(li);
-    /* The key may be only a range tombstone's end in this table, with its entries in the next table. */
+    /* This table may have the key only as the end of a range tombstone. Its entries are then in the next table. */
     while (!li->it.valid && li->it.error == 0 && li->i + 1 < li->l->n &&
            fc_key_compare(smallest(li->l, li->i + 1), user) <= 0 && switch_table(li, li->i + 1)) {
         fc_iter_seek(li->inner, user, tag);

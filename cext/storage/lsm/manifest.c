@@ -145,7 +145,7 @@ static int read_whole_file(fc_disk *disk, const char *name, uint64_t limit, byte
     if (size < 0)
         error = (int)size;
     else if ((uint64_t)size > limit)
-        error = report_corruption(r, FC_MANIFEST_ECORRUPT, 0, "file exceeds the maximum size");
+        error = report_corruption(r, FC_MANIFEST_ECORRUPT, 0, "the manifest or CURRENT file exceeds the maximum size");
     else if (!bytes_reserve(out, (size_t)size + 1))
         error = -ENOMEM;
     else
@@ -241,7 +241,7 @@ int fc_manifest_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx, fc_manife
     if (error < 0)
         return error;
     error = fc_manifest_read_number(disk, number, fn, ctx, report);
-    if (error == -ENOENT) /* The caller would mistake -ENOENT for a new store. */
+    if (error == -ENOENT) /* Report corruption, because the caller would take -ENOENT to mean that the store is new. */
         return report_corruption(report, FC_MANIFEST_ECORRUPT, 0, "CURRENT refers to a missing manifest");
     return error;
 }

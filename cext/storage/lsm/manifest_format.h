@@ -16,7 +16,7 @@ typedef enum manifest_type { MANIFEST_EDIT = 1, MANIFEST_SEAL = 2 } manifest_typ
 
 typedef struct manifest_head {
     uint32_t length; /* Payload size. */
-    uint32_t batch;  /* Distance in bytes from the start of the batch. */
+    uint32_t batch;  /* Distance in bytes from the start of the record's batch (the records that one sync covers). */
     uint8_t type;
 } manifest_head;
 
@@ -27,7 +27,7 @@ static inline uint64_t manifest_record_bytes(uint64_t length)
 
 void manifest_put_header(char out[MANIFEST_HEADER], uint64_t number);
 bool manifest_is_header(const char in[MANIFEST_HEADER], uint64_t number);
-/* Return whether this is an intact header with another version in its magic. */
+/* Return whether `in` is an intact manifest header of a different format version. */
 bool manifest_is_other_version(const char in[MANIFEST_HEADER]);
 /* Write the header and checksums for the payload at out + MANIFEST_RECORD. */
 void manifest_seal(char *out, uint64_t number, uint64_t offset, manifest_head head);

@@ -57,8 +57,8 @@ void fc_memtable_free(fc_memtable *m)
 
 uint64_t fc_memtable_bytes(const fc_memtable *m) { return fc_skiplist_bytes(&m->list) + LOAD(&m->arena_used); }
 
-/* Return the worst-case memory to add `more` range tombstones to `n`. New ones are copied once per set size, and
- * existing ones at most twice. */
+/* Return the worst-case bytes needed to add `more` range tombstones to `n` existing ones. As the tombstone sets merge,
+ * new tombstones are copied once per set size, and existing ones at most twice. */
 static uint64_t range_bytes(uint64_t n, uint64_t more)
 {
     uint64_t copies = 2 * n + more * RANGE_SETS_MAX;
@@ -101,7 +101,8 @@ static fc_slice head_key(const uint64_t *head)
     return (fc_slice){(const char *)head - rounded(n), n};
 }
 
-/* Find a key's head word in the hash index. If it is absent, returns NULL and sets *at to the free slot. */
+/* Find a key's head word, which refers to its newest version, in the hash index. If the key is absent, returns NULL and
+ * sets *at to the free slot. */
 static uint64_t *find_head(const fc_memtable *m, fc_slice key, uint64_t hash, uint64_t *at)
 {
     uint64_t i = hash & m->slot_mask, upper = hash >> 32;
@@ -126,7 +127,7 @@ static void index_head(fc_memtable *m, uint64_t hash, uint64_t at, const uint64_
     STORE(&m->slots[at], hash >> 32 << 32 | (uint64_t)((const char *)head - m->list.base) / UNIT);
 }
 
-/* Find a key's head word, falling back to the skip list if the hash index is full. */
+/* Find the word that refers to a key's newest version. Falls back to the skip list if the hash index is full. */
 static uint64_t *look_up_head(const fc_memtable *m, fc_slice key, uint64_t hash)
 {
     uint64_t at;
@@ -211,7 +212,7 @@ int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key
 
 void fc_memtable_use_huge_pages(fc_memtable *m)
 {
-    madvise(m->arena, m->arena_size, MADV_HUGEPAGE); /* Failure is harmless. */
+    madvise(m->arena, m->arena_size, MADV_HUGEPAGE); /* Huge pages are only a hint, so errors are ignored. */
     madvise(m->list.base, m->list.size, MADV_HUGEPAGE);
     madvise(m->slots, (m->slot_mask + 1) * sizeof *m->slots, MADV_HUGEPAGE);
 }

@@ -29,7 +29,7 @@ struct fc_memtable {
     uint64_t bytes_max, arena_size;
     uint64_t *slots; /* Hash index. High 32 bits: hash; low 32 bits: head word offset. 0 is empty. */
     uint64_t slot_mask;
-    uint32_t index_full; /* Some keys may be only in the skip list. */
+    uint32_t index_full; /* Set once the hash index is full. Later keys are only in the skip list. */
     fc_hash_key hash_key;
     const mem_ranges *ranges;
     /* Only the writer updates these fields. Other threads read them for statistics. */

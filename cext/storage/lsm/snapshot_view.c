@@ -3,14 +3,15 @@
 #include "bytes.h"
 #include "merge_internal.h"
 
-/* Number of hidden entries to skip sequentially before a seek is cheaper. */
+/* Number of overwritten, deleted or too new entries to step over before a seek is cheaper. */
 #define STEPS_MAX 16u
 
 /* View state. Iteration resumes at the first entry >= (at, at_tag), or in reverse at the last entry before it. Tag 0
  * sorts after all versions of a key, and UINT64_MAX before them. */
 typedef struct view {
     fc_view v;
-    fc_iter *merge; /* A single source without range tombstones is used directly. */
+    /* The merging iterator or, for a single source without range tombstones, that source's own iterator. */
+    fc_iter *merge;
     fc_view_options options;
     fc_source *covers; /* Sources that have range tombstones. */
     size_t cover_n;

@@ -58,7 +58,7 @@ struct fc_table {
     fc_block_cache *cache;
     const fc_codecs *codecs;
     fc_cached_file *cached; /* NULL if there is no block cache. */
-    char *meta;             /* Meta blocks, which back the slices below. */
+    char *meta;             /* Buffer with the table's meta blocks. The slices below point into it. */
     fc_slice filter;
     fc_hash_key hash_key;
     fc_table_properties properties;

@@ -26,7 +26,8 @@ static bool decode(table_index *x, fc_slice in, uint64_t data_bytes, bool *alloc
         if (!bytes_reserve(&x->keys, shared + (size_t)unshared))
             return *alloc_ok = false;
         if (i)
-            bytes_put(&x->keys, table_separator(x, i - 1).p, shared); /* The buffer may have been reallocated. */
+            /* Look up the previous separator again, because the key buffer may have been reallocated. */
+            bytes_put(&x->keys, table_separator(x, i - 1).p, shared);
         bytes_put(&x->keys, p, unshared);
         x->key_ends[i] = (uint32_t)x->keys.n;
         x->offsets[i + 1] = x->offsets[i] + size + TABLE_TRAILER;
@@ -68,7 +69,7 @@ void table_index_close(table_index *x)
     bytes_free(&x->keys);
 }
 
-/* Count the words less than `word` with a branchless binary search. */
+/* Count the separator keys whose 8-byte search word is less than `word`, with a branchless binary search. */
 static uint32_t lower_bound(const table_index *x, uint64_t word)
 {
     uint32_t from = 0;

@@ -9,7 +9,8 @@ typedef struct table_iter {
     const fc_read_options *read_options;
     fc_block *block; /* Data block i, or NULL. */
     uint32_t i;
-    bool check_lower, check_upper; /* The block may contain keys beyond that bound. */
+    /* Set if the current block may have keys outside the iterator's lower or upper bound. */
+    bool check_lower, check_upper;
     block_cursor at;
 } table_iter;
 

@@ -6,11 +6,12 @@
 #include "fc/base/crc32c.h"
 #include "table_format.h"
 
-#define READ_PIECE (64u << 10) /* Read size, and so the most data lost to one bad sector. */
-/* Maximum block length tried when resynchronizing after corruption, unless four times the largest block seen is
- * more. */
+#define READ_PIECE (64u << 10) /* Bytes per read. One bad sector loses at most this much data. */
+/* Maximum block length to try when searching for the next block after corruption. If four times the largest block seen
+ * is greater, that is the limit instead. */
 #define SEARCH_BYTES (64u << 10)
-#define BLOCK_MIN (3 + FC_TAG_BYTES + 8) /* An empty entry, one restart point and the restart count. */
+/* Smallest possible block: an empty entry, one restart point and the restart count. */
+#define BLOCK_MIN (3 + FC_TAG_BYTES + 8)
 
 struct fc_table_salvage {
     char *p; /* File contents, with unreadable parts zeroed. */
@@ -301,7 +302,7 @@ static int emit_ranges(fc_table_salvage *s, const fc_salvage_sink *sink)
     while (p < end) {
         if (!(p = fc_get_slice(p, end, &r.begin)) || !(p = fc_get_slice(p, end, &r.end)) ||
             !(p = fc_get_varint(p, end, &r.seq)))
-            break; /* Not expected in a block with a valid checksum. */
+            break; /* The tombstone is truncated, which is unexpected in a block with a valid checksum. */
         int error = sink->range(sink->ctx, &r);
         if (error)
             return error;

@@ -110,7 +110,7 @@ int fc_table_verify(fc_table *t, fc_table_check *check)
         return error < 0 ? error : 1;
     }
     check->done = true;
-    if (check->damaged) /* The entry counts are incomplete. */
+    if (check->damaged) /* Entries in corrupt blocks were not counted, so skip the comparison of entry counts. */
         return verify_meta(t);
     if (check->entries != p->entries || check->deletes != p->deletes || check->expiring != p->expiring)
         return table_report_corruption(t, p->data_bytes, "entry count does not match the table properties");

@@ -110,7 +110,8 @@ static void *compact_thread(void *ctx)
     uint64_t now = store_now_ms(s);
     pthread_mutex_lock(&s->lock);
     while (!s->closed) {
-        if (s->stalls && !s->flush_backoff) { /* Leave the disk to the flush while writers are stalled. */
+        /* Pause compaction while writes are stalled, so that the flush gets all disk bandwidth. */
+        if (s->stalls && !s->flush_backoff) {
             pthread_cond_wait(&s->progress, &s->lock);
         } else if (s->error == 0 && !s->compact_backoff && store_compact_wanted(s, now)) {
             pthread_mutex_unlock(&s->lock);
@@ -190,7 +191,7 @@ int fc_store_step(fc_store *s)
     pthread_mutex_lock(&s->lock);
     int result = store_state(s);
     pthread_mutex_unlock(&s->lock);
-    /* Iterate forward or backward. */
+    /* Choose a random first task, and try the others in forward or reverse order. */
     uint64_t first = s->options.seed ? fc_hash_next(&s->step_rng) : 0, stride = first & 8 ? 3 : 1;
     for (size_t i = 0; i < FC_ARRAY_LEN(steps) && result == 0; i++)
         result = steps[(first + i * stride) % FC_ARRAY_LEN(steps)](s);

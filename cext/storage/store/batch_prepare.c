@@ -40,7 +40,9 @@ static int extend_end(store_batch_usage *usage, fc_slice key)
         memcpy(usage->end.p, key.p, key.n);
     usage->end.p[key.n] = '\0';
     usage->end.n = key.n + 1;
-    if (key.n == FC_KEY_MAX) { /* The key cannot grow, so increment it. Batches reject the all-0xFF key. */
+    /* A key of maximum length cannot be extended, so increment it. This cannot overflow, because batches reject the
+     * all-0xFF key. */
+    if (key.n == FC_KEY_MAX) {
         usage->end.n = key.n;
         while ((uint8_t)usage->end.p[usage->end.n - 1] == 0xFF)
             usage->end.n--;

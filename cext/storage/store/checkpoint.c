@@ -39,7 +39,7 @@ static int set_flush_barrier(checkpoint *c)
     return error;
 }
 
-/* Return whether any memtable older than the flush barrier remains. REQUIRES: s->lock is held. */
+/* Return whether any memtable from before the checkpoint began is still unflushed. REQUIRES: s->lock is held. */
 static bool has_unflushed(const fc_store *s)
 {
     for (size_t i = 0; i < s->keyspaces_n; i++) {
@@ -118,7 +118,8 @@ static int write_manifest(checkpoint *c)
     int error = fc_disk_open_subdir(c->s->disk, c->unfinished, &inner);
     if (error < 0)
         return error;
-    error = fc_manifest_create(inner, store_new_number(c->s), &c->state, &m); /* This also syncs the hard links. */
+    /* Creating the manifest syncs the directory, which also makes the hard links durable. */
+    error = fc_manifest_create(inner, store_new_number(c->s), &c->state, &m);
     if (error == 0) {
         fc_manifest_close(m);
         store_catalog_append(inner, &c->state);
@@ -152,7 +153,8 @@ static int build(checkpoint *c)
         return error;
     }
     error = FC_UNSAFE(FC_UNSAFE_CHECKPOINT_NOT_SYNCED) ? 0 : fc_disk_sync_dir(disk, "");
-    return error < 0 ? store_fail(c->s, error) : 0; /* A failed directory sync may lose other entries too. */
+    /* Make the store read-only, because a failed directory sync may also lose the entries of other files. */
+    return error < 0 ? store_fail(c->s, error) : 0;
 }
 
 static int create_checkpoint(checkpoint *c)

@@ -199,7 +199,7 @@ static int step(fc_store *s)
     return error < 0 ? error : 1;
 }
 
-/* Retrying is safe because the partial table is discarded and a new one is written from the source data. */
+/* A flush can be retried after these errors, because it discards the partial table and writes a new one. */
 bool store_error_is_transient(int error)
 {
     return error == -ENOSPC || error == -ENOMEM || error == -EMFILE || error == -ENFILE;
@@ -239,7 +239,8 @@ int store_await_flushed(fc_store *s, store_keyspace *ks, uint64_t seq)
             error = store_progress(s, NULL);
     }
     pthread_mutex_unlock(&s->lock);
-    return error > 0 ? FC_STORE_EBUSY : error; /* The flush is incomplete but no work can run. */
+    /* A positive result means that the flush is incomplete but no background work can run. */
+    return error > 0 ? FC_STORE_EBUSY : error;
 }
 
 int fc_store_flush(fc_store *s, uint32_t keyspace)

@@ -82,7 +82,8 @@ static int find_store(fc_disk *disk, fc_damage *damage)
         exists = store_has_data_files(disk, &any);
     if (!any)
         return exists;
-    *damage = (fc_damage){.name = "CURRENT", .what = "the file is missing, but there are tables or a log"};
+    *damage = (fc_damage){.name = "CURRENT",
+                          .what = "the file is missing, but there are tables or a log in the store's directory"};
     return FC_STORE_ECORRUPT;
 }
 
@@ -123,8 +124,8 @@ static int open_log(fc_store *s, fc_damage *damage)
     }
     if (error < 0)
         return error == FC_WAL_ELOCKED ? FC_STORE_ELOCKED : error == FC_WAL_EFORMAT ? FC_STORE_EFORMAT : error;
-    if (s->log_begin ==
-        0) /* Only a new store or a checkpoint has no log. The next manifest records that there is one. */
+    /* Only a new store or a checkpoint has no WAL. A nonzero log_begin records in the next manifest that one exists. */
+    if (s->log_begin == 0)
         s->log_begin = 1;
     return store_check_log_range(s, damage);
 }
@@ -204,7 +205,8 @@ int fc_store_open(fc_disk *disk, const fc_store_options *options, fc_damage *dam
     pthread_mutex_unlock(&s->writers);
     pthread_mutex_lock(&s->manifest_lock);
     pthread_mutex_lock(&s->lock);
-    fc_wal_pos needed = s->manifest ? s->log_begin : 0; /* See store_begin_manifest. */
+    /* If a full disk prevented writing a new manifest, keep the whole WAL (see store_begin_manifest). */
+    fc_wal_pos needed = s->manifest ? s->log_begin : 0;
     store_schedule_compaction(s);
     pthread_mutex_unlock(&s->lock);
     pthread_mutex_unlock(&s->manifest_lock);

@@ -39,7 +39,7 @@ bool store_options_valid(const fc_store_options *o)
            o->log_bytes_max > 0;
 }
 
-/* Options are stored as a count followed by these values. Future versions may append more. */
+/* Keyspace options in on-disk order. They are stored after their count, so future versions can append more. */
 #define OPTION_NUMBERS(o)                                                                                  \
     {(o)->memtable_bytes, (o)->memtables_max, (o)->table_bytes,      (o)->level0_tables, (o)->level_bytes, \
      (o)->level_factor,   (o)->block_bytes,   (o)->restart_interval, (o)->filter_bits,   (o)->codec}
@@ -103,6 +103,6 @@ const char *fc_store_strerror(int error)
             return fc_manifest_strerror(error);
         if (error <= -10200) /* Table errors and FC_EWOULDREAD. */
             return fc_table_strerror(error);
-        return fc_wal_strerror(error); /* This also handles errno values. */
+        return fc_wal_strerror(error); /* fc_wal_strerror also handles errno values. */
     }
 }

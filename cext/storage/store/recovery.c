@@ -375,7 +375,8 @@ static int remove_obsolete_files(fc_store *s, const store_names *l)
             error = fc_disk_remove(s->disk, name);
         else if (store_is_partial_checkpoint(s->disk, name))
             error = store_remove_directory(s->disk, name);
-        if (error == -ENOENT) /* Creating the manifest has already renamed CURRENT.new. */
+        /* A listed file may no longer exist, because creating the manifest renames CURRENT.new. */
+        if (error == -ENOENT)
             error = 0;
     }
     return error;

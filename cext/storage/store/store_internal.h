@@ -20,9 +20,10 @@
 #define STORE(p, v) __atomic_store_n(p, v, __ATOMIC_RELAXED)
 #define COUNT(p, v) __atomic_fetch_add(p, v, __ATOMIC_RELAXED)
 
-#define STORE_NAME 32u                      /* Buffer size for a table file name. */
-#define STORE_RECORD_BATCH 1u               /* WAL record type of a write batch. */
-#define STORE_RECORD_CLOSED 2u              /* Empty. Marked a clean stop before the log had a state file; ignored. */
+#define STORE_NAME 32u        /* Buffer size for a table file name. */
+#define STORE_RECORD_BATCH 1u /* WAL record type of a write batch. */
+/* Type of an empty WAL record with which older versions marked a clean stop. Replay ignores it. */
+#define STORE_RECORD_CLOSED 2u
 #define STORE_RECORD_HEAD 12u               /* Batch header size: sequence number and operation count. */
 #define STORE_STEP_BYTES (256u << 10)       /* Input processed per flush or compaction step. */
 #define STORE_MANIFEST_HEADROOM 65536       /* Extra free disk space required to create a manifest. */
@@ -30,11 +31,13 @@
 
 /* Property IDs for FC_EDIT_NUMBER and FC_EDIT_BYTES. These values are stored on disk. */
 enum {
-    STORE_NUMBER_NEXT_FILE = 1,     /* Next table or manifest number. Never reused. */
-    STORE_NUMBER_LAST_SEQ = 2,      /* Upper bound on the sequence numbers in tables. */
-    STORE_NUMBER_LOG_BEGIN = 3,     /* WAL position before which all data is flushed. */
-    STORE_NUMBER_NEXT_KEYSPACE = 4, /* Never reused, because the WAL may refer to dropped keyspaces. */
-    STORE_NUMBER_FLUSHED = 1 << 16, /* Base ID for each keyspace's last flushed sequence number. */
+    STORE_NUMBER_NEXT_FILE = 1, /* Next table or manifest number. Never reused. */
+    STORE_NUMBER_LAST_SEQ = 2,  /* Upper bound on the sequence numbers in tables. */
+    STORE_NUMBER_LOG_BEGIN = 3, /* WAL position before which all data is flushed. */
+    /* Next keyspace ID. IDs are never reused, because the WAL may refer to dropped keyspaces. */
+    STORE_NUMBER_NEXT_KEYSPACE = 4,
+    /* This value plus a keyspace ID identifies that keyspace's last flushed sequence number. */
+    STORE_NUMBER_FLUSHED = 1 << 16,
     STORE_BYTES_HASH_KEY = 1,
 };
 
@@ -77,21 +80,22 @@ typedef struct store_key {
 typedef struct store_keyspace {
     uint32_t refs;
     uint32_t id;
-    bool dropped; /* [manifest_lock, writers, lock] */
+    bool dropped; /* [manifest_lock, writers, lock] The keyspace has been deleted. */
     bool stalled; /* [lock] Writes are stalled at the memtable limit. */
     store_key name;
-    fc_store_keyspace_options options;  /* [manifest_lock, writers, lock] */
+    fc_store_keyspace_options options;  /* [manifest_lock, writers, lock] Current options. */
     store_mem *active;                  /* [writers] Mutable memtable; NULL until the next write. */
-    store_version *version;             /* [lock] */
+    store_version *version;             /* [lock] Current set of memtables and tables. */
     uint32_t mems;                      /* [lock; atomic] Memtable count of the current version. */
     uint64_t flushed_seq;               /* [lock] Last sequence number flushed to tables. */
     uint64_t recovered_seq;             /* Value of flushed_seq when the store was opened. */
     store_key cursors[FC_STORE_LEVELS]; /* [manifest_lock, lock] Key at which each level's compaction resumes. */
     uint64_t debt;                      /* [atomic] Estimated pending compaction bytes. */
     bool needs_compaction_check;        /* [lock] The compaction picker must examine this version. */
-    uint64_t releases;                  /* [lock] fc_store.releases at the last compaction check. */
-    uint64_t next_check_ms;             /* [lock] Time of the next check for expired data. */
-    uint32_t level0;                    /* [atomic] Number of level 0 tables. */
+    /* [lock] Value of the snapshot release counter (fc_store.releases) at the last compaction check. */
+    uint64_t releases;
+    uint64_t next_check_ms; /* [lock] Time of the next check for expired data. */
+    uint32_t level0;        /* [atomic] Number of level 0 tables. */
     uint64_t flushes, flushed_bytes, compactions, read_bytes, written_bytes, moved; /* [atomic] Statistics. */
 } store_keyspace;
 
@@ -152,12 +156,13 @@ struct fc_store {
 
     pthread_mutex_t checkpointing, manifest_lock, writers, lock;
 
-    fc_manifest *manifest;           /* [manifest_lock] NULL, with manifest_full, if the disk was full at open */
+    /* [manifest_lock] The open manifest. If the disk was full at open, it is NULL and manifest_full is set. */
+    fc_manifest *manifest;
     uint64_t manifest_number;        /* [manifest_lock] The manifest that CURRENT refers to. */
     bool manifest_full;              /* [manifest_lock] An edit hit ENOSPC, so the manifest must be rotated. */
     uint64_t manifest_initial_bytes; /* [manifest_lock] Size of the manifest when it was created. */
     uint64_t manifest_bytes;         /* [atomic] Current manifest size. */
-    uint32_t next_keyspace;          /* [manifest_lock] */
+    uint32_t next_keyspace;          /* [manifest_lock] ID of the next keyspace to be created. */
     uint64_t next_file;              /* [atomic] Next file number. */
 
     store_keyspace **keyspaces; /* [writers, lock] Sorted by ID. */
@@ -171,7 +176,7 @@ struct fc_store {
     size_t usages_n, usages_cap;
 
     fc_snapshot *oldest, *newest; /* [lock] List of live snapshots. */
-    size_t snapshots_n;           /* [lock] */
+    size_t snapshots_n;           /* [lock] Number of live snapshots. */
     bool snapshot_pins_garbage;   /* [lock] A snapshot prevents compaction from dropping garbage. */
     uint64_t releases;            /* [lock] Count of snapshot releases that unblocked compaction. */
     store_version *garbage;       /* [lock] Unreferenced versions waiting to be freed. */
@@ -180,21 +185,22 @@ struct fc_store {
     fc_wal_pos flush_barrier;
     size_t stalls;           /* [lock] Number of stalled keyspaces. */
     fc_wal_pos log_full;     /* [atomic] WAL position at which the buffer filled up, or 0. */
-    int error;               /* [lock; atomic] Sticky error. */
-    bool closed;             /* [writers, lock] */
+    int error;               /* [lock; atomic] The error that made the store read-only, or 0. */
+    bool closed;             /* [writers, lock] The store is stopping or has stopped. */
     bool stopped;            /* [lock] The threads have exited and the lock file is released. */
     bool flush_backoff;      /* [lock] The last flush failed and will be retried. */
     int flush_error;         /* [lock] Last transient flush error. */
     uint64_t failed_flushes; /* [lock] Number of transient flush errors. */
     fc_damage damage;        /* [lock] First corruption detected. */
-    bool damaged;            /* [lock] */
+    bool damaged;            /* [lock] `damage` has been set. */
 
     pthread_cond_t flush_work, compact_work; /* [lock] Wake the background threads. */
     pthread_cond_t progress;                 /* [lock] Signaled on flush, compaction, failure and stop. */
     pthread_t flush_thread, compact_thread;
     bool threads;
-    store_flush flush;                     /* Owned by the flush thread. */
-    store_job job;                         /* Owned by the compaction thread, as are the next two fields. */
+    store_flush flush; /* The running flush. Only the flush thread uses it. */
+    /* The running compaction. Only the compaction thread uses it and the next two fields. */
+    store_job job;
     size_t job_keyspace;                   /* Round-robin index of the keyspace to compact. */
     bool job_was_manual;                   /* The last compaction was manual. */
     store_manual_compaction *manual_queue; /* [lock] FIFO queue of manual compactions. */
@@ -226,13 +232,15 @@ int store_expected_next(fc_slice expected, size_t *at, fc_batch_item *item);
 #define STORE_CATALOG "KEYSPACES"
 #define STORE_MANIFEST_TRUNCATED "the end of the manifest is missing"
 
-/* Record an edit that creates or drops a keyspace. REQUIRES: it is synced in the manifest. */
+/* Append an edit that creates or drops a keyspace to the KEYSPACES file. REQUIRES: the edit is already durable in the
+ * manifest. */
 void store_catalog_append(fc_disk *disk, const fc_edit *edit);
 void store_catalog_rewrite(fc_store *s);
-/* Call `fn` with each readable item until it returns a value other than 0, and return that. */
+/* Call `fn` for each readable item of the KEYSPACES file. Returns the first nonzero result of `fn`, or 0. */
 int store_catalog_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx);
 typedef bool (*store_has_keyspace_fn)(void *ctx, uint32_t id);
-/* Return whether a manifest lacks the creation or the drop of a keyspace. `has` says which keyspaces exist in it. */
+/* Return whether the KEYSPACES file records a created or dropped keyspace that the manifest does not. The callback
+ * `has` reports whether a keyspace exists in the manifest. */
 bool store_catalog_is_ahead(fc_disk *disk, uint64_t next_keyspace, store_has_keyspace_fn has, void *ctx);
 
 /* filenames.c */
@@ -325,12 +333,14 @@ void store_state_edit(fc_store *s, fc_edit *e);
 void store_edit_store(fc_store *s, fc_edit *e, uint64_t last_seq, fc_wal_pos log_begin);
 void store_edit_number(fc_edit *e, uint32_t id, uint64_t number);
 void store_edit_keyspace(fc_edit *e, const store_keyspace *ks);
-/* Return the oldest WAL position still needed once `without` (optional) is flushed. REQUIRES: s->lock is held. */
+/* Return the oldest WAL position that recovery needs. If `without` is not NULL, that memtable counts as already
+ * flushed. REQUIRES: s->lock is held. */
 fc_wal_pos store_log_needed(fc_store *s, const store_mem *without);
 
 /* batch_prepare.c (s->writers must be held) */
 
-/* Fill s->usages for a batch whose first sequence number is `seq`. */
+/* Compute the memtable space that the batch needs in each keyspace, and store it in s->usages. `seq` is the batch's
+ * first sequence number. */
 int store_prepare_batch(fc_store *s, const fc_batch *b, uint64_t seq);
 /* Find or add the keyspace's entry in s->usages. Returns NULL if out of memory. */
 store_batch_usage *store_usage_of(fc_store *s, store_keyspace *ks);
@@ -364,7 +374,7 @@ uint64_t store_write_delay(uint64_t bytes, const store_pressure *p);
 int store_read_manifest(fc_store *s, fc_damage *damage);
 /* Write a new manifest and delete obsolete files. */
 int store_begin_manifest(fc_store *s);
-/* Check that the log covers the position from which the manifest needs it. */
+/* Check that the WAL contains the replay position that the manifest records. */
 int store_check_log_range(fc_store *s, fc_damage *damage);
 int store_replay_log(fc_store *s, fc_damage *damage);
 /* Set *any if the directory contains tables or WAL files. */

@@ -5,7 +5,8 @@
 
 #include "store_internal.h"
 
-#define HUGE_PAGE_THRESHOLD (16u << 20) /* WAL bytes to replay per keyspace at which memtables use huge pages. */
+/* Memtables use huge pages during recovery from this many WAL bytes to replay per keyspace. */
+#define HUGE_PAGE_THRESHOLD (16u << 20)
 
 /* --- tables ----------------------------------------------------------------------------------------------------- */
 

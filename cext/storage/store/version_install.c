@@ -140,7 +140,7 @@ int store_append_edit(fc_store *s, const fc_edit *edit)
         int error = rotate_manifest(s);
         bool transient = error == -ENOSPC || error == -EMFILE || error == -ENFILE;
         if (transient && !s->manifest_full)
-            error = 0; /* Keep using the old manifest. */
+            error = 0; /* Rotation can wait, because the old manifest still accepts edits. */
         if (error < 0)
             return transient ? -ENOSPC : store_fail(s, error);
     }

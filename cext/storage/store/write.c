@@ -86,8 +86,9 @@ static int reserve_batch_space(fc_store *s)
     return error;
 }
 
-/* Flush the keyspace that pins the oldest WAL data if the WAL is too large, or if the disk is full but the table would
- * fit. If it would not fit, the memtable stays mutable, so that later deletions can still shrink the table. */
+/* Flush the keyspace that pins the oldest WAL data if the WAL is too large or the disk is full. On a full disk, flush
+ * only if the resulting table would fit. Otherwise the memtable stays mutable, so that later deletions can still shrink
+ * that table. */
 static void limit_wal_size(fc_store *s, bool full)
 {
     store_keyspace *oldest = NULL;

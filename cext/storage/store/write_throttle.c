@@ -1,8 +1,8 @@
 /* Write throttling: slows writers gradually to avoid write stalls. */
 #include "store_internal.h"
 
-#define THROTTLE_RATE 200e6   /* Bytes per second at a soft limit. */
-#define THROTTLE_RATE_MIN 1e6 /* Bytes per second at a hard limit. */
+#define THROTTLE_RATE 200e6   /* Allowed write rate in bytes per second when the backlog reaches a soft limit. */
+#define THROTTLE_RATE_MIN 1e6 /* Allowed write rate in bytes per second when the backlog reaches a hard limit. */
 #define THROTTLE_MEMORY_SOFT 0.5
 #define THROTTLE_LOG_SOFT 0.5
 

@@ -13,8 +13,9 @@
 #define WAL_NAME 24 /* Buffer size for "0123456789abcdef.wal". */
 #define WAL_SEGMENT_MIN 4096u
 #define WAL_SEGMENT_MAX (1u << 30)
-#define WAL_POSITION_MAX (UINT64_MAX / 2) /* Limit on segment bases, so that a forged one cannot overflow positions. \
-                                           */
+#define WAL_POSITION_MAX                                                                        \
+    (UINT64_MAX / 2) /* Limit on segment bases, so that a forged one cannot overflow positions. \
+                      */
 
 /* A segment's start position, size and checksum salt. */
 typedef struct wal_extent {
@@ -46,8 +47,9 @@ void wal_seal(char *out, uint32_t salt, uint64_t begin, wal_head head);
 bool wal_peek(const char *p, uint32_t salt, uint64_t begin, wal_head *head);
 /* Return whether a complete, valid record starts at `p`, which is at `offset` in its segment. */
 bool wal_check(const char *p, wal_extent e, uint64_t offset, wal_head *head);
-/* Return the length of the unreadable record at p, byte `offset` of its segment, or 0 if the log simply ends there.
- * terminated: the writer ended each write with zeros, so other bytes are a damaged header rather than stale data. */
+/* Return the length of the unreadable record at `p`, which is at `offset` in its segment, or 0 if the log simply ends
+ * there. Set `terminated` if the writer ended each write with zeros; nonzero bytes are then a damaged header rather
+ * than stale data. */
 uint64_t wal_unreadable_bytes(const char *p, wal_extent e, uint64_t offset, bool terminated);
 
 #endif

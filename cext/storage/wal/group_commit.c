@@ -15,9 +15,10 @@
 #include "fc/base/unsafe.h"
 #include "wal_internal.h"
 
-#define LOG_SLICE_NS 100000u          /* The shortest scheduler time slice that Linux allows. */
-#define LINGER_BYTES 65536u           /* Stop waiting for more writers once this much is buffered. */
-#define INLINE_WRITE_BYTES (1u << 20) /* The most that fc_wal_write writes itself, with the lock held. */
+#define LOG_SLICE_NS 100000u /* The shortest scheduler time slice that Linux allows. */
+#define LINGER_BYTES 65536u  /* Stop waiting for more writers once this much is buffered. */
+/* Maximum bytes that fc_wal_write writes on the calling thread, which holds the lock meanwhile. */
+#define INLINE_WRITE_BYTES (1u << 20)
 #define FULL_DISK_RETRY_NS FC_NS_PER_S
 
 /* Append buffer */
@@ -98,7 +99,8 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
     if (error == 0 && b->n > 0 && b->n + bytes > w->options.buffer_bytes_max)
         error = FC_WAL_EFULL;
     if (error == 0)
-        error = buffer_reserve(b, bytes + 2 * WAL_RECORD); /* Include an end marker and the terminator. */
+        /* Also reserve space for a segment end marker and for the zeros that end each write. */
+        error = buffer_reserve(b, bytes + 2 * WAL_RECORD);
     if (error == 0 && roll)
         error = wal_segment_claim(w, urgent);
     if (error == 0) {
@@ -116,7 +118,7 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
         w->report.bytes += length;
         *pos = w->next;
     } else if (error == -ENOSPC) {
-        pthread_cond_signal(&w->maintenance); /* Check whether disk space was freed. */
+        pthread_cond_signal(&w->maintenance); /* Have the maintenance thread check whether disk space was freed. */
     }
     unlock_and_wake(w, error == 0 && !w->holds && !(flags & FC_WAL_CALLER_WRITES));
     return error;
@@ -124,8 +126,8 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
 
 /* Deferred commits */
 
-/* Return whether a commit is due. Held records are deferred until a caller waits for them, and lazy syncs until then or
- * their deadline. */
+/* Return whether a commit is due. During fc_wal_hold, records are committed only when a caller waits for them.
+ * FC_WAL_LAZY records are synced when a caller waits or their deadline passes. */
 static bool has_work(const fc_wal *w)
 {
     bool waits = w->wanted > w->durable || w->closing;
@@ -169,7 +171,8 @@ void wal_progress(fc_wal *w)
         if (!armed || !reached)
             continue;
         watch->wanted = watch->written_wanted = FC_WAL_NOTHING;
-        ssize_t written = write(watch->event_fd, &one, sizeof one); /* A saturated eventfd is already readable. */
+        /* Errors are ignored, because an eventfd whose counter is full is already readable. */
+        ssize_t written = write(watch->event_fd, &one, sizeof one);
         (void)written;
     }
 }
@@ -229,7 +232,8 @@ static int sync_segment(fc_wal *w, wal_extent e)
     return 0;
 }
 
-/* Sync the buffer's segments, and `unsynced` (optional), the segment with earlier lazy writes. */
+/* Sync the segments that the buffer was written to. If `unsynced` is not NULL, also sync that segment, which has
+ * earlier writes whose sync was deferred. */
 static int sync_batch(fc_wal *w, const wal_buffer *b, const wal_extent *unsynced)
 {
     int error = 0;
@@ -264,7 +268,8 @@ bool wal_write_inline(fc_wal *w)
         wal_fail(w, error);
         return true;
     }
-    bool urgent_sync = !b->lazy || !w->options.threaded; /* fc_wal_step must not depend on the clock. */
+    /* Without threads, never defer the sync, because fc_wal_step must not depend on the clock. */
+    bool urgent_sync = !b->lazy || !w->options.threaded;
     if (!w->unsynced || urgent_sync)
         pthread_cond_signal(&w->work);
     mark_unsynced(w, last->e);
@@ -276,7 +281,7 @@ bool wal_write_inline(fc_wal *w)
     return true;
 }
 
-/* The buffer is written. Let fc_wal_write continue while it is synced. */
+/* Mark the buffer as written, so that fc_wal_write can write later records while the buffer is synced. */
 static void begin_overlap(fc_wal *w, fc_wal_pos written)
 {
     pthread_mutex_lock(&w->lock);
@@ -426,7 +431,7 @@ void *wal_maintenance_thread(void *ctx)
         }
         if (more || w->closing)
             continue;
-        if (w->full || w->urgent_only) /* Notice free space even if nothing is appended. */
+        if (w->full || w->urgent_only) /* While the disk is full, poll for free space even if nothing is appended. */
             wait_until(w, &w->maintenance, fc_monotonic_ns() + FULL_DISK_RETRY_NS);
         else
             pthread_cond_wait(&w->maintenance, &w->lock);

@@ -15,7 +15,7 @@ struct fc_wal_scan {
     size_t n, capacity, next;
     wal_state_file state_file;
     bool state_damaged, finished;
-    bool searching; /* Resynchronizing after an invalid record. */
+    bool searching; /* Set while the scan searches for the next valid record after an invalid one. */
     struct {
         size_t segment;
         uint64_t offset, position;
@@ -191,7 +191,8 @@ static void scan_segment(fc_wal_scan *s, size_t i, const char *p, fc_wal_damage_
             s->report.end = e->base + offset;
             return;
         }
-        if (!s->searching && (!good || head.type == WAL_END)) { /* An end marker needs a next segment. */
+        /* An end marker without a following segment is treated like an invalid record. */
+        if (!s->searching && (!good || head.type == WAL_END)) {
             start_resync(s, i, offset);
             s->report.torn_bytes = good ? 0 : wal_unreadable_bytes(p + offset, *e, offset, s->state_file.present);
         }
@@ -208,7 +209,7 @@ static void scan_segment(fc_wal_scan *s, size_t i, const char *p, fc_wal_damage_
     }
 }
 
-/* Settle the end of the log, and check that the segments cover what the state file requires. */
+/* Determine where the log ends, and check that the segments contain all positions that the state file requires. */
 static void finish(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
 {
     wal_state state = s->state_file.state;
@@ -244,7 +245,8 @@ int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
     if (error < 0)
         return error;
     const wal_extent *e = &s->segments[i], *before = i ? &s->segments[i - 1] : NULL;
-    if (before && before->base + before->size != e->base) { /* A crash cannot leave a gap between segments. */
+    /* A crash cannot leave a gap between segments, so a gap means that a segment is missing. */
+    if (before && before->base + before->size != e->base) {
         report_missing(s, before->base + before->size, fn, ctx);
         s->searching = false;
     }

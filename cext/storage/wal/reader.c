@@ -126,7 +126,7 @@ static int handle_error(fc_wal_reader *r, int error)
     if (was_truncated(r))
         return FC_WAL_ETRUNCATED;
     pthread_mutex_lock(&r->log->lock);
-    if (!r->log->read_only) { /* Otherwise recovery has already recorded the location. */
+    if (!r->log->read_only) { /* Record where the corruption is. For a read-only log, recovery has already done so. */
         wal_name(r->log->report.corrupt_name, r->e.base);
         r->log->report.corrupt_offset = r->offset;
         r->log->report.corrupt_what = WAL_DAMAGED_RECORD;

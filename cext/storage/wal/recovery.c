@@ -182,7 +182,7 @@ static int find_end(fc_wal *w, bytes *buffer, log_end *b)
     return 0;
 }
 
-/* Check that the segments cover what the state file requires. */
+/* Check that the log has the oldest segment and reaches the synced position that the state file records. */
 static int check_state(fc_wal *w, const log_end *end)
 {
     wal_state state = w->state_file.state;
@@ -266,7 +266,7 @@ static int truncate_torn_tail(fc_wal *w, const log_end *b)
     return error;
 }
 
-/* Delete spare segments from the previous run. Keep the ballast file if it has the right size. */
+/* Delete spare segments from the previous run. Keep the ballast file (reserved disk space) if it has the right size. */
 static int remove_spare_files(fc_wal *w)
 {
     static const char *const names[] = {WAL_SPARE, WAL_NEXT};
@@ -314,7 +314,8 @@ static int resume(fc_wal *w, bool state_damaged)
     return error == 0 ? sync_all(w, &end) : error;
 }
 
-/* If the ballast was used before the restart, the space that is left stays reserved for urgent appends. */
+/* If the reserved disk space (the ballast file) was in use before the restart, keep the rest of it for urgent
+ * appends. */
 static void restore_reserve(fc_wal *w)
 {
     w->urgent_only = w->state_file.state.urgent_only && w->options.ballast && !w->ballast;

@@ -10,9 +10,8 @@
 
 #define DESCRIPTOR_RETRY_US 10000
 
-/* Return whether to repeat a call that failed with `error`, after a pause. A call that found no free file descriptor
- * has neither written nor synced anything, so repeating it is safe. Writers wait meanwhile, as they do for a slow disk.
- */
+/* If `error` means that no file descriptor was free, pause and return whether to retry the failed call. Such a call has
+ * neither written nor synced anything, so a retry is safe. Writers wait meanwhile, as they do for a slow disk. */
 static bool await_descriptor(fc_wal *w, int error)
 {
     if (error != -EMFILE && error != -ENFILE)
@@ -108,14 +107,15 @@ static int find_spare(fc_wal *w, const char **name)
     *name = WAL_SPARE;
     if (spare)
         return 0;
-    *name = WAL_NEXT; /* The maintenance thread may be creating WAL_SPARE concurrently. */
+    /* Use a different file name, because the maintenance thread may be creating WAL_SPARE concurrently. */
+    *name = WAL_NEXT;
     int error = create_zeroed_file(w, *name);
     if (error != -ENOSPC)
         return error;
     pthread_mutex_lock(&w->lock);
     while (w->allocating != WAL_ALLOCATING_NOTHING)
         pthread_cond_wait(&w->progress, &w->lock);
-    w->full = true; /* The maintenance thread may have cleared this flag. */
+    w->full = true; /* Set the flag again, because the maintenance thread may have cleared it. */
     *name = w->spare ? WAL_SPARE : w->ballast ? WAL_BALLAST : NULL;
     pthread_mutex_unlock(&w->lock);
     return *name ? 0 : error;
@@ -241,7 +241,7 @@ static bool wants_ballast(const fc_wal *w) { return w->options.ballast && !w->ba
 
 bool wal_needs_maintenance(const fc_wal *w) { return should_release_oldest(w) || !w->spare || wants_ballast(w); }
 
-/* Accept normal appends again once both the spare and the ballast exist. */
+/* Accept non-urgent appends again once both the spare segment and the ballast file (reserved disk space) exist. */
 static void update_urgent_only(fc_wal *w)
 {
     if (w->spare && !wants_ballast(w))
@@ -283,7 +283,7 @@ static int release_oldest(fc_wal *w)
     return error < 0 ? error : 1;
 }
 
-/* Allocate the ballast file or the spare segment. */
+/* Allocate the file that reserves space for a full disk if `ballast` is set, and otherwise the spare segment. */
 static int preallocate(fc_wal *w, bool ballast)
 {
     pthread_mutex_lock(&w->lock);

@@ -25,16 +25,17 @@
 #define WAL_DAMAGED_STATE "the state file of the write-ahead log is damaged"
 
 typedef struct wal_state {
-    uint64_t first;   /* Base of the oldest segment that must exist. */
+    uint64_t first;   /* Start position of the oldest segment that must exist. */
     uint64_t synced;  /* The log was synced up to this position, so it cannot end before it. */
-    bool urgent_only; /* The ballast has been used. */
+    bool urgent_only; /* The reserved disk space is in use, so only urgent appends are accepted. */
 } wal_state;
 
 typedef struct wal_state_file {
     wal_state state;
-    bool present;       /* False for a new log, and for one that was written before state files existed. */
-    bool log_existed;   /* The directory has files that are only created after a log's first segment. */
-    unsigned read_slot; /* Known to be valid, so it is overwritten last. */
+    bool present;     /* Whether the state file exists. It does not for a new log or one from an older version. */
+    bool log_existed; /* The directory has files that are only created after a log's first segment. */
+    /* Which of the file's two slots was read. That slot is known to be valid, so it is overwritten last. */
+    unsigned read_slot;
     fc_file *file;
 } wal_state_file;
 

@@ -29,7 +29,7 @@ typedef struct wal_buffer {
     size_t pieces_len, pieces_cap;
     uint64_t end; /* Position after the last record. */
     uint64_t appends;
-    bool lazy; /* All records in the buffer are lazy. */
+    bool lazy; /* All records in the buffer allow a deferred sync. */
 } wal_buffer;
 
 typedef enum wal_allocating { WAL_ALLOCATING_NOTHING, WAL_ALLOCATING_SPARE, WAL_ALLOCATING_BALLAST } wal_allocating;
@@ -49,24 +49,27 @@ struct fc_wal {
     pthread_t log_thread, maintenance_thread;
     bool running; /* The threads were started. */
     bool closing, stopped;
-    int error;      /* Sticky error. */
+    int error;      /* The error that permanently failed the log, or 0. */
     bool read_only; /* Recovery found corruption. */
     fc_wal_watch *watches;
 
     wal_buffer buffers[2];
-    wal_buffer *active;        /* Receives appends. The log thread owns the other buffer during a commit. */
-    bool writing;              /* wal_commit is in progress. */
-    bool syncing;              /* wal_commit is syncing, so fc_wal_write may write concurrently. */
-    bool overlaps;             /* fc_wal_write has been used, so `batch` never exceeds `durable`. */
-    fc_wal_pos write_wanted;   /* The last position that fc_wal_write left to the log thread. */
-    size_t awaited;            /* Buffer size that ends the group commit delay, or 0. */
-    uint32_t holds;            /* Nesting depth of fc_wal_hold. */
-    fc_wal_pos wanted;         /* Highest position that a caller has waited for. */
-    uint64_t next;             /* Start position of the next record. */
-    wal_extent e;              /* Segment that contains `next`. */
-    uint64_t batch;            /* Start position of the current batch. */
-    uint64_t durable, written; /* Atomic; read without the lock. */
-    bool unsynced;             /* [durable, written) awaits a sync and lies in unsynced_e. */
+    wal_buffer *active; /* Receives appends. The log thread owns the other buffer during a commit. */
+    bool writing;       /* wal_commit is in progress. */
+    bool syncing;       /* wal_commit is syncing, so fc_wal_write may write concurrently. */
+    /* fc_wal_write has been used, so writes may overlap syncs and `batch` never exceeds `durable`. */
+    bool overlaps;
+    fc_wal_pos write_wanted; /* The last position that fc_wal_write left to the log thread. */
+    size_t awaited;          /* Buffer size that ends the group commit delay, or 0. */
+    uint32_t holds;          /* Nesting depth of fc_wal_hold. */
+    fc_wal_pos wanted;       /* Highest position that a caller has waited for. */
+    uint64_t next;           /* Start position of the next record. */
+    wal_extent e;            /* Segment that contains `next`. */
+    uint64_t batch;          /* Start position of the current batch. */
+    /* Positions up to which the log is synced and written. They are read atomically, without the lock. */
+    uint64_t durable, written;
+    /* Set while the positions [durable, written) await a sync. They lie in the segment unsynced_e. */
+    bool unsynced;
     wal_extent unsynced_e;
     uint64_t sync_at_ns; /* Deadline for syncing lazy records. */
     uint64_t salts;      /* RNG state for segment salts. */
@@ -77,7 +80,7 @@ struct fc_wal {
     uint32_t claims;           /* Segments assigned to records but not yet created. */
     bool spare;                /* WAL_SPARE exists and is ready for use. */
     wal_allocating allocating; /* File that the maintenance thread is allocating. */
-    bool ballast;              /* WAL_BALLAST exists. */
+    bool ballast;              /* The file WAL_BALLAST, which reserves disk space for urgent appends, exists. */
     bool full;                 /* The last segment allocation failed with -ENOSPC. */
     bool urgent_only;          /* The ballast is in use, so only urgent appends are accepted. */
 
@@ -93,11 +96,11 @@ void *wal_log_thread(void *wal);
 void *wal_maintenance_thread(void *wal);
 /* Write and sync the buffered records. REQUIRES: w->lock is held; it is released during I/O. */
 int wal_commit(fc_wal *w);
-/* Request a sync up to `pos`, overriding any hold. REQUIRES: w->lock is held. */
+/* Request a sync up to `pos`, even if fc_wal_hold is deferring commits. REQUIRES: w->lock is held. */
 void wal_request_sync(fc_wal *w, fc_wal_pos pos);
 /* Write the buffered records on this thread. Returns false if the log thread must do it. REQUIRES: w->lock is held. */
 bool wal_write_inline(fc_wal *w);
-/* Set the sticky error, unless one is set. REQUIRES: w->lock is held. */
+/* Fail the log permanently with `error`, unless it has already failed. REQUIRES: w->lock is held. */
 void wal_fail(fc_wal *w, int error);
 /* Wake waiting threads and signal the watches that are due. REQUIRES: w->lock is held. */
 void wal_progress(fc_wal *w);

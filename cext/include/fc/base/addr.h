@@ -16,7 +16,7 @@ typedef struct fc_addr {
     uint8_t is_v4;
 } fc_addr;
 
-#define FC_ADDR_TEXT_MAX 46 /* INET6_ADDRSTRLEN */
+#define FC_ADDR_TEXT_MAX 46 /* Buffer size for a formatted address; equals INET6_ADDRSTRLEN. */
 
 /* Convert a socket address. Families other than IPv4 and IPv6 give an address with is_ip == 0. */
 fc_addr fc_addr_from(const struct sockaddr *sa);

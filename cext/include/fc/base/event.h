@@ -41,8 +41,8 @@ typedef struct fc_event {
     char text[FC_EVENT_TEXT_MAX];
 } fc_event;
 
-/* Queue an event; longer text is truncated. If the queue is full, the event is dropped and counted. The last part of
- * the queue is reserved for errors. */
+/* Queue a printf-style log event, truncating text that does not fit in an fc_event. If the queue is full, the event is
+ * dropped and counted. The last part of the queue is reserved for errors. */
 void fc_event_log(fc_event_level level, int64_t group, const char *format, ...)
     __attribute__((cold, format(printf, 3, 4)));
 /* Move the oldest event to `event`, or return false if there is none. Dropped events are reported by a final warning.
@@ -51,12 +51,13 @@ bool fc_event_take(fc_event *event);
 
 /* Write the queued events and this message directly to the log's file descriptor, then abort. Allocates no memory. */
 void fc_fatal(const char *format, ...) __attribute__((cold, noreturn, format(printf, 1, 2)));
-/* Call fc_fatal for a failed allocation of `bytes`; 0 if the size is unknown. */
+/* Report a failed allocation of `bytes` bytes through fc_fatal, and abort. Pass 0 if the size is unknown. */
 void fc_out_of_memory(size_t bytes) __attribute__((cold, noreturn));
 /* Set the file descriptor that fc_fatal writes to. The default is standard error. */
 void fc_fatal_set_fd(int fd);
 typedef void (*fc_fatal_writer)(int fd, const char *level, const char *message);
-/* Set the function that formats and writes each line of fc_fatal. The default blocks while the reader is stalled. */
+/* Set the function that formats and writes each line of fc_fatal. The default function blocks if the process that reads
+ * the log has stalled. */
 void fc_fatal_set_writer(fc_fatal_writer writer);
 
 #endif

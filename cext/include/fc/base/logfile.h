@@ -29,10 +29,12 @@ typedef struct fc_logfile_stats {
     int last_errno;         /* The errno of the last write; 0 if it succeeded. */
 } fc_logfile_stats;
 
-/* Open a batched log; "-" is standard output. buffer_bytes is the size of each buffer. Returns NULL with errno set. */
+/* Open a log that collects lines and writes them in batches. A `path` of "-" means standard output. `buffer_bytes` is
+ * the size of each of its two buffers. On failure, returns NULL and sets errno. */
 fc_logfile *fc_logfile_open(const char *path, size_t buffer_bytes);
-/* Open an immediate log on the same output as `fd`, which remains the caller's. Dropped lines are added atomically to
- * `*dropped`, and reported in the log once the output accepts data again. Returns NULL with errno set. */
+/* Open a log that writes immediately to the same output as `fd`. The caller keeps ownership of `fd`. The number of
+ * dropped lines is added atomically to `*dropped`, and reported in the log once the output accepts data again. On
+ * failure, returns NULL and sets errno. */
 fc_logfile *fc_logfile_adopt(int fd, size_t buffer_bytes, uint64_t *dropped);
 /* Never fill a pipe or socket completely, so that a process that shares it and uses blocking writes can continue. */
 void fc_logfile_reserve_capacity(fc_logfile *log);
@@ -41,9 +43,10 @@ int fc_logfile_reopen(fc_logfile *log);
 
 /* Append one line, including its newline, to a batched log. Returns false if it was dropped. */
 bool fc_logfile_put(fc_logfile *log, const char *line, size_t n);
-/* Write any number of lines to an immediate log. If the output has no non-blocking mode, as with a regular file, this
- * waits up to 10 ms for the thread, and not at all while the output is slow. If both buffers are full, it waits until
- * the thread has spent `burst_wait_ms` on its buffer, and then drops lines. Calls must not overlap. */
+/* Write any number of lines to a log from fc_logfile_adopt. If the output has no non-blocking mode, as with a regular
+ * file, the call waits up to 10 ms for the writer thread, and not at all while the output is slow. If both buffers are
+ * full, it waits until that thread has spent `burst_wait_ms` on its current buffer, and then drops lines. Calls must
+ * not overlap. */
 void fc_logfile_write(fc_logfile *log, const char *text, size_t n, uint32_t burst_wait_ms);
 fc_logfile_stats fc_logfile_get_stats(fc_logfile *log);
 bool fc_logfile_is_regular_file(const fc_logfile *log);
@@ -54,7 +57,7 @@ bool fc_logfile_is_idle(const fc_logfile *log);
  * `since_ns` (CLOCK_MONOTONIC). In the last second, older lines are dropped so that the newest arrive.
  * Async-signal-safe. */
 void fc_logfile_drain(fc_logfile *log, uint64_t since_ns);
-/* Drain the log, then release it. */
+/* Wait up to five seconds for the buffered lines to be written, then close the log. */
 void fc_logfile_close(fc_logfile *log);
 /* Close the log without waiting. Its thread still writes the buffered lines if the process lives long enough. */
 void fc_logfile_release(fc_logfile *log);

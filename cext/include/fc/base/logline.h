@@ -8,7 +8,7 @@
 /* A line is at most this many bytes longer than its escaped message. */
 #define FC_LOGLINE_OVERHEAD 128
 
-/* Select JSON or, as by default, console text. Thread-safe. */
+/* Format log lines as JSON if `enabled` is set, and otherwise as console text (the default). Thread-safe. */
 void fc_logline_use_json(bool enabled);
 
 /* Write one line, including its newline, and return its length. `capacity` must be at least FC_LOGLINE_OVERHEAD; a

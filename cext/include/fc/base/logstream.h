@@ -17,18 +17,21 @@
 
 #define FC_LOGSTREAM_BUFFER_BYTES (2u << 20)
 
-/* Call this once, before the other functions. Buffers are then drained at exit. Dropped lines are added to `*dropped`.
- */
+/* Initialize the log streams, and arrange for their buffers to be written at exit. Call this once, before the other
+ * functions. The number of dropped lines is added to `*dropped`. */
 void fc_logstream_init(uint64_t *dropped);
 /* Drain the buffers on SIGABRT, before the current handler runs. Call it again after replacing that handler. */
 void fc_logstream_catch_abort(void);
-/* Apply fc_logfile_reserve_capacity to all current and future outputs. */
+/* Leave free space in every current and future log pipe or socket, so that other processes that write to it do not
+ * block (see fc_logfile_reserve_capacity). */
 void fc_logstream_reserve_capacity(void);
-/* Set the `burst_wait_ms` of fc_logfile_write for all outputs. The default is 100. */
+/* Set how many milliseconds a write may wait for space in full log buffers before lines are dropped. Applies to all
+ * outputs. The default is 100. */
 void fc_logstream_set_burst_wait(uint32_t ms);
 /* Write whole lines to `fd`. With n == 0, only acquire the descriptor and the buffers that later writes need. */
 void fc_logstream_write(int fd, const char *text, size_t n);
-/* If `fd` is a regular file, apply fc_logfile_drain to it. Call this before closing a file that may be read next. */
+/* If `fd` is a regular file, wait for its buffered lines to be written (see fc_logfile_drain). Call this before closing
+ * a file that may be read next. */
 void fc_logstream_drain_file(int fd);
 /* Get the identity of the output that `fd` refers to. Returns false if the descriptor is closed. */
 bool fc_logstream_identify(int fd, dev_t *device, ino_t *inode);
@@ -36,7 +39,7 @@ bool fc_logstream_identify(int fd, dev_t *device, ino_t *inode);
 bool fc_logstream_is_idle(int fd);
 /* Release the idle outputs whose descriptor has been closed or redirected. */
 void fc_logstream_prune(void);
-/* Apply fc_logfile_drain to all outputs. Async-signal-safe. */
+/* Wait a limited time for the buffered lines of all outputs to be written (see fc_logfile_drain). Async-signal-safe. */
 void fc_logstream_drain(void);
 
 #endif

@@ -26,7 +26,7 @@ static inline void fc_text_put(fc_text *t, const char *s, size_t n)
         t->overflow = true;
         return;
     }
-    if (n) /* An empty string may have a NULL pointer. */
+    if (n) /* Skip memcpy for an empty string, whose pointer may be NULL. */
         memcpy(t->p, s, n);
     t->p += n;
 }

@@ -22,7 +22,7 @@ typedef enum fc_unsafe_step {
     FC_UNSAFE_DELETIONS_DROPPED, /* Drop tombstones above the last level. */
     FC_UNSAFE_SNAPSHOTS_IGNORED, /* Ignore open snapshots during compaction. */
     FC_UNSAFE_CHECKPOINT_NOT_SYNCED,
-    FC_UNSAFE_STEPS, /* End of the storage engine's steps. */
+    FC_UNSAFE_STEPS, /* Number of storage engine faults. The Raft faults follow. */
 
     FC_UNSAFE_RAFT_VOTE_NOT_SAVED = FC_UNSAFE_STEPS, /* Send a vote before it is durable. */
     FC_UNSAFE_RAFT_VOTES_TWICE,                      /* Vote twice in one term. */
@@ -50,13 +50,14 @@ typedef enum fc_unsafe_step {
     FC_UNSAFE_RAFT_POWER_LOSS_IGNORED,               /* Keep a follower's match_index after its power loss. */
     FC_UNSAFE_RAFT_RECOVERED_TOO_EARLY,              /* End power-loss recovery before the log is restored. */
     FC_UNSAFE_RAFT_STALE_HEARTBEAT_COMMITS,          /* Trust a commit index sent before a power loss. */
-    FC_UNSAFE_RAFT_OWN_TIMEOUT,                      /* Withhold votes for the local timeout, not the leader's. */
-    FC_UNSAFE_RAFT_PROMISE_FORGOTTEN,                /* Lose the leader's lease duration on restart. */
+    /* Refuse votes for this node's own timeout instead of the leader's lease duration. */
+    FC_UNSAFE_RAFT_OWN_TIMEOUT,
+    FC_UNSAFE_RAFT_PROMISE_FORGOTTEN, /* Lose the leader's lease duration on restart. */
     FC_UNSAFE_RAFT_STEPS,
 } fc_unsafe_step;
 
 #ifdef FC_TEST_UNSAFE
-extern fc_unsafe_step fc_unsafe_now; /* The step to omit. The test program defines it. */
+extern fc_unsafe_step fc_unsafe_now; /* The safety step to omit. The test program defines this variable. */
 #define FC_UNSAFE(step) (fc_unsafe_now == (step))
 #else
 #define FC_UNSAFE(step) 0

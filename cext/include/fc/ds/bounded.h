@@ -25,7 +25,7 @@ typedef struct fc_bounded {
     uint64_t total;       /* Sum of all loads. */
 } fc_bounded;
 
-/* Return the maximum load of node `i`, counting one additional item in the total. */
+/* Return the maximum load that node `i` may have once one more item has been added to the total load. */
 static inline double fc_bounded_capacity(const fc_bounded *b, uint32_t i)
 {
     return ceil(b->factor * ((double)b->total + 1) * b->weight[i] / b->weights);

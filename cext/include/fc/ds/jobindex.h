@@ -34,7 +34,7 @@
 #include "fc/base/hash.h"
 
 #define FC_JOB_NAME_MAX 255u                 /* Maximum length of a job ID or queue name in bytes. */
-#define FC_JOB_RUN_AT_MAX ((1ull << 48) - 1) /* In milliseconds; about 8,900 years. */
+#define FC_JOB_RUN_AT_MAX ((1ull << 48) - 1) /* Latest allowed due time in milliseconds (about 8,900 years). */
 #define FC_JOB_PRIORITY_MAX 255u
 #define FC_JOB_QUEUES_MAX ((1u << 24) - 1)
 #define FC_JOB_WEIGHT_MAX 1000u
@@ -65,16 +65,16 @@ typedef struct fc_job {
     uint32_t queue;
     uint8_t priority;
     uint64_t run_at;
-    uint32_t entry; /* `entry` and `pass` are internal. */
+    uint32_t entry; /* `entry` and `pass` are private to the index; callers must not use them. */
     uint64_t pass;
 } fc_job;
 
 typedef struct fc_jobindex_options {
-    uint64_t max_jobs;     /* At most UINT32_MAX. */
+    uint64_t max_jobs;     /* Maximum number of jobs, up to UINT32_MAX. */
     uint64_t max_bytes;    /* Total memory limit, from FC_JOBINDEX_BYTES_MIN to 32 GiB. */
-    uint32_t max_queues;   /* At most FC_JOB_QUEUES_MAX. */
+    uint32_t max_queues;   /* Maximum number of queues, up to FC_JOB_QUEUES_MAX. */
     uint32_t oldest_every; /* Every nth claim takes the oldest due job regardless of priority; 0 disables this. */
-    fc_hash_key key;       /* Must be random, because IDs and names are untrusted. */
+    fc_hash_key key;       /* Hash key. It must be random, because job IDs and queue names are untrusted. */
 } fc_jobindex_options;
 
 /* Default options. Giving one claim in 16 to the oldest job costs high priorities at most 6% of the throughput. */
@@ -152,8 +152,9 @@ void fc_jobindex_take(fc_jobindex *ix, const fc_job *job);
 
 uint64_t fc_jobindex_count(const fc_jobindex *ix);
 uint32_t fc_jobindex_queues(const fc_jobindex *ix);
-uint64_t fc_jobindex_dropped(const fc_jobindex *ix); /* Return the number of jobs that await purging. */
-uint64_t fc_jobindex_bytes(const fc_jobindex *ix);   /* Return the memory usage that max_bytes limits. */
+/* Return the number of jobs of dropped queues whose memory has not been freed yet. */
+uint64_t fc_jobindex_dropped(const fc_jobindex *ix);
+uint64_t fc_jobindex_bytes(const fc_jobindex *ix); /* Return the memory usage that max_bytes limits. */
 const char *fc_jobindex_strerror(int64_t error);
 /* Verify the invariants in O(n), for tests. Returns NULL or a description of the violation. */
 const char *fc_jobindex_check(const fc_jobindex *ix);

@@ -34,7 +34,9 @@ typedef enum fc_ring_placement { FC_RING_SIPHASH = 0, FC_RING_KETAMA, FC_RING_PL
 typedef struct fc_ring_options {
     fc_ring_placement placement;
     uint32_t points; /* Points per unit of weight (FC_RING_SIPHASH only). */
-    fc_hash_key key; /* For FC_RING_SIPHASH. Must be equal for all users, and random if keys are untrusted. */
+    /* Hash key for FC_RING_SIPHASH. All users of the ring must share it, and it must be random if keys are
+     * untrusted. */
+    fc_hash_key key;
 } fc_ring_options;
 
 typedef struct fc_ring_node {

@@ -35,8 +35,8 @@
 
 #define FC_SKIPLIST_MIN_BYTES 8192ull
 #define FC_SKIPLIST_MAX_BYTES (32ull << 30)
-#define FC_SKIPLIST_KEY_MAX (1u << 20)   /* In bytes. Limits how much a reader may have to copy. */
-#define FC_SKIPLIST_VALUE_MAX (1u << 28) /* In bytes. */
+#define FC_SKIPLIST_KEY_MAX (1u << 20)   /* Maximum key size in bytes. It limits how much a reader may have to copy. */
+#define FC_SKIPLIST_VALUE_MAX (1u << 28) /* Maximum value size in bytes. */
 
 enum {
     FC_SKIPLIST_EFULL = -1,   /* The memory limit has been reached. */

@@ -55,8 +55,8 @@ fc_timer *fc_wheel_pop(fc_wheel *w, uint64_t now);
 /* Move the wheel's time back to `now`, in constant time. Does nothing unless `now` is earlier than the wheel's time. */
 void fc_wheel_rewind(fc_wheel *w, uint64_t now);
 
-/* Return a lower bound of the next deadline in O(1), or UINT64_MAX if the wheel is empty. It is exact on the lowest
- * level. */
+/* Return a lower bound of the next deadline in O(1), or UINT64_MAX if the wheel is empty. The bound is exact if the
+ * next timer is on the wheel's lowest level. */
 uint64_t fc_wheel_next(const fc_wheel *w);
 /* Return the exact next deadline, or UINT64_MAX if the wheel is empty. Scans all timers of one slot. */
 uint64_t fc_wheel_deadline(const fc_wheel *w);

@@ -24,7 +24,8 @@ typedef enum fc_allowance_result {
     FC_ALLOWANCE_REFUSED, /* The central store refused further units until *until_ns. */
 } fc_allowance_result;
 
-/* Try to consume `cost` units. On success, `*left` receives the number that remain. */
+/* Try to consume `cost` units of the rate limit allowance of the key with this fingerprint. On success, `*left`
+ * receives the number of units that remain. */
 fc_allowance_result fc_allowance_take(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
                                       uint64_t *left, uint64_t *until_ns);
 /* Return unused units to the allowance. They are discarded if it has expired. */
@@ -32,7 +33,8 @@ void fc_allowance_refund(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, u
 /* Add `units` that expire at `until_ns`. If older units remain, the earlier expiry applies to all. Returns false if the
  * table is full. */
 bool fc_allowance_grant(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t units, uint64_t until_ns);
-/* Cache a refusal until `until_ns`, unless the key has unexpired units. */
+/* Remember until `until_ns` that the central store (Redis) refused more units for the key. Does nothing if the key
+ * still has unexpired units. */
 void fc_allowance_refuse(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t until_ns);
 
 #endif

@@ -47,13 +47,15 @@
 #define FC_CACHE_VERSION 2
 #define FC_CACHE_ALIGN 4096 /* Required alignment of the section. */
 #define FC_CACHE_SHARDS_MAX 64
-#define FC_CACHE_TAGS_MAX 255 /* Per entry. Each tag after the first 16 counts 8 bytes against item_max. */
+#define FC_CACHE_TAGS_MAX 255 /* Maximum tags per entry. Each tag after the first 16 counts 8 bytes against item_max. \
+                               */
 #define FC_CACHE_KEY_MAX 65535
 #define FC_CACHE_INSERTIONS 16  /* Maximum concurrent streaming or large insertions per shard. */
 #define FC_CACHE_COPY_MAX 16384 /* Largest value copied under the lock (about 3 us). */
 #define FC_CACHE_SWEEP 256      /* Maximum entries skipped per eviction (at most about 10 us). */
 #define FC_CACHE_TENANTS 1024u
-#define FC_CACHE_GUESTS 512u /* The first guest tenant. */
+/* Tenant IDs from this value up are guests, such as anonymous clients, and share one tenant's claim to memory. */
+#define FC_CACHE_GUESTS 512u
 #define FC_CACHE_NEVER UINT64_MAX
 /* Default lock timeout: three time slices, enough for a preempted owner to resume. */
 #define FC_CACHE_WAIT_NS 10000000ull
@@ -74,20 +76,21 @@ typedef struct fc_cache_options {
     uint32_t shards;    /* 1 to FC_CACHE_SHARDS_MAX. Each shard allows one writer at a time. */
     uint32_t block;     /* Block size in bytes: a power of two from 256 to 65536. */
     uint32_t tag_slots; /* Size of the tag table, 1 to 2^20. */
-    fc_hash_key key;    /* Must be random, because keys and tags are untrusted. */
+    fc_hash_key key;    /* Hash key. It must be random, because cache keys and tags are untrusted. */
 } fc_cache_options;
 
 /* Process-local handle to a cache. It remains valid after fork. */
 typedef struct fc_cache {
     char *base;
     fc_cache_options options;
-    uint32_t blocks, buckets; /* Counts per shard. */
+    uint32_t blocks, buckets; /* Number of blocks and of index buckets in each shard. */
     uint32_t item_blocks;     /* Maximum number of blocks per entry. */
     uint32_t block_log2;
     uint64_t shards_at, stride;          /* Offset of the first shard, and bytes per shard. */
     uint64_t index_at, meta_at, data_at; /* Offsets within a shard. */
     uint64_t wait_ns;                    /* Lock timeout. The caller may change it. */
-    uint64_t stuck[FC_CACHE_SHARDS_MAX]; /* Each shard's lock word at the last timeout. */
+    /* Value of each shard's lock at the last timeout. A writer does not wait again while it is unchanged. */
+    uint64_t stuck[FC_CACHE_SHARDS_MAX];
 } fc_cache;
 
 /* Return the section size in bytes that the options require, or 0 if an option is out of range. */
@@ -109,7 +112,8 @@ typedef struct fc_cache_stamp {
     uint64_t tags[FC_CACHE_TAGS_MAX];
 } fc_cache_stamp;
 
-/* Initialize a stamp with the current epoch and generation, and no tags. */
+/* Initialize a stamp without tags. It records the current invalidation counters, so that any later clear or tag
+ * invalidation applies to an entry that is stored with it. */
 void fc_cache_stamp_now(const fc_cache *c, fc_cache_stamp *stamp);
 /* Add a tag to the stamp. Returns 0 or FC_CACHE_ETAGS. */
 int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag);
@@ -156,12 +160,12 @@ typedef struct fc_cache_new {
     fc_slice key, meta, value;
     uint64_t fresh_until, keep_until; /* The entry expires at the later of these times. */
     uint32_t flags;
-    uint16_t tenant;             /* Below FC_CACHE_TENANTS. */
-    const fc_cache_stamp *stamp; /* NULL means no tags and the current epoch. */
+    uint16_t tenant;             /* Owner of the entry, for fair eviction. Must be below FC_CACHE_TENANTS. */
+    const fc_cache_stamp *stamp; /* The entry's tags (see fc_cache_stamp). NULL means no tags, as if stamped now. */
 } fc_cache_new;
 
-/* Store an entry. Returns 1 if stored, or a negative error code. Returns 0 if the stamp predates a clear, or if
- * `absent_only` is set and a fresh entry exists. */
+/* Store an entry. Returns 1 if stored, or a negative error code. Returns 0 if the cache was cleared after n->stamp was
+ * taken, or if `absent_only` is set and a fresh entry exists. */
 int fc_cache_set(fc_cache *c, const fc_cache_new *n, bool absent_only, uint64_t now);
 /* Delete the key. Returns 1 if a fresh or stale entry existed, otherwise 0. On FC_CACHE_EBUSY, the entry is still
  * hidden from readers. */

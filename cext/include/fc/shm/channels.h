@@ -39,7 +39,7 @@
 
 #define FC_CHANNELS_VERSION 1
 #define FC_CHANNELS_READERS 64u
-#define FC_CHANNELS_FRAME_MAX_DIVISOR 8u /* A frame may use at most the ring size divided by this. */
+#define FC_CHANNELS_FRAME_MAX_DIVISOR 8u /* The maximum frame size is the ring size divided by this value. */
 #define FC_CHANNELS_WAIT_NS 100000000ull /* Lock timeout, so that a stopped owner cannot block all processes. */
 
 enum {
@@ -65,14 +65,14 @@ typedef struct fc_channels {
     uint32_t slots_mask;
     int32_t reader;    /* This process's reader index, or -1 before joining. */
     int fd;            /* Notification socket, or -1 before joining. */
-    fc_cache *history; /* NULL disables history. */
+    fc_cache *history; /* Cache that stores the channels' history, or NULL to disable history. */
 } fc_channels;
 
 /* The current stream position of a channel. */
 typedef struct fc_channels_position {
     uint64_t offset; /* Offset of the last publication; 0 if there is none or history is disabled. */
     uint64_t ring;   /* The ring's write position at the time of the call. */
-    uint32_t epoch;  /* 0 only if the channel does not exist. */
+    uint32_t epoch;  /* Identifies the channel's current sequence of offsets. 0 only if the channel does not exist. */
     uint32_t slot;
 } fc_channels_position;
 
@@ -89,8 +89,10 @@ typedef struct fc_publication {
     uint32_t version_epoch;
     uint64_t offset; /* An externally assigned offset within `epoch`; 0 assigns the next offset. */
     uint32_t epoch;
-    fc_slice publisher; /* Eviction takes from the publisher that occupies the most. Empty for the server itself. */
-    bool is_anonymous;  /* Anonymous publishers are guest tenants of the cache. */
+    /* Identity of the publisher; empty for the server itself. When memory is full, the publisher that uses the most
+     * loses history first. */
+    fc_slice publisher;
+    bool is_anonymous; /* All anonymous publishers share one publisher's claim to history memory. */
 } fc_publication;
 
 /* Return the section size in bytes, or 0 if an option is out of range. */

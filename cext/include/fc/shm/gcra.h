@@ -21,7 +21,7 @@
 
 #define FC_GCRA_TIME_MAX (1ull << 62) /* 146 years in nanoseconds. Unix time reaches it in 2116. */
 #define FC_GCRA_NEVER UINT64_MAX
-#define FC_GCRA_FINE_NS 1000u /* Shorter intervals may use fixed-point fractions. */
+#define FC_GCRA_FINE_NS 1000u /* Intervals below this many nanoseconds may be stored as fixed-point fractions. */
 #define FC_GCRA_FINE_BITS 32u
 #define FC_GCRA_BACK_NS 60000000000ull /* Tolerated backward clock step: one minute, as in nginx's limit_req. */
 
@@ -58,7 +58,7 @@ static inline bool fc_gcra_init(fc_gcra *q, uint64_t rate, uint64_t period_ns, u
     return true;
 }
 
-/* Convert `cost` units, at most q->burst, to nanoseconds. */
+/* Return the nanoseconds that the bucket needs to refill `cost` units. `cost` must not exceed q->burst. */
 static inline uint64_t fc_gcra_charge(const fc_gcra *q, uint64_t cost)
 {
     if (FC_LIKELY(q->shift == 0))
@@ -66,7 +66,7 @@ static inline uint64_t fc_gcra_charge(const fc_gcra *q, uint64_t cost)
     return (uint64_t)(((unsigned __int128)cost * q->interval + (1ull << FC_GCRA_FINE_BITS) - 1) >> FC_GCRA_FINE_BITS);
 }
 
-/* Convert `ns` nanoseconds, at most q->span, to whole units. */
+/* Return the whole units that the bucket refills in `ns` nanoseconds. `ns` must not exceed q->span. */
 static inline uint64_t fc_gcra_units(const fc_gcra *q, uint64_t ns)
 {
     if (FC_LIKELY(q->shift == 0))

@@ -30,7 +30,7 @@ enum {
 /* Failure results of fc_inflight_acquire. */
 enum {
     FC_INFLIGHT_REFUSED = -1, /* The key has reached its limit. */
-    FC_INFLIGHT_FULL = -2,    /* The key's bucket has no free word. */
+    FC_INFLIGHT_FULL = -2,    /* The key's hash bucket has no space for another permit. */
 };
 
 typedef struct fc_inflight {

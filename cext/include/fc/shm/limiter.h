@@ -21,9 +21,8 @@
  *   2. The table is consistent after every store. A killed process leaves at most one claim. The next request for that
  *      key resolves it, or another key reuses it after FC_LIMITER_CLAIM_AGE further claims.
  *   3. An entry changes its key only when it has expired or is reset, and then gets a later state. A CAS on a state
- *   that
- *      was read before the fingerprint was checked thus cannot hit another key. The exception is a reset or refund,
- *      followed at once by another key reaching the same nanosecond.
+ *      that was read before the fingerprint was checked thus cannot hit another key. The exception is a reset or
+ *      refund, followed at once by another key reaching the same nanosecond.
  *   4. Only fc_limiter_open takes a lock. Some process always makes progress.
  *   5. Live entries are never evicted. fc_limiter_hit reports and counts requests whose buckets are both full.
  *
@@ -108,7 +107,7 @@ bool fc_limiter_reset(const fc_limiter *l, uint64_t fingerprint, uint64_t now_ns
  * after a lost race. For tables with a custom state format (fc/shm/allowance.h). Returns false if the table is full. */
 bool fc_limiter_update(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t (*next)(uint64_t word, void *ctx),
                        void *ctx);
-/* Count the total, live and claimed entries by scanning the table. */
+/* Scan the table and count all entries, the unexpired ones, and those that are still being inserted (claims). */
 void fc_limiter_count(const fc_limiter *l, uint64_t now_ns, fc_limiter_counts *counts);
 
 #endif

@@ -86,8 +86,8 @@ int fc_metrics_open(fc_metrics *m, void *base, uint64_t size, const fc_metrics_l
 
 typedef struct fc_metrics_family_def {
     fc_metrics_type type;
-    fc_slice name;         /* Without the _total suffix. */
-    fc_slice help, unit;   /* May be empty. */
+    fc_slice name;         /* Metric name without the _total suffix. */
+    fc_slice help, unit;   /* Help text and unit. Either may be empty. */
     uint32_t scale;        /* Divisor applied on export: 1, or for histograms also 10^3, 10^6 or 10^9. */
     fc_hist_layout layout; /* Used only by histograms. */
 } fc_metrics_family_def;
@@ -97,16 +97,16 @@ int fc_metrics_family(fc_metrics *m, const fc_metrics_family_def *def);
 /* Get or create a series, and return its cell index or a negative error code. `labels` must be sorted and escaped
  * exposition text: a="x",b="y". If the section is full, returns the family's overflow cell. */
 int64_t fc_metrics_series(fc_metrics *m, int family, fc_slice labels);
-/* Return the cell index of the family's overflow series. */
+/* Return the cell index of the family's {overflow="true"} series, which counts all series that did not fit. */
 uint32_t fc_metrics_overflow(const fc_metrics *m, int family);
 
-/* Claim a row for this process unless it has one, first freeing those of dead processes. Returns the slot index or
- * FC_METRICS_ESLOTS. */
+/* Assign this process a row of metric values unless it has one, first freeing the rows of dead processes. Returns the
+ * worker slot index or FC_METRICS_ESLOTS. */
 int fc_metrics_claim(fc_metrics *m);
 /* Free the slot and lock of the dead process `pid`, keeping its counter values. Its parent calls this after reaping
  * it. */
 void fc_metrics_release(fc_metrics *m, uint32_t pid);
-/* Return whether this process has the lowest slot among all live processes. */
+/* Return whether this process is the leader, that is, the live worker with the lowest slot index. */
 bool fc_metrics_is_leader(const fc_metrics *m);
 /* Return the PID that owns the slot, or 0 if the slot is free. */
 uint32_t fc_metrics_slot_pid(const fc_metrics *m, uint32_t slot);

@@ -37,7 +37,7 @@ typedef struct fc_block {
 
 typedef struct fc_block_cache_stats {
     uint64_t bytes, blocks, hits, misses, inserted, evicted;
-    uint64_t returned; /* Insertions that matched a ghost entry. */
+    uint64_t returned; /* Number of blocks that were inserted again soon after their eviction (ghost hits). */
 } fc_block_cache_stats;
 
 #define FC_BLOCK_CACHE_MIN_BYTES 65536u

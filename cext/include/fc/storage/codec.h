@@ -23,7 +23,7 @@ enum {
 };
 
 typedef struct fc_codecs {
-    void *lz4, *zstd; /* dlopen handles, or NULL. */
+    void *lz4, *zstd; /* dlopen handles of the libraries; NULL if a library is not installed. */
     int (*lz4_compress)(const char *src, char *dst, int n, int cap);
     int (*lz4_decompress)(const char *src, char *dst, int n, int cap);
     size_t (*zstd_compress)(void *dst, size_t cap, const void *src, size_t n, int level);

@@ -42,11 +42,11 @@ typedef struct fc_pick_level {
 typedef struct fc_pick_options {
     unsigned levels;
     uint32_t level0_tables;
-    uint64_t level_bytes; /* Approximate size of the base level. */
+    uint64_t level_bytes; /* Approximate size of the base level, the first level in use below level 0. */
     uint32_t level_factor;
     uint64_t table_bytes;
     uint64_t now_ms;
-    uint64_t oldest_snapshot; /* FC_SEQ_MAX if there are no snapshots. */
+    uint64_t oldest_snapshot; /* Sequence number of the oldest open snapshot, or FC_SEQ_MAX if there is none. */
 } fc_pick_options;
 
 typedef enum fc_pick_reason {
@@ -59,7 +59,8 @@ typedef enum fc_pick_reason {
 
 typedef struct fc_pick {
     fc_pick_reason reason;
-    unsigned level, output_level; /* Equal when a last-level table is rewritten. */
+    /* Input and output level. They are equal when a table in the last level is rewritten. */
+    unsigned level, output_level;
     /* Ascending input table indexes in `level` and `output_level`. Freed by fc_pick_free. */
     size_t *upper, *lower;
     size_t upper_n, lower_n;
@@ -109,7 +110,8 @@ typedef struct fc_compaction_options {
      * must not contain new data for the input keys. */
     const fc_pick_level *below;
     unsigned below_n;
-    uint64_t below_bytes; /* Maximum overlap of one output with below[0] (the grandparent level). 0 is unlimited. */
+    /* Maximum bytes of below[0] (the grandparent level) that one output table may overlap. 0 is unlimited. */
+    uint64_t below_bytes;
     uint64_t (*new_number)(void *ctx);
     void (*name)(char out[FC_DISK_NAME_MAX + 1], uint64_t number);
     void *ctx;
@@ -128,7 +130,7 @@ typedef struct fc_compaction_counts {
 fc_compaction *fc_compaction_open(const fc_source *sources, size_t n, const fc_range *ranges, size_t ranges_n,
                                   const fc_compaction_options *options);
 /* Process about `bytes` bytes of input. Returns 1 if more remains, 0 once all outputs are synced (the caller must still
- * sync the directory), or a sticky error. */
+ * sync the directory), or an error, which all later calls also return. */
 int fc_compaction_step(fc_compaction *c, uint64_t bytes);
 /* Set *out to the output tables created so far and return their count. */
 size_t fc_compaction_outputs(const fc_compaction *c, const fc_compaction_output **out);

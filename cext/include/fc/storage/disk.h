@@ -57,13 +57,13 @@ typedef struct fc_disk_ops {
     int (*write)(fc_file *f, const void *buf, size_t n, uint64_t offset);
     int (*allocate)(fc_file *f, uint64_t size);
     int (*truncate)(fc_file *f, uint64_t size);
-    int (*writeback)(fc_file *f, uint64_t offset, uint64_t n); /* Optional; may be NULL. */
+    int (*writeback)(fc_file *f, uint64_t offset, uint64_t n); /* Implements fc_file_writeback. May be NULL. */
     int (*sync)(fc_file *f);
     int64_t (*size)(fc_file *f);
     void (*close_file)(fc_file *f);
 } fc_disk_ops;
 
-/* First member of every implementation's own structure. */
+/* Base type of a disk. Each implementation embeds it as the first member of its own struct. */
 struct fc_disk {
     const fc_disk_ops *ops;
 };

@@ -24,11 +24,11 @@
 typedef struct fc_disk_sim_options {
     uint64_t seed;
     uint64_t capacity;       /* Disk size in bytes. 0 is unlimited. */
-    uint64_t crash_at;       /* Step at which the power fails. 0 is never. */
+    uint64_t crash_at;       /* Number of the disk operation at which the power fails. 0 is never. */
     uint32_t write_fail_ppm; /* Failure probability per write, in parts per million. */
     uint32_t sync_fail_ppm;
     uint32_t sync_stall_ms;
-    uint32_t cached_ppm; /* Probability of a page cache hit in fc_file_read_nowait. */
+    uint32_t cached_ppm; /* Probability of a page cache hit in fc_file_read_nowait, in parts per million. */
 } fc_disk_sim_options;
 
 typedef struct fc_disk_sim_stats {

@@ -22,8 +22,9 @@
 typedef enum fc_key_type {
     FC_KEY_DELETE = 1,
     FC_KEY_VALUE = 2,
-    FC_KEY_EXPIRING = 3,     /* The value is prefixed with an 8-byte expiry time in Unix milliseconds. */
-    FC_KEY_RANGE_DELETE = 4, /* Range tombstone for [key, value). */
+    FC_KEY_EXPIRING = 3, /* The value is prefixed with an 8-byte expiry time in Unix milliseconds. */
+    /* Range tombstone: deletes from the entry's key up to, but excluding, the key stored as its value. */
+    FC_KEY_RANGE_DELETE = 4,
 } fc_key_type;
 
 #define FC_EXPIRY_BYTES 8u
@@ -36,7 +37,7 @@ typedef struct fc_ikey {
 static inline uint64_t fc_tag(uint64_t seq, fc_key_type type) { return seq << 8 | type; }
 static inline uint64_t fc_tag_seq(uint64_t tag) { return tag >> 8; }
 static inline fc_key_type fc_tag_type(uint64_t tag) { return (fc_key_type)(tag & 0xFF); }
-/* Return the tag to seek to for the newest version visible at `snapshot`. */
+/* Return the tag (sequence number and type) with which a seek finds a key's newest version visible at `snapshot`. */
 static inline uint64_t fc_tag_seek(uint64_t snapshot) { return snapshot << 8 | 0xFF; }
 
 /* Return whether `type` is a value or a point tombstone. Range tombstones are stored separately. */

@@ -30,7 +30,7 @@ typedef struct fc_iter_ops {
     void (*close)(fc_iter *it);
 } fc_iter_ops;
 
-/* First member of every iterator. */
+/* Base type of an iterator. Each implementation embeds it as the first member of its own struct. */
 struct fc_iter {
     const fc_iter_ops *ops;
     fc_slice key, value;
@@ -77,7 +77,7 @@ static inline fc_lookup fc_lookup_of(fc_slice key, uint64_t snapshot, uint64_t n
 
 /* Lookup results. Sources are searched from newest to oldest until one finds a value or a deletion. */
 enum {
-    FC_ABSENT = 0, /* Continue with the next older source. */
+    FC_ABSENT = 0, /* This memtable or table does not have the key; search the next older one. */
     FC_FOUND = 1,
     FC_DELETED = 2, /* The key is deleted, expired or covered by a range tombstone. */
 };

@@ -73,7 +73,7 @@ typedef struct fc_edit_item {
 typedef struct fc_edit {
     char *p;
     size_t n, cap;
-    int error; /* Sticky -ENOMEM or FC_MANIFEST_ESIZE, returned by fc_manifest_append. */
+    int error; /* -ENOMEM or FC_MANIFEST_ESIZE if adding an item failed. fc_manifest_append returns this error. */
 } fc_edit;
 
 /* Append an item to the edit. Fields that its kind does not use are ignored. */
@@ -107,7 +107,7 @@ typedef struct fc_manifest_report {
     uint64_t number;
     uint64_t records;
     uint64_t bytes;      /* End offset of the last valid edit. */
-    uint64_t torn_bytes; /* Size of the torn tail. */
+    uint64_t torn_bytes; /* Size of the incomplete edit that a crash left at the end of the file. */
     fc_damage damage;    /* Set for FC_MANIFEST_ECORRUPT and FC_MANIFEST_EFORMAT. */
 } fc_manifest_report;
 

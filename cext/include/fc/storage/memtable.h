@@ -40,7 +40,7 @@ enum {
 
 typedef struct fc_memtable_stats {
     uint64_t entries, keys, deletes, ranges;
-    uint64_t first_seq, last_seq; /* Both are 0 if the memtable is empty. */
+    uint64_t first_seq, last_seq; /* Lowest and highest sequence number. Both are 0 if the memtable is empty. */
     uint64_t bytes;               /* Memory counted against bytes_max. */
     uint64_t data_bytes;          /* Total size of keys and values. */
 } fc_memtable_stats;
@@ -51,8 +51,8 @@ typedef struct fc_memtable_stats {
 fc_memtable *fc_memtable_new(uint64_t bytes_max, const fc_hash_key *hash_key);
 void fc_memtable_free(fc_memtable *m);
 
-/* Return whether `operations` operations, including `ranges` range tombstones, with `bytes` of keys and values fit in
- * the worst case. [writer] */
+/* Return whether a batch is guaranteed to fit. `operations` is its number of operations, `ranges` is how many of them
+ * are range deletions, and `bytes` is the total size of its keys and values. [writer] */
 bool fc_memtable_has_space(const fc_memtable *m, uint64_t operations, uint64_t ranges, uint64_t bytes);
 /* Add an entry of type FC_KEY_VALUE, FC_KEY_EXPIRING (value prefixed with its expiry) or FC_KEY_DELETE. Returns 0 or an
  * FC_MEMTABLE_E* error. [writer] */

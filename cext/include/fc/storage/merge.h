@@ -31,7 +31,7 @@ typedef struct fc_level {
 
 /* Initialize a level that borrows `tables`. This is O(n), so call it once per version rather than per read. */
 void fc_level_init(fc_level *l, fc_table *const *tables, size_t n);
-/* Return the index of the first table whose largest key is >= `user`, or l->n. */
+/* Return the index of the first table whose largest key is >= the user key `user`, or l->n if there is none. */
 size_t fc_level_find(const fc_level *l, fc_slice user);
 /* Look up a key in at most two tables. Returns FC_FOUND, FC_DELETED, FC_ABSENT or an error. */
 int fc_level_get(const fc_level *l, const fc_lookup *lookup, fc_found *out);
@@ -75,7 +75,7 @@ typedef struct fc_view_options {
 } fc_view_options;
 
 typedef struct fc_view {
-    fc_slice key, value; /* Valid until the next call. */
+    fc_slice key, value; /* The current entry. Valid until the view is moved or closed. */
     uint64_t tag;        /* Sequence number and type of the current entry. */
     uint64_t expires_ms; /* Expiry in Unix milliseconds, or 0 for none. */
     uint64_t skipped;    /* Total deleted, overwritten or invisible entries skipped. */

@@ -28,7 +28,7 @@ typedef struct fc_range_set {
 typedef struct fc_range_cover {
     uint64_t seq;
     fc_slice from, until;
-    bool from_open, until_open; /* The interval is unbounded on that side. */
+    bool from_open, until_open; /* Set if the interval has no lower or no upper bound, respectively. */
     bool known;
 } fc_range_cover;
 

@@ -60,7 +60,7 @@ typedef struct fc_store_keyspace_options {
     uint32_t memtables_max;    /* Limit on active plus immutable memtables. Default: 4. */
     uint64_t table_bytes;      /* Target table size below level 0. Default: 32 MiB. */
     uint32_t level0_tables;    /* Level 0 table count that triggers compaction. Default: 4. */
-    uint64_t level_bytes;      /* Approximate size of the base level. Default: 256 MiB. */
+    uint64_t level_bytes;      /* Approximate size of the first level in use below level 0. Default: 256 MiB. */
     uint32_t level_factor;     /* Size ratio between adjacent levels. Default: 10. */
     uint32_t block_bytes;      /* Uncompressed data block size. Default: 8 KiB. */
     uint32_t restart_interval; /* Keys between restart points. Default: 16. */
@@ -95,7 +95,7 @@ int fc_store_open(fc_disk *disk, const fc_store_options *options, fc_damage *dam
 int fc_store_stop(fc_store *s);
 /* Stop and free the store. REQUIRES: all reads, scans and snapshots are released. */
 int fc_store_close(fc_store *s);
-/* Return the sticky error that made the store read-only, or 0. */
+/* Return the error that made the store read-only, or 0 if there was none. */
 int fc_store_error(fc_store *s);
 /* Get the first corruption detected since the store was opened. Returns false if there is none. */
 bool fc_store_damage(fc_store *s, fc_damage *out);
@@ -127,7 +127,7 @@ typedef struct fc_batch {
     char *expected;      /* Encoded preconditions. Not written to the WAL. */
     size_t expected_n, expected_cap;
     uint32_t expectations;
-    int error; /* Sticky -ENOMEM or FC_STORE_ESIZE, returned by fc_store_write. */
+    int error; /* -ENOMEM or FC_STORE_ESIZE if adding an operation failed. fc_store_write returns this error. */
 } fc_batch;
 
 /* Add a put to the batch. `expires_ms` is the expiry in Unix milliseconds, or 0 for none. */
@@ -165,7 +165,7 @@ typedef struct fc_write_result {
 enum {
     FC_WRITE_URGENT = 1,      /* May use reserved WAL space on a full disk (deletions, shutdown). */
     FC_WRITE_MEMORY_ONLY = 2, /* Fail with FC_EWOULDREAD if a precondition needs disk I/O. */
-    FC_WRITE_UNSYNCED = 4,    /* Starts no sync. The caller must pass result->pos to fc_wal_write. */
+    FC_WRITE_UNSYNCED = 4,    /* Do not start a WAL sync. The caller must pass result->pos to fc_wal_write. */
 };
 
 /* Apply a batch atomically. It is visible on return, and durable once the WAL is synced to result->pos. `flags`
@@ -210,13 +210,13 @@ int fc_read_begin(fc_store *s, uint32_t keyspace, const fc_snapshot *snapshot, f
 int fc_read_get(fc_read *r, fc_slice key, bool memory_only, fc_value *out);
 /* Release the block that backs a value. */
 void fc_value_release(fc_value *v);
-/* Release the version pinned by fc_read_begin. */
+/* End a read, releasing the memtables and tables that fc_read_begin pinned. */
 void fc_read_end(fc_read *r);
 
 typedef struct fc_scan fc_scan;
 
 typedef struct fc_scan_options {
-    const fc_snapshot *snapshot; /* NULL reads the latest state. */
+    const fc_snapshot *snapshot; /* Snapshot to scan, or NULL for the latest state. */
     bool bounded_below, bounded_above;
     fc_slice lower, upper; /* Key range [lower, upper). The keys are copied. */
     bool fill_cache;       /* Add blocks that the scan reads to the block cache. */

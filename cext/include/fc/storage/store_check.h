@@ -32,7 +32,8 @@ typedef struct fc_store_check fc_store_check;
 typedef struct fc_store_check_report {
     uint64_t bytes_done, bytes; /* Progress through the tables and the WAL. */
     uint64_t keyspaces, tables, blocks, entries;
-    uint64_t log_records, log_torn_bytes; /* Torn bytes are unacknowledged writes cut off by a crash. */
+    /* Number of WAL records, and bytes of unacknowledged writes that a crash left incomplete. */
+    uint64_t log_records, log_torn_bytes;
     uint64_t damages, missing, leftovers;
     bool manifest; /* The manifest was readable, and tables were checked against it. */
 } fc_store_check_report;

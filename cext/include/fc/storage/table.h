@@ -49,11 +49,13 @@ typedef struct fc_table_options {
     uint32_t block_bytes;      /* Target uncompressed data block size. */
     uint32_t restart_interval; /* Keys between restart points, from 1 to 128. */
     uint32_t filter_bits;      /* Bloom filter bits per key, from 0 (no filter) to 32. 10 gives 1% false positives. */
-    fc_codec codec;            /* Compression, used if it is available and saves 1/8 of a block. */
-    const fc_codecs *codecs;   /* Compression libraries, or NULL. */
-    fc_hash_key hash_key;      /* Filter hash key. Lookups rehash unless it equals fc_lookup.hash_key. */
-    uint64_t id;               /* Table ID, usually the file number. */
-    uint32_t owner;            /* Keyspace ID, for repair without a manifest. */
+    /* Compression type. A block is compressed only if the library is installed and it shrinks by 1/8. */
+    fc_codec codec;
+    const fc_codecs *codecs; /* Compression libraries, or NULL. */
+    /* Hash key of the Bloom filter. If it differs from fc_lookup.hash_key, a lookup must hash its key again. */
+    fc_hash_key hash_key;
+    uint64_t id;    /* Table ID, usually the file number. */
+    uint32_t owner; /* Keyspace ID, for repair without a manifest. */
 } fc_table_options;
 
 /* Defaults: 8 KiB blocks, restart interval 16, 10 filter bits, no compression. */
@@ -76,7 +78,7 @@ typedef struct fc_table_properties {
 typedef struct fc_damage {
     char name[FC_DISK_NAME_MAX + 1];
     uint64_t offset;
-    const char *what; /* Static description. */
+    const char *what; /* Description of the corruption, as a static string. */
 } fc_damage;
 
 /* --- writing ---------------------------------------------------------------------------------------------------- */

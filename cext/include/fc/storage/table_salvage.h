@@ -23,7 +23,7 @@ typedef struct fc_salvage_loss {
     uint64_t offset, bytes;
     const char *what;
     bool from_known, to_known;
-    fc_slice from, to; /* Valid only during the callback. */
+    fc_slice from, to; /* Bounds of the lost keys. Valid only during the callback. */
 } fc_salvage_loss;
 
 /* Salvage callbacks. A nonzero result from `entry` or `range` stops the step and is returned to the caller. */

@@ -69,14 +69,15 @@ typedef struct fc_wal_options {
     uint64_t segment_bytes;    /* Segment file size. Default: 64 MiB. */
     uint32_t record_bytes_max; /* Payload limit, at most half a segment. Default: 16 MiB. */
     uint32_t buffer_bytes_max; /* Buffer limit before FC_WAL_EFULL. Default: 32 MiB. */
-    uint32_t lazy_ms;          /* Maximum delay before lazy records are synced. 0 means 1000. */
+    uint32_t lazy_ms;          /* Maximum delay before records appended with FC_WAL_LAZY are synced. 0 means 1000. */
     uint32_t linger_ms;        /* Maximum group commit delay. 0 disables it. */
-    bool ballast;              /* Reserve one segment for urgent appends. Default: true. */
+    bool ballast;              /* Reserve one segment of disk space for FC_WAL_URGENT appends. Default: true. */
     bool threaded;             /* Use background threads instead of fc_wal_step. Default: true. */
     bool must_exist;           /* The caller knows that a log was created here; finding none is FC_WAL_ECORRUPT. */
-    fc_wal_report *recovery;   /* Unless NULL, receives what fc_wal_open found, also if it fails. */
+    fc_wal_report *recovery;   /* If not NULL, receives the recovery results of fc_wal_open, even if opening fails. */
     uint64_t salt_seed;        /* Seed for segment salts. 0 uses system randomness. */
-    void (*on_durable)(void *ctx, fc_wal_pos durable, int error); /* Optional; called on the log thread. */
+    /* Optional callback that the log thread calls with the durable position or an error. */
+    void (*on_durable)(void *ctx, fc_wal_pos durable, int error);
     void *ctx;
 } fc_wal_options;
 
@@ -91,22 +92,22 @@ extern const fc_wal_options FC_WAL_OPTIONS;
 
 /* Histogram layout for sync latency in microseconds. Values are overestimated by at most 12%. */
 #define FC_WAL_SYNC_US ((fc_hist_layout){.sub = 3, .min_log2 = 3, .max_log2 = 26})
-#define FC_WAL_SYNC_CELLS 195u /* fc_hist_cells(FC_WAL_SYNC_US) */
+#define FC_WAL_SYNC_CELLS 195u /* Size of the sync latency histogram: fc_hist_cells(FC_WAL_SYNC_US). */
 
 /* Recovery results and statistics since the log was opened. */
 struct fc_wal_report {
     fc_wal_pos first, end; /* Readable positions: [first, end). */
     uint64_t records;      /* Records found by recovery. */
-    uint64_t torn_bytes;   /* Size of the torn tail truncated at torn_offset in torn_name. */
+    uint64_t torn_bytes;   /* Bytes of incomplete records that recovery cut from the file torn_name at torn_offset. */
     uint64_t torn_offset;
     char torn_name[24];
     uint64_t corrupt_offset;  /* Offset in corrupt_name, for FC_WAL_ECORRUPT. */
-    char corrupt_name[24];    /* "*.wal" if the whole log is missing */
+    char corrupt_name[24];    /* Name of the corrupt file, or "*.wal" if the whole log is missing. */
     const char *corrupt_what; /* Static description of the corruption. */
     uint64_t appends, bytes, batches, syncs;
     uint64_t sync_ns_total, sync_ns_max;
     uint64_t sync_us[FC_WAL_SYNC_CELLS];
-    int error; /* Sticky error, or 0. */
+    int error; /* The error that permanently failed the log, or 0. */
     bool full; /* No space for another segment; non-urgent appends fail now or soon. */
 };
 
@@ -121,7 +122,9 @@ int fc_wal_close(fc_wal *w);
 
 enum {
     FC_WAL_URGENT = 1, /* May use reserved space when the disk is full. */
-    FC_WAL_LAZY = 2,   /* Write immediately, but defer the sync until a non-lazy append, a wait, or lazy_ms. */
+    /* Write the record immediately, but defer the sync until an append without this flag, until a caller waits for
+     * durability, or until lazy_ms has passed. */
+    FC_WAL_LAZY = 2,
     FC_WAL_CALLER_WRITES =
         4, /* Like FC_WAL_LAZY, but does not wake the log thread. The caller must call fc_wal_write. */
     /* Ignore record_bytes_max, up to 512 MiB, and enlarge the segment if needed. No space is reserved for that, so the
@@ -134,12 +137,12 @@ enum {
  * durability. */
 int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t flags, fc_wal_pos *pos);
 
-/* Hand everything up to `pos` to the operating system, so that it survives the process. It is synced later, as lazy
- * records are.
+/* Write all records up to `pos` to the operating system, so that they survive a process crash. They are synced later,
+ * as with FC_WAL_LAZY.
  *
- * Normally this is one write in the calling thread, even while the log thread syncs. A new segment or a large record is
- * left to the log thread: then the call blocks if `wait` is true, and otherwise returns -EAGAIN. Other errors as for
- * fc_wal_wait. */
+ * Normally this is one write in the calling thread, even while the log thread syncs. The log thread must write a new
+ * segment or a large record; the call then blocks if `wait` is true, and otherwise returns -EAGAIN. Other errors are
+ * those of fc_wal_wait. */
 int fc_wal_write(fc_wal *w, fc_wal_pos pos, bool wait);
 
 /* Defer commits until fc_wal_release, so that several appends share one sync. Waiting for one of the records or
@@ -154,7 +157,7 @@ fc_wal_pos fc_wal_durable(const fc_wal *w);
 fc_wal_pos fc_wal_written(const fc_wal *w);
 /* Return the position of the last appended record. */
 fc_wal_pos fc_wal_end(fc_wal *w);
-/* Return the sticky error, or 0. */
+/* Return the error that permanently failed the log, or 0 if there was none. */
 int fc_wal_error(fc_wal *w);
 /* Wait until `pos` is durable. Returns 0, the sticky error, FC_WAL_ECLOSED, or -EINVAL if `pos` exceeds fc_wal_end().
  * Without threads, commits on the calling thread. */
@@ -179,7 +182,8 @@ void fc_wal_watch_remove(fc_wal *w, fc_wal_watch *watch);
 /* Arm the watch for `pos`, unless it is armed for a lower position. Returns false without arming it if fc_wal_state
  * already has the result. */
 bool fc_wal_watch_for(fc_wal *w, fc_wal_watch *watch, fc_wal_pos pos);
-/* Arm the watch to fire when `pos` is written to the OS. Firing disarms both the written and the durable position. */
+/* Arm the watch to fire when `pos` is written to the OS, which can be before it is synced. When the watch fires, any
+ * position set with fc_wal_watch_for is cleared too. */
 bool fc_wal_watch_written(fc_wal *w, fc_wal_watch *watch, fc_wal_pos pos);
 /* Poll `pos` without blocking. Returns 0 if it is durable, -EAGAIN if it is pending, or an fc_wal_wait error. */
 int fc_wal_state(fc_wal *w, fc_wal_pos pos);
@@ -196,7 +200,7 @@ typedef struct fc_wal_reader fc_wal_reader;
 typedef struct fc_wal_record {
     fc_wal_pos pos; /* End position, as returned by fc_wal_append. */
     uint8_t type;
-    fc_slice payload; /* Valid until the next call. */
+    fc_slice payload; /* Valid until the next call of fc_wal_reader_next. */
 } fc_wal_record;
 
 /* Open a reader of the durable records after `pos` (0 for all). It fails with FC_WAL_ETRUNCATED if its position is

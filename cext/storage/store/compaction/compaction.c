@@ -6,7 +6,7 @@
 
 /* Number of entries under a range tombstone to skip sequentially before a seek is cheaper. */
 #define STEPS_MAX 16u
-/* Fixed cost per entry, which bounds a step even if entries are tiny. */
+/* Bytes counted for each entry in addition to its size, which bounds a step's work even if entries are tiny. */
 #define ENTRY_BYTES 16u
 
 static size_t stripe_of(const fc_compaction *c, uint64_t seq)

@@ -33,9 +33,10 @@ struct fc_compaction {
     fc_table_writer *writer; /* Writer of the current output, or NULL. */
     fc_compaction_output *outputs;
     size_t outputs_n, outputs_cap;
-    bytes from;                 /* Lower bound of the current output, for clipping range tombstones. */
-    size_t grandparent_index;   /* First table in below[0] that starts after the last written key. */
-    uint64_t grandparent_bytes; /* Bytes of below[0] that the current output overlaps. */
+    bytes from; /* Lower bound of the current output, for clipping range tombstones. */
+    /* First table in the level below the output level that starts after the last written key. */
+    size_t grandparent_index;
+    uint64_t grandparent_bytes; /* Bytes in the level below the output level that the current output table overlaps. */
 };
 
 /* Split one stripe's range tombstones into disjoint fragments. The caller frees *out. Returns 0 or -ENOMEM. */

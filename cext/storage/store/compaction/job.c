@@ -4,7 +4,7 @@
 
 #include "storage/store/store_internal.h"
 
-/* Limit on an output's grandparent overlap, in units of level_factor * table_bytes. */
+/* Limit on how much of the next deeper level one output table may overlap, in units of level_factor * table_bytes. */
 #define GRANDPARENT_OVERLAP_FACTOR 2u
 
 /* --- merging ---------------------------------------------------------------------------------------------------- */
@@ -228,7 +228,7 @@ int store_compact_step(fc_store *s)
         return status;
     store_manual_compaction *request = s->job.request;
     bool retryable = store_error_is_transient(status) && LOAD(&s->error) == 0;
-    if (retryable || !tried) /* Otherwise the manifest may refer to the files. */
+    if (retryable || !tried) /* Delete the output files only if the manifest cannot refer to them. */
         remove_outputs(s);
     store_job_clear(s);
     if (request)

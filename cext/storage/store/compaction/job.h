@@ -12,16 +12,18 @@ typedef struct store_manual_compaction {
     store_key begin, end; /* Key range. An empty `end` is unbounded. */
     unsigned level;       /* Next level to compact. */
     store_key at;         /* Key at which to resume in `level`. */
-    bool abandoned, done; /* [lock] The caller stopped waiting; the request has completed. */
-    int error;            /* [lock] Result, once `done` is set. */
+    /* [lock] `abandoned` is set when the caller stops waiting, and `done` when the request completes. */
+    bool abandoned, done;
+    int error; /* [lock] Result, once `done` is set. */
 } store_manual_compaction;
 
 typedef enum job_stage { JOB_IDLE, JOB_MERGE, JOB_SYNC_DIR, JOB_INSTALL } job_stage;
 
 typedef struct store_job {
     job_stage stage;
-    store_version *version;           /* Pinned input version. */
-    store_manual_compaction *request; /* NULL for an automatic compaction. */
+    store_version *version; /* Pinned input version. */
+    /* The manual compaction that this job belongs to, or NULL for an automatic one. */
+    store_manual_compaction *request;
     fc_pick pick;
     fc_pick_table *tables; /* Picker metadata for the version's tables. */
     fc_pick_level levels[FC_STORE_LEVELS];
@@ -33,7 +35,7 @@ typedef struct store_job {
     fc_level upper, lower;
     fc_range *ranges;
     fc_read_options read_options;
-    fc_compaction *merge; /* NULL for a trivial move. */
+    fc_compaction *merge; /* The running merge, or NULL if the tables only move to another level. */
 } store_job;
 
 /* Return whether compaction may have work. REQUIRES: s->lock is held. */

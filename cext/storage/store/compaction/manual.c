@@ -18,7 +18,7 @@ static bool copy(store_key *to, fc_slice from)
     return true;
 }
 
-/* Compaction thread */
+/* Functions that run on the compaction thread */
 
 int store_manual_pick(fc_store *s, store_manual_compaction *request, const fc_pick_level *levels,
                       const fc_pick_options *options, fc_pick *pick)
@@ -70,7 +70,7 @@ void store_manual_finish(fc_store *s, store_manual_compaction *request, int erro
     pthread_mutex_unlock(&s->lock);
 }
 
-/* Calling thread */
+/* Functions that run on the thread that calls fc_store_compact */
 
 static store_manual_compaction *request_new(fc_slice begin, fc_slice end)
 {
@@ -129,5 +129,6 @@ int fc_store_compact(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice en
     request->abandoned = true;
     unref(request);
     pthread_mutex_unlock(&s->lock);
-    return error > 0 ? -ENOSPC : error; /* In single-threaded mode, another job ran out of space. */
+    /* A positive result means that no step could run in single-threaded mode, because another job ran out of space. */
+    return error > 0 ? -ENOSPC : error;
 }

@@ -20,7 +20,8 @@ static int open_output(fc_compaction *c)
     fc_table_options table = c->options.table;
     table.id = out->number;
     int error = fc_table_writer_open(c->options.disk, name, &table, &c->writer);
-    c->outputs_n += error == 0 || error != -EEXIST; /* Cleanup must not delete a preexisting file. */
+    /* Do not list a file that already existed as an output, because cleanup would delete it. */
+    c->outputs_n += error == 0 || error != -EEXIST;
     return error;
 }
 

@@ -167,7 +167,8 @@ static bool fill_indexes(size_t **out, size_t *n, size_t from, size_t to)
     return *out != NULL;
 }
 
-/* Return whether a trivial move is possible. A table with much droppable garbage is rewritten instead. */
+/* Return whether the input tables can move down a level without being rewritten. A table with many droppable entries is
+ * rewritten instead. */
 static bool is_trivial_move(const fc_pick_level *levels, const fc_pick_options *o, const fc_pick *p)
 {
     if (p->lower_n || p->level == p->output_level || p->reason == FC_PICK_DELETIONS || p->reason == FC_PICK_EXPIRED)
@@ -353,7 +354,7 @@ int fc_compaction_pick(const fc_pick_level *levels, const fc_pick_options *o, fc
         unsigned level = 0;
         for (unsigned i = 1; i + 1 < o->levels; i++)
             level = scores[i] > scores[level] ? i : level;
-        /* Level 0 triggers at its limit; other levels trigger only above theirs. */
+        /* Level 0 is compacted when it reaches its limit, and other levels only when they exceed theirs. */
         if (scores[level] < 1 || (level && scores[level] <= 1))
             break;
         scores[level] = 0;

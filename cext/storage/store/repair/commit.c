@@ -98,7 +98,8 @@ static int put_manifest(fc_store_repair *r)
     uint64_t number = r->inventory.next_file++;
     advance_counters(r);
     inventory_edit(&r->inventory, &e);
-    int error = e.error ? e.error : fc_manifest_create(r->disk, number, &e, &m); /* This also syncs the directory. */
+    /* Creating the manifest also syncs the store's directory. */
+    int error = e.error ? e.error : fc_manifest_create(r->disk, number, &e, &m);
     if (error == 0)
         fc_manifest_close(m);
     fc_edit_free(&e);

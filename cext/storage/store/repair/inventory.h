@@ -34,7 +34,7 @@ typedef struct inventory {
 
 /* Apply a manifest item (an fc_manifest_item_fn). Returns 0 or -ENOMEM. */
 int inventory_item(void *inventory, const fc_edit_item *item);
-/* Remove all keyspaces and tables, but keep the `mentioned` list. */
+/* Remove all keyspaces and tables, but keep the list of table numbers seen so far (`mentioned`). */
 void inventory_clear(inventory *v);
 void inventory_free(inventory *v);
 

@@ -174,7 +174,8 @@ static int read_manifest(fc_store_repair *r)
     int error = fc_manifest_read(r->disk, inventory_item, &r->inventory, &m);
     uint64_t newest = r->files.manifests_n ? r->files.manifests[r->files.manifests_n - 1] : 0;
     bool current_lost = error == -ENOENT || (error < 0 && strcmp(m.damage.name, "CURRENT") == 0);
-    if (current_lost && r->files.manifests_n) { /* Even an uninstalled newest manifest has the right state. */
+    /* Without CURRENT, use the newest manifest. Its state is correct even if CURRENT never referred to it. */
+    if (current_lost && r->files.manifests_n) {
         inventory_clear(&r->inventory);
         error = fc_manifest_read_number(r->disk, newest, inventory_item, &r->inventory, &m);
         r->report.changed = true;
@@ -272,7 +273,8 @@ static int begin(fc_store_repair *r)
         error = queue_listed_tables(r);
     if (error == 0 && r->report.manifest_lost)
         error = queue_unlisted_tables(r);
-    if (error == 0 && !r->inventory.hash_key_known) { /* Existing tables store their own hash key. */
+    /* A lost hash key can be replaced by a new one, because existing tables store their own. */
+    if (error == 0 && !r->inventory.hash_key_known) {
         if (getrandom(r->inventory.hash_key, sizeof r->inventory.hash_key, 0) < 0)
             error = -errno;
         r->inventory.hash_key_known = true;

@@ -61,7 +61,7 @@ struct fc_store_repair {
     store_inspector inspector;
     fc_table_salvage *salvage;
     fc_table_writer *writer; /* Current salvage or replay output. */
-    uint64_t writing;        /* File number of `writer`. */
+    uint64_t writing;        /* File number of the table that `writer` is writing. */
 
     fc_wal_scan *log;
     size_t segment;

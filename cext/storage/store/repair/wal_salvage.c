@@ -117,7 +117,7 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
             if (status != FC_MEMTABLE_EORDER)
                 return status;
         }
-        error = flush(r, k); /* The memtable is full or `seq` is out of order, so start a new one. */
+        error = flush(r, k); /* The memtable is full or `seq` is out of order, so flush it and start a new memtable. */
     }
     return error < 0 ? error : FC_MEMTABLE_EFULL;
 }
@@ -146,7 +146,8 @@ static int replay_operation(fc_store_repair *r, uint64_t seq, const fc_batch_ite
     for (size_t i = 0; !k->replayed && i < ks->n; i++)
         if (update_largest(k, ks->tables[i].meta.largest) < 0)
             return -ENOMEM;
-    k->rebuild = k->rebuild || seq <= flushed; /* Replaying flushed data breaks level ordering, so rebuild. */
+    /* Replaying already flushed data puts old entries above newer ones, so the keyspace's levels must be rebuilt. */
+    k->rebuild = k->rebuild || seq <= flushed;
     k->replayed = true;
     return add(r, k, seq, item);
 }
