@@ -15,8 +15,7 @@
  *      creation is atomic even if the process is killed.
  *   3. The directory is the only allocator state: free space starts after the last section.
  *   4. A section starts zeroed, and its creator may die before initializing it. Users must treat zeros as
- *   uninitialized,
- *      initialize under their own lock and publish last (see fc_metrics_open).
+ *      uninitialized, initialize under their own lock and publish last (see fc_metrics_open).
  *   5. The file size is sealed, so truncation cannot cause SIGBUS. */
 #ifndef FC_SHM_REGION_H
 #define FC_SHM_REGION_H

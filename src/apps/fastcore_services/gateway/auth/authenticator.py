@@ -39,7 +39,7 @@ from fastcore_services.gateway.auth.result_cache import AuthResult, AuthResultCa
 from fastcore_services.gateway.auth.revocation_file import RevocationFile
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, INDEX_MEMORY, MEMORY, Revocations, tag, token_tag
 from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, KeysNeededError, Verifier
-from fastcore_services.gateway.config.auth import ApiKeys, Jwt, Provider, RouteAuth
+from fastcore_services.gateway.config.auth import Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
@@ -166,7 +166,7 @@ class AuthService:
         source = credential(number, name, provider, scopes)
         if old is not None and old.provider == provider:
             return ProviderState(number, name, provider, scopes, old.verifier, old.remote, source, old.verified)
-        verifier, remote = self.__create_verifier(name, provider)
+        verifier, remote = self._create_verifier(name, provider)
         if remote and self._started:
             remote.start()
         verified = self._metrics.counter(
@@ -355,9 +355,12 @@ class AuthService:
             return Introspector(provider.introspection), None
         if provider.certificates is not None:
             return CertificateVerifier(provider.certificates), None
+        if provider.jwt is None:
+            assert provider.api_keys is not None
+            return ApiKeyVerifier(provider.api_keys), None
         keys = self._keys(name, provider.jwt)
-        verifier = create_verifier(provider.jwt, provider.api_keys, keys)
-        return verifier, keys if isinstance(keys, RemoteKeys) else None
+        assert keys is not None
+        return JwtVerifier(provider.jwt, keys), keys if isinstance(keys, RemoteKeys) else None
 
     def _keys(self, name: str, jwt: Jwt | None) -> Keys | None:
         if jwt is None:
@@ -427,12 +430,3 @@ def credential(number: int, name: str, provider: Provider, scopes: dict[str, int
     source = "header" if provider.api_keys.header else "query"
     carrier = provider.api_keys.header or provider.api_keys.query or ""
     return Credential(number, fingerprint, source, carrier, forward=provider.forward)
-
-
-def _create_verifier(jwt: Jwt | None, api_keys: ApiKeys | None, keys: Keys | None) -> Verifier:
-    """Return a JWT verifier if `jwt` is set, and otherwise an API key verifier."""
-    if jwt is not None:
-        assert keys is not None
-        return JwtVerifier(jwt, keys)
-    assert api_keys is not None
-    return ApiKeyVerifier(api_keys)
