@@ -615,7 +615,7 @@ routes: [{{path: /bad, upstream: bad}}, {{path: /, upstream: good}}]
     )
     gateway.wait_log("Listening at")
     assert gateway.get("/readyz")[0] == 200, "a DNS failure must not make every gateway replica unready"
-    gateway.wait_log("upstream bad: nowhere.invalid:80")
+    gateway.wait_log("upstream bad: cannot resolve nowhere.invalid:80")
     response = gateway.request(get("/bad"))
     assert (response.status, response.problem["type"]) == (503, "urn:fastcore:problem:no-target")
     assert gateway.access_of("/bad")["error"] == "no_target"
