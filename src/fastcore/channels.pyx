@@ -168,7 +168,10 @@ cdef class Channels:
         p.byte0 = 0x82 if binary else 0x81
         p.entry_at, p.entry_tail = entry
         if <uint64_t>p.entry_at + p.entry_tail > p.before.n + p.after.n:
-            raise ValueError(f"entry={entry} must not trim more bytes than the message contains")
+            raise ValueError(
+                f"entry={entry} (the byte counts to trim from the start and the end) must not trim more bytes "
+                "than the message contains"
+            )
         if not 0 <= ttl < 1e9:
             raise ValueError(f"ttl must be at least 0 and less than 1e9 seconds, not {ttl}")
         p.history = history

@@ -69,11 +69,11 @@ cdef class ConnectionOptions:
                   bytes text=b"", uint64_t incomplete=0, bint reads_to_end=False):
         if not (0 <= ping < 1e6 and 0 < pong < 1e6 and 0 < write < 1e6):
             raise ValueError(
-                f"ping must be at least 0, pong and write positive, and all below 1e6 seconds, not ping={ping}, "
-                f"pong={pong}, write={write}"
+                "the ping interval must be at least 0, the pong and write timeouts must be positive, and all must "
+                f"be below 1e6 seconds; got ping={ping}, pong={pong}, write={write}"
             )
         if queue > 1 << 30:
-            raise ValueError(f"queue is {queue} bytes; it must be at most 1 GiB")
+            raise ValueError(f"the limit on a client's send queue is {queue} bytes; it must be at most 1 GiB")
         self.text = text
         self.m.ping_ms = <uint32_t>(ping * 1000)
         self.m.pong_ms = <uint32_t>(pong * 1000)
@@ -104,7 +104,7 @@ cdef class Fanout:
     def __cinit__(self, Reactor reactor not None, Channels channels not None, *, Histogram latency=None,
                   double budget=0.002, compress=None):
         if not 0 <= budget < 1e6:
-            raise ValueError(f"budget is {budget}; it must be at least 0 and below 1e6 seconds")
+            raise ValueError(f"the fan-out's time budget is {budget}; it must be at least 0 and below 1e6 seconds")
         if channels.c.reader >= 0:
             raise ValueError(
                 "these channels already have a fan-out in this process; close that Fanout before creating "

@@ -295,7 +295,7 @@ cdef class Placement:
         """Return the node that owns `key`. Raises LookupError if there are no nodes."""
         cdef uint32_t number = self.find(self.locate(key), NULL)
         if number >= self.count:
-            raise LookupError("cannot look up a key: the placement has no nodes")
+            raise LookupError("cannot look up a key: the placement has no nodes; add a node first")
         return self.names[number]
 
     def lookup_n(self, key, n):
@@ -384,7 +384,7 @@ cdef class Placement:
             if self.version != version:
                 raise RuntimeError("the set of nodes changed while distribution() was iterating over keys")
             if number >= self.count:
-                raise LookupError("cannot look up a key: the placement has no nodes")
+                raise LookupError("cannot look up a key: the placement has no nodes; add a node first")
             counts[number] += 1
         return dict(zip(self.names, counts))
 
@@ -697,7 +697,7 @@ cdef class BoundedLoad:
         self.sync_nodes()
         cdef uint32_t number = self.placement.find(position, &self.bounds)
         if number >= self.placement.count:
-            raise LookupError("cannot look up a key: the placement has no nodes")
+            raise LookupError("cannot look up a key: the placement has no nodes; add a node first")
         return number
 
     def lookup(self, key):
@@ -729,7 +729,7 @@ cdef class BoundedLoad:
             raise KeyError(node)
         number = self.index_by_name[name]
         if self.bounds.load[number] == 0:
-            raise ValueError(f"node {node!r} has no load to release")
+            raise ValueError(f"node {node!r} has no load to release: it was released more often than acquired")
         fc_bounded_release(&self.bounds, number)
 
     def capacity(self, node):

@@ -141,7 +141,10 @@ cdef uint64_t stale_deadline(uint64_t fresh_until, object stale) except? 0:
         return FC_CACHE_NEVER
     span = stale
     if not span >= 0:
-        raise ValueError(f"stale must be non-negative or None, not {stale}")
+        raise ValueError(
+            f"stale must be non-negative or None, not {stale}; it is the number of seconds for which an expired "
+            "value may be served"
+        )
     if span >= 9e9 or fresh_until == FC_CACHE_NEVER:
         return FC_CACHE_NEVER
     return fresh_until + <uint64_t>(span * 1e9)
@@ -257,7 +260,9 @@ cdef class SharedCache:
             ("tag_slots", tag_slots, self.c.options.tag_slots),
         ):
             if requested is not None and requested != found:
-                raise ValueError(f"section {section!r} exists with {name} {found}, not {requested}")
+                raise ValueError(
+                    f"shared memory section {section!r} exists with {name} {found}, not {requested} as requested"
+                )
         self.c.wait_ns = <uint64_t>(seconds * 1e9)
 
     def __dealloc__(self):

@@ -123,7 +123,10 @@ cdef class TimerWheel:
         elif self.int_tick and isinstance(when, int):
             count = -(-when // self.tick) if up else when // self.tick
             if not -(1 << 63) < count < (1 << 63) - 1:
-                raise ValueError(f"{what} must be within 2**63 ticks of zero, not {when!r}")
+                raise ValueError(
+                    f"{what} must be within 2**63 ticks of zero, not {when!r}, so that its tick count fits in "
+                    "64 bits"
+                )
             return count
         else:
             try:

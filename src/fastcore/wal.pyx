@@ -454,7 +454,10 @@ cdef class Log:
                         error = -again
                         break
         if error == -again:
-            raise TimeoutError(f"position {pos} is not durable after {timeout} seconds")
+            raise TimeoutError(
+                f"timed out waiting for the log to be flushed: position {pos} is not durable after {timeout} "
+                "seconds"
+            )
         if error == -invalid:
             raise ValueError(f"position {pos} is beyond the log's end")
         if error < 0:
@@ -513,7 +516,7 @@ cdef class Log:
         """
         cdef fc_wal_pos pos = 0
         if not 1 <= type <= 254:
-            raise ValueError(f"type must be from 1 to 254, not {type}")
+            raise ValueError(f"the record type must be from 1 to 254, not {type}")
         self.put_object(data, type, urgent, &pos)
         if sync:
             self.wait_for(pos, None)
@@ -527,7 +530,7 @@ cdef class Log:
         cdef fc_wal_pos pos = 0
         cdef list positions = []
         if not 1 <= type <= 254:
-            raise ValueError(f"type must be from 1 to 254, not {type}")
+            raise ValueError(f"the record type must be from 1 to 254, not {type}")
         if isinstance(records, (bytes, bytearray, memoryview, str)):
             raise TypeError(f"append_many takes an iterable of records, not {records.__class__.__name__}")
         records = list(records)

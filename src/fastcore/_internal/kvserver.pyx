@@ -124,7 +124,10 @@ cdef void on_reply(fc_kv_call *c, fc_slice reply) noexcept with gil:
 cdef int check_raft(int error, str what) except -1:
     """Raise the exception for the error code of a leader-only Raft operation."""
     if error in (FC_RAFT_EMEMBERS, FC_RAFT_EUNKNOWN):
-        raise ValueError(f"invalid {what} for this group")
+        raise ValueError(
+            f"invalid {what} for this group: a Raft group must have distinct member IDs and at least one voter, "
+            "and only a voter can become its leader"
+        )
     if error < 0:
         raise BlockingIOError(errno.EAGAIN, "this node does not lead the group, or another change is in progress")
     return 0
@@ -565,7 +568,8 @@ cdef class Node:
         self.stopped = True
         error = fc_kvserver_stop(s)
         if error < 0:
-            raise OSError(-error if error > -10000 else errno.EIO, "cannot persist the last writes", self.disk.root)
+            raise OSError(-error if error > -10000 else errno.EIO, 
+                "cannot persist the last writes to disk while stopping the node", self.disk.root)
 
     @property
     def id(self):

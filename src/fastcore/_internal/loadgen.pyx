@@ -249,7 +249,9 @@ cdef class Generator:
             raise UnreachableError(f"cannot reach {host}:{port}: {error.strerror or error}") from None
         with probe:
             if getpeername(probe.fileno(), <sockaddr *>&addr, &addr_len) != 0:
-                raise UnreachableError(f"{host}:{port} closed the connection at once")
+                raise UnreachableError(
+                    f"the server at {host}:{port} closed the connection immediately after accepting it"
+                )
             address = probe.getpeername()
         o.addr = <const sockaddr *>&addr
         o.addr_len = addr_len

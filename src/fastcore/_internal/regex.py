@@ -131,7 +131,7 @@ def compile(pattern: str, *, ignore_case: bool = False, program_max: int = PROGR
     except re.error as error:
         raise RegexError(error.msg, pattern, error.pos) from None
     except (OverflowError, RecursionError) as error:
-        raise RegexError(f"too large: {error}", pattern) from None
+        raise RegexError(f"the regular expression is too large: {error}", pattern) from None
     flags = tree.state.flags
     for flag, letter in ((re.VERBOSE, "x"), (re.LOCALE, "L")):
         if flags & flag:
@@ -173,7 +173,9 @@ class _Compiler:
     def emit(self, op: int, arg: int = 0, x: int = 0, y: int = 0) -> int:
         if len(self.insts) >= self.program_max:
             raise RegexError(
-                f"needs more than {self.program_max} instructions (counted repeats are expanded)", self.pattern
+                f"the regular expression needs more than {self.program_max} instructions (counted repeats are "
+                "expanded)",
+                self.pattern,
             )
         self.insts.append((op, arg, x, y))
         return len(self.insts) - 1

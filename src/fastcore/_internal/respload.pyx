@@ -104,7 +104,7 @@ cdef int _add_node(fc_respload *load, object connection) except -1:
     cdef sockaddr_storage addr
     cdef socklen_t addr_len = sizeof(addr)
     if getpeername(connection.fileno(), <sockaddr *>&addr, &addr_len) != 0:
-        raise UnreachableError(f"the connection was closed at once: {os.strerror(errno)}")
+        raise UnreachableError(f"the server closed the connection immediately after accepting it: {os.strerror(errno)}")
     return max(0, fc_respload_node(load, <sockaddr *>&addr, addr_len))
 
 
@@ -161,7 +161,7 @@ def run(str host not None, int port, *, bint cluster=False, uint32_t clients=64,
             f"and {pipeline}"
         )
     if not 0 <= reads <= 1:
-        raise ValueError(f"reads is {reads}; it must be between 0 and 1")
+        raise ValueError(f"reads is {reads}; it must be between 0 and 1 (the fraction of commands that are reads)")
     if not 1 <= keys <= FC_RESPLOAD_KEYS_MAX or value_bytes > FC_RESPLOAD_VALUE_MAX:
         raise ValueError(
             f"keys must be between 1 and {FC_RESPLOAD_KEYS_MAX} and value_bytes at most "

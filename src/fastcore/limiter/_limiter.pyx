@@ -539,7 +539,9 @@ cdef class RateLimits:
             for previous in limiters[:i]:
                 other = previous
                 if other.table.entries == one.table.entries and other.keys[0].k0 == one.keys[0].k0:
-                    raise ValueError(f"{other!r} and {one!r} share their state; give them different names")
+                    raise ValueError(
+                        f"the rate limiters {other!r} and {one!r} share their state; give them different names"
+                    )
         self.limiters = limiters
 
     @classmethod

@@ -69,7 +69,7 @@ cdef uint64_t snapshot_of(Memtable table, object at) except? 0:
     if at is None:
         return table.seq
     if not 0 <= at <= table.seq:
-        raise ValueError(f"at must be a sequence number from 0 to {table.seq}, not {at}")
+        raise ValueError(f"the argument `at` must be a sequence number from 0 to {table.seq}, not {at}")
     return at
 
 

@@ -158,7 +158,9 @@ cdef class Metrics:
             ("slots_max", slots_max, self.m.limits.slots),
         ):
             if requested is not None and requested != found:
-                raise ValueError(f"section {section!r} exists with {name} {found}, not {requested}")
+                raise ValueError(
+                    f"shared memory section {section!r} exists with {name} {found}, not {requested} as requested"
+                )
         _instances.add(self)
 
     def __dealloc__(self):

@@ -610,7 +610,9 @@ cdef class Proxy:
             trust: Accept the trace context of any client. If False, only that of trusted proxies is accepted.
         """
         if not 0 <= sample <= 1:
-            raise ValueError(f"sample must be between 0 and 1, not {sample!r}")
+            raise ValueError(
+                f"sample must be between 0 and 1, not {sample!r}; it is the fraction of new traces to record"
+            )
         self.spans = queue
         self.handle.tracing.on = True
         self.handle.tracing.trust = trust
@@ -644,7 +646,7 @@ cdef class Proxy:
         if self.cache is None and any(route.cache is not None for route in routes):
             raise ValueError("a route has a cache policy: call use_cache first")
         if limits is not None and limits.has_shared and self.quotas is None:
-            raise RuntimeError("a rate limit is distributed: call use_quotas first")
+            raise RuntimeError("a rate limit is distributed, but the proxy has no quota queue: call use_quotas first")
         table.fill(router, routes, list(identity_headers), list(secret_parameters), self, limits, maybe_yield)
         table.retired = self.retired
         self.cells = {route.name: self.cells[route.name] for route in routes if route.name in self.cells}

@@ -49,7 +49,10 @@ cdef class Balancer:
         if load_factor is not None and not load_factor >= 1:
             raise ValueError(f"load_factor must be at least 1, not {load_factor}")
         if not (tau >= 1e-9 and failed >= 0):
-            raise ValueError(f"tau ({tau} s) must be positive and failed ({failed} s) must not be negative")
+            raise ValueError(
+                f"the latency decay time tau ({tau} s) must be positive, and the latency penalty `failed` "
+                f"({failed} s) must not be negative"
+            )
         options.policy = <fc_balance_policy><int>POLICIES[policy]
         options.load_factor = load_factor or 0
         options.tau_ns = <uint64_t>(tau * 1e9)

@@ -123,8 +123,8 @@ cdef class _Table:
             for weight, share in routes[i].split.shares:
                 if share.split is not None or share.upstream is None:
                     raise ValueError(
-                        f"route {routes[i].name}: a split branch must have an upstream and must not be split "
-                        "again"
+                        f"route {routes[i].name}: a split branch must have an upstream and must not contain another "
+                        "traffic split"
                     )
                 self.shares[next].weight = _count(weight, "weight")
                 self.shares[next].route = &self.table.routes[matchable + next]

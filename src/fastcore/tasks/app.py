@@ -164,7 +164,10 @@ class App:
         """Declare a task that another program implements, in any language. It can be enqueued but not called."""
 
         def function(*args: Any, **kwargs: Any) -> NoReturn:
-            raise NotImplementedError(f"{name} is an external task and can only be enqueued")
+            raise NotImplementedError(
+                f"{name} is an external task and can only be enqueued, not called, because another program "
+                "implements it"
+            )
 
         return Task(self, function, name, Options(**options))
 
@@ -352,10 +355,13 @@ class App:
         draft = job if isinstance(job, Draft) else job.job()
         if any(step.task.job_options.expires is not None for step in draft.steps):
             raise ValueError(
-                f"{name}: a scheduled job must not use expires=, because all ticks would share one expiry time"
+                f"{name}: a scheduled job must not use expires=, because all runs of the schedule would share one "
+                "expiry time"
             )
         if any(step.task.job_options.id is not None for step in draft.steps):
-            raise ValueError(f"{name}: a scheduled job must not have an id, because each tick gets its own")
+            raise ValueError(
+                f"{name}: a scheduled job must not have an id, because each run of the schedule gets its own"
+            )
         fields = {"name": name, "cron": cron, "every": every, "tz": tz, "missed": missed, "paused": paused}
         template = from_json(to_json(draft.build()[0]), type=dict[str, Any])
         for step_fields in (template, *template.get("custom", {}).get("then", ())):

@@ -212,5 +212,8 @@ class Decoder:
 
 def _read_base64(text: str) -> bytes:
     if text == MASKED:
-        raise ValuePathError("contains a masked secret, which must not be copied from the HTTP API or the web UI")
+        raise ValuePathError(
+            "contains a masked secret, the placeholder that the HTTP API and the web UI show instead of a "
+            "secret; use the real value"
+        )
     return b64decode(text.removeprefix(SECRET_PREFIX), validate=True)

@@ -99,7 +99,9 @@ class Handle(Generic[R]):
         while not status.is_final:
             remaining = deadline - app.timer()
             if remaining <= 0:
-                raise TimeoutError(f"job {self.id} of {self._task.name} is still {status.state}")
+                raise TimeoutError(
+                    f"timed out waiting for the result: job {self.id} of {self._task.name} is still {status.state}"
+                )
             status = app.broker.wait(self.id, remaining)
         if status.state == "success":
             result: R = self._task.signature.decode_result(status.result)

@@ -375,7 +375,8 @@ cdef class Request:
         cdef fc_grow rest
         cdef int fd
         if self.req is NULL:
-            raise ClientDisconnectedError(self.failure or "the request has already ended")
+            raise ClientDisconnectedError(self.failure or 
+                "cannot take over the connection: the request has already ended")
         self.sync_clock()
         fc_grow_init(&rest, <size_t>-1)
         fd = fc_http_release(self.req, &rest, transport)
@@ -412,7 +413,7 @@ cdef class Request:
     cdef char *reserve(self, size_t n) except NULL:
         """Return `n` contiguous bytes of output buffer. Fill them and then call commit()."""
         if self.req is NULL:
-            raise ClientDisconnectedError(self.failure or "the request has already ended")
+            raise ClientDisconnectedError(self.failure or "cannot send response data: the request has already ended")
         self.sync_clock()
         if self.stage is not NULL and fc_buf_available(self.stage) < n:
             fc_buf_unref(self.stage)
@@ -456,7 +457,7 @@ cdef class Request:
         while self.req is not NULL and fc_http_full(self.req):
             self.park()
         if self.req is NULL:
-            raise ClientDisconnectedError(self.failure or "the request has already ended")
+            raise ClientDisconnectedError(self.failure or "cannot send response data: the request has already ended")
         return 0
 
     cdef int send_head(self, size_t extra) except -1:
@@ -504,7 +505,7 @@ cdef class Request:
         if not self.head_sent:
             self.send_head(n + 32)
         elif self.req is NULL:
-            raise ClientDisconnectedError(self.failure or "the request has already ended")
+            raise ClientDisconnectedError(self.failure or "cannot send response data: the request has already ended")
         if self.no_body:
             if n:
                 self.warn("sent a body in a response that must not have one; the body was dropped (RFC 9110)")
@@ -535,7 +536,7 @@ cdef class Request:
         if not self.head_sent:
             self.send_head(8)
         if self.req is NULL:
-            raise ClientDisconnectedError(self.failure or "the request has already ended")
+            raise ClientDisconnectedError(self.failure or "cannot send response data: the request has already ended")
         if self.chunked:
             self.put_bytes(b"0\r\n\r\n", 5)
         elif self.length >= 0 and self.sent < self.length and not self.no_body:

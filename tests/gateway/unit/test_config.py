@@ -84,7 +84,7 @@ routes:
         "4:1: workers: expected a whole number, not 'yes'",
         "5:12: timeouts.conect: unknown key; did you mean connect?",
         "5:24: timeouts.idle: 'soon' is not a valid duration",
-        "5:36: timeouts.header: must be more than 0",
+        "5:36: timeouts.header: the duration must be more than 0",
         "6:10: limits.headers: expected a whole number, not 1.5",
         "6:24: limits.body_bytes: '10XB' is not a valid size",
         "6:42: limits.headers: duplicate key",

@@ -126,7 +126,10 @@ def test_status_codes_expands_classes_and_removes_duplicates() -> None:
         ("outlier: {falures: 1}", "upstreams.u.outlier.falures: "),
         ("breaker: {failures: 0}", "4:5: upstreams.u.breaker: failures and percent are both 0"),
         ("target_breaker: {failures: 0}", "4:5: upstreams.u.target_breaker: failures and percent are both 0"),
-        ("breaker: {window: 99ms}", "4:15: upstreams.u.breaker.window: the window must be between 100ms and 1h"),
+        (
+            "breaker: {window: 99ms}",
+            "4:15: upstreams.u.breaker.window: the circuit breaker's window must be between 100ms and 1h",
+        ),
         ("breaker: {open: 0}", "4:15: upstreams.u.breaker.open: "),
         ("breaker: {half_open_requests: 0}", "4:15: upstreams.u.breaker.half_open_requests: "),
         ("panic_percent: -1", "4:5: upstreams.u.panic_percent: "),

@@ -108,7 +108,7 @@ class WebhookClient:
             if response.disconnect is not None:
                 raise DisconnectError(CloseReason(response.disconnect.code, response.disconnect.reason))
             if response.result is None:
-                raise ValueError("one of result, error and disconnect is required")
+                raise ValueError("one of result, error and disconnect is required in the webhook's reply")
             claims.check_not_expired(response.result, time.time())
             return parse(response.result)
         except (ValueError, RecursionError) as error:

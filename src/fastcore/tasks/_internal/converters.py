@@ -258,8 +258,8 @@ def _dump_struct(value: msgspec.Struct) -> dict[str, Any]:
             _load_struct(type(value), fields)
         except Exception:
             raise UnsupportedValueError(
-                "decoding a Struct calls its constructor again, so its __post_init__ must accept the values "
-                "that it has produced"
+                "this Struct could not be decoded again: decoding calls its constructor, so its __post_init__ must "
+                "accept the values that it has produced"
             ) from None
     return _with_attributes(value, fields)
 

@@ -141,6 +141,6 @@ class Heartbeat(threading.Thread):
         except UnavailableError:
             return False
         except RejectedError as error:
-            log.error("the broker rejected a report: %s", error)
+            log.error("the broker rejected a report of job results or a lease extension: %s", error)
             return isinstance(message, LeaseExtension)
         return True

@@ -95,7 +95,7 @@ class Reporter:
             except UnavailableError:
                 continue  # The client has already backed off for its whole timeout.
             except RejectedError as rejected:
-                log.error("the broker rejected a report: %s", rejected)
+                log.error("the broker rejected a report of job results: %s", rejected)
                 time.sleep(RETRY_DELAY)
                 continue
             self._prefetch.record_round_trip(time.monotonic() - started)

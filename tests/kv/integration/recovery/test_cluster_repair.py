@@ -403,7 +403,7 @@ def test_repair_skips_two_crashing_log_entries_although_one_replica_is_damaged(
     assert "skip the entry on the other nodes" in advice
     for node in first, second:
         refused = kv_command("repair", "-c", node.file, "--skip-entry", entry).stdout
-        [flags] = re.findall("more entries cannot be applied; add (.*) on each node", refused)
+        [flags] = re.findall("other entries that also fail to apply; add (.*) on each node", refused)
         assert kv_command("repair", "-c", node.file, "--skip-entry", entry, *flags.split()).returncode == 0
     assert follow_advice(advice).returncode == 0
     cluster.start()

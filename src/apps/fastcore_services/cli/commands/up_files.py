@@ -173,8 +173,8 @@ def _write_unless_modified(path: Path, text: bytes) -> None:
         durable.write(original, text, 0o666)
     elif COMMENT_LINE.sub(b"", original.read_bytes()) != COMMENT_LINE.sub(b"", text):
         raise CommandError(
-            f"{path} has been modified, and it was generated for other addresses than this start would use. "
-            "Move it away to get a new one, or review its upstreams and its /tasks routes, which must not be public, "
-            f"and run `fastcore up -c {path}`",
+            f"{path} has been modified, so it cannot be regenerated, but the service addresses in it are out of "
+            "date. To get a new file, move this one away. To keep it, check its upstream addresses, make sure that "
+            f"its /tasks routes are not public, and run `fastcore up -c {path}`",
             CONFIG,
         )

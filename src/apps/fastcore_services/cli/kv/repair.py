@@ -73,7 +73,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 def _parse_seconds(text: str) -> float:
     if not 0.001 <= (seconds := float(text)) <= 86_400:
-        raise argparse.ArgumentTypeError(f"must be between 0.001 and 86400, not {text}")
+        raise argparse.ArgumentTypeError(f"the number of seconds must be between 0.001 and 86400, not {text}")
     return seconds
 
 

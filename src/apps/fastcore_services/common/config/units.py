@@ -146,13 +146,13 @@ def parse_address(value: Any) -> Address:
 
 def _whole_number(value: Any) -> Any:
     if isinstance(value, bool):  # pydantic would convert true to 1.
-        raise ValueError("expected a number")
+        raise ValueError("expected a number, not true or false")
     return value
 
 
 def _positive(milliseconds: int) -> int:
     if milliseconds == 0:
-        raise ValueError("must be more than 0")
+        raise ValueError("the duration must be more than 0")
     return milliseconds
 
 

@@ -101,11 +101,11 @@ def _append(path: Path, line: bytes) -> None:
         durable.append_line(path, line)
         return
     if len(line) >= select.PIPE_BUF:  # A partial write would corrupt the next entry.
-        raise OSError("the entry is too long for an atomic write")
+        raise OSError("the audit log entry is too long for an atomic write")
     # Not durable: the path is a pipe or a device, which cannot be fsynced.
     fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
     try:
         if os.write(fd, line + b"\n") <= len(line):
-            raise OSError("the device accepted only a part of the entry")
+            raise OSError("incomplete write to the audit log: the device accepted only a part of the entry")
     finally:
         os.close(fd)

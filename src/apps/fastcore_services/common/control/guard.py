@@ -70,7 +70,10 @@ class Guard:
             )
         is_read = req.method in ("GET", "HEAD")
         if not is_read and req.get_header("Sec-Fetch-Site") in ("cross-site", "same-site"):
-            raise falcon.HTTPForbidden(description="pages of other origins must not send changes to this port")
+            raise falcon.HTTPForbidden(
+                description="cross-origin request rejected: web pages of other origins must not send state-changing "
+                "requests to the control port"
+            )
         if self._token is None:
             if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
                 raise falcon.HTTPForbidden(description="only local clients are served unless control_token is set")

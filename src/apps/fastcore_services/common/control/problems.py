@@ -40,5 +40,5 @@ def _handle_exception(req: falcon.Request, resp: falcon.Response, error: Excepti
         raise error
     if isinstance(error, ClientDisconnectedError):  # Any client can cause this, so it must not fill the log.
         raise falcon.HTTPBadRequest(description=f"the request body is incomplete: {error}")
-    log.error("%s %s failed", req.method, req.path, exc_info=error)
+    log.error("request %s %s failed with an unhandled exception", req.method, req.path, exc_info=error)
     raise falcon.HTTPInternalServerError(description="unexpected error; see the server log")

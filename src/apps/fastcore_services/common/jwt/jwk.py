@@ -189,7 +189,10 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
     if alg is None:
         alg = "RS256" if "RS256" in usable else usable[0] if len(usable) == 1 else None
     if alg not in usable:
-        raise ValueError("the key's algorithm is ambiguous or is not accepted")
+        raise ValueError(
+            "the key's algorithm is ambiguous or is not accepted; its `alg` must name an allowed algorithm for "
+            "its key type"
+        )
     return from_public(public, alg, kid)
 
 
@@ -203,7 +206,7 @@ def _parse_public_key(raw: dict[str, Any]) -> Any:
     def number(name: str, size: int | None = None) -> int:
         value = data(name)
         if size is not None and len(value) != size:
-            raise ValueError(f"{name} has {len(value)} bytes, but must have {size}")
+            raise ValueError(f"the key parameter {name} has {len(value)} bytes, but must have {size}")
         return int.from_bytes(value, "big")
 
     match raw.get("kty"), raw.get("crv"):

@@ -91,7 +91,7 @@ def json_object(data: bytes) -> dict[str, Any]:
 def _unique_members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     members = dict(pairs)
     if len(members) != len(pairs):
-        raise ValueError("duplicate member")
+        raise ValueError("duplicate member name in a JSON object")
     return members
 
 

@@ -162,7 +162,9 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         plan = self.app.make_plan()
         verify_unchanged(running.restart_only, plan.restart_only)
         if self.systemd and set(plan.addresses) != set(running.addresses):
-            raise InvalidSettingsError("changing an address needs a restart, because the sockets come from systemd")
+            raise InvalidSettingsError(
+                "changing a listen address needs a restart, because the sockets come from systemd"
+            )
         probe_added([*plan.addresses, *plan.added_helper_addresses(running.helper_addresses)], running.addresses)
         self.app.use_plan(plan)
         self.setup(self.app)

@@ -37,7 +37,7 @@ def _retry_condition(value: Any) -> str:
 
 def _window(value: int) -> int:
     if not 100 <= value <= 3_600_000:
-        raise ValueError("the window must be between 100ms and 1h")
+        raise ValueError("the circuit breaker's window must be between 100ms and 1h")
     return value
 
 

@@ -36,8 +36,9 @@ def check_unprivileged(text: str, active_text: str) -> None:
     active = [content for _, content in _privileged_parts(active_text)] if parts else []
     if changed := [dotted(path) for path, content in parts if content not in active]:
         raise TokenRequiredError(
-            f"{', '.join(changed[:NAMES_SHOWN])}: settings that involve files, environment variables, code, Unix "
-            "sockets or the token can only be changed with a control_token; set one, or edit the config file"
+            f"{', '.join(changed[:NAMES_SHOWN])}: privileged settings can only be changed with a control_token; set "
+            "one, or edit the config file. A setting is privileged if it involves files, environment variables, "
+            "code, Unix sockets or the token"
         )
 
 

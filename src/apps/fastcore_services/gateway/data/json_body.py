@@ -64,7 +64,9 @@ class JsonEditor:
     def response(self, response: Response) -> None:
         """Transform the body. Raises ValueError if the response must not reach the client."""
         if response.status == 206:
-            raise ValueError("a partial response cannot be transformed")
+            raise ValueError(
+                "a partial response cannot be transformed: status 206 carries only a part of the JSON document"
+            )
         if self._transform_body(response, self._response_transform, self._other_types or "detect"):
             for name in DIGEST_HEADERS:
                 response.headers.pop(name, None)
@@ -85,12 +87,14 @@ class JsonEditor:
         body = _decompressed(message, self._bytes_max)
         if not is_declared and OTHER_DATA_TYPE.match(content_type) and self._may_need_transform(body):
             raise MediaTypeError(
-                "the route's JSON transform cannot process this Content-Type: the body may have members to "
-                "remove, so it must be JSON"
+                "the route's JSON transform cannot process this Content-Type: the body may contain fields that the "
+                "route removes, so it must be JSON"
             )
         try:
             if not is_declared and not CONTAINER_START.match(body):
-                raise ValueError("the body has JSON members, but is not a JSON document")
+                raise ValueError(
+                    "the body appears to contain JSON fields that the route must transform, but is not a JSON document"
+                )
             if OTHER_CHARSET.search(content_type):
                 raise MediaTypeError("the charset of a JSON body must be UTF-8")
             message.body = self._run(transform.apply, body)

@@ -144,7 +144,7 @@ cdef class Tree:
         return root
 
     cdef int fail_syntax(self) except -1 with gil:
-        raise ValueError(f"syntax error at character {self.at - self.start + 1}")
+        raise ValueError(f"JSON syntax error at character {self.at - self.start + 1}")
 
     cdef inline uint32_t peek(self) noexcept nogil:
         """Skip whitespace, and return the next character."""

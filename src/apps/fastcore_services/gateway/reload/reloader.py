@@ -176,7 +176,10 @@ class Reloader:
             with in_thread(self._history.lock_changes):
                 current = self._history.current()
                 if expect is not None and current and expect != current.number:
-                    raise ConfigConflictError(f"the active configuration is number {current.number}, not {expect}")
+                    raise ConfigConflictError(
+                        f"the active configuration is number {current.number}, not {expect} as the request "
+                        "expects; fetch it again and retry"
+                    )
                 restart_keys = self._verify_change(compiled, has_file=file is not None)
                 with self._saved(file, text):
                     entry = (
@@ -375,7 +378,7 @@ class Reloader:
                     if self._catch_up():
                         continue
             except OSError as error:
-                log.error("settings: %s; retrying", error)
+                log.error("cannot reload the settings: %s; retrying", error)
                 gevent.sleep(RETRY_SECONDS)
                 continue
             self._number.set(self.number if self._metrics.is_leader() else 0)

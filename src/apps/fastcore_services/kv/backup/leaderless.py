@@ -159,7 +159,11 @@ def check_kinds(store: StoreClient, entries: list[LeaderlessFile]) -> None:
     for entry in entries:
         if entry.keys and configured.get(entry.prefix) != entry.kind:
             setting = f"{{prefix: {entry.prefix!r}, kind: {entry.kind}}}"
-            raise OSError(errno.EINVAL, f"the backup has leaderless keys: give each node {setting} under `leaderless`")
+            raise OSError(
+                errno.EINVAL,
+                "the backup has leaderless keys whose prefix is not configured with the same kind here: give "
+                f"each node {setting} under `leaderless`",
+            )
 
 
 def load(store: StoreClient, file: Path) -> Iterator[int]:

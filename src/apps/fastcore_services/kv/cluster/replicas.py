@@ -92,7 +92,11 @@ class ReplicaManager:
             for node in set(group.excluded).intersection(group.members):
                 self._host.exclude_member(number, node)
         except OSError as error:
-            log.error("group %d: %s", number, LOG_GAP if error.errno == errno.EINVAL else error.strerror or error)
+            log.error(
+                "cannot open this node's replica of group %d: %s",
+                number,
+                LOG_GAP if error.errno == errno.EINVAL else error.strerror or error,
+            )
 
     def _reconcile_members(self, cluster: Cluster, number: int, member: GroupState) -> LeaderStatus:
         group, term = cluster.groups[number], member["term"]

@@ -33,13 +33,13 @@ PEER_SECRETS = ("peer_secret", "peer_secret_alternate")
 
 def _check_request_size(size: int) -> int:
     if not 16 << 10 <= size <= REQUEST_MAX:
-        raise ValueError("must be between 16KB and 512MB")
+        raise ValueError("the request size limit must be between 16KB and 512MB")
     return size
 
 
 def _check_segment_size(size: int) -> int:
     if not 1 << 20 <= size <= 1 << 30:
-        raise ValueError("must be between 1MB and 1GB")
+        raise ValueError("the log segment size must be between 1MB and 1GB")
     return size
 
 

@@ -145,7 +145,7 @@ class ClusterViews:
             raise falcon.HTTPServiceUnavailable(description=agent.membership_error())
         numbers = set(agent.cluster.groups if groups is None else groups)
         if unknown := numbers - agent.cluster.groups.keys():
-            raise falcon.HTTPNotFound(description=f"there is no group {min(unknown)}")
+            raise falcon.HTTPNotFound(description=f"there is no group {min(unknown)} in the cluster")
         statuses = agent.status_table.statuses(time.monotonic()).values()
         applied = {
             i: max((status.replicas[i].commit_index for status in statuses if i in status.replicas), default=0)

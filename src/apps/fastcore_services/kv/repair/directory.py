@@ -43,7 +43,9 @@ def repair_command(path: Path | str, flags: str = "") -> str:
 def check_no_pending_repair(path: Path) -> None:
     """Raise OSError if an interrupted repair has left a mixture of old and new files in the data directory."""
     if (path / PENDING).exists():
-        raise OSError(errno.EILSEQ, "a repair was interrupted")
+        raise OSError(
+            errno.EILSEQ, "a repair was interrupted and left a mixture of old and new files in the data directory"
+        )
 
 
 def names_matching(path: Path, pattern: re.Pattern[str]) -> list[re.Match[str]]:

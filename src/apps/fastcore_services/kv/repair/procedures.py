@@ -391,7 +391,8 @@ def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | 
     identity, cluster = diagnosis.record, diagnosis.cluster
     if diagnosis.damage or identity is None or cluster is None:
         raise RepairError(
-            f"the directory is damaged; skip the entry on the other nodes, and run {repair_command(diagnosis.path)}"
+            "the directory is damaged, so --skip-entry cannot be used on this node; skip the entry on the other "
+            f"nodes, and run {repair_command(diagnosis.path)}"
         )
     requested = set(identity.unappliable)
     for entry in entries:
@@ -411,7 +412,8 @@ def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | 
         requested.add(entry)
     if others := [":".join(map(str, entry)) for entry in diagnosis.unappliable if entry not in requested]:
         raise RepairError(
-            f"more entries cannot be applied; add --skip-entry {' --skip-entry '.join(others)} on each node"
+            f"the log has other entries that also fail to apply; add --skip-entry {' --skip-entry '.join(others)} "
+            "on each node"
         )
     if requested == set(identity.unappliable):
         return None

@@ -180,7 +180,7 @@ class Methods:
                 )
             )
         if request.expire_at is None and request.info is None:
-            raise ValueError("one of expired, expire_at and info is required")
+            raise ValueError("invalid refresh request: one of expired, expire_at and info is required")
         if request.expire_at is not None and self._selects_editors(request):
             self._node.send_command("collab_refresh", user=request.user, expire_at=request.expire_at)
         return self._send_command("refresh", request)
@@ -208,7 +208,7 @@ class Methods:
     def _send_command(self, kind: str, request: requests.ClientSelector) -> bytes:
         """Send a control command to all workers, which apply it to the clients that `request` selects."""
         if not (request.user or request.client or request.session):
-            raise ValueError("user or client is required")
+            raise ValueError("user or client is required to select the connections")
         if request.client and request.session and request.client != request.session:
             raise ValueError("client and session must name the same connection")
         self._node.send_command(kind, **msgspec.to_builtins(request))

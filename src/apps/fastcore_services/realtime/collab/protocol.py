@@ -132,7 +132,9 @@ def read_messages(data: bytes) -> Iterator[Message]:
         else:
             raise MalformedError(f"unknown message type {kind}")
     if reader:
-        raise MalformedError(f"a WebSocket message must not contain more than {MESSAGES_MAX} messages")
+        raise MalformedError(
+            f"a WebSocket message must not contain more than {MESSAGES_MAX} messages of the Yjs protocol"
+        )
 
 
 def sync_message(step: int, body: bytes) -> bytes:

@@ -53,7 +53,7 @@ def read_header(reader: Reader) -> Header:
     kind, has_key = info & _KIND_MASK, bool(info & _HAS_KEY)
     if kind in (GC, SKIP):
         if info != kind:
-            raise MalformedError(f"a struct of type {kind} must not have flags")
+            raise MalformedError(f"a Yjs struct of type {kind} must not have flags set in its info byte")
         return Header(kind)
     origin = (reader.number(), reader.number()) if info & _HAS_ORIGIN else None
     right_origin = (reader.number(), reader.number()) if info & _HAS_RIGHT_ORIGIN else None
@@ -94,14 +94,14 @@ def skip_content(reader: Reader, kind: int) -> int:
     elif kind == TYPE:
         shared_type = reader.number()
         if shared_type > _LAST_TYPE:
-            raise MalformedError(f"unknown shared type {shared_type}")
+            raise MalformedError(f"unknown shared type {shared_type} in the Yjs update")
         if shared_type in (_XML_ELEMENT, _XML_HOOK):
             reader.text()
     elif kind == SUBDOCUMENT:
         reader.text()
         skip_subdocument_options(reader)
     else:
-        raise MalformedError(f"unknown struct type {kind}")
+        raise MalformedError(f"unknown struct type {kind} in the Yjs update")
     return 1
 
 

@@ -100,7 +100,9 @@ def parse_update(data: bytes) -> Update:
             else:
                 if run is None:
                     if len(runs) == CLIENTS_MAX:
-                        raise MalformedError(f"an update must not have more than {CLIENTS_MAX} runs of structs")
+                        raise MalformedError(
+                            f"a Yjs update must not have more than {CLIENTS_MAX} runs of structs (one run per client)"
+                        )
                     runs.append(run := Run(client, clock))
                 run.append(reader.since(start), end)
             clock = end
@@ -138,5 +140,8 @@ def _check_struct(reader: Reader, client: int, clock: int) -> tuple[int, int]:
             )
     end = clock + skip_content(reader, header.kind)
     if not clock < end <= CLOCK_MAX:
-        raise MalformedError(f"struct {client}:{clock} must not be empty or end after clock {CLOCK_MAX}")
+        raise MalformedError(
+            f"Yjs struct {client}:{clock} must not be empty or end after clock {CLOCK_MAX}, the largest "
+            "supported clock value"
+        )
     return header.kind, end

@@ -48,10 +48,10 @@ def skip_value(reader: Reader) -> None:
             reader.text()
         elif tag == _INTEGER:
             if all(reader.byte() > 127 for _ in range(_INTEGER_BYTES_MAX)):
-                raise MalformedError(f"an integer must not be longer than {_INTEGER_BYTES_MAX} bytes")
+                raise MalformedError(f"an integer must not be longer than {_INTEGER_BYTES_MAX} bytes in a Yjs update")
         elif tag == _BINARY:
             if key == "__proto__":  # Clients would take the object for a Uint8Array, and throw when they encode it.
-                raise MalformedError("the prototype of an object must not be binary data")
+                raise MalformedError("the prototype of an object (its __proto__ key) must not be binary data")
             reader.block()
         elif tag in (_ARRAY, _OBJECT):
             enclosing.append((remaining, in_object))

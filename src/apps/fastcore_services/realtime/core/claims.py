@@ -65,7 +65,9 @@ def identity(claims: Fields) -> Identity:
 def webhook_identity(result: Fields) -> Identity:
     """Parse the connect webhook's result. It must have a `user` field; an empty value means an anonymous client."""
     if result.get("user") is None:
-        raise ValueError("result.user is required")
+        raise ValueError(
+            "result.user is required in the connect webhook's reply; use an empty string for an anonymous client"
+        )
     return Identity(
         user=_text(result, "user"),
         info=json_field(result, "info"),

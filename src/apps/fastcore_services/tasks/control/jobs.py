@@ -96,7 +96,9 @@ class JobViews:
             raise falcon.HTTPBadRequest(description=f"state must be one of {', '.join(STATES)}")
         order = req.get_param("order")
         if order not in (None, "newest") or (order and state != "dead"):
-            raise falcon.HTTPBadRequest(description="order must be 'newest', and requires state=dead")
+            raise falcon.HTTPBadRequest(
+                description="order must be 'newest' or omitted, and order=newest requires state=dead"
+            )
         job_filter = build_filter(
             req.get_param("queue"), req.get_param("jobtype"), req.get_param("text"), None, bool(order)
         )

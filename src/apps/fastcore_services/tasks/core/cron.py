@@ -61,7 +61,10 @@ class Schedule(Struct, omit_defaults=True):
         except (msgspec.DecodeError, RecursionError) as error:
             raise InvalidJobError(f"job: {error}") from None
         if "jid" in members or "at" in members:
-            raise InvalidJobError("a schedule's job must have neither jid nor at, because each tick sets them")
+            raise InvalidJobError(
+                "a schedule's job must have neither jid nor at, because the scheduler sets the job ID and "
+                "start time for each run"
+            )
         read_job(self.job_at(now), now)
 
     def next(self, after: int) -> int | None:

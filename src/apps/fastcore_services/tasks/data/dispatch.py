@@ -90,7 +90,8 @@ class Dispatcher:
                 raise BadRequestError("wid must be a string of 1 to 255 characters, without NUL")
             if hello.epoch and hello.holds is None:
                 raise BadRequestError(
-                    "invalid HELLO: epoch requires holds, the list of job ids that the worker currently has"
+                    "invalid HELLO: the field `epoch` requires the field `holds`, the list of job ids that the "
+                    "worker currently has"
                 )
             if hello.beat_timeout is not None and not BEAT_TIMEOUT_MIN <= hello.beat_timeout <= BEAT_TIMEOUT_MAX:
                 raise BadRequestError(

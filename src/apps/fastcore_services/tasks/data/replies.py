@@ -64,7 +64,7 @@ def error_reply(cause: BadRequestError | InvalidJobError | RejectedError) -> byt
 def require_worker(client: "ClientConnection", queues: Sequence[str] = ()) -> Worker:
     """Return the connection's worker. Raises BadRequestError if it has none or names too many queues."""
     if client.worker is None:
-        raise BadRequestError("this command is for workers: HELLO must include a wid")
+        raise BadRequestError("this command is for workers: HELLO must include a wid (worker ID)")
     if len(queues) > QUEUES_MAX:
         raise BadRequestError(f"FETCH must name at most {QUEUES_MAX} queues")
     return client.worker

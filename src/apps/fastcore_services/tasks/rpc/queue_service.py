@@ -128,7 +128,10 @@ class QueueService:
             except TimeoutError:
                 track = await self._broker.request_json(Track, "TRACK", b"GET " + jid.encode())
         if track.state == "unknown":
-            raise CallError(pb.REASON_NOT_FOUND, f"job {jid} was never enqueued, or has ended and was not tracked")
+            raise CallError(
+                pb.REASON_NOT_FOUND,
+                f"job {jid} was never enqueued, or has ended and was not tracked, so its status is not stored",
+            )
         return pb.GetJobResponse(
             id=jid,
             state=STATES[track.state],

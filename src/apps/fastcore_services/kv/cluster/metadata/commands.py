@@ -145,7 +145,10 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
     if known and known.directory_id != node.directory_id:
         raise CommandRejectedError(f"node ID {node.id} belongs to another data directory")
     if cluster.is_excluded(node.id):
-        raise CommandRejectedError(f"node {node.id} may have applied a log entry that the other replicas skipped")
+        raise CommandRejectedError(
+            f"node {node.id} may have applied a log entry that the other replicas skipped, so it cannot rejoin "
+            "with its current data"
+        )
     if known:  # Skip the address check: the node's new address may still be listed for another node that has moved.
         return _with_node(cluster, replace(node, draining=known.draining))
     # If the new node has an existing node's number or address, assume that the old node lost its disk, and mark it as
@@ -159,7 +162,8 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
 def _assign(cluster: Cluster, epoch: int, goals: dict[int, tuple[int, ...]]) -> Cluster:
     if epoch != cluster.epoch:
         raise CommandRejectedError(
-            f"the assignment is based on epoch {epoch}, but the current epoch is {cluster.epoch}"
+            f"the replica assignment is out of date: it is based on epoch {epoch}, but the current epoch is "
+            f"{cluster.epoch}"
         )
     groups = dict(cluster.groups)
     for number, goal in goals.items():
@@ -192,7 +196,10 @@ def _skip_entry(cluster: Cluster, skip: SkipEntry) -> Cluster:
         return cluster
     absent = set(group.members).difference(skip.requested_by)
     if running := [number for number in absent if not cluster.nodes[number].failed]:
-        raise CommandRejectedError(f"group {skip.group}: node {min(running)} has not requested to skip the entry")
+        raise CommandRejectedError(
+            f"group {skip.group}: node {min(running)} has not requested to skip the entry; a log entry is "
+            "skipped only if every live replica requests it"
+        )
     group = replace(group, skipped=(*group.skipped, entry), excluded=tuple(sorted(absent.union(group.excluded))))
     return replace(cluster, groups={**cluster.groups, skip.group: group})
 

@@ -191,7 +191,7 @@ class RedisEngine:
                 if not page and step < 0 and current.epoch == position.epoch:
                     break  # The oldest publication has been read.
                 if not page or current.epoch != position.epoch or reached != previous + step * len(page):
-                    raise EngineError("the history was removed while it was being read")
+                    raise EngineError("the channel's history was removed while it was being read")
                 found += page
         return found, position
 
