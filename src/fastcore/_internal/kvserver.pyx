@@ -568,8 +568,10 @@ cdef class Node:
         self.stopped = True
         error = fc_kvserver_stop(s)
         if error < 0:
-            raise OSError(-error if error > -10000 else errno.EIO, 
-                "cannot persist the last writes to disk while stopping the node", self.disk.root)
+            raise OSError(
+                -error if error > -10000 else errno.EIO,
+                "cannot persist the last writes to disk while stopping the node", self.disk.root
+            )
 
     @property
     def id(self):

@@ -375,8 +375,10 @@ cdef class Request:
         cdef fc_grow rest
         cdef int fd
         if self.req is NULL:
-            raise ClientDisconnectedError(self.failure or 
-                "cannot take over the connection: the request has already ended")
+            raise ClientDisconnectedError(
+                self.failure or
+                "cannot take over the connection: the request has already ended"
+            )
         self.sync_clock()
         fc_grow_init(&rest, <size_t>-1)
         fd = fc_http_release(self.req, &rest, transport)
