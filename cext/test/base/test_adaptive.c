@@ -61,7 +61,7 @@ static void test_init_rejects_invalid_options(void)
     CHECK_REJECTED(window_samples, 0);
 }
 
-static void test_limit_follows_gradient_formula(void)
+static void test_concurrency_limit_is_updated_by_the_latency_gradient_formula(void)
 {
     fc_adaptive_options o = options();
     fc_adaptive a = new_limiter(o);
@@ -78,7 +78,7 @@ static void test_limit_follows_gradient_formula(void)
     CHECK(fabs(a.limit - (before * 0.8 + (before * gradient + sqrt(before)) * 0.2)) < 1e-9);
 }
 
-static void test_limit_tracks_server_capacity(void)
+static void test_adaptive_concurrency_limit_follows_the_capacity_of_the_server(void)
 {
     fc_adaptive_options o = options();
     o.probe_ns = 60 * S;
@@ -125,7 +125,7 @@ static void test_probe_measures_baseline_latency_at_minimum_limit(void)
     CHECK(a.probing);
 }
 
-static void test_limit_stays_in_range_for_random_input(void)
+static void test_concurrency_limit_stays_within_its_bounds_for_random_input(void)
 {
     fc_adaptive a = new_limiter(options());
     uint64_t state = 1;
@@ -145,10 +145,10 @@ static void test_limit_stays_in_range_for_random_input(void)
 int main(void)
 {
     test_init_rejects_invalid_options();
-    test_limit_follows_gradient_formula();
-    test_limit_tracks_server_capacity();
+    test_concurrency_limit_is_updated_by_the_latency_gradient_formula();
+    test_adaptive_concurrency_limit_follows_the_capacity_of_the_server();
     test_concurrency_limit_does_not_grow_while_underused();
     test_probe_measures_baseline_latency_at_minimum_limit();
-    test_limit_stays_in_range_for_random_input();
+    test_concurrency_limit_stays_within_its_bounds_for_random_input();
     return check_done("test_adaptive");
 }

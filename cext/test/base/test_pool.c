@@ -134,7 +134,7 @@ static void test_threads_are_started_as_needed(void)
     fc_pool_close(p);
 }
 
-static void test_close_runs_queued_jobs(void)
+static void test_closing_the_thread_pool_runs_the_jobs_still_queued(void)
 {
     enum { N = 50 };
     static task tasks[N];
@@ -200,7 +200,7 @@ int main(void)
     test_wait_returns_after_job_ran_on_worker_thread();
     test_single_worker_completes_jobs_in_order_with_one_wakeup();
     test_threads_are_started_as_needed();
-    test_close_runs_queued_jobs();
+    test_closing_the_thread_pool_runs_the_jobs_still_queued();
     test_concurrent_loops_receive_their_own_completions();
     return check_done("test_pool");
 }

@@ -101,7 +101,7 @@ static void test_low_priority_jobs_do_not_starve(void)
     fc_jobindex_free(strict);
 }
 
-static void test_fair_claims_are_proportional_to_weights(void)
+static void test_fair_scheduling_claims_jobs_in_proportion_to_queue_weights(void)
 {
     fc_jobindex *ix = new_index(100000, 16);
     uint32_t queues[4], weights[4] = {1, 2, 5, 1000}, taken[4] = {0};
@@ -285,7 +285,7 @@ int main(void)
     test_random_operations_match_model(UINT32_MAX, 0);
     test_delayed_job_does_not_block_ready_job();
     test_low_priority_jobs_do_not_starve();
-    test_fair_claims_are_proportional_to_weights();
+    test_fair_scheduling_claims_jobs_in_proportion_to_queue_weights();
     test_idle_queue_accumulates_no_fair_share_credit();
     test_strict_order_prefers_first_listed_queue();
     test_invalid_arguments_leave_index_unchanged();

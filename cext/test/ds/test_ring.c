@@ -98,7 +98,7 @@ static void test_ring_lookup_matches_linear_scan(void)
     }
 }
 
-static void test_bounded_load_never_exceeds_capacity(void)
+static void test_bounded_load_hashing_never_assigns_a_node_more_than_its_capacity(void)
 {
     const fc_ring_node nodes[] = {NODE("a", 1), NODE("b", 2), NODE("c", 5)};
     const double weights[] = {1, 2, 5};
@@ -213,7 +213,7 @@ int main(void)
     test_ketama_placement_matches_libketama();
     test_ring_rejects_invalid_nodes_and_allows_empty_set();
     test_ring_lookup_matches_linear_scan();
-    test_bounded_load_never_exceeds_capacity();
+    test_bounded_load_hashing_never_assigns_a_node_more_than_its_capacity();
     test_rendezvous_ranks_nodes_by_score();
     test_jump_hash_matches_reference_vectors();
     test_maglev_assigns_slots_by_weight();

@@ -126,7 +126,7 @@ static void test_timers_with_past_and_maximum_deadlines_fire(void)
 }
 
 /* Power-of-two deadlines exercise every level of the wheel. */
-static void test_timers_fire_at_exact_tick_on_every_level(void)
+static void test_timers_fire_at_their_exact_tick_on_every_level_of_the_timer_wheel(void)
 {
     for (uint64_t start = 0; start < 3; start++) {
         for (int bit = 2; bit < 64; bit++) {
@@ -223,7 +223,7 @@ int main(void)
     test_random_operations_match_model((1ull << 36) - 3000, 1 << 26);    /* The sixth level wraps around. */
     test_random_operations_match_model((1ull << 60) - 3000, 1ull << 50); /* The time carries into the top level. */
     test_timers_with_past_and_maximum_deadlines_fire();
-    test_timers_fire_at_exact_tick_on_every_level();
+    test_timers_fire_at_their_exact_tick_on_every_level_of_the_timer_wheel();
     test_add_with_past_deadline_is_due_immediately();
     test_timer_added_between_pops_fires_in_order();
     test_iteration_visits_every_timer_once();

@@ -124,7 +124,7 @@ static void test_publication_batch_uses_one_send_per_client(void)
     teardown(peers, CLIENTS);
 }
 
-static void test_pending_records_are_delivered_after_the_shortest_publish_delay(void)
+static void test_delayed_publications_are_delivered_together_when_the_shortest_delay_ends(void)
 {
     peer p;
     fc_channels_position where;
@@ -293,7 +293,7 @@ static void test_write_timeout_closes_only_stalled_client(void)
     }
 }
 
-static void test_missing_pong_closes_client_unless_paused(void)
+static void test_client_that_sends_no_pong_is_closed_unless_reading_from_it_is_paused(void)
 {
     static const fc_client_policy frames = {.ping_ms = 20, .pong_ms = 40, .write_ms = 1000, .queue_max = 1000};
     fc_client_policy text_pings = frames;
@@ -333,7 +333,7 @@ static void test_missing_pong_closes_client_unless_paused(void)
 
 /* --- overruns, gaps and memory --- */
 
-static void test_ring_buffer_overrun_of_a_process_notifies_its_clients_and_listeners(void)
+static void test_subscribers_are_notified_when_their_process_misses_messages_in_the_ring_buffer(void)
 {
     peer peers[2];
     fc_channels_position where;
@@ -361,7 +361,7 @@ static void test_ring_buffer_overrun_of_a_process_notifies_its_clients_and_liste
     teardown(peers, 2);
 }
 
-static void test_resubscribe_skips_old_records_without_gap(void)
+static void test_resubscribed_client_skips_earlier_publications_without_a_gap_being_reported(void)
 {
     peer p;
     fc_channels_position where;
@@ -415,16 +415,16 @@ static void test_slow_client_buffers_at_most_one_frame(void)
 int main(void)
 {
     test_publication_batch_uses_one_send_per_client();
-    test_pending_records_are_delivered_after_the_shortest_publish_delay();
+    test_delayed_publications_are_delivered_together_when_the_shortest_delay_ends();
     test_reply_queue_limit_closes_only_non_reading_client();
     test_paused_client_delivers_messages_after_resume();
     test_close_frames_and_protocol_errors_set_close_code();
     test_closing_broken_socket_releases_client();
     test_closing_lagging_client_does_not_spin_loop();
     test_write_timeout_closes_only_stalled_client();
-    test_missing_pong_closes_client_unless_paused();
-    test_ring_buffer_overrun_of_a_process_notifies_its_clients_and_listeners();
-    test_resubscribe_skips_old_records_without_gap();
+    test_client_that_sends_no_pong_is_closed_unless_reading_from_it_is_paused();
+    test_subscribers_are_notified_when_their_process_misses_messages_in_the_ring_buffer();
+    test_resubscribed_client_skips_earlier_publications_without_a_gap_being_reported();
     test_slow_client_buffers_at_most_one_frame();
     return check_done("test_fanout");
 }

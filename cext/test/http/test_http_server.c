@@ -617,7 +617,7 @@ static void test_slow_reader_does_not_time_out(void)
     stop();
 }
 
-static void test_drain_callback_resumes_output(void)
+static void test_handler_is_called_to_send_more_when_the_full_output_queue_drains(void)
 {
     fc_http_settings s = small_settings();
     s.out_high = 64 * 1024;
@@ -736,7 +736,7 @@ static void test_client_disconnect_fails_pending_request(void)
     stop();
 }
 
-static void test_drain_completes_requests_and_stop_fails_them(void)
+static void test_graceful_drain_completes_pending_requests_but_immediate_stop_fails_them(void)
 {
     fc_http_settings s = small_settings();
     s.drain_idle_ms = 30;
@@ -832,12 +832,12 @@ int main(void)
     test_pipelining_resumes_when_flush_empties_queue();
     test_non_reading_client_hits_write_timeout();
     test_slow_reader_does_not_time_out();
-    test_drain_callback_resumes_output();
+    test_handler_is_called_to_send_more_when_the_full_output_queue_drains();
     test_header_body_and_idle_timeouts_close_connection();
     test_body_below_minimum_rate_times_out();
     test_invalid_headers_get_error_status_and_close();
     test_client_disconnect_fails_pending_request();
-    test_drain_completes_requests_and_stop_fails_them();
+    test_graceful_drain_completes_pending_requests_but_immediate_stop_fails_them();
     test_tunnel_relays_raw_bytes();
     test_accepting_pauses_at_connections_max();
     fc_loop_free(loop);

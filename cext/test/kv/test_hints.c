@@ -33,7 +33,7 @@ static bool is_key(const fc_hint *hint, uint32_t number)
     return hint && hint->key.n == key.n && memcmp(hint->key.p, key.p, key.n) == 0;
 }
 
-static void hints_are_merged_per_key_and_popped_oldest_first(void)
+static void hinted_handoff_writes_are_merged_per_key_and_popped_oldest_first(void)
 {
     static fc_grow counters[KEYS];
     fc_hints *h = fc_hints_new(&(fc_hints_options){.bytes_max = 1 << 20, .age_ms = 1000, .secret = {1, 2}});
@@ -93,7 +93,7 @@ static void oldest_hints_are_dropped_at_size_and_age_limits(void)
 
 int main(void)
 {
-    hints_are_merged_per_key_and_popped_oldest_first();
+    hinted_handoff_writes_are_merged_per_key_and_popped_oldest_first();
     oldest_hints_are_dropped_at_size_and_age_limits();
     return check_done("hints");
 }

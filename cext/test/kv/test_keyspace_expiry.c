@@ -7,7 +7,7 @@ static uint64_t version(calls *c, const char *key)
 }
 
 /* A read whose clock is ahead sees the key as expired, but a write with an earlier timestamp must still find it. */
-static void test_read_with_later_clock_does_not_delete_key(void)
+static void test_read_treats_an_expired_key_as_missing_without_deleting_it(void)
 {
     calls c = calls_new(1);
     run(&c, "set k 1 px 100");
@@ -44,7 +44,7 @@ static void test_sweep_removes_only_expired_keys(void)
     calls_free(&c);
 }
 
-static void test_version_changes_only_when_key_is_modified(void)
+static void test_key_version_changes_only_when_the_key_is_modified(void)
 {
     static const char *const CHANGES[] = {"set k 2",      "append k x",     "expire k 100", "persist k", "incr k",
                                           "getex k ex 9", "rename j k",     "del k",        "copy j k",  "rpush k a",
@@ -79,8 +79,8 @@ static void test_version_changes_only_when_key_is_modified(void)
 
 int main(void)
 {
-    test_read_with_later_clock_does_not_delete_key();
+    test_read_treats_an_expired_key_as_missing_without_deleting_it();
     test_sweep_removes_only_expired_keys();
-    test_version_changes_only_when_key_is_modified();
+    test_key_version_changes_only_when_the_key_is_modified();
     return check_done("keyspace_expiry");
 }

@@ -79,7 +79,7 @@ static void test_scan_cursor_is_valid_on_another_replica(void)
     calls_free(&c[1]);
 }
 
-static void test_keys_matches_glob_patterns(void)
+static void test_keys_command_returns_the_keys_that_match_a_glob_pattern(void)
 {
     static const struct {
         const char *pattern, *text;
@@ -114,6 +114,6 @@ int main(void)
     for (int mode = 0; mode < 4; mode++)
         test_scan_finds_all_stable_keys_during_resize(mode);
     test_scan_cursor_is_valid_on_another_replica();
-    test_keys_matches_glob_patterns();
+    test_keys_command_returns_the_keys_that_match_a_glob_pattern();
     return check_done("keyspace_scan");
 }

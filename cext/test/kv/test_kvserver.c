@@ -199,7 +199,7 @@ static char request(fixture *w, int fd, const char *text, size_t n)
     return got > 0 ? reply[0] : 0;
 }
 
-static void test_full_disk_accepts_deletes_and_then_recovers(void)
+static void test_server_with_a_full_disk_accepts_deletes_and_later_recovers(void)
 {
     static char set[60000];
     char del[64];
@@ -240,7 +240,7 @@ static uint64_t cpu_ns(void)
 }
 
 /* The server disables glibc's fastbins, which would be coalesced all at once by the large free(). */
-static void test_large_free_is_fast_after_many_small_frees(void)
+static void test_freeing_a_large_allocation_is_fast_after_freeing_many_small_ones(void)
 {
     enum { ALLOCATIONS = 1000000 };
     static void *volatile small[ALLOCATIONS];
@@ -259,7 +259,7 @@ int main(void)
     const char *seeds = getenv("FASTCORE_SEEDS");
     for (uint64_t seed = 1; seed <= (seeds ? strtoull(seeds, NULL, 10) : 5); seed++)
         test_acknowledged_writes_survive_power_loss(seed, 4);
-    test_full_disk_accepts_deletes_and_then_recovers();
-    test_large_free_is_fast_after_many_small_frees();
+    test_server_with_a_full_disk_accepts_deletes_and_later_recovers();
+    test_freeing_a_large_allocation_is_fast_after_freeing_many_small_ones();
     return check_done("kvserver");
 }

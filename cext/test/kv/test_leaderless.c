@@ -62,7 +62,7 @@ static fc_slice context_from(const char *response, char buffer[512])
     return (fc_slice){buffer, n};
 }
 
-static void test_siblings_are_kept_until_resolved_with_a_context(void)
+static void test_conflicting_values_are_kept_until_a_write_with_their_causal_context_replaces_them(void)
 {
     char buffer[512];
     CHECK(is(RUN(0, "SIBLINGS", "s:a"), "*1\r\n$0\r\n\r\n"));
@@ -85,7 +85,7 @@ static void test_standalone_node_serves_commands_and_purges_tombstones(void)
     start_cluster(1, 1);
     test_registers_support_get_set_and_expiry();
     test_counter_set_and_multi_key_commands_reply_like_redis();
-    test_siblings_are_kept_until_resolved_with_a_context();
+    test_conflicting_values_are_kept_until_a_write_with_their_causal_context_replaces_them();
     run_for(2000);
     CHECK(keys_of(0) == 0); /* All keys were deleted, and a single replica need not keep tombstones. */
     stop_cluster();
@@ -239,7 +239,7 @@ static void set_clocks(uint32_t count, int32_t skew_ms)
         nodes[i].skew_ms = skew_ms;
 }
 
-static void test_new_node_joins_after_all_clocks_were_ahead(void)
+static void test_new_node_can_join_after_clocks_that_were_ahead_are_corrected(void)
 {
     start_cluster(6, 3);
     set_clocks(3, DAY_MS);
@@ -269,7 +269,7 @@ static void test_writes_of_an_isolated_node_with_a_wrong_clock_reach_the_other_r
 }
 
 /* The other replicas would treat a write that is older than their horizon as deleted. */
-static void test_write_survives_when_an_isolated_node_restarts_after_clocks_were_ahead(void)
+static void test_write_on_a_restarted_partitioned_node_survives_after_all_clocks_are_set_back(void)
 {
     start_cluster(8, 3);
     set_clocks(3, DAY_MS);
@@ -325,7 +325,7 @@ static void test_sole_replica_does_not_expire_values_until_peers_confirm_its_clo
     choose_settings();
 }
 
-static void test_hybrid_clock_that_is_far_ahead_accepts_a_slightly_later_client_time(void)
+static void test_hybrid_clock_far_ahead_of_wall_time_accepts_a_timestamp_slightly_after_its_own(void)
 {
     fc_hlc clock = {.last = (uint64_t)DAY_MS * FC_HLC_MS, .ahead_ms = 500};
     CHECK(fc_hlc_observe(&clock, 0, clock.last + 1000) == 0);
@@ -417,7 +417,7 @@ static void test_reads_are_not_stale_after_a_quorum_change(void)
     check_no_stale_reads_after_change((fc_quorum){3, 2, 2}, (fc_quorum){3, 1, 3});
 }
 
-static void test_isolated_node_serves_after_an_upgrade_or_with_lower_quorums(void)
+static void test_partitioned_node_accepts_writes_after_restart_with_old_format_data_or_lower_quorums(void)
 {
     start_cluster(13, 3);
     split_network((uint32_t[NODES]){1, 0, 0});
@@ -470,7 +470,7 @@ static void test_crdt_kind_of_a_prefix_can_change_only_on_a_node_without_keys(vo
     stop_cluster();
 }
 
-static void test_error_during_a_change_of_replica_count_names_the_setting(void)
+static void test_read_error_names_the_setting_when_nodes_disagree_on_the_replica_count(void)
 {
     start_cluster(16, 3);
     settings.spaces[3].quorum.n = 2;
@@ -507,19 +507,19 @@ int main(void)
     test_replicas_converge_after_a_network_partition();
     test_keys_are_rebalanced_when_nodes_join_and_leave();
     test_restoring_an_old_disk_does_not_resurrect_deleted_keys();
-    test_new_node_joins_after_all_clocks_were_ahead();
+    test_new_node_can_join_after_clocks_that_were_ahead_are_corrected();
     test_writes_of_an_isolated_node_with_a_wrong_clock_reach_the_other_replicas();
-    test_write_survives_when_an_isolated_node_restarts_after_clocks_were_ahead();
+    test_write_on_a_restarted_partitioned_node_survives_after_all_clocks_are_set_back();
     test_one_wrong_clock_does_not_delete_values_that_have_not_expired();
     test_sole_replica_does_not_expire_values_until_peers_confirm_its_clock();
-    test_hybrid_clock_that_is_far_ahead_accepts_a_slightly_later_client_time();
+    test_hybrid_clock_far_ahead_of_wall_time_accepts_a_timestamp_slightly_after_its_own();
     test_unresponsive_peer_does_not_starve_anti_entropy();
     test_rolling_secret_change_loses_no_keys();
     test_reads_are_not_stale_after_a_quorum_change();
-    test_isolated_node_serves_after_an_upgrade_or_with_lower_quorums();
+    test_partitioned_node_accepts_writes_after_restart_with_old_format_data_or_lower_quorums();
     test_standalone_node_serves_after_replica_count_changes();
     test_crdt_kind_of_a_prefix_can_change_only_on_a_node_without_keys();
-    test_error_during_a_change_of_replica_count_names_the_setting();
+    test_read_error_names_the_setting_when_nodes_disagree_on_the_replica_count();
     test_nodes_keep_serving_after_corrupted_peer_messages();
     return check_done("leaderless");
 }

@@ -59,7 +59,7 @@ static void quorum_read_flags_stale_replicas_for_repair(void)
         fc_grow_reset(&g[i], 0);
 }
 
-static void tombstone_horizon_advances_only_after_all_peers_have_synced(void)
+static void tombstone_purge_cutoff_advances_only_after_all_peers_have_synced(void)
 {
     fc_horizon h;
     fc_horizon_init(&h, 0);
@@ -85,6 +85,6 @@ int main(void)
 {
     quorum_status_follows_success_and_failure_counts();
     quorum_read_flags_stale_replicas_for_repair();
-    tombstone_horizon_advances_only_after_all_peers_have_synced();
+    tombstone_purge_cutoff_advances_only_after_all_peers_have_synced();
     return check_done("quorum");
 }

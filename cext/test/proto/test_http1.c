@@ -532,7 +532,7 @@ static void test_response_status_and_framing_are_validated(void)
     expect_error(RESPONSE, 0, "HTTP/1.1 103 \r\nTransfer-Encoding: chunked\r\n\r\n", FC_HTTP1_BAD_CODING);
 }
 
-static void test_trailers_are_parsed_without_framing_rules(void)
+static void test_trailer_parser_checks_field_syntax_but_not_the_content_length_value(void)
 {
     parsed r;
     expect_valid(TRAILERS, 0, "\r\n", &r);
@@ -556,7 +556,7 @@ int main(void)
     test_size_and_header_count_limits_are_enforced();
     test_each_lenient_flag_allows_only_its_own_protocol_deviation();
     test_response_status_and_framing_are_validated();
-    test_trailers_are_parsed_without_framing_rules();
+    test_trailer_parser_checks_field_syntax_but_not_the_content_length_value();
     guard_free(&page);
     return check_done("test_http1");
 }

@@ -12,7 +12,7 @@ static void model(char *dst, const char *src, size_t n, uint32_t key, size_t pha
 }
 
 /* Also checks that the bytes next to the buffer are untouched. */
-static void test_masking_at_all_simd_levels_match_reference(void)
+static void test_masking_matches_the_reference_at_every_simd_level(void)
 {
     enum { MAX_LEN = 400 };
     guard from = guard_make(MAX_LEN), to = guard_make(MAX_LEN);
@@ -43,7 +43,7 @@ static void test_masking_at_all_simd_levels_match_reference(void)
     guard_free(&to);
 }
 
-static void test_rotated_key_resumes_masking_at_any_offset(void)
+static void test_masking_a_payload_in_two_pieces_equals_masking_it_whole(void)
 {
     char source[64], whole[64], pieces[64];
     uint32_t key;
@@ -60,7 +60,7 @@ static void test_rotated_key_resumes_masking_at_any_offset(void)
 
 int main(void)
 {
-    test_masking_at_all_simd_levels_match_reference();
-    test_rotated_key_resumes_masking_at_any_offset();
+    test_masking_matches_the_reference_at_every_simd_level();
+    test_masking_a_payload_in_two_pieces_equals_masking_it_whole();
     return check_done("test_mask");
 }

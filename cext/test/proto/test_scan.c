@@ -13,7 +13,7 @@ static size_t slow_search(const char *p, size_t at, size_t n, uint8_t classes, b
     return at;
 }
 
-static void test_byte_classes_match_grammar(void)
+static void test_character_classes_match_the_http_and_uri_grammars(void)
 {
     static const char tchar[] = "!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     static const char pchar[] = "-._~!$&'()*+,;=:@/%[]|0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -82,7 +82,7 @@ static void test_random_searches_match_reference(const guard *g, fc_scan_level l
 int main(void)
 {
     guard g = guard_make(4096);
-    test_byte_classes_match_grammar();
+    test_character_classes_match_the_http_and_uri_grammars();
     for (unsigned i = 0; i < FC_ARRAY_LEN(levels); i++) {
         if (levels[i] > fc_scan_best())
             continue;

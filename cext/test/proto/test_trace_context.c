@@ -24,7 +24,7 @@ static void test_traceparent_round_trips(void)
     CHECK(memcmp(out, "00-0af7651916cd43dd8448eb211c80319c-0123456789abcdef-00", sizeof out) == 0);
 }
 
-static void test_only_lowest_flag_bit_sets_sampled(void)
+static void test_only_the_lowest_trace_flags_bit_marks_a_trace_as_sampled(void)
 {
     fc_trace trace = {0};
     const char *text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
@@ -35,7 +35,7 @@ static void test_only_lowest_flag_bit_sets_sampled(void)
     CHECK(fc_traceparent_read(&trace, (fc_slice){text, strlen(text)}) && trace.sampled);
 }
 
-static void test_only_future_versions_may_have_extra_fields(void)
+static void test_only_future_traceparent_versions_may_have_extra_fields(void)
 {
     CHECK(is_accepted("cc-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"));
     CHECK(is_accepted("01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-what-may-follow"));
@@ -69,8 +69,8 @@ static void test_malformed_traceparent_is_rejected(void)
 int main(void)
 {
     test_traceparent_round_trips();
-    test_only_lowest_flag_bit_sets_sampled();
-    test_only_future_versions_may_have_extra_fields();
+    test_only_the_lowest_trace_flags_bit_marks_a_trace_as_sampled();
+    test_only_future_traceparent_versions_may_have_extra_fields();
     test_malformed_traceparent_is_rejected();
     return check_done("test_trace_context");
 }

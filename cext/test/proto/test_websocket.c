@@ -99,7 +99,7 @@ static void test_invalid_utf8_fails_before_frame_ends(void)
     CHECK(w.error == FC_WS_BAD_TEXT && w.error_at == 6);
 }
 
-static void test_masking_is_enforced_by_role(void)
+static void test_client_frames_must_be_masked_and_server_frames_must_not(void)
 {
     options.masking = FC_WS_MASK_REQUIRED;
     expect(BYTES("\x81\x05Hello"), "", FC_WS_NOT_MASKED, 1);
@@ -271,7 +271,7 @@ int main(void)
     test_rfc_example_frames_are_parsed();
     test_protocol_violation_reports_error_offset();
     test_invalid_utf8_fails_before_frame_ends();
-    test_masking_is_enforced_by_role();
+    test_client_frames_must_be_masked_and_server_frames_must_not();
     test_frames_round_trip_at_length_boundaries();
     test_compressed_messages_are_inflated_and_validated();
     test_large_masked_compressed_frame_round_trips();

@@ -28,7 +28,7 @@ static fc_router_request get(const char *host, const char *path)
         .method_id = FC_METHOD_GET, .method = text("GET"), .host = text(host), .path = text(path)};
 }
 
-static void test_match_borrows_request_path_unless_normalized(void)
+static void test_route_match_copies_the_request_path_only_if_normalization_changes_it(void)
 {
     fc_slice host = text("*.Ex.org");
     char path[] = "/u/{id}/{rest*}";
@@ -123,7 +123,7 @@ static void test_ten_thousand_routes_match_with_bounded_node_visits(void)
 
 int main(void)
 {
-    test_match_borrows_request_path_unless_normalized();
+    test_route_match_copies_the_request_path_only_if_normalization_changes_it();
     test_route_table_stays_valid_while_referenced();
     test_builder_stays_usable_after_invalid_rule();
     test_ten_thousand_routes_match_with_bounded_node_visits();

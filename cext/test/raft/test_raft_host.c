@@ -286,7 +286,7 @@ static void stalled_leader_disk_moves_leadership_without_blocking_writes(void)
     end();
 }
 
-static void full_disk_accepts_only_urgent_proposals(void)
+static void leader_with_a_full_disk_accepts_only_proposals_flagged_urgent(void)
 {
     begin(1, 1);
     AWAIT(leader_of(1));
@@ -341,7 +341,7 @@ int main(void)
     unsynced_entries_survive_power_loss_of_one_node();
     deposed_leader_rolls_back_uncommitted_entries(false);
     deposed_leader_rolls_back_uncommitted_entries(true);
-    full_disk_accepts_only_urgent_proposals();
+    leader_with_a_full_disk_accepts_only_proposals_flagged_urgent();
     snapshot_frees_space_on_full_disk();
     wal_failure_moves_leadership_to_other_nodes();
     stalled_leader_disk_moves_leadership_without_blocking_writes();

@@ -168,7 +168,7 @@ static void reconnecting_does_not_wait_for_a_long_election_timeout(void)
     end();
 }
 
-static void unauthenticated_clients_receive_no_handshake_proof(void)
+static void node_sends_nothing_derived_from_the_cluster_secret_to_unauthenticated_clients(void)
 {
     begin(1, 1);
     handshake shake;
@@ -456,7 +456,7 @@ int main(void)
     keepalives_do_not_depend_on_the_election_timeout();
     restarted_peer_replaces_its_stale_connection();
     reconnecting_does_not_wait_for_a_long_election_timeout();
-    unauthenticated_clients_receive_no_handshake_proof();
+    node_sends_nothing_derived_from_the_cluster_secret_to_unauthenticated_clients();
     malformed_frames_close_the_connection();
     mutual_tls_accepts_only_certificates_from_the_ca();
     interrupted_snapshot_transfer_resumes();

@@ -104,7 +104,7 @@ static void test_history_retains_latest_publications_until_reset(void)
     close_fixture(&fx);
 }
 
-static void test_publish_skips_outdated_versions(void)
+static void test_publication_is_dropped_unless_its_version_is_newer_than_the_last_one(void)
 {
     fixture fx;
     open_fixture(&fx, &small_table);
@@ -126,7 +126,7 @@ static void test_publish_skips_outdated_versions(void)
     close_fixture(&fx);
 }
 
-static void test_external_offset_and_epoch_reach_subscribers(void)
+static void test_offset_and_epoch_supplied_by_the_publisher_reach_subscribers(void)
 {
     fixture fx;
     open_fixture(&fx, &small_table);
@@ -143,7 +143,7 @@ static void test_external_offset_and_epoch_reach_subscribers(void)
     close_fixture(&fx);
 }
 
-static void test_position_updates_reach_readers_in_order(void)
+static void test_changes_of_channel_offset_and_epoch_reach_readers_in_order(void)
 {
     fixture fx;
     open_fixture(&fx, &small_table);
@@ -200,7 +200,7 @@ static int subscribe_nth(fc_channels *c, uint32_t i, fc_channels_position *posit
 }
 
 /* The documented capacity, three quarters of the slots, must not depend on the table's random hash key. */
-static void test_channel_table_capacity_is_independent_of_hash_key(void)
+static void test_channel_table_fills_to_three_quarters_with_any_hash_seed(void)
 {
     static const fc_channels_options large_table = {.ring = 65536, .channels = 4096};
     for (int key = 0; key < 100; key++) {
@@ -255,7 +255,7 @@ static void test_channels_kept_only_for_history_do_not_block_new_channels(void)
     close_fixture(&fx);
 }
 
-static void test_full_table_keeps_subscribed_channels_and_reclaims_dead_readers(void)
+static void test_full_channel_table_frees_only_channels_whose_subscriber_processes_died(void)
 {
     static const fc_channels_options large_table = {.ring = 65536, .channels = 4096};
     fixture fx;
@@ -294,7 +294,7 @@ static bool is_readable(const fc_channels *c)
     return poll(&p, 1, 0) == 1 && recv(c->fd, scratch, sizeof scratch, MSG_DONTWAIT) == 1;
 }
 
-static void test_reader_is_notified_again_only_after_rearm_or_for_shorter_delay(void)
+static void test_notified_reader_is_woken_again_only_if_it_reenables_wakeups_or_a_message_is_due_sooner(void)
 {
     fixture fx;
     open_fixture(&fx, &small_table);
@@ -339,7 +339,7 @@ static void test_reader_is_notified_again_only_after_rearm_or_for_shorter_delay(
 
 /* A publication races with the reader's rearm. The reader must either see it or be notified again. The publisher waits
  * for the reader after every two messages, so a lost notification causes a timeout. */
-static void test_no_notification_is_lost_when_publish_races_with_rearm(void)
+static void test_no_wakeup_is_lost_when_publish_races_with_the_reader_reenabling_notifications(void)
 {
     fixture fx;
     open_fixture(&fx, &small_table);
@@ -616,16 +616,16 @@ static void test_records_stay_intact_while_publishers_are_killed(uint64_t ring)
 int main(void)
 {
     test_history_retains_latest_publications_until_reset();
-    test_publish_skips_outdated_versions();
-    test_external_offset_and_epoch_reach_subscribers();
-    test_position_updates_reach_readers_in_order();
+    test_publication_is_dropped_unless_its_version_is_newer_than_the_last_one();
+    test_offset_and_epoch_supplied_by_the_publisher_reach_subscribers();
+    test_changes_of_channel_offset_and_epoch_reach_readers_in_order();
     test_records_stay_intact_when_ring_wraps();
-    test_channel_table_capacity_is_independent_of_hash_key();
-    test_full_table_keeps_subscribed_channels_and_reclaims_dead_readers();
+    test_channel_table_fills_to_three_quarters_with_any_hash_seed();
+    test_full_channel_table_frees_only_channels_whose_subscriber_processes_died();
     test_subscription_flood_does_not_evict_channel_history();
     test_channels_kept_only_for_history_do_not_block_new_channels();
-    test_reader_is_notified_again_only_after_rearm_or_for_shorter_delay();
-    test_no_notification_is_lost_when_publish_races_with_rearm();
+    test_notified_reader_is_woken_again_only_if_it_reenables_wakeups_or_a_message_is_due_sooner();
+    test_no_wakeup_is_lost_when_publish_races_with_the_reader_reenabling_notifications();
     step_through(act_publish, "news", "publish to subscribers");
     step_through(act_publish, "files", "publish to history only");
     step_through(act_reset_history, "news", "reset history");

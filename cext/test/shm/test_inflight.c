@@ -49,7 +49,7 @@ static void test_keys_have_independent_limits(void)
     CHECK(fc_inflight_acquire(&f, a, 2, &held) == one && held == 2);
 }
 
-static void test_full_bucket_rejects_new_keys(void)
+static void test_new_key_is_rejected_when_its_hash_bucket_is_full(void)
 {
     fc_inflight f = table();
     uint32_t held;
@@ -117,7 +117,7 @@ int main(void)
 {
     test_open_rejects_wrong_version();
     test_keys_have_independent_limits();
-    test_full_bucket_rejects_new_keys();
+    test_new_key_is_rejected_when_its_hash_bucket_is_full();
     test_reclaim_frees_permits_of_dead_process();
     test_concurrent_processes_never_exceed_limit();
     return check_done("inflight");

@@ -242,7 +242,7 @@ static void *race_inserts(void *arg)
     return NULL;
 }
 
-static void test_racing_inserts_allow_exactly_one_burst(void)
+static void test_threads_racing_on_a_new_key_admit_exactly_the_burst_size_in_total(void)
 {
     static shared_state c;
     fc_limiter l = table(8, FC_LIMITER_FULL_CLOSED);
@@ -335,7 +335,7 @@ static void check_after_crash(fc_limiter *l, const fc_gcra *q, const char *base,
     CHECK(counts.live == 16 && counts.claims == 0);
 }
 
-static void test_table_recovers_from_crash_at_any_instruction(void)
+static void test_rate_limit_table_recovers_from_a_process_crash_at_any_instruction(void)
 {
     fc_limiter l = table(8, FC_LIMITER_FULL_CLOSED);
     uint64_t size = fc_limiter_size(8);
@@ -363,7 +363,7 @@ static void test_table_recovers_from_crash_at_any_instruction(void)
     close_table(&l);
 }
 
-static void test_entries_of_abandoned_insertions_are_reused(void)
+static void test_table_entries_left_by_unfinished_insertions_are_eventually_reused(void)
 {
     fc_limiter l = table(8, FC_LIMITER_FULL_CLOSED);
     fc_gcra q = quota(1, S, 3);
@@ -384,7 +384,7 @@ static void test_entries_of_abandoned_insertions_are_reused(void)
 }
 
 /* Simulate three racing insertions of one key. If one has already completed, its state must be preserved. */
-static void test_duplicate_insertions_resolve_to_one_entry(void)
+static void test_key_inserted_several_times_by_a_race_ends_up_with_one_table_entry(void)
 {
     fc_gcra q = quota(1, S, 3);
     fc_gcra_result a;
@@ -419,7 +419,7 @@ static void test_duplicate_insertions_resolve_to_one_entry(void)
 
 /* --- allowances --- */
 
-static void test_leased_quota_units_are_usable_until_expiry(void)
+static void test_quota_granted_in_advance_can_be_spent_until_it_expires(void)
 {
     fc_limiter l = table(64, FC_LIMITER_FULL_OPEN);
     uint64_t left, until, end = NOW + S, now = NOW;
@@ -480,7 +480,7 @@ static void *grant_and_consume(void *ctx)
     return (void *)(uintptr_t)taken;
 }
 
-static void test_concurrent_threads_use_each_leased_quota_unit_once(void)
+static void test_concurrent_threads_never_spend_the_same_unit_of_granted_quota_twice(void)
 {
     fc_limiter l = table(64, FC_LIMITER_FULL_OPEN);
     pthread_t threads[USERS];
@@ -509,12 +509,12 @@ int main(void)
     test_full_table_applies_policy(FC_LIMITER_FULL_OPEN);
     test_full_table_applies_policy(FC_LIMITER_FULL_CLOSED);
     test_multi_limit_check_charges_all_limits_or_none();
-    test_racing_inserts_allow_exactly_one_burst();
+    test_threads_racing_on_a_new_key_admit_exactly_the_burst_size_in_total();
     test_concurrent_multi_limit_check_never_exceeds_limits();
-    test_table_recovers_from_crash_at_any_instruction();
-    test_entries_of_abandoned_insertions_are_reused();
-    test_duplicate_insertions_resolve_to_one_entry();
-    test_leased_quota_units_are_usable_until_expiry();
-    test_concurrent_threads_use_each_leased_quota_unit_once();
+    test_rate_limit_table_recovers_from_a_process_crash_at_any_instruction();
+    test_table_entries_left_by_unfinished_insertions_are_eventually_reused();
+    test_key_inserted_several_times_by_a_race_ends_up_with_one_table_entry();
+    test_quota_granted_in_advance_can_be_spent_until_it_expires();
+    test_concurrent_threads_never_spend_the_same_unit_of_granted_quota_twice();
     return check_done("test_limiter");
 }

@@ -71,7 +71,7 @@ static void test_open_rejects_wrong_size_or_version(void)
     CHECK(fc_metrics_size(&huge) > 50000 * 8);
 }
 
-static void test_metric_definitions_are_validated_and_excess_series_overflow(void)
+static void test_invalid_metric_definitions_are_rejected_and_the_number_of_series_is_capped(void)
 {
     fc_metrics m = open_new(&small);
     int a = counter(&m, "a"), g = gauge(&m, "g_info");
@@ -355,7 +355,7 @@ static void test_counter_loses_no_increments_when_workers_are_killed(void)
 int main(void)
 {
     test_open_rejects_wrong_size_or_version();
-    test_metric_definitions_are_validated_and_excess_series_overflow();
+    test_invalid_metric_definitions_are_rejected_and_the_number_of_series_is_capped();
     test_reused_worker_slot_keeps_counters_and_resets_gauges();
     test_scrape_renders_openmetrics_and_prometheus_formats();
     test_metric_definition_recovers_from_crash_at_any_instruction();

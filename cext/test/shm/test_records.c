@@ -68,7 +68,7 @@ static void test_queue_is_fifo_and_rejects_put_when_full(void)
     }
 }
 
-static void test_unpublished_record_is_skipped_after_timeout(void)
+static void test_reader_skips_a_reserved_record_that_its_writer_does_not_publish_in_time(void)
 {
     fc_records q = queue(SLOTS);
     record out[SLOTS];
@@ -85,7 +85,7 @@ static void test_unpublished_record_is_skipped_after_timeout(void)
           out[SLOTS - 1].number == 10 + SLOTS - 1);
 }
 
-static void test_reader_waits_for_slow_writer(void)
+static void test_reserved_record_is_not_read_until_its_writer_publishes_it(void)
 {
     fc_records q = queue(SLOTS);
     record out[SLOTS];
@@ -97,7 +97,7 @@ static void test_reader_waits_for_slow_writer(void)
     CHECK(fc_records_take(&q, out, SLOTS, LONG) == 1 && out[0].number == 7);
 }
 
-static void test_lock_of_dead_reader_is_taken_over(void)
+static void test_new_reader_takes_over_the_queue_lock_of_a_dead_reader_process(void)
 {
     fc_records q = queue(SLOTS);
     record out[SLOTS];
@@ -172,9 +172,9 @@ int main(void)
 {
     test_open_rejects_wrong_size_or_version();
     test_queue_is_fifo_and_rejects_put_when_full();
-    test_unpublished_record_is_skipped_after_timeout();
-    test_reader_waits_for_slow_writer();
-    test_lock_of_dead_reader_is_taken_over();
+    test_reader_skips_a_reserved_record_that_its_writer_does_not_publish_in_time();
+    test_reserved_record_is_not_read_until_its_writer_publishes_it();
+    test_new_reader_takes_over_the_queue_lock_of_a_dead_reader_process();
     test_queue_recovers_if_reader_dies_before_advancing_tail();
     test_concurrent_writers_deliver_intact_records_in_order();
     return check_done("test_records");

@@ -217,7 +217,7 @@ static void test_eviction_matches_reference_sieve_algorithm(void)
 }
 
 /* Also checks that expired entries are evicted before visited ones. */
-static void test_eviction_scan_is_bounded_when_all_entries_are_visited(void)
+static void test_eviction_scans_a_bounded_number_of_entries_when_all_were_recently_read(void)
 {
     fc_cache_options o = small;
     o.capacity = 4 * FC_CACHE_SWEEP * 256;
@@ -239,7 +239,7 @@ static void test_eviction_scan_is_bounded_when_all_entries_are_visited(void)
     close_cache(&c);
 }
 
-static void test_mixed_value_sizes_always_fit(void)
+static void test_cache_insert_always_succeeds_when_small_and_large_values_are_mixed(void)
 {
     fc_cache c = open_new(&large);
     static char value[VALUE_MAX];
@@ -332,8 +332,8 @@ int main(void)
     test_entries_become_stale_then_expire();
     test_invalidation_affects_only_tagged_entries();
     test_eviction_matches_reference_sieve_algorithm();
-    test_eviction_scan_is_bounded_when_all_entries_are_visited();
-    test_mixed_value_sizes_always_fit();
+    test_eviction_scans_a_bounded_number_of_entries_when_all_were_recently_read();
+    test_cache_insert_always_succeeds_when_small_and_large_values_are_mixed();
     test_streamed_value_is_visible_only_after_commit();
     return check_done("test_sharedcache");
 }

@@ -200,7 +200,7 @@ static void test_cache_recovers_from_crash_at_any_instruction(void)
     step_through(act_repair, "repair", true);
 }
 
-static void test_stopped_lock_holder_fails_writes_but_not_reads(void)
+static void test_writes_fail_but_reads_succeed_while_a_suspended_process_holds_the_cache_lock(void)
 {
     fc_cache c = open_new(&small);
     char out[2000];
@@ -268,7 +268,7 @@ static void test_stopped_lock_holder_fails_writes_but_not_reads(void)
 }
 
 /* Also checks that a forked child cannot use its parent's insertion. */
-static void test_insertions_of_dead_processes_are_freed(void)
+static void test_unfinished_insertions_of_dead_processes_are_freed(void)
 {
     fc_cache c = open_new(&small);
     fc_cache_put p;
@@ -486,8 +486,8 @@ int main(void)
         test_read_during_clear_never_returns_corrupt_data();
         test_rebuild_repairs_randomly_corrupted_shard();
         test_cache_recovers_from_crash_at_any_instruction();
-        test_stopped_lock_holder_fails_writes_but_not_reads();
-        test_insertions_of_dead_processes_are_freed();
+        test_writes_fail_but_reads_succeed_while_a_suspended_process_holds_the_cache_lock();
+        test_unfinished_insertions_of_dead_processes_are_freed();
         test_cache_stays_consistent_while_workers_are_killed();
     }
     return check_done("test_sharedcache_concurrent");

@@ -146,7 +146,7 @@ def test_new_data_directory_may_already_contain_config_log_and_pid_files(
     assert [(tmp_path / name).read_text() for name in names] == names
 
 
-def test_kv_init_accepts_a_new_volume(tmp_path: Path) -> None:
+def test_kv_init_accepts_a_data_directory_that_contains_only_lost_and_found(tmp_path: Path) -> None:
     (tmp_path / "data" / "lost+found").mkdir(parents=True)
     assert main(["kv", "init", "--dir", str(tmp_path)]) == 0
 
@@ -160,7 +160,7 @@ def test_leveldb_write_ahead_log_is_not_mistaken_for_a_text_log(tmp_path: Path) 
         lsm.Store(tmp_path)
 
 
-def test_fresh_mount_point_counts_as_empty_and_store_is_identified_despite_stray_files(tmp_path: Path) -> None:
+def test_unrelated_files_do_not_prevent_creating_or_recognizing_a_store_directory(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     (tmp_path / ".keep").touch()
     lsm.Store(tmp_path, segment_bytes=1 << 16).close()

@@ -237,7 +237,7 @@ def test_copied_revocation_file_survives_a_power_cut_once_the_gateway_has_loaded
 
 
 @ONLY_XFS
-def test_switched_directory_symlink_survives_a_power_cut_once_a_service_has_followed_it(
+def test_repointed_config_symlink_survives_a_power_cut_once_the_gateway_has_read_through_it(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     for name in ("releases/old", "releases/new", "links"):
@@ -285,7 +285,7 @@ def read_document(server: RealtimeProcess, room: str) -> str:
     return text_of(base64.b64decode(server.api("collab_read", room=room)["update"]))
 
 
-def test_backend_write_and_removal_of_a_document_survive_a_power_cut(
+def test_document_write_and_removal_through_the_server_api_survive_a_power_cut(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     server = start_realtime(disk, cleanup, tmp_path)

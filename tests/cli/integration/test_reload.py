@@ -174,7 +174,7 @@ def test_reload_can_add_realtime_workers(tmp_path: Path) -> None:
         assert server.serves(server.port)
 
 
-def test_old_worker_keeps_serving_if_the_new_store_is_unreachable(tmp_path: Path) -> None:
+def test_old_broker_worker_keeps_serving_if_a_reload_names_an_unreachable_database(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         broker = Service("tasks", tmp_path)
         stack.callback(broker.stop)

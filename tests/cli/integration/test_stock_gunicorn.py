@@ -221,7 +221,7 @@ def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
 
 
 @pytest.mark.full
-def test_surplus_kv_worker_waits_for_the_active_worker_to_restore_a_killed_fd_store(
+def test_idle_extra_kv_worker_waits_for_the_active_one_to_restart_the_descriptor_store_process(
     start: Start, tmp_path: Path
 ) -> None:
     port, control = free_ports(2)
@@ -238,7 +238,9 @@ def test_surplus_kv_worker_waits_for_the_active_worker_to_restore_a_killed_fd_st
 
 
 @pytest.mark.full
-def test_stopping_worker_restores_a_killed_fd_store(start: Start, tmp_path: Path) -> None:
+def test_worker_stopping_for_a_reload_restarts_the_killed_process_that_stores_descriptors(
+    start: Start, tmp_path: Path
+) -> None:
     port, control = free_ports(2)
     node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-b", f"127.0.0.1:{control}", "--preload")
     node.file.write_text("nonsense: 1\n")
@@ -247,9 +249,7 @@ def test_stopping_worker_restores_a_killed_fd_store(start: Start, tmp_path: Path
 
 
 @pytest.mark.full
-def test_refused_reload_keeps_the_address_that_gunicorn_has_closed_until_bind_is_reverted(
-    start: Start, tmp_path: Path
-) -> None:
+def test_old_bind_address_keeps_serving_after_a_reload_that_changed_it_is_refused(start: Start, tmp_path: Path) -> None:
     port, control, moved = free_ports(3)
     options = tmp_path / "options.py"
     options.write_text(f"bind = '127.0.0.1:{control}'\n")
@@ -326,7 +326,9 @@ def test_reload_is_refused_and_old_workers_keep_serving_if_new_workers_cannot_st
 
 
 @pytest.mark.full
-def test_preloaded_master_applies_or_refuses_a_change_of_its_own_options(start: Start, tmp_path: Path) -> None:
+def test_reload_with_preload_applies_valid_gunicorn_options_and_refuses_invalid_ones(
+    start: Start, tmp_path: Path
+) -> None:
     port, control, added = free_ports(3)
     options = tmp_path / "options.py"
     options.write_text(f"bind = '127.0.0.1:{port}'\n")
@@ -348,7 +350,9 @@ def test_preloaded_master_applies_or_refuses_a_change_of_its_own_options(start: 
     socket.create_server(("127.0.0.1", port)).close()
 
 
-def test_bind_address_serves_http_when_it_shares_its_port_with_listen(start: Start, tmp_path: Path) -> None:
+def test_http_and_redis_listeners_on_the_same_port_of_different_ips_keep_their_protocols(
+    start: Start, tmp_path: Path
+) -> None:
     """Otherwise a public `--bind` would serve RESP, although only a loopback `listen` may go without a password."""
     (port,) = free_ports(1)
     node = start("kv", kv_settings(tmp_path, f"127.0.0.2:{port}"), port, "-b", f"127.0.0.1:{port}")
@@ -420,7 +424,7 @@ def test_job_enqueued_before_a_reload_runs_after_it(start: Start, tmp_path: Path
             worker.terminate()
 
 
-def test_kv_key_survives_kill_and_reload_and_a_surplus_worker_stays_idle(start: Start, tmp_path: Path) -> None:
+def test_kv_data_survives_kill_and_reload_and_a_second_gunicorn_worker_stays_idle(start: Start, tmp_path: Path) -> None:
     port, control = free_ports(2)
     node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-b", f"127.0.0.1:{control}")
 

@@ -110,7 +110,7 @@ def test_second_fastcore_up_in_the_same_directory_fails_without_writing(up: Up, 
 
 
 @pytest.mark.parametrize("name", ["FASTCORE_TASKS_TLS", "FASTCORE_KV_CONTROL_TLS_KEY", "FASTCORE_REALTIME_TLS_KEY"])
-def test_tls_for_a_child_service_is_rejected(tmp_path: Path, name: str) -> None:
+def test_fastcore_up_rejects_tls_settings_for_the_services_behind_the_gateway(tmp_path: Path, name: str) -> None:
     command = [sys.executable, "-m", "fastcore_services.cli.main", "up"]
     environment = {**os.environ, name: "server.pem"}
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=SECONDS)

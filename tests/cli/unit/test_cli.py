@@ -246,7 +246,7 @@ class TestProbe:
             listeners.probe([Address("", 0, str(tmp_path / "none" / "s"))])
 
 
-def test_up_banner_lists_example_commands() -> None:
+def test_fastcore_up_banner_lists_example_commands() -> None:
     text = up.greeting(Gateway(), up.ServiceAddresses(), Files(Path("var")), with_demo=True)
     assert "curl -i http://127.0.0.1:8080/" in text
     assert "http://127.0.0.1:8080/tasks/jobs" in text
@@ -254,7 +254,7 @@ def test_up_banner_lists_example_commands() -> None:
     assert up.url(Address("0.0.0.0", 80)) == "http://127.0.0.1:80"
 
 
-def test_up_does_not_offer_task_routes_on_a_public_gateway() -> None:
+def test_up_banner_omits_gateway_task_urls_when_the_gateway_listens_on_a_public_address() -> None:
     public = Gateway(listen=[Address("127.0.0.1", 8000), Address("0.0.0.0", 8080)])
     assert up.is_private(Gateway()) and not up.is_private(public)
     text = up.greeting(public, up.ServiceAddresses(), Files(Path("var")), with_demo=True)
@@ -262,14 +262,14 @@ def test_up_does_not_offer_task_routes_on_a_public_gateway() -> None:
 
 
 @pytest.mark.parametrize("tasks", [None, up.ServiceAddresses().tasks_control])
-def test_gateway_config_generated_by_up_is_valid(tmp_path: Path, tasks: Address | None) -> None:
+def test_gateway_config_generated_by_fastcore_up_is_valid(tmp_path: Path, tasks: Address | None) -> None:
     addresses = up.ServiceAddresses()
     file = Files(tmp_path / "var").gateway(addresses.demo, addresses.realtime, tasks)
     assert main(["check", "-c", file]) == 0
     assert ("/tasks/jobs" in Path(file).read_text()) == (tasks is not None)
 
 
-def test_up_regenerates_the_gateway_config_only_if_it_is_unmodified(tmp_path: Path) -> None:
+def test_fastcore_up_regenerates_the_gateway_config_only_if_the_user_has_not_edited_it(tmp_path: Path) -> None:
     files, addresses = Files(tmp_path), up.ServiceAddresses()
     files.gateway(addresses.demo, addresses.realtime, None)
     file = Path(files.gateway(addresses.demo, addresses.realtime, addresses.tasks_control))
@@ -284,7 +284,7 @@ def test_up_regenerates_the_gateway_config_only_if_it_is_unmodified(tmp_path: Pa
     assert "upstream: demo" in file.read_text()
 
 
-def test_up_refuses_a_modified_config_that_exposes_the_task_routes(
+def test_fastcore_up_refuses_an_edited_config_that_exposes_the_task_routes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(up.listeners, "probe", lambda _: None)
@@ -304,7 +304,7 @@ def test_closed_standard_descriptors_are_opened_on_the_null_device() -> None:
     assert subprocess.run(command, capture_output=True, text=True).stderr.endswith("/dev/null /dev/null\n")
 
 
-def test_secrets_generated_by_up_are_private_and_survive_restarts(tmp_path: Path) -> None:
+def test_secrets_generated_by_fastcore_up_are_private_and_survive_restarts(tmp_path: Path) -> None:
     secrets = []
     for _ in range(2):
         files = Files(tmp_path / "var")

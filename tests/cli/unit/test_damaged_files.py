@@ -74,7 +74,7 @@ def test_every_truncation_of_a_generated_file_is_detected(tmp_path: Path) -> Non
         assert all(find_damage(text[:length]) for length in range(len(text)))
 
 
-def test_generated_config_stays_valid_when_extended_or_when_its_end_marker_is_restored(capsys: Any) -> None:
+def test_generated_config_may_be_appended_to_but_is_rejected_without_its_end_marker(capsys: Any) -> None:
     assert main(["kv", "init", "--dir", "node"]) == 0
     text = Path("node/kv.yaml").read_text()
     assert check("kv", text + "zone: west") == 0
@@ -84,7 +84,7 @@ def test_generated_config_stays_valid_when_extended_or_when_its_end_marker_is_re
     assert check("kv", f"{truncated}\n{END_MARKER}\n") == 0
 
 
-def test_up_regenerates_a_secret_after_its_empty_file_is_deleted(tmp_path: Path) -> None:
+def test_fastcore_up_regenerates_a_secret_after_its_empty_file_is_deleted(tmp_path: Path) -> None:
     files = Files(tmp_path)
     files.api_key.touch()
     with pytest.raises(CommandError, match=r"realtime-api\.secret: the file is empty; .* delete it"):
@@ -129,7 +129,7 @@ def test_interrupted_kv_setup_is_completed_by_running_it_again(nodes: int) -> No
     assert step > 8
 
 
-def test_leftover_of_an_interrupted_kv_init_does_not_replace_a_later_config_file() -> None:
+def test_temporary_file_of_an_interrupted_kv_init_does_not_overwrite_an_existing_config() -> None:
     Path("node").mkdir()
     Path("node/.kv.yaml.staged").write_text("zone: stale\n")
     Path("node/kv.yaml").write_text("zone: mine\n")

@@ -263,7 +263,7 @@ def test_progress_prints_a_line_per_ten_percent_without_a_terminal(monkeypatch):
     assert lines == [f"backup: {tenth} % of 0.977KB" for tenth in range(10, 101, 10)]
 
 
-def test_readable_bytes_uses_three_digits_and_binary_units():
+def test_byte_counts_are_formatted_with_three_digits_and_binary_units():
     assert [readable_bytes(n) for n in (0, 812, 1 << 10, 1300 << 10, 1 << 40, 5000 << 40)] == [
         "0B",
         "812B",

@@ -72,7 +72,7 @@ def test_store_with_a_newer_format_version_is_refused_and_not_modified(
 
 
 @pytest.mark.parametrize("pattern", VERSION_FIELDS)
-def test_damaged_version_field_is_repairable(pattern: str, tmp_path: Path) -> None:
+def test_store_with_a_corrupt_format_version_field_can_be_repaired(pattern: str, tmp_path: Path) -> None:
     increment_version(create(tmp_path), pattern, update_checksum=False)
     with pytest.raises(lsm.CorruptionError, match="run `fastcore store repair`"):
         read(tmp_path)
@@ -80,7 +80,7 @@ def test_damaged_version_field_is_repairable(pattern: str, tmp_path: Path) -> No
     assert read(tmp_path) == CONTENT
 
 
-def test_oversized_current_file_is_repairable(tmp_path: Path) -> None:
+def test_store_is_repairable_when_its_manifest_pointer_file_is_oversized(tmp_path: Path) -> None:
     (create(tmp_path) / "CURRENT").write_bytes(bytes(4096))
     with pytest.raises(lsm.CorruptionError, match="run `fastcore store repair`"):
         read(tmp_path)

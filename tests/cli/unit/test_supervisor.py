@@ -93,7 +93,7 @@ def test_started_callback_is_called_only_after_readyz_stops_returning_503(tmp_pa
     assert log.read_text().split() == ["503", "503", "200"]
 
 
-def test_interrupted_wait_is_not_mistaken_for_a_stop_signal(tmp_path: Path) -> None:
+def test_supervisor_keeps_running_when_an_unrelated_signal_interrupts_its_wait(tmp_path: Path) -> None:
     """A slow signal handler has the same effect on the wait as Ctrl-Z followed by `fg`."""
     interrupt = "import os, signal, time\nfor _ in range(3): os.kill(os.getppid(), signal.SIGUSR2); time.sleep(0.13)"
     child = listener(tmp_path, "first")

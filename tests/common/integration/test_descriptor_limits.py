@@ -248,7 +248,7 @@ def test_stalled_mirror_does_not_use_up_the_upstream_connections_that_http2_stre
 
 
 @pytest.mark.parametrize(("path", "status"), [("/other", 200), ("/json", 200), ("/short-timeout", 500)])
-def test_stalled_hook_delays_only_its_own_calls_until_their_timeout(
+def test_stalled_hook_does_not_delay_other_hooks_and_its_own_calls_time_out(
     stack: contextlib.ExitStack, tmp_path: Path, path: str, status: int
 ) -> None:
     upstream = stack.enter_context(contextlib.closing(RawUpstream().serve()))
@@ -392,7 +392,7 @@ def test_service_accepts_clients_beyond_the_default_soft_file_limit(
 @full
 @EVERY_SERVICE
 @EVERY_LAUNCHER
-def test_existing_client_is_served_at_the_connection_limit_of_the_lowest_supported_file_limit(
+def test_connected_client_is_served_during_a_connection_flood_with_only_64_file_descriptors(
     stack: contextlib.ExitStack, tmp_path: Path, name: str, stock: bool
 ) -> None:
     service, connect_client = start_with_client(stack, name, tmp_path, 64, 64, stock)
@@ -500,7 +500,7 @@ def test_service_refuses_to_start_with_too_few_descriptors(tmp_path: Path, stock
 
 @full
 @EVERY_SERVICE
-def test_explicit_connection_limit_is_lowered_with_a_warning(
+def test_connection_limit_above_the_open_file_limit_is_lowered_with_a_warning(
     stack: contextlib.ExitStack, tmp_path: Path, name: str
 ) -> None:
     key = "clients" if name == "kv" else "connections"
@@ -532,7 +532,7 @@ def test_realtime_stays_healthy_while_all_its_ports_are_flooded(
 
 
 @pytest.mark.parametrize("name", ["tasks", "gateway", *(pytest.param(name, marks=full) for name in ("realtime", "kv"))])
-def test_control_port_borrows_free_client_descriptors_and_returns_them(
+def test_control_port_may_exceed_its_descriptor_share_without_locking_out_data_clients(
     stack: contextlib.ExitStack, tmp_path: Path, name: str
 ) -> None:
     service, connect_client = start_with_client(stack, name, tmp_path, 256, 256, False)
@@ -598,7 +598,9 @@ def test_kv_resumes_writing_after_descriptors_ran_out_and_closes_unauthenticated
     assert replies.readline() == b"+PONG\r\n"
 
 
-def test_broker_commits_its_first_job_without_a_free_descriptor(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+def test_broker_stores_its_first_job_even_when_file_descriptors_are_exhausted(
+    stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
     broker = start(stack, "tasks", tmp_path, f"data: {tmp_path}/data\nlimits: {{connections: 1}}\n", 256)
     client = stack.enter_context(Peer(broker.port))
     with pytest.raises(OSError, match="UNAVAILABLE too many connections"):

@@ -162,7 +162,7 @@ open("job-id", "w").write(fail.enqueue().id)
     assert_all_lines_are_json(service)
 
 
-def test_report_of_dropped_lines_is_json(service: Service) -> None:
+def test_warning_about_dropped_log_lines_is_formatted_as_json(service: Service) -> None:
     program = "from fastcore import logformat, logstream\nlogstream.install()\nlogformat.configure()\nprint('x' * 2 * logstream.BUFFER_BYTES)"
     service.spawn([sys.executable, "-c", program])
     record = service.wait_for_record("dropped 1 log lines")

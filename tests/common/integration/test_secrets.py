@@ -144,7 +144,9 @@ def gateway(tmp_path_factory: pytest.TempPathFactory, upstream: socket.socket) -
     service.kill()
 
 
-def test_header_values_come_from_files_and_the_environment(gateway: Service, upstream: socket.socket) -> None:
+def test_upstream_request_headers_can_take_secrets_from_files_and_environment_variables(
+    gateway: Service, upstream: socket.socket
+) -> None:
     with socket.create_connection(("127.0.0.1", gateway.port), SECONDS) as client:
         client.sendall(b"GET /app HTTP/1.1\r\nHost: a\r\n\r\n")
         with upstream.accept()[0] as forwarded:

@@ -214,7 +214,7 @@ def test_master_replaces_a_worker_and_stops_while_its_output_is_stalled(
 
 @pytest.mark.full
 @pytest.mark.parametrize("options", [None, ()], ids=["fastcore", "gunicorn"])
-def test_master_handles_a_timeout_and_a_reload_after_a_helper_floods_the_output(
+def test_master_replaces_a_hung_worker_and_reloads_after_the_span_exporter_fills_the_log_pipe(
     command: Command, options: Sequence[str] | None
 ) -> None:
     command.start_service("gateway", options, f"tracing: {{export: 'http://127.0.0.1:{command.closed}/v1/traces'}}")
@@ -301,7 +301,9 @@ def test_fastcore_up_starts_counts_dropped_lines_and_stops_while_its_log_pipe_is
 
 @pytest.mark.full
 @pytest.mark.parametrize("resumes", [False, True], ids=["stalled", "resumed"])
-def test_kv_fatal_error_follows_the_buffered_lines_and_never_hangs(command: Command, resumes: bool) -> None:
+def test_kv_fatal_error_is_logged_last_and_the_worker_exits_even_if_the_log_pipe_is_full(
+    command: Command, resumes: bool
+) -> None:
     command.start_service("kv")
     worker = command.worker()
     command.flooder.flood(worker)

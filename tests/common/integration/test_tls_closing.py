@@ -114,7 +114,7 @@ def test_gateway_responds_after_client_tls_half_close(setup: Setup, end: str) ->
     assert client.read_rest().endswith(b"end")
 
 
-def test_late_close_notify_does_not_reset_the_last_response(setup: Setup) -> None:
+def test_client_that_sends_close_notify_after_the_gateway_finished_still_gets_the_whole_response(setup: Setup) -> None:
     client = Client(setup.port, setup.pki)
     client.send(get("/last", "Connection: close"))
     setup.gateway.access_of("/last")

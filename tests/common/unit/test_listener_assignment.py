@@ -48,7 +48,9 @@ def test_listening_socket_that_matches_no_configured_address_stops_the_service(
     assert "the settings do not name: 0.0.0.0:1" in caplog.text
 
 
-def test_address_without_a_listener_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_configured_address_without_a_listening_socket_is_logged_as_not_served(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     served, missing = parse_address("0.0.0.0:1"), parse_address("127.0.0.1:2")
     assert list(assign_addresses([listener(str(served))], [served, missing]).values()) == [served]
     assert "127.0.0.1:2 is not served" in caplog.text

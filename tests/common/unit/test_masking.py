@@ -136,18 +136,18 @@ routes:
         "redis: {url: 'rediss://h?ssl_keyfile=/x'}",
     ],
 )
-def test_config_change_that_involves_local_resources_needs_a_token(text: str) -> None:
+def test_config_change_that_refers_to_host_resources_such_as_files_needs_the_admin_token(text: str) -> None:
     with pytest.raises(TokenRequiredError):
         check_unprivileged(text, ACTIVE)
 
 
-def test_config_change_without_local_resources_needs_no_token() -> None:
+def test_config_change_that_refers_to_no_local_files_or_code_needs_no_admin_token() -> None:
     route = "  - {path: /new, upstream: web, request_query: {set: {file: x}}, respond: {json: {key: '{{env.X}}'}}}\n"
     check_unprivileged(ACTIVE.replace("web:1", "web:2").replace("routes:\n", f"routes:\n{route}"), ACTIVE)
     check_unprivileged("access_log: '-'", ACTIVE)
 
 
-def test_every_setting_that_names_a_file_is_privileged() -> None:
+def test_every_setting_that_names_a_file_needs_the_admin_token_to_be_changed() -> None:
     schema = Gateway.model_json_schema()
     unprotected = {
         name
@@ -161,7 +161,7 @@ def test_every_setting_that_names_a_file_is_privileged() -> None:
     assert unprotected == {"path", "audit_log", "export_headers", "content_type"}
 
 
-def test_admin_port_only_serves_monitoring_if_clients_authenticate_without_a_shared_password() -> None:
+def test_admin_port_allows_only_monitoring_if_the_service_has_auth_but_no_password_to_reuse() -> None:
     guard = Guard(None, Address("127.0.0.1", 1), (), ["/readyz"], DataPlaneAuth(None))
     client = falcon.testing.TestClient(falcon.App(middleware=[guard]), headers={"Host": "localhost"})
     statuses = [client.simulate_get(path).status_code for path in ("/readyz", "/metrics", "/channels")]

@@ -99,5 +99,5 @@ def test_parse_never_raises_on_arbitrary_text(text: str) -> None:
             assert document.data == expected or isinstance(document.data, str)
 
 
-def test_dotted_formats_indexes_and_quotes_unusual_keys() -> None:
+def test_setting_path_is_formatted_with_dots_list_indexes_and_quoted_unusual_keys() -> None:
     assert dotted(("routes", 3, "headers", "X Y")) == "routes[3].headers['X Y']"

@@ -69,7 +69,7 @@ def test_valid_and_invalid_credentials_are_cached_in_separate_tables() -> None:
     assert len(worker.verified) == 1 and len(worker.refused) == 1
 
 
-def test_invalid_credentials_do_not_evict_valid_ones() -> None:
+def test_cached_invalid_credentials_do_not_evict_cached_valid_ones() -> None:
     worker, _ = service()
     worker._dispatch(0, KEY, b"key")
     for number in range(5000):
@@ -149,7 +149,9 @@ def test_verifier_exception_gives_unavailable_result_that_is_not_cached(
 
 
 @pytest.mark.parametrize(("keys_arrived", "expected"), [(True, "ok"), (False, "unknown_key")])
-def test_token_is_verified_again_if_keys_arrive_during_verification(keys_arrived: bool, expected: str) -> None:
+def test_token_is_verified_again_if_signing_keys_are_fetched_during_verification(
+    keys_arrived: bool, expected: str
+) -> None:
     """The background thread finds no key. By the time the hub handles that, the fetch is over and no other is due."""
     worker, engine = service()
     provider = worker._by_number[0]
@@ -238,7 +240,7 @@ def test_second_revocation_of_a_subject_does_not_shorten_the_first(tmp_path: Pat
 
 
 @pytest.mark.parametrize("mark", [token_tag(b"key"), tag("sub", "p", "alice")], ids=["token", "sub"])
-def test_saved_revocations_that_do_not_fit_the_table_are_enforced(
+def test_revocations_from_the_file_are_enforced_even_if_the_in_memory_table_is_too_small(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mark: bytes
 ) -> None:
     monkeypatch.setattr(authenticator, "MEMORY", 1 << 16)
@@ -250,7 +252,7 @@ def test_saved_revocations_that_do_not_fit_the_table_are_enforced(
         assert worker.verified.get(KEY) is None and verify_key(worker) == "revoked"
 
 
-def test_saved_revocation_is_enforced_although_the_table_has_an_older_one(tmp_path: Path) -> None:
+def test_revocation_from_the_file_overrides_an_older_in_memory_one_for_the_same_subject(tmp_path: Path) -> None:
     region, mark = Region(), tag("sub", "p", "alice")
     service(region)[0].revocations.add(mark, 600, now=1000.0)
     save(tmp_path / "revoked", [mark])
@@ -284,7 +286,9 @@ def test_credentials_are_refused_if_the_directory_of_the_revocation_file_is_miss
 
 
 @pytest.mark.parametrize("had_file", [False, True], ids=["set", "changed"])
-def test_earlier_revocations_are_copied_once_to_a_new_file(tmp_path: Path, had_file: bool) -> None:
+def test_existing_revocations_are_saved_without_duplicates_to_a_newly_configured_file(
+    tmp_path: Path, had_file: bool
+) -> None:
     region, file = Region(), tmp_path / "new"
     first = with_revocation_file(tmp_path / "old", region) if had_file else service(region)[0]
     first.revoke(sub="alice", seconds=600)
@@ -298,7 +302,7 @@ def test_earlier_revocations_are_copied_once_to_a_new_file(tmp_path: Path, had_f
     assert not restarted.revocations.covers([], tag("sub", "", "alice"), issued_later)
 
 
-def test_every_revocation_of_a_full_table_is_copied_to_a_new_file(tmp_path: Path) -> None:
+def test_full_revocation_table_is_saved_completely_to_a_newly_configured_file(tmp_path: Path) -> None:
     region, count = Region(), 0
     first, _ = service(region)
     with pytest.raises(TableFullError):

@@ -116,7 +116,7 @@ def test_config_digest_is_independent_of_hash_seed() -> None:
     assert digests == {f"{compiled().digest}\n"}
 
 
-def test_empty_config_has_same_description_with_or_without_file_name() -> None:
+def test_empty_config_reports_the_same_settings_with_or_without_a_file_name() -> None:
     described = handle_request("describe", "", "g.yaml", None)
     assert described and described == handle_request("describe", "", None, None)
 

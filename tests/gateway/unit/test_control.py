@@ -135,7 +135,7 @@ def test_web_ui_has_strict_content_security_policy() -> None:
 
 
 @pytest.mark.parametrize(("path", "method", "status"), [("/nope", "GET", 404), ("/config", "POST", 405)])
-def test_errors_are_problem_documents(path: str, method: str, status: int) -> None:
+def test_admin_api_errors_have_problem_json_bodies(path: str, method: str, status: int) -> None:
     response = client().simulate_request(method, path)
     assert response.status_code == status
     assert response.headers["content-type"] == "application/problem+json"
@@ -282,7 +282,7 @@ def test_revocation_errors_map_to_http_statuses() -> None:
     assert post_revoke(service(), {"jti": "1"}).status_code == 409
 
 
-def test_cross_site_request_cannot_revoke() -> None:
+def test_cross_site_request_cannot_revoke_credentials() -> None:
     running = RevokingService()
     assert post_revoke(running, {"jti": "1"}, **{"Content-Type": "text/plain"}).status_code == 415
     assert post_revoke(running, {"jti": "1"}, Host="evil.test").status_code == 421

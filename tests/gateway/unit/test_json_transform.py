@@ -43,7 +43,7 @@ def user() -> Any:
     return json.loads(json.dumps(USER))
 
 
-def test_project_operation_keeps_only_listed_members() -> None:
+def test_projection_keeps_only_the_listed_json_members() -> None:
     assert edited(user(), project=["/id", "/home/city", "/missing", "/name/deeper"]) == {
         "id": 7,
         "home": {"city": "Rome"},
@@ -217,11 +217,13 @@ def test_request_is_rejected_if_a_transformed_member_appears_in_another_letter_c
         ({"project": "/id", "set": {"/role": 0}}, '{"ID":1,"Role":1}', '{"role":0}'),
     ],
 )
-def test_letter_case_is_not_checked_for_unaffected_members(changes: dict[str, Any], document: str, result: str) -> None:
+def test_json_keys_that_no_transform_touches_are_accepted_in_any_letter_case(
+    changes: dict[str, Any], document: str, result: str
+) -> None:
     assert forwarded(document, **changes) == result
 
 
-def test_small_document_does_not_wait_for_a_large_one() -> None:
+def test_transform_of_a_small_document_is_not_queued_behind_a_large_one() -> None:
     threads, released = JsonThreads(), threading.Event()
     # Greenlets start in the order in which they were spawned.
     large = gevent.spawn(threads.run, lambda _: b"%d" % released.wait(SECONDS), bytes(1 << 20))
@@ -270,7 +272,7 @@ def test_remove_deletes_exactly_the_addressed_value(value: Any, parts: list[str]
 
 
 @given(JSON, PATHS)
-def test_set_stores_value_at_pointer(value: Any, parts: list[str]) -> None:
+def test_set_operation_stores_the_value_at_the_json_pointer(value: Any, parts: list[str]) -> None:
     try:
         after = edited(value, set={"/" + "/".join(parts): "new"})
         assert lookup(after, parts) == ["new"] or (not lookup(value, parts) and "[" in json.dumps(value))
@@ -279,7 +281,9 @@ def test_set_stores_value_at_pointer(value: Any, parts: list[str]) -> None:
 
 
 @given(JSON, PATHS)
-def test_project_operation_preserves_value_at_pointer(value: Any, parts: list[str]) -> None:
+def test_projecting_a_document_onto_a_json_pointer_keeps_the_value_at_that_pointer(
+    value: Any, parts: list[str]
+) -> None:
     original = lookup(value, parts)
     ancestors = [lookup(value, parts[:n]) for n in range(len(parts))]
     if original and all(isinstance(step[0], dict) for step in ancestors):

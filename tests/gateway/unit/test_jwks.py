@@ -70,7 +70,7 @@ def test_fetch_is_skipped_within_minimum_interval(issuer: Issuer) -> None:
     assert keys.fetch() and issuer.fetches == 2
 
 
-def test_rotation_reports_withdrawn_keys(issuer: Issuer) -> None:
+def test_fetch_reports_the_keys_that_the_issuer_removed_from_its_key_set(issuer: Issuer) -> None:
     keys = issuer.keys()
     keys.fetch()
     issuer.now, issuer.result = 10.0, [jwk(rsa_key(0), kid="renamed"), jwk(rsa_key(1), kid="b")]
@@ -96,7 +96,7 @@ def test_old_keys_stay_in_use_while_fetching_fails(issuer: Issuer, failure: Any)
     assert kids(keys) == ["b"] and keys.error == ""
 
 
-def test_minimum_interval_also_applies_after_failed_fetch(issuer: Issuer) -> None:
+def test_minimum_interval_between_jwks_fetches_also_applies_after_a_failure(issuer: Issuer) -> None:
     issuer.result = OSError("refused")
     keys = issuer.keys()
     keys.fetch()

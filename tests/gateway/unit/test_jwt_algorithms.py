@@ -110,7 +110,7 @@ def test_kid_with_injection_payload_matches_no_key(kid: str) -> None:
     assert reason(token("HS256", SECRET, {"kid": "a"}), verifier) == "ok"
 
 
-def test_kid_selects_matching_key_and_keys_without_kid() -> None:
+def test_token_with_kid_is_checked_only_against_keys_with_that_kid_or_none() -> None:
     named, other, plain = (rsa_key(number) for number in (0, 1, 2))
     verifier = jwt_verifier(
         keys.from_pem(pem(named), "RS256", "a"),

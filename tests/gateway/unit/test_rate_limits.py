@@ -84,7 +84,9 @@ def test_invalid_shared_limit_settings_are_rejected() -> None:
         (Limit("a", rate=100, burst=10, shared=True, lease=0), 10, 0),
     ],
 )
-def test_redis_lease_size_is_subtracted_from_burst(limit: Limit, burst: int, lease_ms: int) -> None:
+def test_burst_is_reduced_by_the_quota_that_a_gateway_reserves_from_redis_in_advance(
+    limit: Limit, burst: int, lease_ms: int
+) -> None:
     quota, lease = limit.quota_and_lease()
     assert (quota.burst, lease) == (burst, lease_ms * 1_000_000)
     assert lease * limit.rate / 1e9 <= limit.burst - quota.burst
@@ -100,7 +102,9 @@ def test_redis_lease_size_is_subtracted_from_burst(limit: Limit, burst: int, lea
     ],
     ids=["a lease", "no lease: valid for the Redis timeout", "refused", "long refusal: capped at one second"],
 )
-def test_redis_reply_determines_expiry_of_grant_or_refusal(lease: int, reply: list[int], expected: tuple) -> None:
+def test_redis_reply_determines_how_long_granted_quota_or_a_rejection_is_cached(
+    lease: int, reply: list[int], expected: tuple
+) -> None:
     request = Mock(lease=lease)
     apply_reply(request, reply, 1000, 50)
     ((name, arguments, _),) = request.method_calls
@@ -179,14 +183,14 @@ def region() -> Region:
     return Region()
 
 
-def test_policy_header_matches_python_limiter() -> None:
+def test_gateway_and_python_library_produce_the_same_ratelimit_policy_header() -> None:
     for rate, period, burst in ((100, 60, 20), (0.5, 1, 1), (10, 0.25, 10), (7, 2.5, 99)):
         limit = Limit("a", rate=rate, period=period, burst=burst)
         assert limit.policy() == ratelimit_policy([Policy("a", Quota(rate, period, burst))])
     assert Limit("a", max_concurrent=5).policy() == '"a";q=5;qu="concurrent-requests"'
 
 
-def test_changing_name_quota_or_key_changes_limit_scope() -> None:
+def test_limit_gets_separate_counters_when_its_name_quota_or_key_changes() -> None:
     limit = Limit("a", rate=10, by=("ip",))
     same = [Limit("a", rate=10.0, by=("ip",)), Limit("a", rate=10, by=("ip",), dry_run=True, send_headers=True, cost=2)]
     others = [
@@ -220,7 +224,7 @@ def test_engine_rejects_invalid_limits(region: Region) -> None:
         Limits(region, [], capacity=CAPACITY_MAX + 1)
 
 
-def test_existing_key_table_keeps_its_capacity(region: Region) -> None:
+def test_reopening_the_shared_rate_limit_table_with_another_capacity_does_not_resize_it(region: Region) -> None:
     first = Limits(region, [], capacity=1024)
     assert Limits(region, [], capacity=100_000).capacity == first.capacity
     assert first.table() == {"capacity": first.capacity, "live": 0, "in_flight": 0, "full": 0}

@@ -31,19 +31,19 @@ def check(*routes: str) -> tuple[list[str], list[str]]:
         ("path: /t, priority: 1, headers: {X-A: b}", "path: /t/a, headers: {X-A: b, X-B: c}"),
     ],
 )
-def test_unreachable_route_is_a_warning_and_an_error_if_protection_is_lost(first: str, hidden: str) -> None:
+def test_unreachable_route_is_an_error_if_it_has_a_rate_limit_and_otherwise_a_warning(first: str, hidden: str) -> None:
     errors, [warning] = check(first, hidden)
     assert not errors and "routes[1]: unreachable: its requests go to routes[0]" in warning
     [error], warnings = check(first, f"{hidden}, rate_limits: [strict]")
     assert not warnings and ":5:" in error and "routes[1]: unreachable" in error
 
 
-def test_route_hidden_by_several_routes_is_reported() -> None:
+def test_route_shadowed_by_several_routes_together_is_reported_as_unreachable() -> None:
     _, [warning] = check("exact: /t", "template: '/t/{rest*}'", "path: /t")
     assert "routes[0] or routes[1]" in warning
 
 
-def test_template_route_that_shadows_the_path_of_a_protected_prefix_gives_a_warning() -> None:
+def test_warning_is_given_when_a_template_route_captures_the_path_of_a_rate_limited_route() -> None:
     errors, [warning] = check("template: '/t/{id}'", "path: /t/admin, rate_limits: [strict]")
     assert not errors and "requests for /t/admin itself go to routes[0]" in warning
 
@@ -65,7 +65,7 @@ def test_template_route_that_shadows_the_path_of_a_protected_prefix_gives_a_warn
         ("path: /t, methods: [GET]", "path: /t, methods: [HEAD]"),
     ],
 )
-def test_reachable_route_is_not_reported(first: str, second: str) -> None:
+def test_reachable_route_is_not_reported_as_unreachable(first: str, second: str) -> None:
     assert check(first, f"{second}, rate_limits: [strict]") == ([], [])
 
 
@@ -73,6 +73,6 @@ def test_reachable_route_is_not_reported(first: str, second: str) -> None:
     ("route", "message"),
     [("regex: '/a%20b'", "matches the decoded path"), ("path: /, rewrite: {add_prefix: /a/..}", "dot segment")],
 )
-def test_path_setting_that_cannot_work_is_an_error(route: str, message: str) -> None:
+def test_unusable_route_path_setting_is_a_config_error(route: str, message: str) -> None:
     [error], _ = check(route)
     assert message in error

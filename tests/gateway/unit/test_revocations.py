@@ -21,7 +21,7 @@ def test_revocation_tags_differ_by_kind_provider_and_value() -> None:
     assert tag("jti", "a", "b\0c") == tag("jti", "a\0b", "c")
 
 
-def test_revocation_matches_only_its_own_tag() -> None:
+def test_revoking_one_token_does_not_revoke_other_tokens() -> None:
     revoked = make_revocations()
     revoked.add(token_tag(b"key"), 60)
     subject = tag("sub", "p", "alice")

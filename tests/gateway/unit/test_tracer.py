@@ -50,7 +50,7 @@ def exporter(monkeypatch: pytest.MonkeyPatch) -> Iterator[Exporter]:
     [(REPORT + REPORT[:-1], b"\n"), (REPORT * 2, REPORT[:5])],
     ids=["stop arrives in the middle of a report", "exporter dies in the middle of a report"],
 )
-def test_stopping_the_tracer_counts_the_spans_of_every_complete_exporter_report(
+def test_sent_spans_metric_includes_spans_that_the_exporter_reports_during_shutdown(
     exporter: Exporter, before_stop: bytes, after_stop: bytes
 ) -> None:
     region = Region(64 << 20)

@@ -64,7 +64,7 @@ def test_nodes_with_empty_directories_wait_for_the_bootstrap():
     assert "fastcore kv bootstrap" in world.running[1].agent.membership_error()
 
 
-def test_bootstrap_requires_every_peer():
+def test_cluster_bootstrap_requires_every_configured_peer():
     world = World(2)
     world.start_peers(5, groups=4)
     world.kill(5)

@@ -267,7 +267,7 @@ static void check_contract(fc_disk *d)
     test_reads_are_correct_during_concurrent_writes(d);
 }
 
-static void test_posix_disk_satisfies_contract(void)
+static void test_posix_disk_backend_passes_the_shared_disk_interface_checks(void)
 {
     char path[] = "/tmp/fc-disk-XXXXXX", inner[64], command[64];
     fc_disk *d;
@@ -632,7 +632,7 @@ static void test_simulation_is_deterministic_per_seed(void)
 
 int main(void)
 {
-    test_posix_disk_satisfies_contract();
+    test_posix_disk_backend_passes_the_shared_disk_interface_checks();
     fc_disk *d = sim(1);
     check_contract(d);
     fc_disk_sim_set(d, &(fc_disk_sim_options){.cached_ppm = 1000000});

@@ -337,7 +337,7 @@ static void test_every_bit_flip_and_truncation_is_detected(const fc_codecs *code
     }
 }
 
-static void test_misplaced_blocks_fail_checksum(void)
+static void test_valid_block_copied_to_another_offset_or_table_fails_its_checksum(void)
 {
     draw_items(9, 0, false);
     for (item_n = 0; item_n < 100; item_n++) {
@@ -539,7 +539,7 @@ static void test_writer_enforces_order_and_size_limits(const fc_codecs *codecs)
 }
 
 /* A cache miss must not be mistaken for the end of the table. */
-static void test_memory_only_read_of_uncached_block_returns_ewouldread(void)
+static void test_read_that_forbids_disk_io_fails_if_the_block_is_not_cached(void)
 {
     draw_items(5, 2000, false);
     fc_table_options o = FC_TABLE_OPTIONS;
@@ -595,7 +595,7 @@ static void test_memory_only_read_of_uncached_block_returns_ewouldread(void)
     fc_disk_close(disk);
 }
 
-static void test_disk_failure_yields_error_or_complete_table(void)
+static void test_table_build_on_a_failing_disk_returns_an_error_or_a_complete_table(void)
 {
     draw_items(6, 2000, true);
     fc_table_options o = FC_TABLE_OPTIONS;
@@ -679,13 +679,13 @@ int main(void)
     fc_codecs_open(&codecs);
     test_table_reads_match_model_across_options(&codecs);
     test_every_bit_flip_and_truncation_is_detected(&codecs);
-    test_misplaced_blocks_fail_checksum();
+    test_valid_block_copied_to_another_offset_or_table_fails_its_checksum();
     test_verify_detects_invalid_restart_points();
     test_shortened_index_separators_locate_all_keys();
     test_bloom_filter_false_positive_rate_is_near_one_percent();
     test_writer_enforces_order_and_size_limits(&codecs);
-    test_memory_only_read_of_uncached_block_returns_ewouldread();
-    test_disk_failure_yields_error_or_complete_table();
+    test_read_that_forbids_disk_io_fails_if_the_block_is_not_cached();
+    test_table_build_on_a_failing_disk_returns_an_error_or_a_complete_table();
     test_concurrent_table_reads_match_model();
     fc_codecs_close(&codecs);
     return check_done("table");

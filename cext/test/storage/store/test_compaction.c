@@ -408,7 +408,7 @@ static fc_table *sorted_table(tree *t, unsigned from, unsigned to, uint64_t seq)
     return open_table(t, number);
 }
 
-static void test_deleted_range_is_skipped_unless_snapshot_needs_it(void)
+static void test_compaction_skips_range_deleted_keys_unless_a_snapshot_needs_them(void)
 {
     enum { N = 20000 };
     tree t = {.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
@@ -443,7 +443,7 @@ static void test_deleted_range_is_skipped_unless_snapshot_needs_it(void)
     fc_disk_close(t.disk);
 }
 
-static void test_range_skip_keeps_entries_visible_to_older_snapshot(void)
+static void test_compaction_keeps_range_deleted_entries_that_an_older_snapshot_can_see(void)
 {
     tree t = {.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
     char a[16], b[16];
@@ -538,8 +538,8 @@ static void test_failed_compaction_keeps_error_and_lists_output_files(void)
 int main(void)
 {
     test_random_compactions_preserve_all_snapshots();
-    test_deleted_range_is_skipped_unless_snapshot_needs_it();
-    test_range_skip_keeps_entries_visible_to_older_snapshot();
+    test_compaction_skips_range_deleted_keys_unless_a_snapshot_needs_them();
+    test_compaction_keeps_range_deleted_entries_that_an_older_snapshot_can_see();
     test_outputs_are_split_at_grandparent_overlap_limit();
     test_failed_compaction_keeps_error_and_lists_output_files();
     return check_done("compaction");

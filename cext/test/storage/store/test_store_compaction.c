@@ -250,7 +250,7 @@ static uint64_t entries_after_work(fc_store *s)
 }
 
 /* Large amounts of garbage are compacted automatically; small amounts need a manual compaction. */
-static void test_garbage_is_reclaimed_after_snapshot_release_or_expiry(void)
+static void test_compaction_drops_obsolete_entries_once_snapshots_are_released_or_ttls_expire(void)
 {
     fc_store_options o = tiny(0, false);
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
@@ -352,7 +352,7 @@ int main(void)
     for (uint64_t seed = 1; seed <= 3; seed++)
         test_compaction_preserves_open_snapshots_and_scans(seed, true);
     test_dropping_keyspace_during_compaction_leaks_no_files();
-    test_garbage_is_reclaimed_after_snapshot_release_or_expiry();
+    test_compaction_drops_obsolete_entries_once_snapshots_are_released_or_ttls_expire();
     test_compaction_aborts_on_full_disk_and_succeeds_later();
     test_compaction_io_error_makes_store_read_only_without_data_loss();
     return check_done("store compaction");

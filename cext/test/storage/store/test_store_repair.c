@@ -345,7 +345,7 @@ static void test_repair_recovers_all_data_from_corrupt_manifest(void)
     }
 }
 
-static void test_repair_without_manifest_keeps_data_under_generated_names(void)
+static void test_repair_without_manifest_recovers_keyspaces_under_generated_names(void)
 {
     model m;
     fc_disk *disk = create_store(&m, 4, 1);
@@ -411,7 +411,7 @@ int main(void)
     test_repair_can_be_rerun_after_power_loss();
     test_repair_uses_newest_manifest_when_current_file_is_lost();
     test_repair_recovers_all_data_from_corrupt_manifest();
-    test_repair_without_manifest_keeps_data_under_generated_names();
+    test_repair_without_manifest_recovers_keyspaces_under_generated_names();
     test_repair_replaces_wal_with_corrupt_or_missing_segments();
     return check_done("store_repair");
 }

@@ -236,7 +236,7 @@ static void test_log_reopened_after_failed_sync_survives_power_loss(void)
     }
 }
 
-static void test_full_disk_accepts_urgent_appends_and_recovers_after_truncation(void)
+static void test_wal_on_a_full_disk_accepts_appends_flagged_urgent_and_recovers_after_truncation(void)
 {
     fc_wal_options options = small();
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 3, .capacity = 6 * 4096});
@@ -351,7 +351,7 @@ int main(void)
     test_append_enforces_type_record_and_buffer_limits();
     test_sync_error_fails_all_later_appends();
     test_log_reopened_after_failed_sync_survives_power_loss();
-    test_full_disk_accepts_urgent_appends_and_recovers_after_truncation();
+    test_wal_on_a_full_disk_accepts_appends_flagged_urgent_and_recovers_after_truncation();
     test_bit_flip_in_durable_record_is_reported();
     test_concurrent_appends_share_syncs();
     test_durable_records_survive_crash_at_every_step();

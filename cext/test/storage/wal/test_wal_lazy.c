@@ -45,7 +45,7 @@ static uint64_t syncs_of(fc_wal *w)
     return report.syncs;
 }
 
-static void test_lazy_records_share_the_next_sync(void)
+static void test_records_appended_with_deferred_sync_become_durable_with_the_next_fsync(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal *w = open_log(disk, 1000000, false);
@@ -65,7 +65,7 @@ static void test_lazy_records_share_the_next_sync(void)
     fc_disk_close(disk);
 }
 
-static void test_lazy_record_is_synced_after_timeout_or_close(void)
+static void test_record_appended_with_deferred_sync_is_synced_after_a_timeout_or_on_close(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal *w = open_log(disk, 20, true);
@@ -116,8 +116,8 @@ static void test_power_loss_with_lazy_records_is_not_corruption(uint64_t seed)
 int main(void)
 {
     sem_init(&synced, 0, 0);
-    test_lazy_record_is_synced_after_timeout_or_close();
-    test_lazy_records_share_the_next_sync();
+    test_record_appended_with_deferred_sync_is_synced_after_a_timeout_or_on_close();
+    test_records_appended_with_deferred_sync_become_durable_with_the_next_fsync();
     for (uint64_t seed = 1; seed <= 300; seed++)
         test_power_loss_with_lazy_records_is_not_corruption(seed);
     return check_done("wal_lazy");

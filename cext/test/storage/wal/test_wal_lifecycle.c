@@ -265,7 +265,7 @@ static void test_open_returns_enospc_if_first_segment_does_not_fit(void)
 
 /* Waiting */
 
-static void test_only_armed_watches_are_signaled(void)
+static void test_commit_wakes_only_watchers_that_wait_for_a_committed_position(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -371,7 +371,7 @@ static uint64_t batches(fc_wal *w)
     return report.batches;
 }
 
-static void test_appends_made_while_commits_are_held_form_one_batch(void)
+static void test_appends_made_while_group_commit_is_paused_form_one_batch(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -396,7 +396,7 @@ static void test_appends_made_while_commits_are_held_form_one_batch(void)
     fc_disk_close(disk);
 }
 
-static void test_waiting_for_a_record_commits_it_even_while_commits_are_held(void)
+static void test_waiting_for_a_record_commits_it_even_while_group_commit_is_paused(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -534,10 +534,10 @@ int main(void)
     test_rejected_append_triggers_free_space_check();
     test_urgent_appends_fail_cleanly_when_reserved_disk_space_is_exhausted();
     test_open_returns_enospc_if_first_segment_does_not_fit();
-    test_only_armed_watches_are_signaled();
+    test_commit_wakes_only_watchers_that_wait_for_a_committed_position();
     test_stop_syncs_pending_records_and_wakes_waiters();
-    test_appends_made_while_commits_are_held_form_one_batch();
-    test_waiting_for_a_record_commits_it_even_while_commits_are_held();
+    test_appends_made_while_group_commit_is_paused_form_one_batch();
+    test_waiting_for_a_record_commits_it_even_while_group_commit_is_paused();
     test_second_open_fails_until_log_is_stopped();
     test_corrupt_log_is_readable_only_up_to_corruption();
     test_log_closes_old_segments_and_its_threads_block_signals();

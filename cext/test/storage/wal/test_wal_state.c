@@ -134,7 +134,7 @@ static void test_stale_bytes_in_recycled_segment_are_not_a_torn_tail(void)
     }
 }
 
-static void test_log_without_state_file_opens_and_gets_one(void)
+static void test_wal_without_a_state_file_opens_and_creates_the_file(void)
 {
     fc_wal_report written, found;
     fc_disk *disk = write_log(20, 2 * SEGMENT, true, &written);
@@ -149,7 +149,7 @@ static void test_log_without_state_file_opens_and_gets_one(void)
     fc_disk_close(disk);
 }
 
-static void test_state_file_survives_one_damaged_slot(void)
+static void test_wal_opens_if_only_one_of_the_two_copies_in_its_state_file_is_damaged(void)
 {
     fc_wal_report report;
     fc_disk *disk = write_log(20, SEGMENT, true, &report);
@@ -160,7 +160,7 @@ static void test_state_file_survives_one_damaged_slot(void)
     fc_disk_close(disk);
 }
 
-static void test_reserved_disk_space_stays_limited_to_urgent_appends_after_restart(void)
+static void test_only_appends_flagged_urgent_may_use_reserved_disk_space_even_after_restart(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 4 * SEGMENT + 1000});
     fc_wal *w;
@@ -187,8 +187,8 @@ int main(void)
         }
     test_loss_of_the_only_wal_segment_is_reported();
     test_stale_bytes_in_recycled_segment_are_not_a_torn_tail();
-    test_log_without_state_file_opens_and_gets_one();
-    test_state_file_survives_one_damaged_slot();
-    test_reserved_disk_space_stays_limited_to_urgent_appends_after_restart();
+    test_wal_without_a_state_file_opens_and_creates_the_file();
+    test_wal_opens_if_only_one_of_the_two_copies_in_its_state_file_is_damaged();
+    test_only_appends_flagged_urgent_may_use_reserved_disk_space_even_after_restart();
     return check_done("test_wal_state");
 }

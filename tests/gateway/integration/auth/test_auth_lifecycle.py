@@ -303,7 +303,7 @@ def test_revocation_file_can_be_in_a_directory_that_the_gateway_creates(
 
 
 @pytest.mark.full
-def test_revocations_are_copied_to_a_new_file_while_no_provider_is_configured(
+def test_revocations_are_saved_to_a_newly_configured_file_even_without_auth_providers(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
     gateway = start_gateway(settings(issuer, upstream), workers=1)

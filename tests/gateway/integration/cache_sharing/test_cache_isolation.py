@@ -23,7 +23,7 @@ from tests.support.waiting import eventually
 
 @pytest.mark.parametrize("control", ["s-maxage=600", "max-age=600, must-revalidate"])
 @pytest.mark.parametrize(("path", "header"), [("/auth", "X-User"), ("/set", "X-Who")])
-def test_vary_on_header_set_by_gateway_separates_users(
+def test_users_get_separate_entries_when_vary_names_a_header_that_the_gateway_sets(
     site: Site, origin: Origin, control: str, path: str, header: str
 ) -> None:
     origin.headers = (f"Cache-Control: {control}", f"Vary: {header}")
@@ -43,7 +43,7 @@ def test_vary_on_header_set_by_gateway_separates_users(
         ("/renamed", "X-Tenant: {}", "X-Who"),
     ],
 )
-def test_vary_on_header_consumed_by_gateway_separates_users(
+def test_users_get_separate_entries_when_vary_names_a_header_that_the_gateway_consumes(
     site: Site, origin: Origin, path: str, line: str, received_as: str
 ) -> None:
     origin.headers = (SHARED, f"Vary: {line.partition(':')[0]}")
@@ -52,7 +52,7 @@ def test_vary_on_header_consumed_by_gateway_separates_users(
     assert not site.hits(path)
 
 
-def test_vary_on_authorization_separates_users_if_token_is_not_forwarded(
+def test_users_get_separate_entries_with_vary_authorization_even_if_token_is_not_forwarded(
     start_gateway: Callable[..., Gateway], origin: Origin, tmp_path: Path
 ) -> None:
     (tmp_path / "key").write_bytes(SECRET)
@@ -211,7 +211,7 @@ def test_cache_entries_survive_reload_only_if_route_is_unchanged(
     assert site.hits("/x")
 
 
-def test_purge_by_url_works_after_reload_turns_its_query_parameter_into_an_api_key(
+def test_cached_url_can_be_purged_after_its_query_parameter_is_configured_as_the_api_key(
     start_gateway: Callable[..., Gateway], origin: Origin
 ) -> None:
     site = Site(start_gateway(origin.settings()))
@@ -288,7 +288,9 @@ def test_heuristic_lifetime_does_not_apply_to_request_with_custom_credential(
     assert b"user-bob" in site.request(path, f"{name}: user-bob").body
 
 
-def test_hook_that_changes_no_header_keeps_heuristic_lifetime(site: Site, origin: Origin) -> None:
+def test_response_is_still_cached_heuristically_if_the_request_hook_changes_no_header(
+    site: Site, origin: Origin
+) -> None:
     origin.headers = ("Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT",)
     site.fill("/tenant", "x-tenant: 1", "Accept: a/b", "Accept: c/d", "X-Empty:")
 
@@ -351,7 +353,9 @@ def test_response_is_not_cached_if_some_of_its_tags_cannot_be_stored(site: Site,
 
 
 @pytest.mark.parametrize("tag", ["caf\xe9", "caf\xe9s", "=?utf-8?b?YSzmnbHkuqw=?="])
-def test_response_with_tag_that_no_purge_can_name_is_not_stored(site: Site, origin: Origin, tag: str) -> None:
+def test_response_is_not_cached_if_its_cache_tag_has_an_unsupported_encoding(
+    site: Site, origin: Origin, tag: str
+) -> None:
     """Django sends header values in Latin-1, or else as a MIME encoded word."""
     origin.headers = (SHARED, f"Cache-Tag: {tag}")
     assert site.request("/x")["Cache-Status"] == "fastcore; fwd=uri-miss; detail=tag-encoding"
@@ -375,7 +379,7 @@ def test_entry_can_be_purged_by_a_prefix_with_many_path_segments(site: Site) -> 
     [("X-Forwarded-Proto: https",), ("X-Forwarded-Proto: https, http",), ('Forwarded: for=_a;proto="https"',)],
 )
 @pytest.mark.parametrize("scheme", ["https", "http"])
-def test_purge_reaches_entry_fetched_through_tls_terminating_proxy(
+def test_purge_removes_entry_requested_through_a_tls_terminating_proxy(
     site: Site, lines: tuple[str, ...], scheme: str
 ) -> None:
     site.fill("/x", *lines, source=PROXY)
@@ -394,7 +398,7 @@ def test_purge_reaches_entry_fetched_through_tls_terminating_proxy(
     ],
 )
 @pytest.mark.parametrize(("kind", "rest"), [("url", "x"), ("prefix", "")])
-def test_purge_of_public_url_reaches_entry_behind_proxy(
+def test_purge_by_client_facing_url_removes_entry_requested_through_a_front_proxy(
     site: Site, lines: tuple[str, ...], source: str, public: str, kind: str, rest: str
 ) -> None:
     site.fill("/x", *lines, source=source)
@@ -404,7 +408,7 @@ def test_purge_of_public_url_reaches_entry_behind_proxy(
     assert not site.hits("/x", *lines, source=source)
 
 
-def test_purge_reaches_entry_by_forwarded_host(site: Site) -> None:
+def test_purge_by_the_forwarded_host_name_removes_the_entry(site: Site) -> None:
     line = f"X-Forwarded-Host: xn--bcher-kva.{site.host}"
     for host in (f"bücher.{site.host}", site.host):
         site.fill("/x", line, source=PROXY)
@@ -439,7 +443,7 @@ def test_purge_with_stray_whitespace_is_rejected(site: Site, selector: dict[str,
 
 
 @pytest.mark.parametrize("by", ["purge", "POST"])
-def test_invalidation_reaches_all_routes_of_url(site: Site, by: str) -> None:
+def test_invalidating_a_url_removes_its_cache_entries_on_every_route(site: Site, by: str) -> None:
     requests = [("/version",), ("/version", "X-Version: 2", ANN)]
     for request in requests:
         site.fill(*request)

@@ -223,7 +223,7 @@ def test_response_with_only_an_etag_is_not_shared_between_users(site: Site, orig
     [("/x", ("Cache-Control: max-stale",), 403), ("/stale", (), 503)],
     ids=["client", "route"],
 )
-def test_client_or_route_cannot_skip_revalidation_of_response_without_lifetime(
+def test_response_without_freshness_lifetime_is_revalidated_even_if_client_or_route_allows_stale(
     site: Site, origin: Origin, control: str, path: str, lines: tuple[str, ...], status: int
 ) -> None:
     """nginx sends files with only an ETag, also where it restricts them to certain addresses."""
@@ -233,7 +233,7 @@ def test_client_or_route_cannot_skip_revalidation_of_response_without_lifetime(
     assert site.request(path, *lines).status == status
 
 
-def test_upstream_can_allow_stale_use_of_response_without_lifetime(site: Site, origin: Origin) -> None:
+def test_response_with_max_age_zero_is_served_stale_if_upstream_sent_stale_if_error(site: Site, origin: Origin) -> None:
     origin.headers = ("Cache-Control: max-age=0, stale-if-error=60", 'ETag: "1"')
     site.request("/x")
     origin.handler = lambda request: build_response(status="503 Service Unavailable")
@@ -241,7 +241,7 @@ def test_upstream_can_allow_stale_use_of_response_without_lifetime(site: Site, o
 
 
 @pytest.mark.parametrize("path", ["/wait", "/background"])
-def test_request_neither_waits_for_nor_shares_revalidation_of_response_without_lifetime(
+def test_concurrent_requests_revalidate_a_max_age_zero_response_independently(
     site: Site, origin: Origin, path: str
 ) -> None:
     origin.handler = lambda request: build_response(b"ann", "Cache-Control: max-age=0", 'ETag: "ann"')

@@ -85,7 +85,9 @@ def test_put_config_activates_in_every_worker_and_saves_file(gateway: Gateway, t
 
 
 @pytest.mark.full
-def test_unsaved_config_is_discarded_on_sighup(gateway: Gateway, targets: dict[str, str]) -> None:
+def test_sighup_discards_a_config_that_was_applied_through_the_api_without_saving(
+    gateway: Gateway, targets: dict[str, str]
+) -> None:
     before = gateway.file.read_text()
     status, result = put(gateway, ROUTES.format(**{**targets, "a": targets["c"]}), "?save=false")
     assert (status, result["saved"]) == (200, False)
@@ -182,7 +184,7 @@ def test_put_config_replaces_workers_when_a_setting_requires_it(gateway: Gateway
     ],
     ids=["refused by the master", "worker fails"],
 )
-def test_put_reports_a_failed_reload_and_restores_the_file(
+def test_put_config_returns_422_and_restores_the_config_file_if_the_reload_fails(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Path, setting: str, reason: str
 ) -> None:
     base, token = "control_token: secret\n", {"Authorization": "Bearer secret"}  # Paths and hooks need a token.
@@ -203,7 +205,7 @@ def test_put_reports_a_failed_reload_and_restores_the_file(
 
 
 @pytest.mark.full
-def test_unusable_upstreams_added_by_reload_leave_the_gateway_ready(
+def test_gateway_stays_ready_after_a_reload_adds_unresolvable_or_unresponsive_upstreams(
     gateway: Gateway, targets: dict[str, str], make_upstream: Callable[..., RawUpstream]
 ) -> None:
     added = (
@@ -372,7 +374,9 @@ def test_hostnames_of_new_upstream_are_resolved_before_activation(gateway: Gatew
 
 
 @pytest.mark.full
-def test_replacement_worker_uses_active_unsaved_config(gateway: Gateway, targets: dict[str, str]) -> None:
+def test_replacement_worker_uses_the_active_config_even_if_it_was_not_saved_to_the_file(
+    gateway: Gateway, targets: dict[str, str]
+) -> None:
     settings = ROUTES.format(**{**targets, "a": targets["c"]})
     status, result = put(gateway, settings, "?save=false")
     assert status == 200

@@ -318,7 +318,9 @@ def test_response_before_end_of_request_body_closes_connection(client: Wire, ups
     assert client.ended()
 
 
-def test_early_response_is_delivered_although_target_resets(gateway: Gateway, upstream: RawUpstream) -> None:
+def test_response_sent_during_an_upload_is_delivered_although_the_upstream_then_resets(
+    gateway: Gateway, upstream: RawUpstream
+) -> None:
     """The target rejects a large body and closes with unread data, which sends a TCP reset."""
     with gateway.connect() as client:
         client.send(b"POST /early HTTP/1.1\r\nHost: a\r\nContent-Length: 50000000\r\n\r\n")
@@ -532,7 +534,7 @@ def test_path_with_nul_or_invalid_escape_gets_400(client: Wire, sent: str) -> No
     assert client.read_response().status == 400
 
 
-def test_absolute_form_overrides_host(client: Wire, upstream: RawUpstream) -> None:
+def test_host_in_an_absolute_request_uri_overrides_the_host_header(client: Wire, upstream: RawUpstream) -> None:
     forwarded, _ = exchange(client, upstream, get("http://Other.test:8080/x", "Host: a.test"))
     assert forwarded["host"].lower() == "other.test:8080"
 
@@ -720,7 +722,7 @@ def test_data_after_rejected_upgrade_is_parsed_as_next_request(client: Wire, ups
     assert client.read_response().status == 200
 
 
-def test_426_keeps_its_upgrade_header(client: Wire, upstream: RawUpstream) -> None:
+def test_status_426_response_keeps_its_upgrade_header(client: Wire, upstream: RawUpstream) -> None:
     reply = build_response(b"", "Upgrade: websocket", "Connection: upgrade", status="426 Upgrade Required")
     response = exchange(client, upstream, get(), reply)[1]
     assert (response["upgrade"], response["connection"]) == ("websocket", "upgrade")

@@ -335,7 +335,9 @@ def test_http2_preface_sent_byte_by_byte_is_recognized(shared: Gateway) -> None:
         assert wire.read(9)[3] == 0x4  # SETTINGS
 
 
-def test_preface_gets_505_when_http2_is_disabled(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_http2_connection_preface_gets_505_when_http2_is_disabled(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
     gateway = start_gateway(f"http2: false\n{ROUTES % make_upstream().address}")
     with gateway.connect() as wire:
         wire.send(PREFACE)
@@ -382,7 +384,7 @@ def test_stream_with_closed_window_does_not_block_other_streams(
             received += len(client.until(lambda f: f.type == DATA and f.stream == large).payload)
 
 
-def test_target_that_stops_reading_exhausts_only_its_own_streams_flow_control_window(
+def test_stalled_upstream_exhausts_the_flow_control_window_of_its_own_stream_only(
     start_gateway: Callable[..., Gateway], make_upstream: Any
 ) -> None:
     """The window must reopen when the target reads again."""

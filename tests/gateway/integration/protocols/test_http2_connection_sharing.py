@@ -180,7 +180,9 @@ def test_post_that_the_upstream_did_not_process_is_retried(
 
 
 @pytest.mark.parametrize(("code", "size"), [(h2.INTERNAL_ERROR, 1), (h2.REFUSED_STREAM, 300_000)])
-def test_processed_or_large_post_is_not_retried(gateway: Gateway, script: Script, code: int, size: int) -> None:
+def test_post_is_not_retried_after_stream_reset_if_possibly_processed_or_its_body_is_large(
+    gateway: Gateway, script: Script, code: int, size: int
+) -> None:
     def reset(request: ReceivedRequest) -> None:
         script.handler = ReceivedRequest.respond
         request.reset(code)

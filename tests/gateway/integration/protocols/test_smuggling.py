@@ -101,7 +101,7 @@ def test_ambiguous_request_is_rejected_and_smuggles_nothing(gateway: Gateway, ec
     assert not responses or responses[-1]["connection"] == "close"
 
 
-def test_rejected_request_gets_problem_document(gateway: Gateway) -> None:
+def test_rejected_request_gets_a_problem_json_error_body(gateway: Gateway) -> None:
     response = gateway.request(b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n")
     assert response.problem["type"] == "urn:fastcore:problem:bad-request"
     assert response.problem["detail"]

@@ -215,7 +215,7 @@ def test_each_query_or_cookie_value_has_its_own_quota(gateway: Gateway) -> None:
     assert statuses(gateway, cookie(), cookie("sid=1; sid=2"), cookie("sid=3", "sid=4")) == [200, 429, 429]
 
 
-def test_host_key_ignores_case_and_port(gateway: Gateway) -> None:
+def test_per_host_rate_limit_ignores_letter_case_and_port_of_the_host_header(gateway: Gateway) -> None:
     requests = [get("/host", f"Host: {host}") for host in ("a.test", "A.TEST:8080", "b.test")]
     assert statuses(gateway, *requests) == [200, 429, 200]
 
@@ -343,7 +343,7 @@ KEPT = "  kept: {rate: 2, period: 60s}\n  changed: {rate: %d, period: 60s}"
 KEPT_ROUTES = "  - {path: /kept, upstream: u, rate_limits: kept}\n  - {path: /, upstream: u, rate_limits: changed}"
 
 
-def test_reload_keeps_usage_of_unchanged_limits_only(
+def test_reload_keeps_consumed_quota_only_for_rate_limits_whose_settings_are_unchanged(
     start_gateway: Callable[..., Gateway], serving: RawUpstream
 ) -> None:
     gateway = start_gateway(settings(serving, KEPT % 1, KEPT_ROUTES), workers=2)
@@ -374,7 +374,7 @@ def test_binary_upgrade_keeps_rate_limit_usage(start_gateway: Callable[..., Gate
 
 
 @pytest.mark.parametrize("policy", ["admit", "refuse"])
-def test_full_key_table_applies_the_on_table_full_setting(
+def test_new_key_is_handled_as_on_table_full_specifies_when_the_rate_limit_table_is_full(
     start_gateway: Callable[..., Gateway], serving: RawUpstream, policy: str
 ) -> None:
     limit = f"  keyed: {{rate: 2, period: 1h, by: 'header:k', on_table_full: {policy}}}"
@@ -449,7 +449,7 @@ def test_four_workers_together_never_exceed_rate_limit(
     assert count(gateway, "k", "refused") == sum(refused)
 
 
-def test_check_bound_helper_detects_exceeded_limit() -> None:
+def test_rate_assertion_helper_fails_when_too_many_requests_were_admitted() -> None:
     with pytest.raises(AssertionError, match="the bound is"):
         check_bound([(i * 1000, i * 1000 + 1) for i in range(30)], 200, 20)
 

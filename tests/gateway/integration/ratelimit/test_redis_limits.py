@@ -87,13 +87,13 @@ def test_rejections_are_cached_instead_of_querying_redis(gateways: Callable[...,
     assert gateway.metrics()["limit_redis_requests_total"] < 20
 
 
-def test_quota_lease_admits_many_requests_per_redis_query(gateways: Callable[..., Gateway]) -> None:
+def test_quota_reserved_in_advance_admits_many_requests_per_redis_query(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 100000, shared: true, lease: 1s}")
     assert set(statuses(gateway, *[get("/")] * 1000)) == {200}
     assert gateway.metrics()["limit_redis_requests_total"] < 100
 
 
-def test_advertised_burst_is_reduced_by_lease_size(gateways: Callable[..., Gateway]) -> None:
+def test_advertised_burst_excludes_the_quota_reserved_from_redis_in_advance(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 100, period: 100s, burst: 10, send_headers: always, shared: true, lease: 3500ms}")
     assert parsed(gateway.request(get("/")), "RateLimit-Policy")["k"]["fastcore-burst"] == 7
 

@@ -233,7 +233,7 @@ LONG = "v" * 5000
     ],
     ids=["repeated name", "encoded value", "long value", "cookie value", "repeated cookie", "host"],
 )
-def test_spellings_of_a_rate_limit_key_share_one_quota(proxy: Proxy, requests: list[bytes]) -> None:
+def test_equivalent_spellings_of_a_rate_limit_key_share_one_quota(proxy: Proxy, requests: list[bytes]) -> None:
     assert [proxy.gateway.request(request).status for request in requests] == [200, 200, 429, 429]
 
 

@@ -113,12 +113,12 @@ def statuses(gateway: Gateway, path: str, *lines: str, method: str = "GET") -> s
         "/caf%c3%a9/%0A",
     ],
 )
-def test_encoded_path_selects_the_protected_route(gateway: Gateway, path: str) -> None:
+def test_percent_encoded_path_still_matches_the_protected_route(gateway: Gateway, path: str) -> None:
     assert statuses(gateway, path) == {401}
     assert statuses(gateway, path, KEY) == {200}
 
 
-def test_encoded_path_selects_the_static_response_route(gateway: Gateway) -> None:
+def test_percent_encoded_path_still_matches_the_static_response_route(gateway: Gateway) -> None:
     assert statuses(gateway, "/blocked%2Fx") == {403}
 
 
@@ -247,7 +247,7 @@ def test_path_inserted_into_a_redirect_location_cannot_become_its_host(
         ("/admin/login", 200),
     ],
 )
-def test_letter_case_and_trailing_slash_variants_are_considered_only_for_access_checks(
+def test_case_and_trailing_slash_variants_of_a_path_affect_access_checks_but_not_routing(
     gateway: Gateway, path: str, status: int
 ) -> None:
     assert statuses(gateway, path) == {status}
@@ -265,7 +265,7 @@ def test_path_with_too_many_possible_interpretations_is_rejected(gateway: Gatewa
     assert statuses(gateway, "/s3//%2F%61%5C;%2561" + "a" * 7000) == {400}
 
 
-def test_route_for_get_also_protects_head(gateway: Gateway) -> None:
+def test_access_rules_of_a_get_route_also_apply_to_head_requests(gateway: Gateway) -> None:
     assert statuses(gateway, "/m", method="HEAD") == {401}
 
 
@@ -292,7 +292,7 @@ def test_method_override_cannot_reach_a_protected_route(gateway: Gateway, name: 
         ("/q", ("X-Forwarded-Client: office",), 400),
     ],
 )
-def test_request_is_rejected_if_upstream_could_read_a_route_condition_differently(
+def test_request_is_rejected_if_a_header_or_query_value_used_for_routing_is_ambiguous(
     gateway: Gateway, target: str, lines: tuple[str, ...], status: int
 ) -> None:
     assert gateway.request(get(target, *lines)).status == status

@@ -313,7 +313,7 @@ def test_exporter_that_outlives_its_worker_exits_without_traceback(
     gateway.stop()  # This fails if the log contains a traceback.
 
 
-def test_worker_that_loses_leadership_stops_its_exporter(
+def test_span_exporter_moves_to_the_worker_that_becomes_the_leader(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:
     """The worker in the lowest slot is the leader, and a new worker takes the lowest free slot."""

@@ -112,7 +112,7 @@ def test_non_json_request_body_is_forwarded_unchanged_if_the_route_allows_it(gat
 
 
 @pytest.mark.parametrize("headers", [[JSON], [TEXT], ["Content-Type: text/html"], []], ids=str)
-def test_json_response_is_transformed_or_gives_500_regardless_of_content_type(
+def test_json_response_is_never_forwarded_untransformed_whatever_its_content_type(
     gateway: Gateway, origin: Origin, headers: list[str]
 ) -> None:
     for status in ("200 OK", "404 Not Found", "503 Unavailable"):
@@ -140,7 +140,7 @@ def test_non_json_response_is_forwarded_unchanged(gateway: Gateway, origin: Orig
         ("application/msgpack", b"\x81\xa6secret\xa7hunter2"),
     ],
 )
-def test_non_json_response_containing_a_member_to_remove_gives_500(
+def test_non_json_response_gives_500_if_it_contains_a_field_that_the_route_must_remove(
     gateway: Gateway, origin: Origin, media_type: str, body: bytes
 ) -> None:
     """A client can choose such a format with the Accept header."""

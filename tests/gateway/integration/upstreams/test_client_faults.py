@@ -237,7 +237,9 @@ def state_of(gateway: Gateway, name: str) -> Any:
 
 
 @pytest.mark.parametrize("misbehave", CLIENT_FAULTS, ids=lambda behaviour: behaviour.__name__)
-def test_client_fault_does_not_count_against_the_upstream(gateway: Gateway, misbehave: Behaviour) -> None:
+def test_failure_caused_by_the_client_is_not_counted_as_an_upstream_failure(
+    gateway: Gateway, misbehave: Behaviour
+) -> None:
     name = misbehave.__name__
     misbehave(gateway, f"/{name}")
     gateway.wait_idle()
@@ -260,7 +262,7 @@ def test_upstream_fault_opens_the_breaker(gateway: Gateway, send: Behaviour) -> 
     eventually(is_open, "the breaker is open")
 
 
-def test_client_fault_does_not_count_against_the_mirror(gateway: Gateway) -> None:
+def test_failure_caused_by_the_client_is_not_counted_as_a_mirror_failure(gateway: Gateway) -> None:
     upstream_closes_stalled_upload(gateway, "/mirrored")
     upstream_rejects_stalled_upload(gateway, "/mirrored")
     upstream_closes_on_a_complete_request(gateway, "/mirrored")

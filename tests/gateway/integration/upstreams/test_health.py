@@ -373,7 +373,9 @@ def test_all_targets_unhealthy_gives_503_only_if_panic_mode_is_off(start_gateway
     assert steady.access_of("/")["error"] == "no_healthy_target"
 
 
-def test_retry_on_status_skips_post_unless_allowed_and_bodiless(start_gateway: Start, targets: Any) -> None:
+def test_post_is_retried_on_503_only_with_retry_any_method_and_without_a_body(
+    start_gateway: Start, targets: Any
+) -> None:
     good, bad = group = targets(2)
     bad.status = "503 No"
     more = "retries: {attempts: 1, on: [reset, 503]}"

@@ -192,7 +192,9 @@ def test_node_that_formed_its_own_cluster_refuses_key_commands(make_cluster: Cal
 
 
 @pytest.mark.full
-def test_wiped_first_node_acknowledges_no_writes_and_rejoins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_first_node_with_a_wiped_disk_acknowledges_no_writes_alone_and_rejoins_its_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The nodes are set up with `kv init` and `kv join`, so the first one's settings name no other node."""
     monkeypatch.setenv("FASTCORE_KV_GROUPS", "2")
     nodes: list[KvProcess] = []

@@ -97,7 +97,7 @@ def test_message_to_an_unresolvable_host_is_counted_as_unsent(started, monkeypat
             gevent.sleep(0.01)
 
 
-def test_node_without_a_cluster_responds_only_to_the_right_secret(started):
+def test_node_outside_any_cluster_responds_only_to_probes_with_the_right_secret(started):
     started.append(member := ObservedGossip(1, []))
     pool = gevent.get_hub().threadpool
     assert pool.apply(probe_node, (("localhost", member.port), SECRET)) == (0, "127.0.0.1")

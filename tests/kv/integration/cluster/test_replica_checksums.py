@@ -49,7 +49,7 @@ def test_replica_checksums_match_with_write_level_local_and_expiring_keys(cluste
     assert not any("mismatch" in line for node in cluster.running for line in node.log)
 
 
-def test_checksums_are_still_compared_in_a_group_that_only_serves_reads(cluster: KvCluster) -> None:
+def test_replica_checksums_can_be_verified_in_a_raft_group_that_receives_no_writes(cluster: KvCluster) -> None:
     cluster.wait_until_balanced()
     leader = cluster.leader()
     with leader.client() as client:
@@ -88,7 +88,7 @@ def test_diverged_replica_is_reported_and_can_be_replaced(cluster: KvCluster) ->
         assert client.get("key") == "original value"
 
 
-def test_new_cluster_can_be_forced_from_the_correct_replica_if_all_checksums_differ(cluster: KvCluster) -> None:
+def test_cluster_can_be_rebuilt_from_one_good_replica_if_all_replica_checksums_differ(cluster: KvCluster) -> None:
     cluster.retry("SET", "key", "original value")
     for node in cluster.running:
         take_snapshot(node, b"original value")

@@ -229,7 +229,7 @@ def test_restarted_follower_catches_up_by_snapshot_and_minority_rejects_commands
         assert client.get("last") == "one"
 
 
-def test_wait_command_counts_only_replicas_that_received_a_write_at_level_local(cluster: KvCluster) -> None:
+def test_wait_command_does_not_count_replicas_that_missed_a_locally_acknowledged_write(cluster: KvCluster) -> None:
     cluster.start()
     leader, followers = cluster.leader(), cluster.followers()
     with leader.client() as client:
@@ -244,7 +244,7 @@ def test_wait_command_counts_only_replicas_that_received_a_write_at_level_local(
         node.kill()
 
 
-def test_unreplicated_local_write_is_rolled_back_after_failover(cluster: KvCluster) -> None:
+def test_write_acknowledged_only_by_the_leader_is_rolled_back_after_failover(cluster: KvCluster) -> None:
     """The write must also disappear from the memory of the old leader."""
     cluster.start()
     leader, followers = cluster.leader(), cluster.followers()

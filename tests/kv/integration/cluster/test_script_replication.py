@@ -176,7 +176,7 @@ def test_script_on_a_follower_sees_no_concurrent_writes_and_stops_at_the_time_li
 
 
 @pytest.mark.full
-def test_consistency_rule_applies_to_every_key_of_a_request(tmp_path: Path) -> None:
+def test_per_prefix_consistency_level_applies_if_any_key_of_the_request_has_the_prefix(tmp_path: Path) -> None:
     key = "money:{a}"
     rules = "write: local\nread: any\nrules: [{prefix: 'money:', write: flushed, read: linearizable}]\n"
     writes: list[list[tuple[Word, ...]]] = [

@@ -114,7 +114,7 @@ def test_multi_key_commands_and_scripts_are_limited_to_one_slot(cluster: KvClust
         client.eval("return redis.call('get', 'b')", 1, "{a}1")
 
 
-def test_once_command_executes_a_retried_write_only_once(client: "RedisCluster") -> None:
+def test_write_retried_with_the_same_idempotency_token_is_executed_only_once(client: "RedisCluster") -> None:
     for _ in range(3):
         assert client.execute_command("ONCE", "order 17", 60_000, "INCRBY", "stock", -2) == -2
     assert client.execute_command("ONCE", "order 18", 60_000, "INCRBY", "stock", -2) == -4
@@ -123,7 +123,9 @@ def test_once_command_executes_a_retried_write_only_once(client: "RedisCluster")
             client.execute_command("ONCE", "t", 1000, *wrong)
 
 
-def test_follower_serves_reads_only_at_read_levels_session_and_any(cluster: KvCluster, client: "RedisCluster") -> None:
+def test_follower_serves_reads_only_if_the_client_selects_a_weaker_consistency_level(
+    cluster: KvCluster, client: "RedisCluster"
+) -> None:
     """A session that continues on a follower must see its earlier writes."""
     node = client.get_node_from_key("k")
     leader = next(member for member in cluster.nodes.values() if member.port == node.port)

@@ -288,14 +288,14 @@ def test_a_script_does_not_see_keys_expire_while_it_runs(client: "redis.Redis") 
 @pytest.mark.parametrize(
     "write", [("INCR", "n"), ("EVAL", "return redis.call('incr', 'n')", 0)], ids=["plain", "script"]
 )
-def test_unflushed_write_is_acknowledged_while_a_snapshot_is_pending(
+def test_write_that_needs_no_fsync_is_acknowledged_while_a_snapshot_is_pending(
     kv: KvProcess, client: "redis.Redis", write: tuple[str | int, ...]
 ) -> None:
     with Pending(kv, ("CONSISTENCY", "WRITE", "local"), ("BGSAVE",), write) as sent:
         assert [sent.reply() for _ in range(3)][-1] == (":", 1)
 
 
-def test_once_command_runs_a_cached_script_only_once(kv: KvProcess, client: "redis.Redis") -> None:
+def test_evalsha_retried_with_the_same_idempotency_token_runs_only_once(kv: KvProcess, client: "redis.Redis") -> None:
     script = "return redis.call('incr', 'once')"
     once = "ONCE", "token", 600_000, "EVALSHA", client.script_load(script), 0
     client.script_flush()
@@ -351,7 +351,9 @@ def test_functions_that_escape_the_sandbox_are_absent(client: "redis.Redis", nam
         pytest.param("\x1bLua", "must be source text", id="bytecode"),
     ],
 )
-def test_a_hostile_script_gets_an_error(client: "redis.Redis", script: str, error: str) -> None:
+def test_malicious_script_gets_an_error_and_later_scripts_still_run(
+    client: "redis.Redis", script: str, error: str
+) -> None:
     with pytest.raises(redis.ResponseError, match=error):
         client.eval(script, 0)
     assert client.eval("return 5", 0) == 5
@@ -374,7 +376,7 @@ def test_a_script_that_exceeds_a_limit_has_no_effect(client: "redis.Redis", scri
 
 
 @pytest.mark.full
-def test_script_writes_that_would_stall_the_replicas_are_refused(client: "redis.Redis") -> None:
+def test_script_is_rolled_back_if_its_write_commands_take_too_long(client: "redis.Redis") -> None:
     client.rpush("q", *range(10_000))
     with pytest.raises(redis.ResponseError, match=r"write commands must not take more than.*no effect"):
         client.eval("while true do redis.call('sort', 'q', 'store', 'sorted') end", 0)
@@ -411,7 +413,9 @@ def test_script_kill_stops_a_script_and_discards_its_writes(kv: KvProcess, clien
         client.script_kill()
 
 
-def test_a_killed_script_discards_its_transaction_and_nothing_else(kv: KvProcess, client: "redis.Redis") -> None:
+def test_script_kill_aborts_the_enclosing_transaction_but_not_other_pipelined_commands(
+    kv: KvProcess, client: "redis.Redis"
+) -> None:
     loop = "EVAL", "redis.call('publish', 'news', 'killed') while true do end", 0
     with Pending(kv, ("SUBSCRIBE", "news")) as subscriber:
         subscriber.reply()
@@ -443,7 +447,9 @@ def test_busy_error_during_a_script_discards_the_transaction_of_another_client(
         assert other.reply() == ("$", None)
 
 
-def test_clients_wait_for_a_script_until_the_busy_threshold(kv: KvProcess, client: "redis.Redis") -> None:
+def test_other_clients_wait_for_a_script_that_runs_shorter_than_busy_reply_threshold(
+    kv: KvProcess, client: "redis.Redis"
+) -> None:
     script = "redis.call('set', 'k', 'during') for i = 1, 2e7 do end redis.call('set', 'k', 'after')"
     client.config_set("busy-reply-threshold", 600_000)
     try:
@@ -589,7 +595,9 @@ def test_server_at_the_memory_limit_runs_scripts_that_add_no_data(tmp_path: Path
         node.stop()
 
 
-def test_once_command_does_not_change_the_resp_version_of_later_scripts(kv: KvProcess, client: "redis.Redis") -> None:
+def test_script_with_an_idempotency_token_does_not_change_the_resp_version_of_later_scripts(
+    kv: KvProcess, client: "redis.Redis"
+) -> None:
     script = "EVAL", "return nil", 0
     with Pending(kv, ("HELLO", 3), ("MULTI",), ("ONCE", "nil", 60_000, *script), script, ("EXEC",)) as sent:
         replies = [sent.reply() for _ in range(5)]

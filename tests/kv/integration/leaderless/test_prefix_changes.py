@@ -88,7 +88,9 @@ def test_backup_is_refused_while_nodes_list_different_leaderless_prefixes(
     assert "`leaderless` must be the same on all nodes" in capsys.readouterr().err
 
 
-def test_prefix_is_unavailable_during_rolling_change_of_replica_count_but_keeps_its_keys(cluster: KvCluster) -> None:
+def test_leaderless_keys_are_unavailable_but_not_lost_while_nodes_disagree_on_the_replica_count(
+    cluster: KvCluster,
+) -> None:
     one, two, three = cluster.nodes.values()
     changed = ORIGINAL.replace("n: 3", "n: 2")
     assert send(one, "SET", "a:x", "kept") == "True"

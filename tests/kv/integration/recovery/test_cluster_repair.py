@@ -89,7 +89,7 @@ def test_single_node_cluster_is_repaired_in_place(start: Start) -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize("name", ["cluster.json", "node"])
-def test_single_node_cluster_survives_the_loss_of_an_identity_file(start: Start, name: str) -> None:
+def test_single_node_cluster_can_be_repaired_after_losing_its_node_or_cluster_id_file(start: Start, name: str) -> None:
     cluster = start(1)
     node = cluster.nodes[1]
     node.stop()
@@ -117,7 +117,7 @@ def test_unknown_command_in_a_raft_log_is_reported_and_repaired(start: Start) ->
 
 
 @pytest.mark.full
-def test_entry_from_a_newer_version_is_applied_after_an_upgrade(start: Start) -> None:
+def test_log_entry_with_an_unknown_command_is_applied_once_the_node_is_upgraded(start: Start) -> None:
     """Renaming the command in the log stands in for a version that does not know it, and then for one that does."""
     cluster = start(1)
     node = cluster.nodes[1]
@@ -197,7 +197,7 @@ def test_log_entry_that_crashes_every_replica_is_skipped_on_all_replicas_or_none
 
 
 @pytest.mark.full
-def test_entry_that_crashes_one_replica_cannot_be_skipped_on_the_others(
+def test_repair_refuses_to_skip_a_log_entry_on_a_replica_that_can_apply_it(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = start(groups=1)
@@ -280,7 +280,7 @@ def test_forcing_a_new_cluster_reports_the_groups_that_the_surviving_node_lacks(
 
 
 @pytest.mark.full
-def test_new_cluster_takes_the_latest_replica_of_each_group_from_the_survivors(start: Start, tmp_path: Path) -> None:
+def test_forced_new_cluster_uses_the_newest_surviving_replica_of_each_raft_group(start: Start, tmp_path: Path) -> None:
     cluster = start(4, groups=8)
     outdated, second, third, _ = cluster.nodes.values()
     assert_replicas_match(cluster)
@@ -412,7 +412,7 @@ def test_repair_skips_two_crashing_log_entries_although_one_replica_is_damaged(
 
 
 @pytest.mark.full
-def test_metadata_entry_that_fails_on_every_replica_needs_a_new_cluster(start: Start) -> None:
+def test_forcing_a_new_cluster_recovers_from_a_metadata_log_entry_that_no_replica_can_apply(start: Start) -> None:
     cluster = start(groups=1)
     first, *others = cluster.nodes.values()
     assert_replicas_match(cluster)

@@ -70,7 +70,7 @@ def write_old_keys(cluster: KvCluster) -> dict[str, str]:
     return values
 
 
-def test_merge_combines_the_leaderless_keys_of_all_surviving_nodes(start: Start) -> None:
+def test_repair_with_merge_combines_the_leaderless_keys_of_all_surviving_nodes(start: Start) -> None:
     cluster = start(
         "leaderless: [{prefix: 'one:', kind: register, n: 1}, {prefix: 'count:', kind: counter},"
         " {prefix: 'tags:', kind: set}]\n"
@@ -108,7 +108,9 @@ def test_merge_combines_the_leaderless_keys_of_all_surviving_nodes(start: Start)
     eventually(lambda: count_stored(first) == len(spread) + 2, "the merged tombstone is dropped")
 
 
-def test_merge_does_not_revive_a_key_whose_tombstone_was_dropped(start: Start, tmp_path: Path) -> None:
+def test_merging_an_outdated_replica_does_not_restore_a_deleted_key_after_tombstone_purge(
+    start: Start, tmp_path: Path
+) -> None:
     cluster = start(WRITE_TO_ALL)
     first, second, _ = cluster.nodes.values()
     values = write_old_keys(cluster)
@@ -139,7 +141,9 @@ def test_key_that_a_damaged_store_lost_is_not_deleted_on_the_other_nodes(start: 
         eventually(lambda node=node: {key: call(node, "GET", key) for key in values} == values, "all keys")
 
 
-def test_node_repaired_from_another_clusters_directory_deletes_no_leaderless_keys(start: Start, tmp_path: Path) -> None:
+def test_starting_a_repaired_node_with_another_clusters_data_deletes_no_leaderless_keys(
+    start: Start, tmp_path: Path
+) -> None:
     cluster, other_cluster = start(WRITE_TO_ALL), start(WRITE_TO_ALL)
     values, misplaced = write_old_keys(cluster), cluster.nodes[3]
     advance_horizons(other_cluster, "cart:{part}deleted")

@@ -112,7 +112,7 @@ DAMAGE: dict[str, tuple[Callable[[Path], object], int]] = {
 
 
 @pytest.mark.parametrize("kind", DAMAGE)
-def test_directory_opens_after_repair(node: KvProcess, kind: str) -> None:
+def test_damaged_data_directory_opens_again_after_repair(node: KvProcess, kind: str) -> None:
     cause, remaining = DAMAGE[kind]
     cause(node.data)
     with pytest.raises(OSError, match="Errno 84"):  # EILSEQ makes the service print the command.
@@ -141,7 +141,7 @@ def test_repair_reports_an_unknown_command_and_keeps_later_log_entries(node: KvP
     assert "secret" not in report and count_keys(node.data) == 21
 
 
-def test_repair_succeeds_when_it_is_run_again_after_a_failed_second_replay(node: KvProcess) -> None:
+def test_repair_can_be_rerun_after_it_failed_during_its_second_replay_of_the_log(node: KvProcess) -> None:
     flip_byte(node.data, "*.wal", b"value-15-")
     damage.fail_second_replay(node.data, b"value-16-")
     assert "Done." in run_repair(node.data)
@@ -282,7 +282,7 @@ def test_repair_reports_and_skips_a_log_entry_that_hangs_startup(
 
 
 @pytest.mark.full
-def test_suggested_repair_of_damaged_leaderless_keys_works(tmp_path: Path) -> None:
+def test_repair_command_suggested_in_the_error_fixes_a_damaged_leaderless_store(tmp_path: Path) -> None:
     node = KvProcess(tmp_path, SETTINGS + "leaderless: [{prefix: 'cart:', kind: register}]\n")
     try:
         with node.client() as client:

@@ -51,7 +51,9 @@ def node(tmp_path: Path, clock: FakeClock, request: pytest.FixtureRequest) -> It
     ],
     indirect=["node"],
 )
-def test_keys_expire_on_time_after_the_clock_was_ahead(node: KvProcess, clock: FakeClock, restart: str) -> None:
+def test_keys_expire_on_time_after_a_clock_that_was_ahead_is_corrected(
+    node: KvProcess, clock: FakeClock, restart: str
+) -> None:
     with node.client() as client:
         client.set("short", 1, ex=HOUR)
         client.set("long", 1, ex=3 * DAY)
@@ -113,7 +115,9 @@ def test_keys_expire_on_time_after_the_clock_was_behind(node: KvProcess, clock: 
 
 @pytest.mark.full
 @pytest.mark.parametrize("node", [LEADERLESS], ids=["register"], indirect=True)
-def test_leaderless_writes_take_effect_after_the_clock_was_ahead(node: KvProcess, clock: FakeClock) -> None:
+def test_leaderless_writes_take_effect_after_a_clock_that_was_ahead_is_corrected(
+    node: KvProcess, clock: FakeClock
+) -> None:
     clock.set(DAY)
     with node.client() as client:
         client.set("free:key", "ahead")

@@ -48,7 +48,9 @@ def node(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[KvProcess]:
     node.kill()
 
 
-def test_writes_rejected_at_the_memory_limit_stay_rejected_when_replayed_without_it(node: KvProcess) -> None:
+def test_writes_rejected_at_the_memory_limit_stay_rejected_when_the_log_is_replayed_without_a_limit(
+    node: KvProcess,
+) -> None:
     with node.client() as client:
         assert grow(client, 10 * MB) == [True] + [False] * 19
         client.flushall()
@@ -118,7 +120,7 @@ def test_replicas_reject_the_same_commands_as_their_leader(tmp_path: Path) -> No
 
 
 @pytest.mark.full
-def test_expensive_writes_are_spread_over_several_log_entries_or_rejected(tmp_path: Path) -> None:
+def test_costly_pipeline_is_split_across_log_entries_and_too_costly_transaction_is_rejected(tmp_path: Path) -> None:
     node = KvProcess(tmp_path)
     try:
         with node.client() as client:

@@ -144,7 +144,7 @@ def test_backup_under_load_is_consistent_and_has_all_earlier_writes(standalone: 
 
 
 @pytest.mark.full
-def test_backup_needs_an_empty_directory_or_a_new_volume(standalone: KvProcess, tmp_path: Path) -> None:
+def test_backup_directory_must_be_empty_except_for_lost_and_found(standalone: KvProcess, tmp_path: Path) -> None:
     (tmp_path / "volume" / "lost+found").mkdir(parents=True)
     with standalone.client() as client:
         fill(client)

@@ -230,7 +230,9 @@ def test_node_refuses_to_start_with_a_damaged_snapshot(kv: KvProcess) -> None:
 
 
 @pytest.mark.parametrize("level", ["local", pytest.param("quorum", marks=pytest.mark.full)])
-def test_standalone_node_appends_writes_below_level_flushed_to_its_wal(tmp_path: Path, level: str) -> None:
+def test_standalone_node_appends_a_write_to_its_wal_even_if_the_write_needs_no_fsync(
+    tmp_path: Path, level: str
+) -> None:
     node = KvProcess(tmp_path, f"write: {level}\n")
     try:
         with node.client() as client:

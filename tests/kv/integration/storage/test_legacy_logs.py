@@ -28,7 +28,7 @@ def node_with(state: str, directory: Path) -> KvProcess:
     return KvProcess(directory, SETTINGS, data, start=False)
 
 
-def test_legacy_log_containing_a_script_is_refused_and_not_modified(tmp_path: Path) -> None:
+def test_old_format_wal_containing_a_lua_script_is_refused_and_not_modified(tmp_path: Path) -> None:
     node = node_with("with_script", tmp_path)
     before = contents(node.data)
     assert "Start the version that wrote it, disconnect all applications, send SAVE" in failed_start(node)
@@ -38,7 +38,9 @@ def test_legacy_log_containing_a_script_is_refused_and_not_modified(tmp_path: Pa
 @pytest.mark.parametrize(
     ("state", "count"), [pytest.param("without_script", "1", marks=pytest.mark.full), ("after_save", "2")]
 )
-def test_legacy_log_opens_if_no_script_follows_its_snapshot(tmp_path: Path, state: str, count: str) -> None:
+def test_old_format_wal_opens_if_it_has_no_lua_script_after_the_last_snapshot(
+    tmp_path: Path, state: str, count: str
+) -> None:
     node = node_with(state, tmp_path)
     node.start()
     try:

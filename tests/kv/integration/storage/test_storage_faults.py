@@ -124,7 +124,7 @@ def test_missing_node_identity_file_does_not_discard_the_log(start: Start) -> No
 
 
 @pytest.mark.full
-def test_suggested_fix_for_missing_node_file_before_the_first_snapshot_works(start: Start) -> None:
+def test_following_the_error_message_recovers_a_node_without_identity_file_or_snapshot(start: Start) -> None:
     node = start()
     node.kill()
     (node.data / "node").unlink()
@@ -164,7 +164,7 @@ def test_truncation_of_a_torn_log_tail_is_logged(start: Start, clustered: bool, 
 
 
 @pytest.mark.full
-def test_suggested_fix_for_damaged_or_missing_leaderless_keys_works(start: Start) -> None:
+def test_following_the_error_message_recovers_from_a_damaged_or_missing_leaderless_store(start: Start) -> None:
     node = start(LEADERLESS, prefix="cart:")
     node.stop()
     next((node.data / "available").glob("MANIFEST-*")).unlink()
@@ -203,7 +203,7 @@ def test_full_disk_and_recovery_are_logged(tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-def test_full_disk_admits_scripts_that_only_delete(tmp_path: Path) -> None:
+def test_node_with_a_full_disk_runs_scripts_that_only_delete(tmp_path: Path) -> None:
     delete = "return redis.call('del', KEYS[1])"
     with SmallDisk(tmp_path / "disk", 128 << 20) as disk:
         node = KvProcess(tmp_path, SMALL, data=disk.path)
