@@ -114,7 +114,10 @@ cdef class Channels:
 
     @property
     def reader_id(self):
-        """This process's reader index (0 to 63), or None if no `fastcore.fanout.Fanout` is attached."""
+        """This process's index (0 to 63) among the readers of the shared ring buffer.
+
+        None if no `fastcore.fanout.Fanout` is attached.
+        """
         return None if self.c.reader < 0 else self.c.reader
 
     @property

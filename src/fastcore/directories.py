@@ -15,7 +15,7 @@ AnyPath = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 
 
 class Format(enum.Enum):
-    """What a directory contains. The values complete the phrase "this directory contains"."""
+    """The kind of data in a directory. Each value is a description for use in error messages."""
 
     STORE = "a fastcore.lsm store, as used by `fastcore tasks` and `fastcore store`"
     STORE_BACKUPS = "backups made by `fastcore store backup`"

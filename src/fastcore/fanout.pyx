@@ -339,7 +339,10 @@ cdef class Client:
 
     @property
     def closing(self):
-        """Whether the connection has ended or is ending. With `reads_to_end`, messages may still be delivered."""
+        """Whether the connection is closed or closing.
+
+        If the `reads_to_end` option is set, messages already received from the client may still be delivered.
+        """
         if not self.open or self.box.client.closing:
             return True
         return bool(self.options.m.reads_to_end and self.box.client.conn.peer_closed)

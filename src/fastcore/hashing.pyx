@@ -751,7 +751,7 @@ cdef class BoundedLoad:
         return self.bounds.load[<uint32_t>self.index_by_name[name]]
 
     def loads(self):
-        """Return a dict that maps each node of the placement to its current load."""
+        """Return a dict that maps each node to its load, which is its number of unreleased `acquire` calls."""
         self.sync_nodes()
         return {name: self.bounds.load[i] for i, name in enumerate(self.placement.names)}
 
@@ -762,7 +762,7 @@ cdef class BoundedLoad:
 
     @property
     def total(self):
-        """The total load of the placement's current nodes."""
+        """The sum of the loads of all current nodes. A node's load is its number of unreleased `acquire` calls."""
         self.sync_nodes()
         return self.bounds.total
 

@@ -124,11 +124,14 @@ cdef class Keyspace:
 
     @property
     def index(self):
-        """The log index of the last write command."""
+        """The replication log index of the last write command that was executed. See the `index` argument of `run`."""
         return fc_keyspace_index(self.k)
 
     def version(self, key, /, *, now=None):
-        """Return the index of the last command that changed `key`, or 0 if the key does not exist at time `now`."""
+        """Return the key's version: the replication log index of the last command that changed it (see `run`).
+
+        Returns 0 if the key does not exist at `now`, in Unix milliseconds.
+        """
         cdef bytes name = encode_argument(key)
         return fc_keyspace_version(self.k, slice_of(name), self.now_ms if now is None else now)
 

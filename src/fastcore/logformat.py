@@ -88,7 +88,10 @@ def resolve_format(log_format: LogFormat = "auto") -> LogFormat:
 
 
 def set_format(log_format: LogFormat) -> None:
-    """Select the format of `FORMATTER`, and of the few lines that C code writes. Raises like `resolve_format`."""
+    """Select JSON or console format for log lines from both Python and C code.
+
+    Raises ValueError if the format is "auto" and FASTCORE_LOG_FORMAT has an invalid value.
+    """
     FORMATTER.is_json = resolve_format(log_format) == "json"
     logstream.use_json(FORMATTER.is_json)
 

@@ -217,7 +217,7 @@ cdef class Member:
             PyBuffer_Release(&buffer)
 
     def flush(self):
-        """Generate the messages for all proposals and reads since the last call."""
+        """Generate the outgoing Raft messages for all proposals and reads since the last call. See `messages`."""
         fc_raft_flush(self.r)
 
     def messages(self):

@@ -451,11 +451,12 @@ cdef class SharedCache:
         return found != 0
 
     def touch(self, key, ttl=None, *, stale=0, stamp=None, now=None) -> bool:
-        """Reset the `ttl` and `stale` periods of a fresh or stale entry.
+        """Give an entry a new lifetime without changing its value, even if it is already stale.
 
         Args:
-            stamp: A stamp of the entry's tags in their original order, taken before revalidating the data. It clears
-                earlier soft invalidations.
+            ttl, stale: See `set`.
+            stamp: The result of `stamp(tags)` for the entry's tags in their original order, obtained before
+                revalidating the data. It undoes earlier calls of `invalidate_tag(soft=True)` for this entry.
 
         Returns:
             False if the entry is missing or the shard's lock timed out.

@@ -299,7 +299,9 @@ cdef class HubNotifier:
             self.io.stop()
 
     def ready(self):
-        """Wake the waiters whose positions are durable. The hub calls this when the eventfd is readable."""
+        """Wake the greenlets whose log records are now on disk. The gevent hub calls this when the eventfd is
+        readable.
+        """
         cdef uint64_t count
         cdef Waiter waiter
         cdef fc_wal_pos reached = FC_WAL_NOTHING   # In a forked child, wake all waiters to raise ForkedError.

@@ -75,7 +75,7 @@ cdef class RateLimitResult:
 
     @property
     def remaining(self):
-        """The number of units that are still available now."""
+        """The quota that is still available to the key, in the same units as a request's `cost`."""
         return self.a.remaining
 
     @property
@@ -196,9 +196,7 @@ cdef class Gcra:
 
     @property
     def span_ns(self):
-        """The nanoseconds needed to refill the whole burst. A key's theoretical arrival time is at most this far in the
-        future.
-        """
+        """The nanoseconds that a fully exhausted quota needs to refill to its burst size."""
         return self.gcra.span
 
     def decide(self, uint64_t tat_ns, uint64_t now_ns, cost=1):

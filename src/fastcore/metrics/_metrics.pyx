@@ -28,7 +28,7 @@ Attributes:
     max_log2: Values from 2**max_log2 up share one bucket. Must exceed the other two and be at most 63.
 """
 
-LATENCY = Layout(2, 0, 26)  # In microseconds, from 1 us to 67 s.
+LATENCY = Layout(2, 0, 26)  # Histogram buckets for latencies in microseconds, from 1 us to 67 s.
 SIZE = Layout(1, 6, 32)  # In bytes, from 64 B to 4 GB.
 
 Sample = namedtuple("Sample", ["labels", "value"])
@@ -220,12 +220,14 @@ cdef class Metrics:
 
     @property
     def series_count(self) -> int:
-        """The number of series defined, excluding overflow series."""
+        """The number of time series defined, excluding the catch-all series that are used once a series limit is
+        reached.
+        """
         return fc_metrics_series_count(&self.m)
 
     @property
     def slot(self) -> int | None:
-        """The index of this process's worker slot, or None if it has not claimed one."""
+        """The index of this process's own set of metric values in shared memory, or None if it has not claimed one."""
         return None if self.m.row == NULL else self.m.slot
 
     def counter(self, name: str, help: str = "", /, **labels: str) -> Counter:
@@ -285,11 +287,14 @@ cdef class Metrics:
         return slot
 
     def release(self, pid: int) -> None:
-        """Free the worker slot of the dead process `pid`. Call after reaping it, as in gunicorn's child_exit."""
+        """Free the shared memory slot that holds the metric values of the dead process `pid`.
+
+        Call this after reaping the process, for example in gunicorn's child_exit hook.
+        """
         fc_metrics_release(&self.m, pid)
 
     def is_leader(self) -> bool:
-        """Return whether this process has the lowest worker slot among the live processes.
+        """Return whether this process is the leader: the live process with the lowest `slot` index in the registry.
 
         Use it to run a periodic task in only one worker.
         """
@@ -298,7 +303,7 @@ cdef class Metrics:
     def collect(self) -> list[Family]:
         """Return a snapshot of all metrics, summed over workers, in definition order.
 
-        Unused overflow series are omitted.
+        The catch-all series for labels beyond the series limit are omitted while they are unused.
         """
         cdef fc_metrics_family_info f
         cdef fc_metrics_series_info s

@@ -656,10 +656,10 @@ cdef class Proxy:
         table.table.refs = 1
 
     def sweep(self):
-        """Free the route tables that are no longer in use.
+        """Free the old route tables that no request uses any more.
 
-        Call this periodically, but never from an engine callback: a table's last request ends while code of its
-        upstream is still on the stack.
+        Call this periodically, but never in a callback from the C proxy engine, which may still be using an upstream
+        that would be freed.
         """
         self.retired.clear()
 

@@ -14,10 +14,10 @@ EDITS = {"remove": FC_EDIT_REMOVE, "rename": FC_EDIT_RENAME, "set": FC_EDIT_SET,
 
 @dataclass(frozen=True)
 class Part:
-    """One part of a value template.
+    """One part of the template for a header or query parameter value: literal text, or a value from the request.
 
     Attributes:
-        kind: A key of VALUE_PARTS.
+        kind: The source of the value, as a key of VALUE_PARTS.
         text: The literal text, or the name of the header, cookie, parameter or claim to look up.
     """
 

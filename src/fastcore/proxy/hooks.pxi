@@ -153,8 +153,8 @@ cdef class Hooks:
         self.owned.hooks.wake = _wake_hooks
 
     def __dealloc__(self):
-        # The event loop or a request points to the struct while hook calls are pending. It is then leaked, which is
-        # harmless because the process is exiting.
+        # Free the C struct only if no waiting request or scheduled callback points to it. Otherwise leak it; that
+        # happens only at process exit.
         if self.owned is not NULL and not self.owned.hooks.waiting and not self.owned.hooks.posted:
             free(self.owned)
 
@@ -170,5 +170,5 @@ cdef class Hooks:
 
     @property
     def waiting(self):
-        """The number of calls that are queued or running."""
+        """The number of hook calls that are queued or running."""
         return self.owned.hooks.waiting

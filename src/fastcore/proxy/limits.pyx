@@ -120,7 +120,7 @@ class Limit:
     on_redis_error: str = "local"
 
     def scope(self):
-        """Return a string that identifies the limit's state.
+        """Return a string, built from the limit's name and settings, that identifies its usage counters.
 
         It omits the value of `max_concurrent`, so requests in flight stay counted when that value changes.
         """
@@ -128,11 +128,12 @@ class Limit:
         return repr((self.name, self.by, self.ipv4_prefix, self.ipv6_prefix, quota) + ((self.lease,) if self.shared else ()))
 
     def quota_and_lease(self):
-        """Return the quota to enforce and the duration of a lease in nanoseconds.
+        """Return the quota to enforce in Redis, and the lease: the nanoseconds for which a machine may hold unused
+        units.
 
-        GCRA admits at most burst + rate * t units in any time t. Leased units may be used up to `lease` later, so the
-        burst is reduced by the units that accrue in that time, but at most by half. If a lease would cover less than
-        one unit or 5 ms, its duration is 0 and every request goes to Redis.
+        The rate limit (GCRA) must admit at most burst + rate * t units in any time t. Because a machine can use its
+        units late, the burst is reduced by the units that accrue during one lease, but at most by half. If a lease
+        would cover less than one unit or 5 ms, its duration is 0 and every request goes to Redis.
         """
         quota = Quota(self.rate, self.period, self.burst)
         rate, period_ns = quota.as_ratio()
@@ -143,9 +144,7 @@ class Limit:
         return Quota(self.rate, self.period, quota.burst - units), units * interval
 
     def shared_name(self):
-        """Return the limit's name in Redis. It includes a hash of `scope()`, so a changed limit starts with no
-        usage.
-        """
+        """Return the limit's name in Redis. It includes a hash of the settings, so changing them resets the usage."""
         return f"{self.name}:{hashlib.sha256(self.scope().encode()).hexdigest()[:16]}"
 
     def policy(self):
@@ -299,8 +298,8 @@ cdef class QuotaQueue:
         self.owned.queue.wake = _wake_queue
 
     def __dealloc__(self):
-        # The event loop or a request points to the struct while requests wait. It is then leaked, which is harmless
-        # because the process is exiting.
+        # Free the C struct only if no waiting request or scheduled callback points to it. Otherwise leak it; that
+        # happens only at process exit.
         if self.owned is not NULL and not self.owned.queue.waiting and not self.owned.queue.posted:
             free(self.owned)
         while self.pinned:
@@ -308,7 +307,7 @@ cdef class QuotaQueue:
             self.region.unpin()
 
     def take(self):
-        """Dequeue all waiting requests and return them as a Batch, which may be empty."""
+        """Dequeue all HTTP requests that wait for rate limit quota from Redis, as a Batch that may be empty."""
         cdef Batch batch = Batch.__new__(Batch)
         cdef fc_quota_wait *wait = fc_quota_dequeue_all(&self.owned.queue)
         cdef QuotaRequest request

@@ -16,7 +16,7 @@ class Endpoint:
     host: str = ""
 
     def name(self):
-        """Return the label, or the formatted address if there is none."""
+        """Return the endpoint's name for logs and metrics: its `label` if set, and otherwise its address."""
         if self.label:
             return self.label
         if isinstance(self.address, str):
@@ -153,7 +153,7 @@ cdef class Upstream:
         return upstream_view(self.handle.health, self.now_ms())
 
     def touch(self):
-        """Keep the shared health entries from expiring. Call this at least every 30 seconds."""
+        """Keep this upstream's health state in shared memory from expiring. Call this at least every 30 seconds."""
         self.reactor.sync_clock()
         fc_upstream_touch(self.handle)
 

@@ -279,7 +279,9 @@ class App:
         return created
 
     def send_with(self, connection: Any, jobs: Sequence[Job]) -> list[bool]:
-        """Enqueue jobs in the transaction of a PostgreSQL connection, and return whether each is new."""
+        """Enqueue jobs in a PostgreSQL connection's transaction. Return True per created job and False per
+        duplicate.
+        """
         with self._middleware_context(jobs), connection.cursor() as cursor:
             if (schema := self._known_schema() or transactional.fetch_schema(self.broker)) is None:
                 cursor.execute(transactional.FIND_SCHEMAS)
@@ -289,7 +291,9 @@ class App:
             return _check_pushed(jobs, cursor.fetchone())
 
     async def asend_with(self, connection: Any, jobs: Sequence[Job]) -> list[bool]:
-        """Enqueue jobs in the transaction of a psycopg AsyncConnection, and return whether each is new."""
+        """Enqueue jobs in a psycopg AsyncConnection's transaction. Return True per created job and False per
+        duplicate.
+        """
         with self._middleware_context(jobs):
             async with connection.cursor() as cursor:
                 schema = self._known_schema() or await asyncio.to_thread(transactional.fetch_schema, self.broker)
@@ -365,7 +369,7 @@ class App:
         fields = {"name": name, "cron": cron, "every": every, "tz": tz, "missed": missed, "paused": paused}
         template = from_json(to_json(draft.build()[0]), type=dict[str, Any])
         for step_fields in (template, *template.get("custom", {}).get("then", ())):
-            del step_fields["jid"]  # The broker generates a new id for each tick.
+            del step_fields["jid"]  # The broker generates a new job ID for each scheduled run.
             for member in ("traceparent", "enqueue_token", "enqueue_token_ttl"):
                 step_fields.get("custom", {}).pop(member, None)
         self.broker.set_schedule(

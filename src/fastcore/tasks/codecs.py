@@ -25,9 +25,10 @@ MSGPACK_INTEGERS = range(-(2**63), 2**64)
 
 
 class Codec(NamedTuple):
-    """Two functions that convert a value to bytes and back, for example to encrypt it.
+    """A pair of functions that convert job arguments or results to bytes and back, for example to encrypt them.
 
-    `encode` receives JSON values in which the supported types are already tagged. Other objects are passed unchanged.
+    Before `encode` is called, objects of the types that fastcore supports are converted to JSON values with a type tag.
+    Objects of other types reach `encode` unchanged.
     """
 
     encode: Callable[[Any], bytes]
@@ -78,7 +79,8 @@ class Encoder:
             items = []
             try:
                 for item in value:
-                    items.append(self._encode(item, depth + 1))  # noqa: PERF401 (the length locates an error)
+                    # (on error, len(items) is the failing index)
+                    items.append(self._encode(item, depth + 1))  # noqa: PERF401
             except ValuePathError as error:
                 raise error.inside(len(items)) from None
             return items
@@ -147,14 +149,20 @@ class Encoder:
 
 
 class Decoder:
-    """Restores tagged values. `find_codec` returns a codec by name, or raises ValueError."""
+    """Rebuilds Python objects from the type-tagged values that `Encoder` produces.
+
+    The callable `find_codec` must return the codec with a given name, or raise ValueError.
+    """
 
     def __init__(self, types: TypeRegistry, find_codec: Callable[[str], Codec]):
         self._types, self._find_codec = types, find_codec
         self._saw_tags = False
 
     def decode(self, value: Any) -> tuple[Any, bool]:
-        """Return the restored value, and whether it had type tags. Raises ValuePathError."""
+        """Rebuild the Python objects in a value produced by `Encoder`, and return (result, whether it had type tags).
+
+        Raises ValuePathError if a part of the value cannot be decoded.
+        """
         self._saw_tags = False
         try:
             return (value, False) if is_plain(value) else (self._decode(value), self._saw_tags)

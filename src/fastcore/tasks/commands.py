@@ -85,7 +85,11 @@ class Commands:
             errors.update({jid: RejectedError.from_reply(reason) for jid, reason in _ERRORS.decode(reply).items()})
 
     def cancel(self, *jids: str) -> dict[str, str]:
-        """Cancel jobs. Return, by jid, "cancelled", "unknown", or "told" if the job's worker will be notified."""
+        """Cancel jobs, and return the outcome by job id.
+
+        The outcome is "cancelled" if the job was waiting, "unknown" if it is missing or dead, or "told" if it is
+        running and its worker will be notified.
+        """
         return _ERRORS.decode(self.call("CANCEL", to_json(jids)) or b"{}")
 
     # --- workers ---
@@ -127,7 +131,11 @@ class Commands:
         self.call("TRACK", b"SET " + to_json({"jid": jid, "percent": percent, "desc": desc}))
 
     def new_batch(self, description: str, callbacks: Mapping[str, Job]) -> str:
-        """Create a batch and return its id. The keys of `callbacks` are "success" and "complete"."""
+        """Create a batch of jobs and return its id.
+
+        `callbacks` may have a "success" job, which runs once all jobs have succeeded, and a "complete" job, which runs
+        once all have ended with any outcome.
+        """
         return (self.call("BATCH", b"NEW " + to_json({"description": description, **callbacks})) or b"").decode()
 
     def commit_batch(self, bid: str) -> None:

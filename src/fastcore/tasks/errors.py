@@ -13,7 +13,11 @@ class UnavailableError(TasksError):
 
 
 class RejectedError(TasksError):
-    """The broker rejected a command. `code` is the error code, such as NOTUNIQUE, FULL, STALE or ERR."""
+    """The broker rejected a command.
+
+    `code` gives the reason, such as NOTUNIQUE (an equivalent job exists), FULL (a capacity limit was reached), STALE
+    (the worker no longer holds the job's lease) or ERR (a generic error).
+    """
 
     code = "ERR"
 

@@ -118,13 +118,14 @@ class Options(Struct, frozen=True, kw_only=True):
 
     @property
     def wire_track(self) -> int:
-        """The `track` option in seconds, as sent to the broker. The protocol uses 1 for True, so one second becomes
-        2.
+        """The `track` option as sent to the broker: the number of seconds for which a finished job's status is kept.
+
+        The protocol reserves the value 1 for `track=True`, so a duration of one second or less is sent as 2.
         """
         return int(self.track) if self.track is True or not self.track else max(2, math.ceil(self.track))
 
     def static_custom(self, name: str) -> dict[str, Any]:
-        """Return the entries of `custom` that are the same for all jobs of the task called `name`."""
+        """Return the job metadata (the `custom` field) that is the same for all jobs of the task called `name`."""
         custom: dict[str, Any] = dict(self.custom)
         if self.dedupe_for is not None:
             custom["dedupe_for"] = math.ceil(self.dedupe_for)

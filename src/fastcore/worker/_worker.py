@@ -54,7 +54,10 @@ SUCCESSOR_POLL = 0.02  # Seconds between checks for a serving replacement worker
 
 
 class Service(Protocol):
-    """A data plane on raw sockets, exposed as the `fastcore_service` attribute of the WSGI application."""
+    """A server that handles raw sockets in the gunicorn worker, bypassing WSGI.
+
+    A WSGI application provides one as its `fastcore_service` attribute.
+    """
 
     exclusive: bool
     """Whether the service must stop before its replacement can start, for example because it locks a data directory.
@@ -63,10 +66,16 @@ class Service(Protocol):
     """
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
-        """Start serving on some of `listeners`, and return those. The others serve the WSGI application."""
+        """Start the service, and return the sockets from `listeners` that it takes over.
+
+        The worker serves the WSGI application on the remaining sockets.
+        """
 
     def drain(self) -> None:
-        """Stop accepting, and finish the work in flight. Unless `exclusive` is set, the listeners are closed next."""
+        """Stop accepting connections, and let the requests in progress finish.
+
+        The worker then closes the listening sockets, unless the service's `exclusive` attribute is true.
+        """
 
     def drained(self) -> bool:
         """Return whether all work in flight has finished."""
@@ -133,7 +142,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         FastcoreWorker._next_fork_is_worker = True
 
     def prepare(self) -> None:
-        """Initialize the attributes that GeventWorker lacks."""
+        """Initialize the instance attributes that this class adds to gunicorn's GeventWorker."""
         self._stop_signals = 0
         self._abort_start: Callable[[], None] | None = None
         self.reactor: Reactor | None = None
@@ -513,7 +522,10 @@ def _begin_generation(cfg: Config) -> None:
         child_exit(server, worker)
 
     def pass_region(server: Any) -> None:
-        """Pass the region to the new master on SIGUSR2. `env_orig` becomes its environment."""
+        """Pass the shared memory region to the new gunicorn master during a binary upgrade (SIGUSR2).
+
+        gunicorn uses `env_orig` as the environment of that process.
+        """
         FastcoreWorker.region.set_inheritable(True)
         server.cfg.env_orig[REGION_FD] = str(FastcoreWorker.region.fd)
         pre_exec(server)

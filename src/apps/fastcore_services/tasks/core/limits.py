@@ -26,7 +26,7 @@ class Limit(Struct, omit_defaults=True, forbid_unknown_fields=True):
 
 
 class Usage(Struct):
-    """The running jobs and recent starts that count against a limit."""
+    """The usage of a concurrency or rate limit: the number of running jobs, and the times of recent job starts."""
 
     running: int = 0
     starts: Starts = []
@@ -75,7 +75,7 @@ def next_available_at(limit: Limit, usage: Usage, now: int) -> int | None:
 
 
 def window_end(limit: Limit, usage: Usage) -> int:
-    """Return the time at which the last recorded start leaves the rate window."""
+    """Return the time, in Unix milliseconds, at which the latest job start stops counting against the rate limit."""
     return usage.starts[-1][0] + _window(limit) if usage.starts else 0
 
 

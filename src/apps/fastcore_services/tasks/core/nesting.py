@@ -16,7 +16,7 @@ _OTHER_BYTES = bytes(set(range(256)).difference(b'[{]}"'))
 
 
 def is_too_deep(text: bytes) -> bool:
-    """Return whether the JSON `text` exceeds NESTING_MAX. It need not be valid."""
+    """Return whether the JSON `text` is nested more than NESTING_MAX levels deep. Malformed JSON is tolerated."""
     if len(text) <= NESTING_MAX or text.count(b"[") + text.count(b"{") <= NESTING_MAX:
         return False
     steps_and_quotes = _ESCAPE.sub(b"", text).translate(_STEPS, _OTHER_BYTES)

@@ -83,7 +83,10 @@ class Load:
         return min(self._fast.at(now), self._slow.at(now))
 
     def service(self, now: int) -> float:
-        """Return the mean service time in seconds, or 0 if unknown. Long-running jobs raise it before they end."""
+        """Return the mean run time of a job in seconds, or 0 if it is unknown.
+
+        If no job has finished recently, the estimate includes the elapsed time of the jobs that are still running.
+        """
         seconds, jobs, stalled_ms = self._seconds, self._ended, now - self._changed
         if self._running and (stalled_ms > STALL_MS or not jobs):
             seconds += self._running * stalled_ms / 1000
@@ -102,7 +105,10 @@ class Load:
 
 
 def wanted(loads: Iterable[tuple[Load, int]], now: int, oldest_wait: float, target: float) -> float:
-    """Return the concurrency needed by queues that share workers, given as (load, backlog). See `Load.wanted`."""
+    """Return how many jobs must run concurrently to meet the `target` wait time on queues that share workers.
+
+    `loads` has a (Load, number of ready jobs) pair per queue. See `Load.wanted` for the other arguments.
+    """
     arrivals = busy = backlog = work = 0.0
     for load, waiting in loads:
         service = load.service(now)

@@ -7,7 +7,7 @@ TIME_MAX = 253_402_300_799_999  # The end of the year 9999, the latest time that
 
 
 def time_after(now: int, seconds: float) -> int:
-    """Return the time that is `seconds` after `now`, but not before `now` or after TIME_MAX."""
+    """Add `seconds` to `now` (Unix milliseconds), clamping the result between `now` and the end of the year 9999."""
     return now + int(min(max(0.0, seconds * 1000), TIME_MAX - now))
 
 

@@ -35,7 +35,9 @@ class Worker:
     """The last heartbeat time (`seen`) that has been written to PostgreSQL."""
 
     def add_queues(self, queues: Iterable[str]) -> None:
-        """Record queues that the worker fetches from, dropping the earlier ones beyond QUEUES_MAX."""
+        """Add to the set of queues that the worker fetches from. If the set exceeds QUEUES_MAX, only `queues` are
+        kept.
+        """
         self.queues.update(queues)
         if len(self.queues) > QUEUES_MAX:
             self.queues = set(queues)

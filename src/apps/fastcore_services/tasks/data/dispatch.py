@@ -51,8 +51,9 @@ class Dispatcher:
     def execute_batch(
         self, store: LocalStore, command: bytes, requests: "Sequence[tuple[ClientConnection, bytes]]", now: int
     ) -> list[Reply]:
-        """Execute requests for one batchable command from authenticated connections. May raise
-        StoreUnavailableError.
+        """Execute several requests for the same command, such as PUSH, as one batch, and return their replies.
+
+        The clients must already be authenticated. May raise StoreUnavailableError.
         """
         self.command_count += len(requests)
         try:

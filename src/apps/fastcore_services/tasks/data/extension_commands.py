@@ -26,7 +26,7 @@ TRACK_SECONDS = 2.0
 
 
 class Fetch(Struct):
-    """The argument of FETCHB. `wait` is in seconds."""
+    """The payload of the FETCHB command, which leases several jobs at once and blocks for up to `wait` seconds."""
 
     n: Annotated[int, Meta(ge=1, le=FETCH_JOBS_MAX)] = 1
     queues: Annotated[tuple[str, ...], Meta(min_length=1)] = ("default",)
@@ -34,7 +34,7 @@ class Fetch(Struct):
 
 
 class Progress(Struct):
-    """The argument of TRACK SET."""
+    """The payload of the TRACK SET command, with which a worker reports a job's progress or extends its lease."""
 
     jid: str
     percent: Annotated[int, Meta(ge=0, le=100)] | None = None
@@ -43,7 +43,10 @@ class Progress(Struct):
 
 
 class Scale(Struct):
-    """The argument of SCALE: queues, target wait in seconds, and concurrency per worker."""
+    """The payload of the SCALE command, which requests a recommended number of workers.
+
+    It gives the queues, the target wait time in seconds, and the number of jobs that each worker runs at once.
+    """
 
     queues: Annotated[tuple[str, ...], Meta(min_length=1, max_length=QUEUES_MAX)] = ("default",)
     wait: Annotated[float, Meta(ge=0.001, le=86_400)] = 5.0
@@ -51,7 +54,7 @@ class Scale(Struct):
 
 
 class Batch(Struct):
-    """The argument of BATCH NEW."""
+    """The payload of the BATCH NEW command: the description and callback jobs of a new batch of jobs."""
 
     description: Annotated[str, Meta(max_length=1000)] = ""
     complete: Raw = Raw(b"")
@@ -71,7 +74,7 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
     worker = require_worker(client, queues)
 
     def poll(now: int) -> bytes | None:
-        if 0 < client.epoch < worker.epoch:  # The worker has abandoned this connection.
+        if 0 < client.epoch < worker.epoch:  # The worker has reconnected since, so this connection is stale.
             return None
         found = context.store.claim(worker, queues, request.n, now)
         return protocol.bulk(b"[%b]" % b",".join(found)) if found else None
@@ -159,7 +162,7 @@ def batch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
 
 
 def new_group(definition: Batch, now: int) -> Group:
-    """Create a group with a new id from a batch definition. Raises BadRequestError if a callback is invalid."""
+    """Create the `Group` that represents a new batch of jobs. Raises BadRequestError if a callback job is invalid."""
     group = Group(f"b-{new_jid()}", now, definition.description)
     for name in ("complete", "success"):
         if callback := bytes(getattr(definition, name)):

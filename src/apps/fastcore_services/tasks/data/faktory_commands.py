@@ -25,7 +25,7 @@ PAGE_SIZE = 1000
 
 
 class Beat(Struct):
-    """The argument of BEAT."""
+    """The payload of Faktory's BEAT command, a worker's heartbeat."""
 
     wid: str
     current_state: str | None = None
@@ -41,7 +41,7 @@ class MutationFilter(Struct):
 
 
 class Mutation(Struct):
-    """The argument of MUTATE."""
+    """The payload of Faktory's MUTATE command, which discards, kills or requeues jobs in bulk."""
 
     cmd: str
     target: str
@@ -49,7 +49,7 @@ class Mutation(Struct):
 
 
 class QueueLimit(Struct, forbid_unknown_fields=True):
-    """Allows a queue `concurrency` running jobs, and `rate` job starts in `per` seconds."""
+    """A queue's limits: at most `concurrency` jobs run at once, and at most `rate` jobs start every `per` seconds."""
 
     concurrency: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
     rate: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None

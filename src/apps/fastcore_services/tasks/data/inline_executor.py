@@ -32,7 +32,7 @@ log = logging.getLogger("fastcore.tasks")
 
 
 class InlineExecutor:
-    """Runs all connections' requests in one greenlet, and replies only after a sync."""
+    """Runs all connections' requests in one greenlet, and replies only after their changes are synced to disk."""
 
     def __init__(self, store: LocalStore, dispatcher: Dispatcher, clock: Callable[[], int]):
         self.failed = ""
@@ -142,8 +142,8 @@ class InlineExecutor:
     def _disconnect_worker(self, client: ClientConnection, worker: Worker, now: int) -> None:
         with contextlib.suppress(RejectedError):  # The disk is full. `tick` removes the worker once it times out.
             self._store.disconnect(worker, now)
-        # This worker does not list its jobs when it reconnects, so treat those in its last reply as possibly
-        # undelivered.
+        # This worker does not report which jobs it holds when it reconnects, so assume that the jobs last sent to it
+        # may not have arrived.
         if not client.epoch:
             for jid in leases_in(client.last_reply):
                 self._store.mark_unconfirmed(worker, jid, now)

@@ -31,7 +31,9 @@ class LineSplitter:
         self._ended = False
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Consume `data` and return the completed lines. The last one may be TOO_LONG."""
+        """Consume `data` and return the completed lines. A line over `bytes_max` ends the list with the marker
+        TOO_LONG.
+        """
         if data.endswith(b"\r\n") and not self._pieces and data.find(b"\n") == len(data) - 1 <= self.bytes_max:
             return [] if self._ended else [data[:-2]]  # Fast path: exactly one complete request.
         if self._ended:
@@ -99,7 +101,7 @@ class JsonReader(Generic[T]):
 
 
 class Hello(Struct):
-    """The argument of HELLO. Only workers send a `wid`."""
+    """The payload of a client's HELLO handshake command. Only workers send a worker id (`wid`)."""
 
     wid: str | None = None
     pwdhash: Any = None

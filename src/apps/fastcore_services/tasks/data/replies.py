@@ -48,7 +48,7 @@ _jobs = msgspec.json.Decoder(_Job | list[_Job]).decode
 
 
 def leases_in(reply: bytes) -> dict[str, int]:
-    """Return the fencing token of each job in a fetch reply, by jid. Other replies have none."""
+    """Return the fencing tokens of the jobs in `reply`, by job id. The dict is empty unless it is a fetch reply."""
     try:
         found = _jobs(reply.partition(b"\r\n")[2])
     except (msgspec.DecodeError, RecursionError):
@@ -62,7 +62,10 @@ def error_reply(cause: BadRequestError | InvalidJobError | RejectedError) -> byt
 
 
 def require_worker(client: "ClientConnection", queues: Sequence[str] = ()) -> Worker:
-    """Return the connection's worker. Raises BadRequestError if it has none or names too many queues."""
+    """Return the worker that owns the connection.
+
+    Raises BadRequestError if the client did not identify itself as a worker, or if `queues` is too long.
+    """
     if client.worker is None:
         raise BadRequestError("this command is for workers: HELLO must include a wid (worker ID)")
     if len(queues) > QUEUES_MAX:

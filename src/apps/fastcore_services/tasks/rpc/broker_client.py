@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class BrokerClient:
-    """Sends the broker commands of unary gRPC calls."""
+    """The client through which unary gRPC handlers send commands to the broker."""
 
     def __init__(self, endpoint: BrokerEndpoint):
         self.endpoint = endpoint
@@ -39,7 +39,7 @@ class BrokerClient:
         return msgspec.json.decode(await self.request(command, argument, default_reason=default_reason), type=kind)
 
     async def wait_for_end(self, jid: str) -> bytes:
-        """Return the job's TRACK status once it has ended, or after 2 seconds. Raises CallError on failure."""
+        """Wait up to 2 seconds for a job to end, and return its status as JSON. Raises CallError on failure."""
         try:
             async with self._waiters:
                 connection = await self._acquire_connection()

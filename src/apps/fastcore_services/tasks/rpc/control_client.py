@@ -35,7 +35,10 @@ class ControlClient:
         self._address, self._token, self._tls = address, token, tls
 
     async def request(self, method: str, *path: str, body: Any = None) -> bytes:
-        """Send `body` as JSON to the unquoted `path` segments and return the response body. May raise CallError."""
+        """Send a request with a JSON `body` to the broker's HTTP API, and return the response body.
+
+        `path` holds the segments of the URL path, not yet percent-encoded. Raises CallError on failure.
+        """
         target = "/" + "/".join(quote(part, safe="") for part in path)
         payload = None if body is None else msgspec.json.encode(body)
         status, text, _ = await asyncio.to_thread(self._send, method, target, payload)

@@ -31,7 +31,7 @@ class Custom(Struct):
 
 
 class Leased(Struct):
-    """A job in a FETCHB reply."""
+    """A job leased to a worker, as it appears in the broker's reply to a bulk fetch (FETCHB)."""
 
     jid: str
     jobtype: str
@@ -67,5 +67,5 @@ _read_leased = msgspec.json.Decoder(list[Leased]).decode
 
 
 def decode_leased_jobs(text: bytes) -> list[Any]:
-    """Convert a FETCHB reply to `pb.LeasedJob` messages."""
+    """Convert the broker's JSON reply to a bulk fetch (FETCHB) into `LeasedJob` protobuf messages."""
     return [job.to_proto() for job in _read_leased(text)]

@@ -125,7 +125,10 @@ _read_scheduled = msgspec.json.Decoder(_Scheduled).decode
 
 
 def job_from_json(text: bytes) -> Any:
-    """Convert a schedule's job to a `pb.Job`. Options stay in `custom`, so the job can be sent back unchanged."""
+    """Convert the JSON job template of a schedule to a protobuf `Job`.
+
+    The job's options stay in its `custom` metadata, so that a client can submit the message again unchanged.
+    """
     template = _read_scheduled(text)
     job = pb.Job(
         job_type=template.jobtype,

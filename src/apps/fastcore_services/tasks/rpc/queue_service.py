@@ -40,7 +40,7 @@ to_json = msgspec.json.encode
 
 
 class Track(Struct):
-    """The reply to TRACK GET and TRACK WAIT."""
+    """The status of a job, as returned by the broker's TRACK GET and TRACK WAIT commands."""
 
     state: str
     percent: int | None = None
@@ -54,7 +54,7 @@ _read_track = msgspec.json.Decoder(Track).decode
 
 
 class Batch(Struct):
-    """The reply to BATCH STATUS."""
+    """The status of a batch of jobs, as returned by the broker's BATCH STATUS command."""
 
     total: int
     pending: int

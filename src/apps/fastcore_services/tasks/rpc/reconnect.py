@@ -13,7 +13,7 @@ BACKOFF_SECONDS = 0.05, 2.0  # Initial and maximum delay between connection atte
 
 
 class ReconnectingConnection:
-    """Connects on demand, calling `hello` for the fields of each HELLO."""
+    """A broker connection that is opened and reopened on demand. The callable `hello` supplies the handshake fields."""
 
     def __init__(self, endpoint: BrokerEndpoint, hello: Callable[[], dict[str, Any]]):
         self._endpoint, self._hello = endpoint, hello

@@ -34,7 +34,7 @@ CONVERTERS = {"done": done, "failed": failed, "released": released}
 
 
 def progress_to_fields(progress: Any) -> dict[str, Any]:
-    """Convert a progress message to the argument of TRACK SET."""
+    """Convert a job's protobuf progress message to the JSON fields of the broker's TRACK SET command."""
     fields: dict[str, Any] = {"jid": progress.id}
     if progress.HasField("percent"):
         fields["percent"] = progress.percent

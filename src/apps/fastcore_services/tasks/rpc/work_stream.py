@@ -34,7 +34,7 @@ to_json = msgspec.json.encode
 
 
 class Beat(msgspec.Struct):
-    """The reply to BEAT."""
+    """The broker's reply to a worker heartbeat: the state that the worker must enter, and its cancelled jobs."""
 
     state: str = ""
     cancelled: list[str] = []
@@ -48,7 +48,10 @@ class Report(NamedTuple):
 
 
 class WorkStream:
-    """One worker's stream. The constructor raises CallError if the worker id is too long."""
+    """The gRPC stream on which one worker receives jobs and reports their outcomes.
+
+    The constructor raises CallError if the worker id is too long.
+    """
 
     def __init__(self, endpoint: BrokerEndpoint, worker: Any, context: "grpc.aio.ServicerContext"):
         if len(worker.id) > NAME_MAX:
@@ -148,7 +151,8 @@ class WorkStream:
                 self._held.update(job.id for job in jobs)
                 await self._respond(jobs=jobs)
             else:
-                # An empty reply may mean that the worker was told to stop fetching, which a heartbeat reveals.
+                # The broker also returns no jobs when it wants this worker to stop fetching. Send a heartbeat to find
+                # out.
                 await self._beat_once()
 
     async def _beat(self) -> None:

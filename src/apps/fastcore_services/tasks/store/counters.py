@@ -13,7 +13,7 @@ OTHERS = "(others)"
 
 
 class Labels:
-    """Maps queue names to metric labels. To bound cardinality, queues after the first QUEUES_MAX share OTHERS."""
+    """Maps queue names to metric labels. To bound cardinality, all queues beyond QUEUES_MAX share one label."""
 
     def __init__(self) -> None:
         self._own: set[str] = set()

@@ -30,7 +30,7 @@ class Receipt(Struct, array_like=True):
     until: int
 
     def applies_to(self, options: Custom, now: int) -> bool:
-        """Return whether a push with these options is a duplicate or a resend of the ended job."""
+        """Return whether a new job with the same id and these `options` duplicates the finished job recorded here."""
         return now < self.blocks_until or (now < self.until and self.token == options.enqueue_token)
 
 
@@ -90,7 +90,11 @@ def is_repeated_step(job: Job, existing: Job | Receipt) -> bool:
 
 
 def dead_letter_under_new_id(job: Job, reason: str, now: int) -> None:
-    """Mark a job as dead under a new id, so that an operator can retry it. Used when no producer awaits a reply."""
+    """Mark a job that cannot be enqueued as dead, so that an operator can inspect and retry it.
+
+    The job gets a new id because its own may belong to another job. This is used when there is no client to return an
+    error to.
+    """
     members = msgspec.json.decode(b"{%b}" % job.members, type=dict[str, Raw])
     wanted, job.jid = job.jid, new_jid()
     job.members = to_json(members | {"jid": job.jid})[1:-1]

@@ -37,7 +37,12 @@ DATABASE_UNAVAILABLE = "the broker cannot use its database; see the broker's log
 
 
 class RejectedError(Exception):
-    """The store rejected an operation. `code` is NOTUNIQUE, DUPLICATE, IDINUSE, FULL, STALE or ERR."""
+    """The store rejected an operation.
+
+    `code` is NOTUNIQUE (another job holds the unique key), DUPLICATE (the job was already enqueued), IDINUSE (the job
+    id is taken), FULL (a capacity limit was reached), STALE (the worker no longer holds the lease) or ERR (any other
+    reason).
+    """
 
     def __init__(self, code: str, text: str):
         super().__init__(text)
@@ -93,7 +98,9 @@ class Filter(Struct, kw_only=True, frozen=True):
     """Whether to list dead jobs in reverse chronological order."""
 
     def matches(self, job: Job) -> bool:
-        """Return whether the filter selects `job`. Secrets are masked first, or a search could reveal them."""
+        """Return whether the filter selects `job`. Secrets in the job are masked first, so searches cannot reveal
+        them.
+        """
         return (
             (self.jids is None or job.jid in self.jids)
             and (self.jobtype is None or job.jobtype == self.jobtype)
@@ -111,7 +118,7 @@ class Page(Struct):
 
 
 class Track(Struct, omit_defaults=True):
-    """A job's status. With `custom.track`, it remains available after the job has ended."""
+    """A job's status. It remains available after the job ends if the job was enqueued with the `track` option."""
 
     jid: str
     state: Literal["unknown", "pending", "enqueued", "scheduled", "working", "success", "failed", "dead", "cancelled"]
@@ -147,8 +154,10 @@ class Track(Struct, omit_defaults=True):
 
     @property
     def is_deferred(self) -> bool:
-        """Whether the job is not in a queue yet: a later workflow step, or a job from an SQL transaction that just
-        committed.
+        """Whether the job has been accepted but is not in a queue yet.
+
+        That applies to a workflow step that waits for an earlier one, and to a job enqueued through SQL that the broker
+        has yet to import.
         """
         return self.state == "pending" or self.waits_for is not None
 
@@ -225,13 +234,17 @@ class JobStore(Protocol):
         """
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
-        """Apply job outcomes and return the STALE rejections by jid. Reports for unknown jobs are ignored."""
+        """Record the job outcomes that a worker reported. Outcomes of unknown jobs are ignored.
+
+        Returns an error, keyed by job id, for each job whose lease the worker no longer holds.
+        """
 
     def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:
         """Record that one of the worker's connections has closed.
 
-        If `graceful` is true, its jobs are requeued at once. Otherwise the worker is lost with its last connection, and
-        each of its jobs is requeued with a crash counted. A shared store first allows time to reconnect to any broker.
+        If `graceful` is true, the worker's jobs are requeued at once. Otherwise they are requeued when its last
+        connection closes, and each job's crash count increases. The PostgreSQL store first gives the worker time to
+        reconnect to any broker.
         """
 
     def beat(self, worker: Worker, now: int, rss_kb: int = 0) -> list[str]:
@@ -270,7 +283,10 @@ class JobStore(Protocol):
         """Return a job's status. The state is "unknown" if the store has no record of it."""
 
     def open_group(self, group: Group, now: int) -> None:
-        """Create a batch, or reopen it for more jobs. Raises RejectedError if a callback was already enqueued."""
+        """Create a batch of jobs, or reopen one to add more.
+
+        Raises RejectedError if one of the batch's completion callbacks has already been enqueued.
+        """
 
     def commit_group(self, bid: str, now: int) -> None:
         """Close a batch to new jobs. Raises RejectedError if it does not exist."""
@@ -279,7 +295,10 @@ class JobStore(Protocol):
         """Return the batch with this id, or None."""
 
     def set_schedule(self, schedule: Schedule, now: int) -> None:
-        """Create or replace a schedule. If its timing changed or it was paused, earlier runs are skipped."""
+        """Create or replace a periodic job's schedule.
+
+        If the old schedule was paused or had a different timing, runs that were due before `now` are not enqueued.
+        """
 
     def remove_schedule(self, name: str) -> bool:
         """Delete a schedule and return whether it existed."""

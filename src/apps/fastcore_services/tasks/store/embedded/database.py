@@ -90,7 +90,7 @@ decode_schedule = msgspec.json.Decoder(Schedule).decode  # Schedules use JSON be
 
 
 class Database:
-    """The keyspaces of a data directory. The constructor raises `fastcore.lsm.StoreError` if it cannot be opened."""
+    """The LSM store that holds the broker's data. Raises `fastcore.lsm.StoreError` if it cannot be opened."""
 
     def __init__(self, location: "str | PathLike[str] | Disk", clock: Callable[[], float], segment_bytes: int):
         self.store = lsm.Store(location, clock=clock, segment_bytes=segment_bytes)

@@ -65,11 +65,11 @@ cdef class Intake:
         free(self.packed)
 
     def push(self, list texts not None, uint64_t now):
-        """Enqueue one job per JSON text.
+        """Enqueue the simple jobs in `texts` (one JSON object each), and leave the others to the general Python parser.
 
         Returns:
-            The number of jobs added per queue, and the indexes of the texts that need the slow path. None if nothing
-            was enqueued and all texts need the slow path.
+            The number of jobs added per queue, and the indexes in `texts` of the jobs that the caller must still
+            handle. None if the caller must handle all of them.
         """
         cdef const char *p
         cdef const char *end
@@ -91,10 +91,10 @@ cdef class Intake:
         return None if added is None else (added, slow_path)
 
     def push_array(self, bytes text not None, uint64_t now, size_t max_jobs):
-        """Enqueue a JSON array of jobs.
+        """Enqueue the simple jobs in a JSON array, and leave the others to the caller's general Python parser.
 
         Returns:
-            The number of jobs added per queue, and (index, JSON) for each job that needs the slow path. None if nothing
+            The number of jobs added per queue, and (array index, JSON) for each job left to the caller. None if nothing
             was enqueued, because the array is malformed, exceeds `max_jobs` or has an id that may be in use.
         """
         cdef const char *p = PyBytes_AS_STRING(text)

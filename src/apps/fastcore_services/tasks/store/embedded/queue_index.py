@@ -27,7 +27,7 @@ SINGLE_QUEUE = "all"  # The queue name for indexes that have only one queue.
 
 
 class LimitState(Struct):
-    """A limit, its usage, and the number of its jobs that have been admitted to the `ready` index."""
+    """A rate or concurrency limit and its usage. `admitted` counts jobs that it has let through but not yet started."""
 
     limit: Limit
     usage: Usage
@@ -61,7 +61,7 @@ class QueueIndex:
         return jid in self.ready or jid in self.throttled
 
     def add(self, job: Job, now: int) -> None:
-        """Index a waiting job, throttling it if its limit has no capacity."""
+        """Add a waiting job to the index. It cannot be claimed while its rate or concurrency limit is exhausted."""
         limit = job.options.limit if job.linked else None
         if limit is None:
             self.ready.add(job.jid, job.queue, job.priority, job.run_at)
@@ -113,9 +113,11 @@ class QueueIndex:
         return taken
 
     def start(self, job: Job, now: int) -> str | None:
-        """Count a claimed job against its limits, and return its limit key, or "" if it has none.
+        """Count a job that is about to run against its own and its queue's rate and concurrency limits.
 
-        Return None, and throttle the job again, if its limit has been lowered in the meantime.
+        Returns:
+            The key of the job's own limit, or "" if it has none. None if that limit no longer has capacity, in which
+            case the job goes back to waiting.
         """
         if self.retries:
             self.retries.discard(job.jid)
@@ -135,7 +137,7 @@ class QueueIndex:
         return key
 
     def put_back(self, entry: IndexEntry) -> None:
-        """Return a claimed job that did not start to the index."""
+        """Put a job that `take` removed back into the index, because the job was not started."""
         self.ready.add(entry.id, entry.queue, entry.priority, entry.run_at)
 
     def ended(self, queue: str, key: str, now: int) -> None:
@@ -155,12 +157,12 @@ class QueueIndex:
             self.queue_limits[queue] = LimitState(limit, usage if old is None else old.usage)
 
     def restore_starts(self, limit: Limit, starts: Starts, now: int) -> None:
-        """Restore a rate limit's recent starts after a restart."""
+        """Restore a rate limit's record of recent job start times after the broker restarts."""
         self.key_limits[limit.key] = LimitState(limit, Usage(0, starts))
         self._admit(limit.key, now)
 
     def recovered(self, limit: Limit) -> None:
-        """Count a job that was leased before the restart against its limit."""
+        """Count a job that was already running before the broker restarted against its concurrency limit."""
         limit_state = self.key_limits.get(limit.key)
         if limit_state is None:
             limit_state = self.key_limits[limit.key] = LimitState(limit, Usage())
@@ -182,7 +184,9 @@ class QueueIndex:
         return None if available_at is None else max(due, available_at)
 
     def wake(self, now: int) -> None:
-        """Admit throttled jobs for the limit keys whose wake-up time has passed."""
+        """Recheck the rate and concurrency limits whose timers have expired, and unblock the jobs that they now
+        allow.
+        """
         for entry in self._wakes.claim(SINGLE_QUEUE, now, 1000):
             self._admit(str(entry.id), now)
 

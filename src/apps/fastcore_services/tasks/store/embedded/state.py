@@ -143,12 +143,15 @@ class MemoryState:
         self.lease_expiries.add(lease.jid, SINGLE_QUEUE, 0, lease.until)
 
     def mark_unconfirmed(self, lease: Lease, now: int) -> None:
-        """Mark a lease as possibly undelivered. It expires after the worker timeout unless the worker confirms it."""
+        """Record that a leased job may not have reached its worker.
+
+        The lease then expires after the worker heartbeat timeout, unless the worker shows that it has the job.
+        """
         self._set_unconfirmed(lease, True)
         self.lease_expiries.move(lease.jid, run_at=min(lease.until, now + self.rules.worker_timeout))
 
     def confirm(self, lease: Lease) -> None:
-        """Record that the worker received the job, and restore the lease's full duration."""
+        """Record that the worker received the job, and undo the early lease expiry that `mark_unconfirmed` set."""
         if lease.unconfirmed:
             self._set_unconfirmed(lease, False)
             self.lease_expiries.move(lease.jid, run_at=lease.until)
@@ -170,7 +173,7 @@ class MemoryState:
         self.waiting.ended(lease.queue, lease.limit, now)
 
     def reserve_tokens(self, n: int) -> None:
-        """Reserve `n` fencing tokens. This can fail, so call it before removing jobs from `waiting`."""
+        """Reserve fencing tokens for `n` new leases. This can fail, so call it before taking jobs from their queues."""
         if self._token + n > self._tokens_end:
             end = self._tokens_end + n + TOKEN_BLOCK
             self.db.put(self.db.meta, TOKEN, end.to_bytes(8, "big"))

@@ -58,11 +58,12 @@ class Transaction:
     # --- enqueueing ---
 
     def admit(self, job: Job, *, forced: bool = False, inherits_position: bool = False) -> RejectedError | None:
-        """Enqueue a job. Return None on success, or else the rejection.
+        """Enqueue a job. Return None on success, or a RejectedError with the reason.
 
         Args:
-            forced: Skip the capacity and open-batch checks, for jobs that the broker creates itself.
-            inherits_position: The job replaces its predecessor in its batch instead of joining it.
+            forced: Accept the job even if the store is full or its batch is closed. For jobs that the broker creates.
+            inherits_position: The job is the next step of a chain, and replaces the previous step as a member of its
+                batch.
         """
         memory, key = self._memory, job.jid.encode()
         if (existing := self._holder_of_id(job)) is not None:
@@ -84,7 +85,7 @@ class Transaction:
         return None
 
     def push_scheduled(self) -> None:
-        """Enqueue the due runs of all schedules, atomically with advancing each schedule."""
+        """Enqueue the periodic jobs that are due, and advance their schedules in the same transaction."""
         for schedule in self._memory.schedules.values():
             if not schedule.paused and (ticks := schedule.due(self._now)):
                 for tick in ticks:
@@ -156,7 +157,7 @@ class Transaction:
             job = self._memory.job(lease.jid)
             options = job.options
             self._unlink(job, options, "success", result)
-            if options.then:  # The next step may need the unique key that was just released.
+            if options.then:  # The next job of the chain may need the uniqueness key that this job just released.
                 successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self._now)
                 successor.batch_position = job.batch_position
                 self._enqueue_step(successor, inherits_position=bool(options.bid))
@@ -209,7 +210,7 @@ class Transaction:
                 self._ended.append(job.jid)
 
     def drop(self, job: Job, state: str) -> None:
-        """Delete a waiting job. `state` is recorded as its outcome if it is tracked."""
+        """Delete a waiting job. If the job has status tracking enabled, `state` is kept as its final status."""
         self._removed.append(job)
         self._remove(job, state)
 
@@ -252,7 +253,7 @@ class Transaction:
     # --- leases ---
 
     def lease(self, lease: Lease, job: Job) -> None:
-        """Store a new lease and the rate limit usage that it adds."""
+        """Store a worker's new lease on `job`, and record the job's start for rate limiting."""
         db = self._memory.db
         self._batch.put(lease.jid.encode(), encode(lease), keyspace=db.leases)
         waiting = self._memory.waiting
@@ -280,7 +281,8 @@ class Transaction:
             seconds = (receipt.until - self._now) / 1000
             self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._memory.db.receipts)
             self._memory.receipts.add(receipt.until, self._now)
-        # Count the job as ended in its batch, unless the next job of its chain takes its place there.
+        # Count the job as ended in its batch. A successful job with a follow-up job (`then`) is not counted, because
+        # the follow-up replaces it in the batch.
         if state != "success" or not options.then:
             self._count_in_batch(options, ended=1, done=int(state == "success"))
             self._save_result(job, options, result)

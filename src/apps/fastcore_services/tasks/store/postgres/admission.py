@@ -12,7 +12,10 @@ from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 
 class Admission:
-    """A callable that returns the jids of the claimed rows that may start. It drops or requeues the other rows."""
+    """Decides which of the jobs claimed for a worker may start.
+
+    Calling it returns the ids of those jobs, and deletes or requeues the others.
+    """
 
     def __init__(self, limits: Limits, committer: Committer):
         self._limits, self._committer = limits, committer

@@ -22,7 +22,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class End(Struct):
-    """The deletion of a job's row."""
+    """An operation in a `Change` that deletes a job from the `jobs` table."""
 
     jid: str
     was: str
@@ -43,7 +43,7 @@ class Move(Struct, omit_defaults=True):
 
 
 class Push(Struct, omit_defaults=True):
-    """The insertion of a job's row."""
+    """An operation in a `Change` that inserts a new job into the `jobs` table."""
 
     jid: str
     lane: int
@@ -54,7 +54,10 @@ class Push(Struct, omit_defaults=True):
 
 
 class Change(Struct):
-    """An atomic change. Each field is a parameter of the SQL function `fastcore.change`, which documents it."""
+    """A set of job store updates that PostgreSQL applies atomically.
+
+    Each field is a parameter of the SQL function `fastcore.change`, which documents it.
+    """
 
     terms: list[dict[str, Any]] = field(default_factory=list)
     ticks: list[dict[str, Any]] = field(default_factory=list)
@@ -80,14 +83,16 @@ class Change(Struct):
     """`removed_steps` and `added_steps` are the parameters of `fastcore.index_steps`."""
 
     def names(self) -> tuple[set[str], set[str]]:
-        """Return the names of the rows that this change depends on, as two sets: (exclusive, shared).
+        """Return identifiers of the jobs, limits and other rows that this change depends on, to detect conflicts.
 
-        Changes can be merged into one transaction only if all their common names are shared ones. `ConflictError`
-        reports the same names.
+        The result is two sets: rows that the change needs exclusively, and rows that it can share. Two changes can be
+        merged into one transaction only if every row that both use is shared. `ConflictError` reports the same
+        identifiers.
         """
         # This runs for every request and most sections are empty, so plain loops are cheaper than generators.
         own = {"term"} if self.terms else set()
-        # Pushes count as exclusive too, because the database identifies a rejected push only by its job id.
+        # Include pushed jobs: the database reports a rejected push only by job ID, so two pushes with one ID must not
+        # share a statement.
         for jobs in (self.ends, self.moves, self.pushes):
             for job in jobs:
                 own.add(job.jid)

@@ -56,7 +56,7 @@ class Lease(Struct):
 
 
 class UncertainClaim(Struct):
-    """A claim whose result may have been lost, so that the database has leases that no worker received."""
+    """A query for leasing jobs whose reply was lost. It may have leased jobs that no worker received."""
 
     delivered: set[int]
     """Fencing tokens of the leases that this broker did receive from the database."""

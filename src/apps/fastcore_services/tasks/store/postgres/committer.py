@@ -23,7 +23,7 @@ _decode_group = msgspec.msgpack.Decoder(Group).decode
 
 
 def decode_group(row: Row) -> Group:
-    """Build a group from a row of GROUP_COLUMNS."""
+    """Convert a database row with the columns GROUP_COLUMNS to a `Group`, which represents a batch of jobs."""
     group = _decode_group(row[0])
     _, group.total, group.ended, group.done, group.committed, group.complete_state, group.success_state = row
     return group

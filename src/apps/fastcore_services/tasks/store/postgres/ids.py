@@ -27,8 +27,9 @@ class JobIds:
         self._count_at = 0
 
     def count_receipts(self, now: int) -> None:
-        """Recount the deduplication records, unless this query has recently used more than TIME_FRACTION_MAX of the
-        time.
+        """Update `receipts`, the cached number of deduplication records.
+
+        Calls are skipped as needed, so that counting takes at most TIME_FRACTION_MAX of the elapsed time.
         """
         if now >= self._count_at:
             started = time.monotonic()
@@ -62,10 +63,11 @@ class JobIds:
 
     @staticmethod
     def resolve_conflict(job: Job, holder: JobRow | Receipt | None, was_resent: bool = False) -> RejectedError | None:
-        """Return the rejection for a push whose job id belongs to `holder`, or None if the push itself created that
-        job.
+        """Return the error for enqueuing `job` with an id that is in use, or None if this same request created the job.
 
-        `was_resent` means that this broker may have sent the INSERT twice, after a connection failure.
+        Args:
+            holder: The existing job row or deduplication record with that id.
+            was_resent: Whether this broker may have sent the INSERT twice, after a connection failure.
         """
         if not isinstance(holder, JobRow):
             return resolve_id_conflict(job, holder)
@@ -76,7 +78,10 @@ class JobIds:
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
     ) -> bytes | None:
-        """Compare and swap the record of an Idempotency-Key, and return the current record. See `JobStore`."""
+        """Atomically replace the record stored for an HTTP Idempotency-Key if it equals `expected`.
+
+        Returns the record that is stored afterwards. None stands for no record.
+        """
         values = {"key": key, "expected": expected, "record": record, "until": until, "now": now}
         if record is None:
             self._db.run("DELETE FROM fastcore.idempotency_keys WHERE key = %(key)s AND record = %(expected)s", values)

@@ -36,7 +36,7 @@ _encode = msgspec.json.encode
 
 
 class Inbox:
-    """Imports jobs from the `inbox` table into the queues."""
+    """Moves jobs that applications enqueued through SQL from the `inbox` staging table to their queues."""
 
     def __init__(self, db: ConnectionPool, committer: Committer, membership: Membership):
         self._db, self._committer, self._membership = db, committer, membership
@@ -65,11 +65,14 @@ class Inbox:
         return self._move(rows, txn, now)
 
     def import_jobs(self, jids: list[str], now: int) -> None:
-        """Move these jobs out of the inbox without waiting for the leader, so that they can be changed."""
+        """Move the given jobs from the `inbox` staging table to their queues now, so that they can be modified.
+
+        Normally, the leader broker moves them in the background.
+        """
         self._move_matching("jid = ANY (%s)", [jid for jid in jids if "\0" not in jid], now)
 
     def import_batch_members(self, bid: str, now: int) -> None:
-        """Move the members of a batch out of the inbox, so that they join it before it is closed."""
+        """Move the jobs of batch `bid` from the `inbox` staging table to their queues, before the batch is closed."""
         self._move_matching("strpos(job, %s) > 0", storable(f'"{bid}"'), now)
 
     def _move_matching(self, condition: LiteralString, value: object, now: int) -> None:
@@ -90,7 +93,8 @@ class Inbox:
                 if size > BYTES_MAX:
                     raise InvalidJobError(f"a job must not have more than {BYTES_MAX} bytes")
                 jobs.append(read_job(text.encode(), now))
-            except InvalidJobError as error:  # The producer has already committed, so the job cannot be rejected.
+            except InvalidJobError as error:
+                # The producer has already committed and cannot receive this error, so record the job as unreadable.
                 jobs.append(_unreadable(jid, text, str(error), now))
             base.change.taken_in.append({"xid": xid, "id": id})
         while True:
@@ -99,7 +103,8 @@ class Inbox:
                 try:
                     txn.admit(job)
                 except RejectedError:
-                    txn.admit(job, follows=True)  # This moves the job to the dead set.
+                    # With `follows=True`, a rejected job is stored as dead instead of raising an error.
+                    txn.admit(job, follows=True)
                 txn.require(job)
             try:
                 self._committer.commit(txn)

@@ -33,7 +33,7 @@ class JobCounts:
         """Estimated number of waiting and leased jobs: the last count plus this broker's changes since then."""
 
     def get(self, now: int) -> dict[tuple[str, int], LaneCount]:
-        """Return the job counts by (state, lane id), as computed by `fastcore.census`."""
+        """Return the job counts by (state, lane id), where a lane is a queue and priority. They may be cached."""
         if self._duration > FAST_COUNT_SECONDS:
             self.refresh(now)
         else:
@@ -41,8 +41,9 @@ class JobCounts:
         return self._counts
 
     def refresh(self, now: int) -> None:
-        """Recount the jobs to include other brokers' changes, unless counting would exceed TIME_FRACTION_MAX of the
-        time.
+        """Recount the jobs in the database, to include other brokers' changes.
+
+        Calls are skipped as needed, so that counting takes at most TIME_FRACTION_MAX of the elapsed time.
         """
         if self._clock() >= self._next:
             self._recount(now)

@@ -38,12 +38,16 @@ class Lane:
         """
 
     def expect(self, due: int) -> None:
-        """Record that the lane may have a job due at `due`."""
+        """Record that a job with this queue and priority may become ready to run at `due` (Unix milliseconds)."""
         self.version += 1
         self.due = due if self.due is None else min(self.due, due)
 
     def update_due(self, due: int | None, version: int) -> None:
-        """Store a due time from the database, unless the lane's version has changed since the query began."""
+        """Cache `due`, the time at which the next job is due according to a database query.
+
+        `version` is the value of `self.version` before the query. If it has changed since, `due` is stale and is
+        ignored.
+        """
         if self.version == version:
             self.due = due
 
@@ -63,7 +67,7 @@ class Lanes:
         self._served: dict[str, int] = {}
 
     def refresh(self) -> None:
-        """Reload lanes, paused queues and queue limits, which other brokers may have changed."""
+        """Reload the queues' priorities, pause flags and limits from the database, to see other brokers' changes."""
         if self._db.run("SELECT count(*) FROM fastcore.lanes")[0][0] != len(self.by_id):
             for id, queue, priority in self._db.run("SELECT id, queue, priority FROM fastcore.lanes"):
                 self._add(Lane(id, queue, priority, due=0))
@@ -117,7 +121,7 @@ class Lanes:
         return self._add(Lane(id, queue, priority, due=None if is_new else 0))
 
     def poll(self, queues: Iterable[str]) -> None:
-        """Reload the due times of the queues' lanes from the database."""
+        """Query the database for the time at which the next job is due, for each priority of the given queues."""
         versions = {lane.id: lane.version for queue in queues for lane in self.of_queue(queue)}
         if versions:
             for id, due in self._db.run("SELECT * FROM fastcore.heads(%s)", (list(versions),)):
@@ -126,7 +130,10 @@ class Lanes:
     # --- job availability ---
 
     def expect(self, jobs: Iterable[tuple[int, int]]) -> None:
-        """Record new jobs, given as (lane id, due time). Unknown lanes are left for `refresh` to find."""
+        """Update the cached due times of lanes (queue and priority pairs) for new jobs, given as (lane id, due time).
+
+        Lanes that are not cached yet are skipped. The next `refresh` loads them.
+        """
         for id, due in jobs:
             if id in self.by_id:
                 self.by_id[id].expect(due)
@@ -137,13 +144,13 @@ class Lanes:
         return min((due for due in times if due is not None), default=None)
 
     def ready(self, queue: str, now: int) -> list[Lane]:
-        """Return the queue's lanes that may have due jobs, highest priority first."""
+        """Return the queue's lanes (one per priority) that may have due jobs, highest priority first."""
         if queue in self.paused:
             return []
         return [lane for lane in self._by_queue.get(queue, ()) if lane.due is not None and lane.due <= now]
 
     def fair_share(self, queue: str, n: int) -> int:
-        """Return how many of the queue's next `n` jobs to claim by age instead of by priority."""
+        """Return how many of the queue's next `n` jobs to claim oldest first, so that low priorities do not starve."""
         served = self._served.get(queue, 0) + n
         self._served[queue] = served % FAIRNESS_INTERVAL
         return served // FAIRNESS_INTERVAL

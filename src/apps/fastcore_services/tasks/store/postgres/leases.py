@@ -29,7 +29,7 @@ Tokens = dict[str, int]
 
 
 class Leases:
-    """Releases and expires leases on behalf of their workers."""
+    """Takes leased jobs back from workers that have disconnected, timed out or held a job for too long."""
 
     def __init__(
         self,
@@ -52,10 +52,15 @@ class Leases:
         self._end(leases, now, lambda txn, row: txn.released(row, 0))
 
     def release_unheld(self, wid: str, holds: Collection[str], now: int, epoch: int = 0, departs: bool = False) -> bool:
-        """Requeue the jobs leased to worker `wid`, except those that it reports having (`holds`).
+        """Requeue the jobs that are leased to worker `wid` but that the worker does not have.
 
-        Returns False, and changes nothing, if the worker has already connected with a sequence number above `epoch`.
-        `departs` means that the worker is shutting down.
+        Args:
+            holds: Ids of the jobs that the worker reports having.
+            epoch: The sequence number of the worker's connection, which increases when it reconnects.
+            departs: Whether the worker is shutting down.
+
+        Returns:
+            False, without changing anything, if the worker has already connected with a higher `epoch`.
         """
         [(last_token,)] = self._db.run("SELECT fastcore.fence(%s, %s, %s)", (wid, epoch, departs))
         if last_token is None:
@@ -99,7 +104,7 @@ class Leases:
         return now
 
     def expire_reservations(self, now: int) -> bool:
-        """Fail the jobs that have exceeded `reserve_for`. Return whether there may be more."""
+        """Fail the jobs whose lease duration (`reserve_for`) has elapsed. Return whether more such jobs may remain."""
         rows = self._db.run("SELECT jid, token FROM fastcore.lease_timers WHERE until <= %s LIMIT %s", (now, PASS_JOBS))
         if rows:
             self._end(

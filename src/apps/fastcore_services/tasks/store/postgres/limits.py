@@ -24,7 +24,7 @@ UNPARK_MAX = 1000
 
 
 class LimitState(Struct):
-    """A limit and its usage. `version` is the row's version, which is incremented whenever jobs start."""
+    """A rate or concurrency limit and its usage. `version` increases when jobs start, to detect concurrent updates."""
 
     name: str
     limit: Limit
@@ -57,7 +57,7 @@ class Limits:
         self._reopen = CallBatcher(self._reopen_all)
 
     def load(self, names: Iterable[str]) -> dict[str, LimitState]:
-        """Return the current state of the named limits that exist."""
+        """Load the named rate or concurrency limits and their usage from the database. Unknown names are omitted."""
         rows = self._db.run("SELECT * FROM fastcore.limits(%s)", (list(names),))
         return {
             name: LimitState(
@@ -67,7 +67,7 @@ class Limits:
         }
 
     def load_for_jobs(self, jobs: Iterable[Job]) -> dict[str, LimitState]:
-        """Return the state of the jobs' own limits and of their queues' limits, by name."""
+        """Load the rate and concurrency limits that apply to `jobs` or to their queues, keyed by limit name."""
         own, queues = dict[str, Limit](), set[str]()
         for job in jobs:
             queues.add(f"queue:{job.queue}")

@@ -22,7 +22,10 @@ CHUNK_SIZE = 200
 
 
 class Maintenance:
-    """Schedules the leader's lease expiry, inbox imports, periodic jobs and purges."""
+    """Runs the leader broker's background work.
+
+    It expires leases, imports jobs that were enqueued through SQL, enqueues periodic jobs and deletes old records.
+    """
 
     def __init__(
         self,

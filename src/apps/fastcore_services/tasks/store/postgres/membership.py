@@ -51,9 +51,7 @@ class Membership:
         return now + self.ahead
 
     def follow_clock(self) -> None:
-        """Measure the offset between the database's clock and this host's, and update `ahead` if the offset has
-        changed.
-        """
+        """Measure how far the database's clock is ahead of this host's, and adjust the stored offset (`ahead`)."""
         boot_time, before = _boot_time(), _system_time()
         [(db_time,)] = self._db.run("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")
         # The true offset lies within this range. A slow query only widens it, so latency is not mistaken for a clock
@@ -112,7 +110,7 @@ class Membership:
         return {"broker": self.id, "term": self.term}
 
     def leave(self) -> None:
-        """End the membership and the leadership. Workers' sessions and leases are not affected."""
+        """Deregister this broker and give up its leadership, if any. Workers keep their sessions and job leases."""
         self._db.run(
             "WITH gone AS (DELETE FROM fastcore.brokers WHERE id = %s)"
             " UPDATE fastcore.leader SET until = 0 WHERE broker = %s",

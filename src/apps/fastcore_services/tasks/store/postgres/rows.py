@@ -31,7 +31,7 @@ class JobRow(Struct):
 
     @property
     def reserved_until(self) -> int:
-        """When the lease expires, unless it was extended."""
+        """The original expiry time of the job's lease, in Unix milliseconds. Later extensions are not included."""
         return self.claimed + self.job.reserve * 1000
 
     @property
@@ -58,7 +58,7 @@ def storable(text: str) -> str:
 
 
 def limit_name(job: Job) -> str | None:
-    """Return the name of the job's `custom.limit` in the `limits` table, or None if it has none."""
+    """Return the name of the job's own rate or concurrency limit in the `limits` table, or None if it has none."""
     limit = job.options.limit if job.linked else None
     return None if limit is None else f"key:{storable(limit.key)}"
 

@@ -35,7 +35,10 @@ class Schedules:
         self.next_tick = min((tick for tick in ticks if tick is not None), default=None)
 
     def save(self, schedule: Schedule, now: int) -> None:
-        """Create or replace a schedule. If its timing changed or it was paused, earlier runs are skipped."""
+        """Create or replace a periodic job's schedule.
+
+        If the old schedule was paused or had a different timing, runs that were due before `now` are not enqueued.
+        """
         text = msgspec.json.encode(schedule).decode()
         while True:
             old = next((stored for stored in self.all() if stored.name == schedule.name), None)
@@ -77,7 +80,8 @@ class Schedules:
                 try:
                     txn.admit(job)
                 except RejectedError:
-                    txn.admit(job, follows=True)  # This moves the job to the dead set.
+                    # With `follows=True`, a rejected job is stored as dead instead of raising an error.
+                    txn.admit(job, follows=True)
             txn.change.terms.append(self._membership.condition())
             txn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": ticks[-1]})
             try:

@@ -30,7 +30,7 @@ _json = msgspec.json.Encoder().encode
 
 
 class Transaction:
-    """A single-use builder of one atomic `Change`."""
+    """Collects job operations into one `Change`, which is committed atomically. An instance cannot be reused."""
 
     def __init__(
         self, lanes: Lanes, rules: StoreRules, now: int, rng: Random, holder: Callable[[bytes, int], str], ids: JobIds
@@ -59,13 +59,13 @@ class Transaction:
     # --- enqueueing ---
 
     def admit(self, job: Job, *, follows: bool = False) -> None:
-        """Enqueue a job.
+        """Add the insertion of a new job to the transaction.
 
         Args:
-            follows: The broker enqueues this job itself, so there is no client to return an error to.
+            follows: True if the broker enqueues the job with no client waiting, as for a chain step or a periodic job.
 
         Raises:
-            RejectedError: There are too many combinations of queue and priority. With `follows`, the job is
+            RejectedError: There are too many combinations of queue and priority. If `follows` is true, the job is
                 dead-lettered instead.
         """
         try:
@@ -101,9 +101,10 @@ class Transaction:
         self.require(job)
 
     def require(self, job: Job) -> None:
-        """Make the whole transaction fail if `job`, which was passed to `admit`, has an id in use or a closed batch.
+        """Make the whole transaction fail if `job` cannot be inserted because its id is in use or its batch is closed.
 
-        A dead job is instead counted as a failed member of its batch, even if the batch is closed.
+        Call `admit(job)` first. A job that is inserted as dead counts as a failed member of its batch, even a closed
+        one.
         """
         self.change.steps.append(job.jid)
         if job.died:
@@ -143,7 +144,7 @@ class Transaction:
         if row.job.linked:
             options = row.job.options
             self._unlink(row, "success", result)
-            if options.then:  # The next step may need the unique key that was just released.
+            if options.then:  # The next job of the chain may need the uniqueness key that this job just released.
                 successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self.now)
                 successor.batch_position = _batch_position(row) if options.bid else 0
                 self.enqueue_step(successor)
@@ -183,7 +184,7 @@ class Transaction:
             self.ended += [row.job.jid, *row.job.options.later_steps]
 
     def drop(self, row: JobRow, state: str) -> None:
-        """Delete a job. `state` is recorded as its outcome if it is tracked."""
+        """Delete a job. If the job has status tracking enabled, `state` is kept as its final status."""
         if row.job.linked and not row.job.died:
             self._unlink(row, state, b"")
         elif row.job.linked:
@@ -234,18 +235,19 @@ class Transaction:
     # --- jobs that were claimed ---
 
     def start(self, row: JobRow) -> None:
-        """Lease a claimed job that has passed its limit checks."""
+        """Record the start of a job that a worker has claimed and that its rate and concurrency limits allow to run."""
         self._move(row, LEASED)
 
     def count_start(self, limit_state: LimitState) -> None:
-        """Store a limit's new usage, on condition that its version is unchanged."""
+        """Save a rate or concurrency limit's usage after jobs have started. A concurrent update fails the commit."""
         usage, until = limit_state.usage, limits.window_end(limit_state.limit, limit_state.usage)
         used = {"starts": _json(usage.starts).decode(), "until": until, "since": limit_state.since}
         self.change.starts.append({"name": limit_state.name, "was": limit_state.version, **used})
 
     def put_back(self, row: JobRow, state: str) -> None:
-        """Undo the claim of a job that a limit keeps from starting. `state` is WAITING, or PARKED to hold the job
-        back.
+        """Give back a claimed job that cannot start because of a rate or concurrency limit.
+
+        `state` is WAITING to return the job to its queue, or PARKED to set it aside until the limit has capacity.
         """
         self._move(row, state)
 
@@ -259,7 +261,8 @@ class Transaction:
         self.ended += abandoned
         if (receipt := duplicates.make_receipt(options, state == "success", self.now)) is not None:
             self.change.receipts.append({"jid": job.jid, **msgspec.structs.asdict(receipt)})
-        # Count the job as ended in its batch, unless the next job of its chain takes its place there.
+        # Count the job as ended in its batch. A successful job with a follow-up job (`then`) is not counted, because
+        # the follow-up replaces it in the batch.
         if state != "success" or not options.then:
             self._count_in_batch(_batch_position(row), options, result, ended=1, done=int(state == "success"))
         if seconds := options.track_seconds:
@@ -276,7 +279,7 @@ class Transaction:
                 self.change.tracks.append({"jid": jid, "until": until, "told": _json(status).decode()})
 
     def release_unique_key(self, job: Job) -> None:
-        """Release the job's unique key."""
+        """Release the job's uniqueness lock, so that another job with the same unique key can be enqueued."""
         self.change.frees.append({"key": job.unique, "jid": job.jid})
 
     def _release_unique_key_at_end(self, job: Job, options: Custom) -> None:

@@ -43,7 +43,7 @@ _decode_notification = msgspec.json.Decoder(Notification).decode
 
 
 class Wakeups:
-    """Sends and receives notifications in the background."""
+    """Exchanges notifications of new and finished jobs with other brokers, through PostgreSQL's LISTEN and NOTIFY."""
 
     def __init__(self, db: ConnectionPool, membership: Membership, on_notification: Callable[[Notification], None]):
         """Prepare to listen. A background greenlet calls `on_notification` for each message from another broker."""
@@ -61,17 +61,22 @@ class Wakeups:
         ]
 
     def start(self) -> None:
-        """Start the threads, and wait for the first attempt to listen.
+        """Start the notification threads, and wait until the first attempt to run PostgreSQL's LISTEN has finished.
 
-        That attempt ends with a poll of the database. If the poll overlapped the first requests, its older result could
-        overwrite theirs and cause needless fetches.
+        That attempt also polls the database for due jobs. If client requests were already running, the poll's stale
+        result could overwrite their newer state and cause needless queries.
         """
         for thread in self._threads:
             thread.start()
         self._first_attempt_done.wait(START_SECONDS)
 
     def notify(self, lanes: Iterable[tuple[int, int]], ended: list[str]) -> None:
-        """Queue a notification of new jobs, given as (lane id, due time), and of jobs that have ended."""
+        """Queue a notification to the other brokers about new and finished jobs.
+
+        Args:
+            lanes: (lane id, due time) pairs for the new jobs. A lane is a combination of queue and priority.
+            ended: Ids of the finished jobs.
+        """
         if self._membership.brokers > 1:
             with self._lock:
                 for lane, due in lanes:
@@ -122,7 +127,8 @@ class Wakeups:
                     return
                 connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(self._channel)))
                 self.listens = True
-                if self._closing.is_set():  # `close` may have read `listens` before it was set.
+                # Check again: if `close` ran before `listens` was set, it did not wake this listener.
+                if self._closing.is_set():
                     return
                 self._on_notification(Notification(0, is_all=False))  # Poll for the notifications that were missed.
                 self._send(
