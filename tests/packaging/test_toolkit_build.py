@@ -48,7 +48,7 @@ def compiled_modules(installation: Installation) -> set[str]:
     return {".".join(path.parts[1:]).removesuffix(f"._{path.parent.name}") for path in paths}
 
 
-def test_named_module_is_built_with_the_modules_it_imports(source: Path, tmp_path: Path) -> None:
+def test_selecting_one_module_to_build_also_builds_the_modules_it_imports(source: Path, tmp_path: Path) -> None:
     stale = source / f"build/lib.{sysconfig.get_platform()}-{sys.implementation.cache_tag}/stale.py"
     stale.parent.mkdir(parents=True, exist_ok=True)
     stale.touch()

@@ -34,7 +34,7 @@ def test_sort_rejects_by_and_get_patterns_that_would_load_too_much_data(options:
 
 
 @pytest.mark.parametrize("command", [["SUNIONSTORE", "d"], ["SINTERSTORE", "d"], ["ZUNIONSTORE", "d", 1000]], ids=str)
-def test_set_operation_rejects_many_repetitions_of_a_large_key(command: list[str]) -> None:
+def test_set_command_that_lists_the_same_large_set_many_times_is_rejected(command: list[str]) -> None:
     keyspace = Keyspace()
     keyspace.run("SADD", "set", "x" * (1 << 20))
     assert (keyspace.run(*command, *["set"] * 1000) or b"").startswith(b"-ERR too many repetitions")
@@ -60,7 +60,7 @@ def test_expired_keys_stay_expired_when_time_moves_back() -> None:
 
 
 @pytest.mark.parametrize("command", [["SORT_RO", "stream"], ["SORT", "stream", "STORE", "d"]], ids=str)
-def test_sort_rejects_a_stream(command: list[str]) -> None:
+def test_sort_command_rejects_a_key_of_type_stream(command: list[str]) -> None:
     keyspace = Keyspace()
     keyspace.run("XADD", "stream", 1, "field", "value")
     assert (keyspace.run(*command) or b"").startswith(b"-WRONGTYPE")

@@ -61,7 +61,7 @@ def test_clock_skew_is_a_warning() -> None:
     assert assess_health(view) == "healthy"
 
 
-def test_drain_is_reported_only_when_blocked_or_finished() -> None:
+def test_draining_node_is_reported_only_when_draining_is_blocked_or_finished() -> None:
     nodes = [node(1), node(2), node(3)]
     assert problems(cluster(*nodes, node(4, "draining", outgoing_replicas=2))) == []
     assert problems(cluster(*nodes, node(4, "draining"))) == [

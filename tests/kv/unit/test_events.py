@@ -14,12 +14,12 @@ def capture_info(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(INFO)
 
 
-def test_same_event_in_many_groups_is_logged_as_one_line(caplog: pytest.LogCaptureFixture) -> None:
+def test_same_event_in_many_raft_groups_is_logged_as_one_line(caplog: pytest.LogCaptureFixture) -> None:
     log_events([(INFO, group, f"elected (term {group})") for group in (*range(1000), 1002)] + [(INFO, 7, "sent (x)")])
     assert caplog.messages == ["groups 0-999, 1002: elected", "group 7: sent (x)"]
 
 
-def test_events_of_one_group_stay_in_order(caplog: pytest.LogCaptureFixture) -> None:
+def test_events_of_one_raft_group_are_logged_in_order(caplog: pytest.LogCaptureFixture) -> None:
     log_events([(INFO, 1, "elected"), (INFO, 1, "deposed"), (INFO, 2, "deposed"), (INFO, 1, "elected")])
     assert caplog.messages == ["group 1: elected", "groups 1-2: deposed", "group 1: elected"]
 

@@ -133,7 +133,7 @@ def make_update(node: int, state: int = ALIVE, incarnation: int = 0, witnesses: 
     return MemberUpdate(node, incarnation, state, Profile(f"h{node}", 1), witnesses)
 
 
-def test_local_pause_does_not_expire_suspicions():
+def test_node_resuming_from_a_pause_does_not_immediately_declare_suspected_peers_dead():
     member = single_member()
     member.step(0, Ping(2, 7, [make_update(2), make_update(3, SUSPECT, 0, (2,))], 1), ("h2", 1))
     assert not any(isinstance(action, Changed) for action in member.step(1000))
@@ -155,7 +155,7 @@ def test_suspicion_of_a_new_incarnation_restarts_the_timeout():
     assert member.members[3].state == SUSPECT
 
 
-def test_late_dead_update_does_not_restore_a_purged_member():
+def test_delayed_gossip_about_a_dead_member_does_not_re_add_it_after_it_was_purged():
     member = single_member(options=DEFAULT_OPTIONS._replace(retention=10))
     member.step(0, Ping(2, 7, [make_update(2), make_update(3)], 1), ("h2", 1))
     member.step(0, Ping(2, 7, [make_update(3, DEAD)], 1), ("h2", 1))
@@ -180,7 +180,7 @@ def test_ping_addressed_to_another_node_id_is_ignored():
     assert not single_member().step(0, Ping(2, 7, [], 9), ("h2", 1))
 
 
-def test_node_profile_change_reaches_all_members():
+def test_change_in_the_load_of_a_node_is_gossiped_to_all_members():
     net = network(1, 20)
     net.members[7].set_profile(Profile("h7", 1, joined=True, load=80))
     assert net.run(10, lambda: all(member.members[7].profile.load == 80 for member in net.members.values())) < 10

@@ -90,7 +90,7 @@ def test_every_hash_slot_belongs_to_exactly_one_group():
         assert first <= crc16_slot(key) <= last
 
 
-def test_failed_node_cannot_rejoin_after_a_log_entry_was_skipped_without_it_until_removed():
+def test_failed_node_that_may_have_applied_a_skipped_log_entry_must_be_removed_before_rejoining():
     cluster = small_cluster()
     for command in Move(1, 0, (1, 2), (3,)), Fail(3), SkipEntry(1, 9, 2, (1, 2)), Move(1, 1, (1, 2)):
         cluster = apply(cluster, command)

@@ -26,7 +26,7 @@ def reconcile(me: Node, *others: Node) -> list[PrefixPolicy]:
     ],
     ids=["missing", "n", "kind"],
 )
-def test_only_nodes_with_the_minority_config_reject_a_leaderless_prefix(
+def test_only_the_node_whose_key_prefix_config_differs_from_the_majority_refuses_to_serve_it(
     own: tuple[Leaderless, ...], described: str
 ) -> None:
     odd, two, three = make_node(1, *own), make_node(2, REGISTER), make_node(3, REGISTER)
@@ -35,7 +35,7 @@ def test_only_nodes_with_the_minority_config_reject_a_leaderless_prefix(
     assert reconcile(two, odd, three) == [PrefixPolicy("a:", 1, 1)]
 
 
-def test_all_nodes_reject_a_leaderless_prefix_when_their_configs_are_evenly_split() -> None:
+def test_two_nodes_that_configure_a_key_prefix_differently_both_refuse_to_serve_it() -> None:
     one, two = make_node(1, REGISTER), make_node(2)
     assert reconcile(one, two)[0].refusal and reconcile(two, one)[0].refusal
 
@@ -45,6 +45,6 @@ def test_prefix_uses_the_largest_read_and_write_quorums_configured_on_any_node()
     assert reconcile(*nodes) == [PrefixPolicy("a:", 2, 3)]
 
 
-def test_prefix_reconciliation_ignores_failed_nodes_and_older_versions() -> None:
+def test_key_prefix_config_comparison_ignores_failed_nodes_and_nodes_running_older_versions() -> None:
     others = replace(make_node(2), failed=True), replace(make_node(3), leaderless=None)
     assert reconcile(make_node(1, REGISTER), *others) == [PrefixPolicy("a:", 1, 1)]

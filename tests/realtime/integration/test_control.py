@@ -107,7 +107,7 @@ def test_admin_publish_reaches_subscribers_and_appears_in_channel_details(
             server.get(path)
 
 
-def test_connection_list_filtered_by_slow_shows_client_that_stopped_reading(
+def test_listing_slow_connections_shows_a_client_that_stopped_reading(
     server: RealtimeProcess, ann: list[Client]
 ) -> None:
     with server.connect() as slow:

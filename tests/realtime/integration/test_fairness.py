@@ -59,7 +59,7 @@ def test_pipelined_commands_do_not_delay_another_client(server: RealtimeProcess,
         assert [greedy._line() for _ in commands] == [{"id": n + 2, "publish": {}} for n in range(COMMANDS)]
 
 
-def test_pipelined_commands_do_not_delay_a_revocation(server: RealtimeProcess) -> None:
+def test_client_cannot_delay_a_server_side_unsubscribe_by_pipelining_commands(server: RealtimeProcess) -> None:
     server.call("batch", {"commands": [{"publish": {"channel": "revoked", "data": "x" * 1000}}] * 300})
     command = '{"id":9,"history":{"channel":"revoked","limit":-1}}'
     with connect(server.url, max_size=None, max_queue=1, compression=None, close_timeout=0) as ws:

@@ -236,7 +236,7 @@ class TestRecovery:
         for offset, client_epoch in ((1, epoch), (8, epoch), (7, "another"), (7, "_")):
             assert self.recover(server, "open:r", offset=offset, epoch=client_epoch) == {**expected, "offset": 7}
 
-    def test_failed_recovery_is_an_error_with_reject_unrecovered_flag(self, server: RealtimeProcess) -> None:
+    def test_failed_history_recovery_is_an_error_if_the_client_opts_in(self, server: RealtimeProcess) -> None:
         server.api("publish", channel="open:e", data=1)
         with server.connect() as client:
             lost = {"recover": True, "epoch": "x", "offset": 9, "flag": 2}
@@ -312,7 +312,9 @@ class StalledClient:
 class TestSlowClients:
     """The `slow` policies, which apply when the 64 KB ring buffer overwrites a client's undelivered messages."""
 
-    def test_disconnect_policy_closes_slow_client(self, server: RealtimeProcess) -> None:
+    def test_slow_client_is_disconnected_when_the_slow_client_policy_is_disconnect(
+        self, server: RealtimeProcess
+    ) -> None:
         stalled = StalledClient(server, "strict:s")
         stalled.overrun(server, "strict:s")
         assert close_code(stalled.client.socket) == 3008
@@ -333,7 +335,7 @@ class TestSlowClients:
         assert next(stalled.client.publications("latest:s"))["offset"] == 3002
         stalled.client.close()
 
-    def test_recover_policy_makes_slow_client_resubscribe(self, server: RealtimeProcess) -> None:
+    def test_slow_client_must_resubscribe_when_the_slow_client_policy_is_recover(self, server: RealtimeProcess) -> None:
         stalled = StalledClient(server, "again:s", recoverable=True)
         stalled.overrun(server, "again:s")
         offsets = []

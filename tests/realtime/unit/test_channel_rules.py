@@ -106,7 +106,7 @@ def test_permissions_match_every_combination_of_allow_settings(rules: Rules, act
     ("action", "setting"),
     [("recovery", "allow_recovery"), ("positioning", "allow_positioning"), ("join_leave", "join_leave")],
 )
-def test_subscribe_flag_is_allowed_only_if_its_channel_option_is_enabled(
+def test_client_may_request_a_subscription_feature_only_if_the_channel_enables_it(
     rules: Rules, action: Action, setting: str
 ) -> None:
     for channel, is_on in itertools.product(OPEN_TO, FLAGS):

@@ -56,7 +56,7 @@ def test_connection_token_claims_are_parsed_into_identity() -> None:
         ({"expire_at": 5}, 5),
     ],
 )
-def test_expire_at_takes_precedence_over_exp(claims: dict[str, Any], expires: int) -> None:
+def test_token_expire_at_claim_takes_precedence_over_exp_claim(claims: dict[str, Any], expires: int) -> None:
     """`expire_at` is the expiry of the connection, and `exp` that of the token."""
     assert identity(claims).expires == expires
     given = channel_token({**claims, "channel": "a"}, "a", "", "c")

@@ -58,7 +58,7 @@ def test_arbitrary_bytes_parse_or_raise_value_error(data: bytes) -> None:
     st.dictionaries(st.text(), st.text(), max_size=2),
     st.integers(1, 2**63),
 )
-def test_pre_encoded_publication_parts_form_a_valid_push_and_history_entry(
+def test_pre_encoded_publication_is_valid_as_both_client_message_and_history_entry(
     channel: str, data: object, info: object, tags: dict[str, str], offset: int
 ) -> None:
     entry = Entry(*(json.dumps(part).encode() if part else b"" for part in (data or [data], info, tags)))
@@ -72,7 +72,7 @@ def test_pre_encoded_publication_parts_form_a_valid_push_and_history_entry(
 
 
 @given(values, st.sampled_from([None, 1]))
-def test_one_line_function_removes_line_breaks_and_preserves_json_value(value: object, indent: int | None) -> None:
+def test_compacting_json_to_one_line_preserves_its_value(value: object, indent: int | None) -> None:
     text = json.dumps(value, indent=indent, ensure_ascii=True).replace("\n", "\r\n").encode()
     assert json.loads(one_line(text)) == value
     assert not {10, 13} & set(one_line(text))

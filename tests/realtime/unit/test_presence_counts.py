@@ -79,7 +79,7 @@ def test_full_presence_table_rejects_the_client_and_stays_consistent(presence_by
     engine.stop()
 
 
-def test_counters_have_capacity_for_workers_that_a_reload_adds() -> None:
+def test_presence_counters_sized_for_one_worker_can_hold_the_clients_of_eight() -> None:
     settings = Realtime.model_validate({"workers": 1, "memory": {"presence": SIZE}})
     counts = PresenceCounts(Region(1 << 22), counts_bytes(settings))
     clients = 8 * SIZE // 200  # Eight full presence tables.
@@ -111,7 +111,9 @@ def test_replacement_worker_removes_the_presence_of_every_dead_workers_clients()
         successor.stop()
 
 
-def test_presence_changes_are_applied_after_a_stopped_worker_releases_the_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_presence_counts_catch_up_after_a_suspended_worker_releases_the_shared_lock(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(presence_counts, "LOCK_SECONDS", 0.001)
     monkeypatch.setattr(presence_counts, "RETRY_SECONDS", 0.001)
     engine = new_engine(Region(1 << 20))

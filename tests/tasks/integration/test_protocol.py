@@ -79,7 +79,7 @@ def test_pushed_job_is_fetched_and_removed_by_ack(broker: BrokerProcess) -> None
 
 
 @pytest.mark.parametrize("seconds", [-1e308, -1, 1e13, 1e308])
-def test_out_of_range_duration_in_a_bulk_report_does_not_fail_its_other_jobs(
+def test_out_of_range_duration_in_a_bulk_acknowledgement_does_not_affect_the_other_jobs(
     broker: BrokerProcess, seconds: float
 ) -> None:
     with broker.connect("w") as worker:
@@ -96,7 +96,9 @@ def test_out_of_range_duration_in_a_bulk_report_does_not_fail_its_other_jobs(
         assert "leased" not in counts and sum(counts.values()) == 2
 
 
-def test_extreme_beat_timeout_or_scale_wait_gives_an_error_naming_the_field(broker: BrokerProcess) -> None:
+def test_extreme_heartbeat_timeout_or_scaling_wait_target_gives_an_error_naming_the_field(
+    broker: BrokerProcess,
+) -> None:
     with pytest.raises(OSError, match="beat_timeout must be"):
         broker.connect("w", beat_timeout=1e308)
     with broker.connect() as peer, pytest.raises(OSError, match=r"\$\.wait"):

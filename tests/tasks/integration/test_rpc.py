@@ -215,7 +215,7 @@ def test_failed_job_is_retried_unless_failure_is_final(client: Client) -> None:
     assert work.end() == "OK"
 
 
-def test_invalid_and_stale_reports_are_rejected_without_ending_stream(client: Client) -> None:
+def test_invalid_and_stale_job_outcomes_are_rejected_without_ending_the_grpc_stream(client: Client) -> None:
     client.enqueue("a")
     work = client.work()
     job = work.job()
@@ -231,7 +231,7 @@ def test_invalid_and_stale_reports_are_rejected_without_ending_stream(client: Cl
 
 
 @pytest.mark.parametrize("seconds", [2**63 - 1, -(2**63)])
-def test_extreme_lease_extension_does_not_end_the_stream(client: Client, seconds: int) -> None:
+def test_out_of_range_lease_extension_does_not_abort_the_workers_grpc_stream(client: Client, seconds: int) -> None:
     client.enqueue("a")
     work = client.work()
     work.job()
@@ -239,7 +239,7 @@ def test_extreme_lease_extension_does_not_end_the_stream(client: Client, seconds
     assert work.end() == "OK"
 
 
-def test_worker_identity_is_rejected_after_first_message(client: Client) -> None:
+def test_worker_may_identify_itself_only_in_the_first_message_of_a_stream(client: Client) -> None:
     work = client.work()
     work.send(worker={"id": "another"})
     with pytest.raises(RpcError, match=r"INVALID_ARGUMENT.*only the first"):
@@ -399,7 +399,9 @@ def test_documented_grpc_worker_example_runs_jobs(broker: BrokerProcess, client:
         worker.wait()
 
 
-def test_enqueue_reports_duplicates_and_refuses_a_dead_id(client: Client, broker: BrokerProcess) -> None:
+def test_enqueue_reports_duplicates_and_rejects_the_id_of_a_dead_lettered_job(
+    client: Client, broker: BrokerProcess
+) -> None:
     def job(jid: str) -> dict[str, Any]:
         return {"id": jid, "job_type": "t", "dedupe_for": {"seconds": 60}}
 

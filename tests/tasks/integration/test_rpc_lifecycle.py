@@ -157,7 +157,7 @@ def test_reconnecting_worker_keeps_held_jobs_after_broker_restart(
 
 
 @pytest.mark.full
-def test_socket_directory_can_have_a_long_path_and_is_removed_after_a_kill(
+def test_grpc_works_with_a_long_tmpdir_and_restart_removes_the_stale_socket_directory(
     tmp_path: Path, connect: Callable[..., Client]
 ) -> None:
     [port] = free_ports(1)

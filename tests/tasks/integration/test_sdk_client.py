@@ -567,7 +567,9 @@ FAULTS: dict[str, Callable[[ServerConnection], Any]] = {
 
 
 @pytest.mark.parametrize("form", ["list", "string", "environment"])
-def test_app_accepts_several_urls(serve: Callable[..., FakeBroker], form: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_app_accepts_several_broker_urls(
+    serve: Callable[..., FakeBroker], form: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     urls = [f"tcp://:pass,word@127.0.0.1:{free_ports(1)[0]}", serve(echo).url]
     monkeypatch.setenv("FASTCORE_TASKS_URL", ",".join(urls) if form == "environment" else "invalid")
     app = App(urls if form == "list" else ", ".join(urls) if form == "string" else None)

@@ -151,7 +151,7 @@ def test_job_details_include_failure_progress_lease_and_result(api: ControlPlane
 # --- changing jobs ---
 
 
-def test_job_actions_return_status_according_to_job_state(api: ControlPlane) -> None:
+def test_http_status_of_retry_kill_cancel_and_delete_depends_on_the_job_state(api: ControlPlane) -> None:
     api.create_dead_job("dead")
     api.push("waits", at="2027-01-15T09:00:00Z")
     api.push("runs", queue="r")

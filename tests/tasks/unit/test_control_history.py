@@ -74,7 +74,9 @@ def test_time_series_is_created_and_removed_with_its_queue(api: ControlPlane) ->
     assert api.get("/statistics?queue=b")["pushed"] == [1.0], "pushes before the removal must not be counted again"
 
 
-def test_totals_include_queues_beyond_label_limit(api: ControlPlane, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_totals_include_queues_beyond_the_metric_label_cardinality_limit(
+    api: ControlPlane, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(time_series, "LABELS_MAX", 2)
     for number in range(5):
         api.push(f"j{number}", queue=f"q{number}")

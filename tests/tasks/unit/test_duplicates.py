@@ -57,7 +57,9 @@ def test_created_attribute_of_job_handle_is_false_for_duplicate(
     assert ran == [0, 1, 4, 6, 7]
 
 
-def test_id_chosen_by_middleware_is_reported_as_a_duplicate(app: App, task: Any, broker: Broker) -> None:
+def test_second_enqueue_with_the_same_middleware_assigned_job_id_is_a_duplicate(
+    app: App, task: Any, broker: Broker
+) -> None:
     @app.around_enqueue
     def name(job: Job) -> Iterator[None]:
         job.jid = "named"
@@ -81,7 +83,7 @@ class Resending:
 
 
 @pytest.mark.parametrize("runs_in_between", [False, True], ids=["waiting", "ended"])
-def test_resent_request_is_reported_as_created(
+def test_automatically_resent_enqueue_reports_the_job_as_created_and_runs_it_once(
     app: App, task: Any, broker: Broker, ran: list[Any], runs_in_between: bool
 ) -> None:
     with app.using(Resending(broker, runs_in_between)):
@@ -164,7 +166,7 @@ def test_duplicate_push_gets_duplicate_reply_if_client_supports_protocol_extensi
     assert [(job.jid, job.args) for job in broker.jobs()] == [("a", []), ("c", []), ("b", [1])]
 
 
-def test_faktory_client_sees_a_duplicate_error_only_if_work_would_be_lost(broker: Broker) -> None:
+def test_duplicate_push_by_faktory_client_fails_only_if_ignoring_it_would_lose_a_job(broker: Broker) -> None:
     broker._client.supports_extensions = False
     a = {"jid": "a", **JOB}
     assert [push(broker, "PUSH", a), push(broker, "PUSH", a), push(broker, "PUSHB", [a])] == [b"OK", b"OK", {}]
@@ -178,7 +180,7 @@ def test_faktory_client_sees_a_duplicate_error_only_if_work_would_be_lost(broker
     assert push(broker, "PUSHB", [a]) == {"a": "IDINUSE"}
 
 
-def test_simultaneous_plain_pushes_of_one_id_create_one_job(broker: Broker) -> None:
+def test_two_pushes_of_the_same_job_id_in_one_store_call_create_one_job(broker: Broker) -> None:
     text = json.dumps({"jid": "a", **JOB}).encode()
     first, second = broker._store.push_texts([text, text], broker.clock.ms)
     assert first is None and second.code == "DUPLICATE"
@@ -206,7 +208,9 @@ def test_http_response_lists_duplicates(api: ControlPlane) -> None:
 
 
 @pytest.mark.parametrize("remedy", ["retry", "delete"])
-def test_dead_job_id_can_run_after_retry_or_delete(api: ControlPlane, remedy: str) -> None:
+def test_posting_the_id_of_a_dead_job_returns_409_and_retrying_or_deleting_it_lets_it_run(
+    api: ControlPlane, remedy: str
+) -> None:
     api.create_dead_job("invoice-7")
     response = api.request("POST", "/jobs", {"jid": "invoice-7", **JOB})
     assert response.status_code == 409 and remedy in response.json["detail"]
@@ -230,7 +234,7 @@ def test_idempotency_key_replays_the_response_until_it_expires(api: ControlPlane
     assert ready(api) == 1
 
 
-def test_idempotency_key_is_bound_to_one_request(api: ControlPlane) -> None:
+def test_reusing_an_idempotency_key_for_a_different_request_returns_422(api: ControlPlane) -> None:
     post(api, JOB)
     assert post(api, JOB | {"args": [1]}).status_code == post(api, JOB, path="/batches").status_code == 422
     assert post(api, JOB | {"args": [1]}, "new key").json["created"] == 1
@@ -245,7 +249,7 @@ def test_idempotency_key_applies_to_every_post(api: ControlPlane) -> None:
     assert ready(api) == 1
 
 
-def test_idempotency_key_replays_a_409_but_stays_unused_after_a_400(api: ControlPlane) -> None:
+def test_idempotency_key_stores_a_409_response_for_replay_but_not_a_400(api: ControlPlane) -> None:
     assert [post(api, body).status_code for body in ({"jobtype": "t"}, JOB)] == [400, 200]
     api.done(api.claim())
     api.create_dead_job("a")
@@ -255,7 +259,7 @@ def test_idempotency_key_replays_a_409_but_stays_unused_after_a_400(api: Control
     assert (replay.status_code, replay.json) == (409, refused.json)
 
 
-def test_request_to_a_full_queue_can_be_retried_with_its_key() -> None:
+def test_request_rejected_by_a_full_queue_can_be_retried_with_the_same_idempotency_key() -> None:
     api = ControlPlane(jobs_max=1)
     api.push("a")
     assert post(api, JOB).status_code == 507

@@ -105,7 +105,7 @@ def test_push_and_claim_in_group_commit_share_one_sync(tmp_path: Path) -> None:
     store.close()
 
 
-def test_queue_limit_refuses_new_queues_and_the_store_still_opens() -> None:
+def test_store_with_the_maximum_number_of_queues_rejects_new_queues_and_can_be_reopened() -> None:
     disk = SimDisk()
     store = EmbeddedStore(disk, None, 0)
     jobs = [b'{"jid":"%d","jobtype":"t","args":[],"queue":"q%d"}' % (n, n) for n in range(QUEUES_MAX + 2)]

@@ -90,7 +90,7 @@ def test_checker_reports_redelivery_after_completion(history: HistoryBuilder) ->
     assert history.evaluate().problems == ["a completed with token 1, but was leased again with [2]"]
 
 
-def test_checker_allows_second_run_after_resent_push(history: HistoryBuilder) -> None:
+def test_checker_allows_a_job_to_run_twice_if_its_push_was_resent(history: HistoryBuilder) -> None:
     history.add("push", reply="")
     history.run(token=1)
     history.add("push")
@@ -98,7 +98,7 @@ def test_checker_allows_second_run_after_resent_push(history: HistoryBuilder) ->
     assert history.evaluate() == CheckResult([], acknowledged=1, runs=2, duplicated=1)
 
 
-def test_checker_allows_rejected_stale_report(history: HistoryBuilder) -> None:
+def test_checker_passes_if_the_broker_rejected_a_job_outcome_with_a_stale_lease(history: HistoryBuilder) -> None:
     history.add("push")
     history.add("start", token=1)
     history.add("start", token=2)
@@ -109,7 +109,9 @@ def test_checker_allows_rejected_stale_report(history: HistoryBuilder) -> None:
 
 
 @pytest.mark.parametrize("kind", ["done", "failed", "released"])
-def test_checker_reports_accepted_stale_report(history: HistoryBuilder, kind: Kind) -> None:
+def test_checker_fails_if_the_broker_accepted_a_job_outcome_with_a_stale_lease(
+    history: HistoryBuilder, kind: Kind
+) -> None:
     history.add("push")
     history.add("start", token=1)
     history.add("start", token=2)
@@ -176,7 +178,7 @@ def test_checker_reports_overlapping_unique_jobs(
     assert history.evaluate().problems == ([] if allowed else ["a and b were both accepted with the unique key 'k'"])
 
 
-def test_checker_allows_same_unique_key_after_window(history: HistoryBuilder) -> None:
+def test_checker_allows_reuse_of_a_unique_key_after_its_uniqueness_period(history: HistoryBuilder) -> None:
     for jid in "a", "b":
         history.add("push", jid, unique="k", unique_for=60)
         history.now += 60 * S

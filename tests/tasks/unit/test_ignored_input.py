@@ -87,7 +87,7 @@ def test_failed_job_pushed_with_retry_zero_by_another_client_is_dead_lettered(ap
     assert api.get("/jobs/a")["state"] == "dead"
 
 
-def test_track_option_of_1_means_one_second_rather_than_true(app: App) -> None:
+def test_track_option_set_to_1_keeps_the_job_state_for_only_one_second(app: App) -> None:
     task = app.task(name="t", track=1)(lambda: None)
     with Broker(app) as broker:
         handle = task.enqueue()
@@ -100,12 +100,12 @@ def test_track_option_of_1_means_one_second_rather_than_true(app: App) -> None:
     [{"id": ""}, {"unique_key": "k"}, {"unique_until": "end"}, {"tz": "Asia/Tokyo"}, {"custom": {"a": Decimal(1)}}],
     ids=lambda options: next(iter(options)),
 )
-def test_task_option_without_effect_is_rejected(app: App, options: dict[str, Any]) -> None:
+def test_task_option_that_would_be_silently_ignored_raises_value_error(app: App, options: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=next(iter(options))):
         app.task(**options)(print)
 
 
-def test_conflicting_times_and_scheduled_ids_are_rejected(app: App) -> None:
+def test_job_with_both_delay_and_run_time_or_schedule_with_a_fixed_job_id_is_rejected(app: App) -> None:
     task = app.task(name="t")(lambda: None)
     with app.eager():
         with pytest.raises(ValueError, match="in_ and at"):

@@ -80,7 +80,7 @@ def test_only_leases_granted_just_before_a_broker_crash_are_released_on_restart(
     assert harness.store.report(worker, Report(done=[Done("a")]), harness.now) == {}
 
 
-def test_unconfirmed_lease_stays_unconfirmed_after_second_crash(harness: Harness) -> None:
+def test_job_whose_fetch_reply_may_be_lost_is_requeued_even_if_the_broker_crashes_twice(harness: Harness) -> None:
     worker = harness.worker()
     assert harness.claim(worker) == ["a"]
     harness.crash()
@@ -93,7 +93,7 @@ def test_unconfirmed_lease_stays_unconfirmed_after_second_crash(harness: Harness
     assert harness.store.counts(harness.now)["leased"] == 0
 
 
-def test_worker_with_protocol_extensions_keeps_lease_after_crash(harness: Harness) -> None:
+def test_worker_using_fastcore_protocol_extensions_keeps_its_job_after_a_broker_crash(harness: Harness) -> None:
     assert harness.claim(harness.worker()) == ["a"]
     harness.crash()
     worker = harness.worker(fastcore=1)
@@ -101,7 +101,7 @@ def test_worker_with_protocol_extensions_keeps_lease_after_crash(harness: Harnes
     assert harness.store.counts(harness.now)["leased"] == 1
 
 
-def test_progress_update_confirms_lease_after_crash(harness: Harness) -> None:
+def test_worker_keeps_its_job_after_a_broker_crash_if_it_reports_progress(harness: Harness) -> None:
     assert harness.claim(harness.worker()) == ["a"]
     harness.crash()
     worker = harness.worker()
@@ -110,7 +110,7 @@ def test_progress_update_confirms_lease_after_crash(harness: Harness) -> None:
     assert harness.store.counts(harness.now)["leased"] == 1
 
 
-def test_leases_stay_confirmed_after_clean_shutdown(harness: Harness) -> None:
+def test_recently_fetched_job_stays_leased_after_a_clean_broker_restart(harness: Harness) -> None:
     assert harness.claim(harness.worker()) == ["a"]
     harness.store.close()
     harness.open()
@@ -124,7 +124,7 @@ def test_leases_stay_confirmed_after_clean_shutdown(harness: Harness) -> None:
     assert harness.claim(worker) == ["b"]
 
 
-def test_lease_marked_unconfirmed_is_released_after_timeout(harness: Harness) -> None:
+def test_job_whose_fetch_reply_may_be_lost_is_requeued_after_a_grace_period(harness: Harness) -> None:
     worker = harness.worker()
     harness.worker()  # A second connection of the same worker.
     assert harness.claim(worker) == ["a"]
@@ -138,7 +138,9 @@ def test_lease_marked_unconfirmed_is_released_after_timeout(harness: Harness) ->
 
 @pytest.mark.parametrize("fetch", [b"FETCH", b"FETCHB {}"])
 @pytest.mark.parametrize("sends_epoch", [False, True])
-def test_job_in_last_reply_of_broken_connection_is_requeued(harness: Harness, sends_epoch: bool, fetch: bytes) -> None:
+def test_job_is_requeued_if_the_connection_breaks_right_after_the_fetch_reply(
+    harness: Harness, sends_epoch: bool, fetch: bytes
+) -> None:
     """The worker's other connection stays open. With an epoch, only the next HELLO can release the job."""
     server = TaskServer(harness.store, clock=lambda: harness.now)
     server.start(None, [])  # type: ignore[arg-type]

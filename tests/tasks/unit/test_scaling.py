@@ -110,7 +110,7 @@ def test_sinusoidal_load_meets_wait_target_with_little_idle_capacity(
     assert fleet.provisioned < 1.3 * fleet.work
 
 
-def test_burst_meets_wait_target_without_lasting_scale_up() -> None:
+def test_autoscaler_handles_a_job_burst_within_the_wait_target_and_then_scales_to_zero() -> None:
     fleet = Fleet(lambda now: 1000.0 if 100 <= now < 101 else 0.0, 1.0, 30.0)
     fleet.run(300, 1000.0)
     assert fleet.p95 < 30

@@ -28,7 +28,7 @@ class TestFlags:
         cpus = available_cpus().usable
         assert read().groups == (GroupConfig(pool="processes", slots=1, min_children=cpus, max_children=cpus),)
 
-    def test_queue_flags_with_pool_create_separate_groups(self) -> None:
+    def test_queue_flag_that_names_a_pool_type_gets_its_own_group_of_worker_processes(self) -> None:
         args = ["--queue", "urgent", "--queue", "default", "--queue", "mail,post=threads:16", "--queue", "web=asyncio"]
         assert read("--concurrency", "3", *args).groups == (
             GroupConfig(queues=("urgent", "default"), pool="processes", min_children=3, max_children=3),
@@ -134,7 +134,7 @@ def test_recommended_workers_are_split_proportionally_between_machines() -> None
 
 
 class TestJobTable:
-    def test_supervisor_sees_job_entries_written_by_child(self) -> None:
+    def test_supervisor_reads_the_jobs_that_a_child_records_in_shared_memory(self) -> None:
         fd = JobTable.create()
         child, supervisor = JobTable(fd), JobTable(fd)
         os.close(fd)
@@ -145,7 +145,9 @@ class TestJobTable:
         assert supervisor.read(CAPACITY - 1) == (CAPACITY - 1, "ä" * 127, (1 << 64) - 1, "t" * 255)
         assert supervisor.count(FREE) == CAPACITY - 2
 
-    def test_reclaiming_the_job_pipe_returns_untaken_jobs_and_leaves_stop_sentinels(self, pipe: JobPipe) -> None:
+    def test_taking_back_unstarted_jobs_from_the_dispatch_pipe_leaves_shutdown_markers_in_it(
+        self, pipe: JobPipe
+    ) -> None:
         assert pipe.take() == []
         pipe.put([3, 1, 2])
         assert pipe.take(1) == [3]

@@ -10,7 +10,7 @@ from fastcore.tasks._worker.prefetch import Prefetch
 from tests.support.waiting import eventually
 
 
-def test_fetcher_fetches_again_when_prefetched_jobs_are_released_without_a_wake_up(
+def test_fetching_resumes_when_the_supervisor_releases_prefetched_jobs_without_notification(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(fetcher, "Client", Mock())

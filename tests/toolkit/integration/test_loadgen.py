@@ -270,7 +270,7 @@ def test_refused_connection_counts_as_connect_failure() -> None:
     assert report["causes"] == {"Connection refused": 2}
 
 
-def test_close_after_accept_counts_as_reset() -> None:
+def test_server_closing_right_after_accept_counts_as_a_connection_reset() -> None:
     with serving(always(OK)) as server:
         server.drops_all = True
         closed = run(server.url, connections=4, requests=8)
@@ -355,7 +355,7 @@ def test_response_before_end_of_upload_reconnects_without_failure(close: bool) -
     assert report["bytes_sent"] < 2 * len(LARGE)
 
 
-def test_unwritten_pipelined_requests_are_not_failures() -> None:
+def test_pipelined_requests_that_were_never_sent_are_not_counted_as_failures() -> None:
     """When the connection ends, the first request is complete, the second partly written and the third unwritten."""
 
     def respond_once(client: socket.socket) -> None:
@@ -491,7 +491,7 @@ def test_stop_reports_in_flight_requests_as_unfinished() -> None:
     assert report["latency_us"] is None
 
 
-def test_a_rate_that_is_too_high_leaves_requests_unsent() -> None:
+def test_requests_are_counted_as_unsent_when_the_server_cannot_sustain_the_target_rate() -> None:
     def respond(n: int, head: bytes) -> bytes:
         time.sleep(0.05)
         return OK

@@ -98,12 +98,16 @@ def test_stalled_output_drops_whole_lines_and_reports_them(start: Start, output:
 
 
 @pytest.mark.full
-def test_stalled_output_does_not_block_with_monkey_patching(start: Start, output: StalledOutput) -> None:
+def test_logging_to_a_stalled_output_does_not_block_under_gevent_monkey_patching(
+    start: Start, output: StalledOutput
+) -> None:
     check_drops_are_whole_lines_and_reported(start, output, "from gevent import monkey; monkey.patch_all()")
 
 
 @pytest.mark.full
-def test_pipe_that_cannot_be_reopened_does_not_block(start: Start, output: StalledOutput) -> None:
+def test_logging_to_a_full_pipe_does_not_block_even_without_permission_to_reopen_it(
+    start: Start, output: StalledOutput
+) -> None:
     os.fchmod(output.fd, 0)
     before = "import os; from fastcore import logstream; user = os.getuid()\n"
     before += "os.seteuid(user or 65534); logstream.install(); os.seteuid(user)"  # Root would ignore the mode.
@@ -111,7 +115,7 @@ def test_pipe_that_cannot_be_reopened_does_not_block(start: Start, output: Stall
 
 
 @pytest.mark.full
-def test_file_on_a_frozen_filesystem_does_not_block(start: Start, tmp_path: Path) -> None:
+def test_logging_to_a_file_on_a_frozen_filesystem_does_not_block(start: Start, tmp_path: Path) -> None:
     with PowerDisk(tmp_path) as disk:
         log, mount_point = disk.path / "log", disk.path.parent
         with log.open("wb") as file:
@@ -149,7 +153,9 @@ def test_slow_reader_receives_all_buffered_lines_before_the_process_exits(
 
 
 @pytest.mark.full
-def test_reader_that_is_too_slow_for_the_backlog_gets_the_last_lines(start: Start, output: StalledOutput) -> None:
+def test_log_reader_too_slow_to_drain_the_buffer_still_receives_the_last_lines(
+    start: Start, output: StalledOutput
+) -> None:
     output.resume(pause=0.02, size=4096)  # This reads at most half of the backlog before the process must exit.
     assert start("lines(3500); sys.exit('fatal error')", output.fd).wait(SECONDS) == 1
     lines = output.finish()
@@ -185,7 +191,9 @@ def test_log_file_is_written_when_no_thread_can_be_started(start: Start, tmp_pat
 
 
 @pytest.mark.parametrize("output", ["pipe", "socket"], indirect=True)
-def test_reserve_capacity_lets_a_line_larger_than_the_pipe_arrive_whole(start: Start, output: StalledOutput) -> None:
+def test_line_larger_than_the_pipe_buffer_arrives_whole_if_buffer_capacity_was_reserved(
+    start: Start, output: StalledOutput
+) -> None:
     process = start("logstream.reserve_capacity(); print('x' * 2**20); pause()", output.fd)
     assert 0 < output.unread_bytes() <= 128 * 1024
     output.resume()
@@ -254,12 +262,12 @@ def test_last_log_line_survives_sigkill(start: Start, output: StalledOutput) -> 
 
 @pytest.mark.full
 @pytest.mark.parametrize("ending", ["pass", "os.abort()"], ids=["exit", "abort"])
-def test_process_ends_although_the_reader_stays_stalled(start: Start, output: StalledOutput, ending: str) -> None:
+def test_process_exits_even_if_its_log_output_is_never_read(start: Start, output: StalledOutput, ending: str) -> None:
     start(f"lines(1000); {ending}", output.fd).wait(SECONDS)
     assert output.is_full()
 
 
-def test_closed_pipe_counts_drops_and_raises_nothing(start: Start) -> None:
+def test_logging_to_a_closed_pipe_counts_dropped_lines_and_does_not_raise(start: Start) -> None:
     read, write = os.pipe()
     os.close(read)
     process = start("lines(100); logstream.drain(); sys.exit(dropped())", write)
@@ -328,7 +336,7 @@ def test_log_file_is_complete_once_closed(start: Start, output: StalledOutput) -
     assert start(code, output.fd).wait(SECONDS) == 0, output.finish()
 
 
-def test_files_can_be_redirected_and_rotated(start: Start, tmp_path: Path) -> None:
+def test_log_lines_reach_the_right_file_after_dup2_and_log_rotation(start: Start, tmp_path: Path) -> None:
     code = """
         import logging.handlers
         print("first")
@@ -429,7 +437,9 @@ def test_handlers_of_one_file_keep_their_own_offset_and_mode(
     assert (tmp_path / "log").read_text() == expected
 
 
-def test_supervised_stderr_does_not_block_when_redirected_to_stdout(start: Start, output: StalledOutput) -> None:
+def test_logging_does_not_block_when_stderr_is_redirected_to_a_full_stdout_pipe(
+    start: Start, output: StalledOutput
+) -> None:
     output.fill()
     start("os.dup2(1, 2); logging.error('hello'); pause()", output.fd, SUPERVISED)
     output.resume()

@@ -224,7 +224,7 @@ def test_invalidation_push_between_replies_reaches_handler(server: int) -> None:
     other.close()
 
 
-def test_push_nested_in_exec_reply_is_parsed(server: int) -> None:
+def test_resp3_push_message_nested_in_an_exec_reply_is_parsed(server: int) -> None:
     """Redis answers SUBSCRIBE in MULTI with a push inside EXEC's array."""
     with socket.create_connection(("127.0.0.1", server)) as raw:
         raw.sendall(resp.pack_many([("HELLO", 3), ("MULTI",), ("SUBSCRIBE", "c"), ("EXEC",), ("PING",)]))

@@ -384,7 +384,7 @@ def test_application_errors_are_logged_but_not_sent_to_client(fastcore_server: G
         assert client.rest() == b""
 
 
-def test_start_response_again_with_exc_info_replaces_the_head(client: Client) -> None:
+def test_second_start_response_with_exc_info_replaces_the_status_and_headers(client: Client) -> None:
     response = client.get("/replaced")
     assert response.startswith(b"HTTP/1.1 503 Service Unavailable\r\n")
     assert b"X-Second" in response
@@ -527,7 +527,7 @@ def test_file_limit_is_raised_if_worker_connections_is_above_its_default(
         assert resource.prlimit(worker, resource.RLIMIT_NOFILE)[0] == (512 if is_raised else 256)
 
 
-def test_certfile_setting_fails_at_startup(tmp_path: Path) -> None:
+def test_startup_with_certfile_fails_because_the_worker_does_not_support_tls(tmp_path: Path) -> None:
     cert = tmp_path / "cert.pem"
     cert.write_text("x")
     server = Gunicorn(APP, "--certfile", str(cert), "--keyfile", str(cert))
@@ -547,7 +547,7 @@ def test_worker_is_replaced_after_max_requests() -> None:
         server.wait_for("Booting worker", 4)
 
 
-def test_service_claims_one_listener_and_wsgi_serves_the_other() -> None:
+def test_worker_serves_a_custom_protocol_on_one_port_and_wsgi_on_another() -> None:
     with Gunicorn("tests.support.toolkit.service_app:app", "-b", "127.0.0.1:0") as server:
         addresses = re.findall(r"http://([\d.]+):(\d+)", server.log_text())
         wsgi, raw = [(host, int(port)) for host, port in addresses[:2]]

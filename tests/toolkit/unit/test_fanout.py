@@ -278,7 +278,7 @@ def test_slow_client_is_notified_of_ring_buffer_overrun_and_continues(fanout: Fa
     disconnect(peer)
 
 
-def test_skipped_offset_calls_on_gap_callback(fanout: Fanout) -> None:
+def test_gap_in_publication_offsets_invokes_the_gap_callback(fanout: Fanout) -> None:
     peer = Peer(fanout)
     gaps: list[int] = []
     fanout.on_gap = gaps.append

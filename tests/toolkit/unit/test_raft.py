@@ -116,7 +116,9 @@ def restart(group: Group, id: int, **options: float) -> None:
 
 
 @pytest.mark.parametrize("seconds_since_restart", [0, 1], ids=["restart_during_the_lease", "restart_before_the_lease"])
-def test_followers_with_a_shorter_timeout_elect_no_leader_during_a_lease(seconds_since_restart: int) -> None:
+def test_followers_with_a_shorter_election_timeout_wait_for_the_leader_lease_to_expire(
+    seconds_since_restart: int,
+) -> None:
     group = Group(THREE, lease=True, election=2)
     leader = group.leader()
     for id in THREE.keys() - {leader.status().id}:

@@ -201,7 +201,7 @@ def test_server_can_write_after_client_half_close(host: Any) -> None:
     run_scenario(host, scenario, Late)
 
 
-def test_write_returns_full_status_at_high_watermark_until_drained(host: Any) -> None:
+def test_write_signals_backpressure_from_the_high_watermark_until_the_buffer_drains(host: Any) -> None:
     def scenario(harness: Harness) -> None:
         client = harness.dial()
         harness.host.until(lambda: harness.protocols)
@@ -270,7 +270,7 @@ def test_paused_connection_delivers_data_only_after_resume(host: Any) -> None:
     run_scenario(host, scenario)
 
 
-def test_deadline_aborts_connection_unless_callback_returns_true(host: Any) -> None:
+def test_expired_deadline_aborts_the_connection_unless_the_deadline_callback_returns_true(host: Any) -> None:
     class ExtendsOnce(Recorder):
         passed = 0
 
@@ -403,7 +403,7 @@ def test_invalid_limits_raise_value_error() -> None:
             Server(reactor, listener, Recorder, connections_max=0)
 
 
-def test_connection_adopts_unix_socket(host: Any, tmp_path: Any) -> None:
+def test_connection_can_be_created_from_an_existing_unix_socket(host: Any, tmp_path: Any) -> None:
     def scenario(harness: Harness) -> None:
         local, remote = socket.socketpair()
         peer = Recorder()
@@ -463,7 +463,7 @@ def test_connection_churn_does_not_leak_memory(rss: Callable[[], int]) -> None:
     run_scenario(host, scenario)
 
 
-def test_protocols_see_plain_bytes_under_tls(host: Any) -> None:
+def test_protocol_callbacks_receive_decrypted_data_on_a_tls_connection(host: Any) -> None:
     authority = trustme.CA()
     certificate = authority.issue_cert("localhost")
     chain = b"".join(blob.bytes() for blob in certificate.cert_chain_pems)

@@ -214,7 +214,7 @@ def paused_editor(server: RealtimeProcess, room: str) -> Iterator[socket.socket]
         yield editor
 
 
-def test_updates_are_stored_if_a_paused_editor_resets_its_connection(server: RealtimeProcess) -> None:
+def test_updates_are_stored_if_an_editor_resets_its_connection_under_backpressure(server: RealtimeProcess) -> None:
     with writes_blocked(server, "reset"), paused_editor(server, "reset") as editor:
         editor.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     eventually(
@@ -224,7 +224,7 @@ def test_updates_are_stored_if_a_paused_editor_resets_its_connection(server: Rea
 
 
 @pytest.mark.full
-def test_shutdown_stores_the_updates_of_a_paused_editor_that_has_exited(start: Start) -> None:
+def test_shutdown_stores_unread_updates_of_an_editor_that_disconnected_under_backpressure(start: Start) -> None:
     server = start("  limits: {document: 64k}\n", workers=1)
     with connect(f"{url(server)}/other") as witness, writes_blocked(server, "exited"):
         with paused_editor(server, "exited"):
@@ -285,7 +285,7 @@ def test_read_only_editor_receives_updates_but_cannot_write(server: RealtimeProc
         ("p" * 41, {"collab": ["*"]}, 4414),
     ],
 )
-def test_unauthorized_editor_is_closed_with_terminal_code(
+def test_unauthorized_editor_is_closed_with_a_code_that_forbids_reconnecting(
     server: RealtimeProcess, room: str, claims: dict[str, Any], code: int
 ) -> None:
     with Editor(url(server), room, token=token(**claims)) as editor:
@@ -377,7 +377,7 @@ def test_large_document_opens_on_a_slow_connection(default_server: RealtimeProce
             assert receive(editor) == sync_message(STEP2, update)
 
 
-def test_api_disconnect_closes_editor_with_terminal_code(server: RealtimeProcess) -> None:
+def test_disconnect_api_closes_editor_with_a_code_that_forbids_reconnecting(server: RealtimeProcess) -> None:
     with Editor(url(server), "away", token=token(sub="eve", collab=["away"])) as eve, editors(server, "away", 1):
         eve.wait("sync", True)
         server.api("disconnect", user="eve")

@@ -66,7 +66,7 @@ def test_subscriptions_survive_restart_of_persistent_redis(deployment: Deploymen
         assert not relayed.pushes and not direct.pushes
 
 
-def test_redis_data_loss_starts_new_epoch_and_unsubscribes_positioned_clients(deployment: Deployment) -> None:
+def test_redis_data_loss_starts_a_new_epoch_and_unsubscribes_clients_that_track_offsets(deployment: Deployment) -> None:
     with deployment.relayed.connect() as client:
         begin = client.subscribe("forgotten", recoverable=True)
         client.subscribe("unpositioned")

@@ -61,7 +61,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
         yield start
 
 
-def test_workers_follow_each_others_updates_and_compactions(start: Start) -> None:
+def test_workers_see_the_same_document_after_each_others_updates_and_compactions(start: Start) -> None:
     ann, workers = Typist(), [start(compact_after=3), start(compact_after=3, memory=1)]
     for index, letter in enumerate("abcdefghijklmnop"):
         workers[index % 3 % 2].write("room", ann.write(letter))
@@ -71,7 +71,7 @@ def test_workers_follow_each_others_updates_and_compactions(start: Start) -> Non
     assert b"abcdefghijklm" in start().read()
 
 
-def test_pending_update_survives_compaction_and_is_relayed_by_another_worker(start: Start) -> None:
+def test_out_of_order_update_survives_compaction_and_is_broadcast_once_its_predecessor_arrives(start: Start) -> None:
     ann, bob, worker = Typist(), Typist(), start(compact_after=2)
     first, second = ann.write("a"), ann.write("b")
     worker.write("room", second)
@@ -96,7 +96,7 @@ def test_reconnecting_editor_adds_nothing_to_the_store(start: Start) -> None:
     assert (worker.listing("", "", 1), worker.relayed) == (before, ann.updates)
 
 
-def test_update_that_was_stored_but_not_relayed_is_relayed_by_the_next_worker(start: Start) -> None:
+def test_stored_update_whose_broadcast_failed_is_broadcast_by_another_worker(start: Start) -> None:
     ann, worker = Typist(), start()
     worker.write("room", ann.write("a"))
     worker.broken_room = "room"
@@ -107,7 +107,7 @@ def test_update_that_was_stored_but_not_relayed_is_relayed_by_the_next_worker(st
     assert worker.text() in ("abc", "cab")
 
 
-def test_whole_document_is_relayed_if_the_unrelayed_update_was_compacted(start: Start) -> None:
+def test_whole_document_is_broadcast_if_an_update_is_compacted_before_it_was_broadcast(start: Start) -> None:
     ann, worker, compactor = Typist(), start(), start(compact_after=1)
     worker.broken_room = "room"
     with pytest.raises(TimeoutError):
@@ -241,7 +241,7 @@ def test_update_that_replaces_content_is_accepted_if_the_result_fits(start: Star
     assert worker.listing("", "", 1)[0][1] <= 2000
 
 
-def test_long_lived_document_stays_within_the_size_limit(start: Start) -> None:
+def test_repeatedly_inserting_and_deleting_text_does_not_hit_the_document_size_limit(start: Start) -> None:
     ann, worker = Typist(), start({"document": 2000})
     for _ in range(50):
         worker.write("room", ann.write("x" * 500))
@@ -257,7 +257,7 @@ def test_number_of_rooms_is_limited(start: Start) -> None:
     assert (worker.text("one"), worker.text("two")) == ("a", "")
 
 
-def test_out_of_order_update_over_the_pending_limit_is_accepted_once_its_predecessors_arrive(
+def test_out_of_order_update_too_large_to_buffer_is_accepted_once_its_predecessors_arrive(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(document_cache, "PENDING_MAX", 1)

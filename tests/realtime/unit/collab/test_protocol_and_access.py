@@ -74,7 +74,7 @@ def test_varints_are_limited_to_javascript_safe_integers() -> None:
 ANN, BOB = "Ann's editor", "Bob's editor"
 
 
-def test_echoed_awareness_entries_are_ignored() -> None:
+def test_awareness_state_echoed_back_by_another_editor_is_ignored() -> None:
     awareness = Awareness(1000)
     ann = Entry(1, 1, b'{"name":"Ann"}')
     assert awareness.apply([ann], ANN, 0, is_first=True) == [ann]
@@ -121,7 +121,7 @@ def test_invalid_awareness_state_rejects_the_whole_update(state: bytes) -> None:
     assert awareness.present(0) == []
 
 
-def test_awareness_state_of_one_editor_cannot_make_another_send_an_invalid_update() -> None:
+def test_crafted_awareness_state_cannot_trick_another_editor_into_sending_an_invalid_update() -> None:
     awareness = Awareness(64)
     state = b"[" + b"1e20," * 10 + b"0]"
     assert awareness.apply(editor_entries(Entry(1, 1, state)), ANN, 0)
@@ -150,7 +150,9 @@ def test_awareness_client_ids_per_connection_are_limited() -> None:
         ({"team/*": "write", "*": "none"}, "team", "none"),
     ],
 )
-def test_collab_claim_determines_room_access(claim: Any, room: str, access: str) -> None:
+def test_collab_claim_in_the_jwt_determines_which_rooms_an_editor_may_access(
+    claim: Any, room: str, access: str
+) -> None:
     permit = room_access.from_token({"sub": "42", "exp": 99, "collab": claim}, room, "read")
     assert permit == (access, "42", 99)
 

@@ -79,7 +79,7 @@ def test_new_update_is_kept_byte_for_byte() -> None:
     assert apply(Document(), data) == Change(data, [])
 
 
-def test_known_structs_and_deletions_are_removed_from_an_update() -> None:
+def test_already_applied_insertions_and_deletions_are_stripped_from_a_yjs_update() -> None:
     ann, document = Typist(), Document()
     known = [ann.write("hello"), ann.delete(0, 1)]
     for update in known:
@@ -89,7 +89,7 @@ def test_known_structs_and_deletions_are_removed_from_an_update() -> None:
     assert apply(document, ann.doc.get_update()) == Change(new, [])
 
 
-def test_diff_contains_only_the_structs_that_an_editor_lacks() -> None:
+def test_diff_contains_only_the_changes_that_an_editor_lacks() -> None:
     ann, document = Typist(), Document()
     first = ann.write("hello")
     state_vector = ann.doc.get_state()
@@ -119,14 +119,14 @@ def test_nesting_of_shared_types_is_limited_across_updates() -> None:
     assert document.diff({}) == before
 
 
-def test_too_deeply_nested_pending_structs_are_dropped_without_rejecting_their_dependency() -> None:
+def test_out_of_order_yjs_items_beyond_the_nesting_limit_are_dropped_when_their_parent_arrives() -> None:
     document, chain = Document(), nested_types(3 * DEPTH_MAX)
     assert apply(document, update_of(*chain[1:], clock=1)).integrated == b""
     assert apply(document, update_of(chain[0])).integrated == update_of(*chain[: DEPTH_MAX + 1])
     assert document.pending == set()
 
 
-def test_rollback_makes_structs_pending_again_that_the_update_had_unblocked() -> None:
+def test_rolling_back_an_update_makes_the_updates_that_depend_on_it_pending_again() -> None:
     ann, document = Typist(), Document()
     first, second = ann.write("a"), ann.write("b")
     apply(document, second)
@@ -136,7 +136,7 @@ def test_rollback_makes_structs_pending_again_that_the_update_had_unblocked() ->
     assert text_of(apply(document, first).integrated) == "ab"
 
 
-def test_pending_update_whose_first_struct_is_already_known_does_not_prevent_compaction() -> None:
+def test_buffered_out_of_order_update_that_overlaps_applied_content_does_not_prevent_compaction() -> None:
     document, pending = Document(), update_of(b"\x84\2\0" + block(b"x"), TEXT)
     apply(document, pending)
     apply(document, update_of(b"\0\1"))
@@ -150,7 +150,7 @@ def test_compaction_joins_keystrokes_and_removes_deleted_text() -> None:
     assert compact(document, 1000).snapshot == ann.doc.get_update()
 
 
-def test_compaction_collects_the_content_of_deleted_types() -> None:
+def test_compaction_garbage_collects_the_content_of_deleted_yjs_containers() -> None:
     document = Document()
     apply(document, update_of(*nested_types(100), deleted=deletion(1, 0, 100)))
     assert compact(document, 1000).snapshot == update_of(
@@ -158,14 +158,14 @@ def test_compaction_collects_the_content_of_deleted_types() -> None:
     )
 
 
-def test_compaction_keeps_a_deleted_type_if_a_struct_is_only_partly_in_it() -> None:
+def test_compaction_keeps_a_deleted_yjs_container_if_an_item_has_only_one_neighbor_inside_it() -> None:
     document, between_two_types = Document(), b"\xc4\1\2\1\1" + block(b"x")
     update = update_of(*nested_types(2), TEXT, between_two_types, deleted=deletion(1, 0, 1))
     apply(document, update)
     assert compact(document, 1000).snapshot == update
 
 
-def test_compaction_keeps_the_original_structs_if_tombstones_would_exceed_the_limit() -> None:
+def test_compaction_leaves_the_document_unchanged_if_tombstones_would_exceed_the_size_limit() -> None:
     document, every_other = Document(), b"".join(bytes((clock, 1)) for clock in range(0, 100, 2))
     update = update_of(b"\4" + IN_ROOT + block(b"x" * 100), deleted=b"\1\1\x32" + every_other)
     apply(document, update)

@@ -146,7 +146,9 @@ def test_missed_publications_are_replayed_after_reconnect(topics: Topics, link: 
     [[b"1000", b"0000000a", [b"{}"] * REPLAY_MAX], [b"7", b"0000000a", [b"{}"]], [b"6", b"0000000b", [b"{}"]]],
     ids=["too many", "expired", "another epoch"],
 )
-def test_incomplete_replay_is_reported_as_gap(topics: Topics, link: Link, ring: Ring, reply: list[Any]) -> None:
+def test_message_gap_is_reported_if_missed_publications_cannot_be_replayed_after_reconnect(
+    topics: Topics, link: Link, ring: Ring, reply: list[Any]
+) -> None:
     open_topic(topics, link)
     on_reply = reconnect(topics, link)
     ring.calls.clear()
@@ -185,7 +187,7 @@ def test_channel_without_clients_is_unsubscribed(
     open_topic(topics, link)  # Opening the channel subscribes again.
 
 
-def test_unused_topics_are_dropped_early_when_there_are_many(
+def test_subscriptions_without_clients_are_dropped_when_the_topic_limit_is_exceeded(
     topics: Topics, link: Link, ring: Ring, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "OPENED_MAX", 10)

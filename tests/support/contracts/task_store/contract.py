@@ -141,7 +141,7 @@ class Lifecycle(Contract):
         harness.fail("a", **report)
         assert harness.counts() == left
 
-    def test_released_job_is_requeued_without_failure(self, harness: StoreHarness) -> None:
+    def test_job_released_by_its_worker_is_requeued_without_counting_as_a_failure(self, harness: StoreHarness) -> None:
         harness.push("a", retry=0)
         harness.fetch_jid()
         harness.release("a")
@@ -177,7 +177,9 @@ class Lifecycle(Contract):
         assert harness.fetch_jid() == "a"
         assert "other" not in [worker.wid for worker in harness.store.list_workers(harness.now)]
 
-    def test_worker_without_heartbeats_loses_job_and_its_reports_are_stale(self, harness: StoreHarness) -> None:
+    def test_worker_that_stops_sending_heartbeats_loses_its_job_and_cannot_report_the_outcome(
+        self, harness: StoreHarness
+    ) -> None:
         other = harness.connect("other")
         harness.push("a")
         token = (harness.fetch(worker=other) or {})["custom"]["fencing_token"]
@@ -199,7 +201,9 @@ class Lifecycle(Contract):
         assert harness.counts() == {}
         harness.ack("a", other, token=token)  # Any ACK for a completed job is accepted.
 
-    def test_a_report_of_an_earlier_lease_of_the_same_worker_is_stale(self, harness: StoreHarness) -> None:
+    def test_job_outcome_for_an_earlier_lease_is_rejected_even_from_the_same_worker(
+        self, harness: StoreHarness
+    ) -> None:
         harness.push("a")
         first = (harness.fetch() or {})["custom"]["fencing_token"]
         harness.release("a")
@@ -209,7 +213,9 @@ class Lifecycle(Contract):
         harness.ack("a", token=second)
         assert harness.counts() == {}
 
-    def test_bulk_report_applies_valid_outcomes_and_rejects_stale_ones(self, harness: StoreHarness) -> None:
+    def test_bulk_acknowledgement_applies_valid_outcomes_and_rejects_those_with_a_stale_lease(
+        self, harness: StoreHarness
+    ) -> None:
         assert harness.push_all(*({"jid": jid} for jid in "abcdef")) == [None] * 6
         assert harness.fetch_jids(n=5) == list("abcde")
         report = Report([Done(jid) for jid in ("a", "b", "f", "none")], [Failed("c")], [Released("d")])
@@ -217,7 +223,9 @@ class Lifecycle(Contract):
         assert {jid: error.code for jid, error in refused.items()} == {"f": "STALE"}
         assert harness.counts() == {"ready": 2, "retries": 1, "leased": 1}
 
-    def test_expired_worker_can_fetch_on_old_connection_and_release_on_disconnect(self, harness: StoreHarness) -> None:
+    def test_job_fetched_by_a_timed_out_worker_is_requeued_when_the_worker_disconnects(
+        self, harness: StoreHarness
+    ) -> None:
         old = harness.connect("other")
         harness.advance(60)
         new = harness.connect("other")

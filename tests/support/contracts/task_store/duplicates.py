@@ -27,7 +27,7 @@ class Duplicates(Contract):
         assert outcomes(harness, job("a")) == ["created"]
         assert harness.store.counters.pushed["default"] == 4
 
-    def test_duplicate_is_reported_when_the_store_is_full(self, open_store: OpenStore) -> None:
+    def test_push_to_a_full_store_reports_an_existing_job_id_as_duplicate(self, open_store: OpenStore) -> None:
         harness = StoreHarness(open_store, jobs_max=1)
         assert [outcomes(harness, job(jid)) for jid in "aab"] == [["created"], ["DUPLICATE"], ["FULL"]]
 

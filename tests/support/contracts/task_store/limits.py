@@ -57,7 +57,7 @@ class Limits(Contract):
             harness.ack(f"busy{number}")
             assert harness.fetch_jid() == f"busy{number + 1}"
 
-    def test_key_rate_limit_caps_starts_per_period(self, harness: StoreHarness) -> None:
+    def test_per_key_rate_limit_caps_job_starts_per_period(self, harness: StoreHarness) -> None:
         for number in range(7):
             harness.push(str(number), custom=limited("k", rate=2, per=10))
         assert harness.fetch_jids() == ["0", "1"]
@@ -85,14 +85,18 @@ class Limits(Contract):
         assert harness.fetch_jids() == ["a"] and harness.fetch() is None
         assert harness.store.next_due(["default"], harness.now) == harness.now + 10 * S
 
-    def test_limit_of_a_key_is_taken_from_its_most_recently_pushed_job(self, harness: StoreHarness) -> None:
+    def test_jobs_sharing_a_limit_key_use_the_limit_of_the_most_recently_pushed_job(
+        self, harness: StoreHarness
+    ) -> None:
         for jid in "abc":
             harness.push(jid, custom=limited("k", concurrency=1))
         assert harness.fetch_jids() == ["a"] and harness.fetch() is None
         harness.push("d", custom=limited("k", concurrency=3))
         assert harness.fetch_jids() == ["b", "c"] and harness.fetch() is None
 
-    def test_limit_usage_survives_restart(self, harness: StoreHarness) -> None:
+    def test_jobs_started_before_a_restart_still_count_toward_rate_and_concurrency_limits(
+        self, harness: StoreHarness
+    ) -> None:
         for jid in "abc":
             harness.push(jid, custom=limited("k", concurrency=1, rate=2, per=10))
         assert harness.fetch_jid() == "a"
@@ -148,7 +152,7 @@ class Limits(Contract):
         harness.advance(2)
         assert harness.fetch_jids() == ["b"]
 
-    def test_queue_and_key_limits_apply_together(self, harness: StoreHarness) -> None:
+    def test_job_must_satisfy_both_per_queue_and_per_key_limits(self, harness: StoreHarness) -> None:
         harness.store.limit_queue("default", Limit("default", concurrency=2))
         for jid in "abcd":
             harness.push(jid, custom=limited(jid if jid == "d" else "k", concurrency=1))
@@ -158,7 +162,7 @@ class Limits(Contract):
         harness.ack("a")
         assert harness.fetch_jids() == ["b"]
 
-    def test_explain_names_limit_that_blocks_job(self, harness: StoreHarness) -> None:
+    def test_job_diagnosis_names_the_limit_that_prevents_the_job_from_running(self, harness: StoreHarness) -> None:
         for jid in "ab":
             harness.push(jid, custom=limited("tenant", concurrency=1))
         assert harness.fetch_jid() == "a" and harness.fetch() is None
@@ -167,7 +171,7 @@ class Limits(Contract):
         assert "limit of the queue is reached: 1 running" in harness.explain("b")
         assert [queue.held_back for queue in harness.store.queues(harness.now)] == [1]
 
-    def test_cancelling_several_jobs_of_one_key_unblocks_next_job(self, harness: StoreHarness) -> None:
+    def test_cancelling_several_jobs_that_share_a_limit_key_unblocks_the_next_job(self, harness: StoreHarness) -> None:
         """Each cancellation unblocks a job that the same call also cancels."""
         for jid in "abcd":
             harness.push(jid, custom=limited("k", concurrency=1))

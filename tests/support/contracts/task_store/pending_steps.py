@@ -73,7 +73,9 @@ class PendingSteps(Contract):
     @pytest.mark.parametrize(
         "result", [b"1e999", b"[" * 600 + b"]" * 600, b'"\\ud800"'], ids=["huge", "deep", "surrogate"]
     )
-    def test_unreadable_result_dead_letters_only_its_own_job(self, harness: StoreHarness, result: bytes) -> None:
+    def test_malformed_result_in_a_bulk_acknowledgement_does_not_affect_unrelated_jobs(
+        self, harness: StoreHarness, result: bytes
+    ) -> None:
         harness.push_all(step("a", step("b", takes_result=True, unique_for=60)), step("c"))
         harness.fetch_jids()
         harness.report(done=[Done("a", result=Raw(result)), Done("c")])

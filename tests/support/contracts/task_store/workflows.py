@@ -198,7 +198,7 @@ class Workflows(Contract):
         harness.store.requeue("b", harness.now)
         assert harness.fetch_jid() == "b"
 
-    def test_second_of_two_simultaneous_steps_with_same_unique_key_is_dead_lettered(
+    def test_second_of_two_concurrent_chain_steps_with_the_same_unique_key_is_dead_lettered(
         self, harness: StoreHarness
     ) -> None:
         unique = {"unique_for": 60, "unique_key": "k"}

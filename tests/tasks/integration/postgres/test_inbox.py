@@ -178,7 +178,7 @@ def test_invalid_inbox_job_is_dead_lettered_under_its_id_and_does_not_block_othe
     assert harness.jids("dead") == ["bad"] and harness.fetch_jids() == ["good"]
 
 
-def test_inbox_scheduled_and_chained_jobs_are_dead_lettered_at_the_queue_count_limit(
+def test_transactional_scheduled_and_chained_jobs_are_dead_lettered_if_too_many_queues_exist(
     harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     harness.push("first", queue="q", custom={"then": [{"jid": "step", "jobtype": "t", "args": [], "queue": "new"}]})
@@ -194,7 +194,9 @@ def test_inbox_scheduled_and_chained_jobs_are_dead_lettered_at_the_queue_count_l
     assert harness.counts() == {"dead": 3}
 
 
-def test_committed_job_and_its_steps_are_pending_in_the_inbox(harness: StoreHarness, application: Application) -> None:
+def test_job_and_its_chain_steps_are_reported_as_pending_right_after_the_transaction_commits(
+    harness: StoreHarness, application: Application
+) -> None:
     connection = application.connect()
     last = {"jid": "c", "jobtype": "t", "args": []}
     application.push(connection, "a", custom={"then": [{**last, "jid": "b", "custom": {"then": [last]}}]})
@@ -205,7 +207,9 @@ def test_committed_job_and_its_steps_are_pending_in_the_inbox(harness: StoreHarn
     assert [harness.store.track(jid, harness.now).state for jid in "abc"] == ["enqueued", "pending", "pending"]
 
 
-def test_committed_job_can_be_cancelled_in_the_inbox(harness: StoreHarness, application: Application) -> None:
+def test_job_committed_by_sql_can_be_cancelled_before_the_broker_moves_it_to_its_queue(
+    harness: StoreHarness, application: Application
+) -> None:
     connection = application.connect()
     application.push(connection, "a", "b")
     connection.commit()
@@ -281,7 +285,7 @@ def test_rejected_inbox_job_survives_a_broker_failure_after_any_commit(
     assert harness.fetch_jids() == ["good"]
 
 
-def test_job_whose_id_is_taken_before_the_commit_is_a_duplicate(
+def test_job_enqueued_in_a_transaction_is_dropped_if_its_id_is_taken_before_the_commit(
     harness: StoreHarness, application: Application
 ) -> None:
     connection = application.connect()
@@ -308,7 +312,7 @@ def test_dead_lettered_job_is_retried_with_all_its_arguments(
     assert job is not None and {name: job["custom"].get(name) for name in arguments} == arguments
 
 
-def test_inbox_job_joins_its_batch_even_if_the_batch_is_committed_before_the_inbox_drains(
+def test_job_enqueued_by_sql_joins_its_batch_even_if_the_batch_closes_before_the_broker_sees_it(
     harness: StoreHarness, application: Application
 ) -> None:
     harness.store.open_group(Group("g", harness.now, success=b'{"jid":"end","jobtype":"t","args":[]}'), harness.now)
@@ -322,7 +326,7 @@ def test_inbox_job_joins_its_batch_even_if_the_batch_is_committed_before_the_inb
     assert harness.fetch_jids() == ["end"]
 
 
-def test_retrying_a_job_that_missed_its_batch_does_not_mask_a_failed_batch_member(
+def test_success_of_a_job_enqueued_after_its_batch_closed_does_not_count_toward_the_batch(
     harness: StoreHarness, application: Application
 ) -> None:
     harness.store.open_group(Group("g", harness.now, success=b'{"jid":"end","jobtype":"t","args":[]}'), harness.now)
@@ -342,7 +346,7 @@ def test_retrying_a_job_that_missed_its_batch_does_not_mask_a_failed_batch_membe
     assert harness.fetch_jids() == ["end"]
 
 
-def test_generated_id_of_an_unreadable_job_displaces_no_other_job(
+def test_id_generated_for_a_malformed_job_does_not_collide_with_a_user_supplied_id(
     harness: StoreHarness, application: Application
 ) -> None:
     connection = application.connect()

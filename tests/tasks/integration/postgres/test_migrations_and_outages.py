@@ -125,7 +125,7 @@ def test_jobs_are_requeued_when_claim_result_is_lost(harness: StoreHarness) -> N
     assert harness.counts() == {"leased": 3}
 
 
-def test_retried_claim_keeps_leases_only_for_the_jobs_it_returned(harness: StoreHarness) -> None:
+def test_retried_fetch_query_requeues_the_jobs_leased_by_its_lost_first_attempt(harness: StoreHarness) -> None:
     connections = harness.store._db  # type: ignore[attr-defined]
     run = connections.run
 
@@ -203,7 +203,9 @@ def test_schema_upgrade_waits_for_older_brokers_and_keeps_their_leases(
     harness.store.close()
 
 
-def test_job_leased_again_during_its_release_belongs_to_new_worker(harness: StoreHarness) -> None:
+def test_job_fetched_by_a_second_worker_while_the_first_releases_it_belongs_to_the_second(
+    harness: StoreHarness,
+) -> None:
     harness.push("a")
     harness.fetch_jid()
     harness.push("b")  # The push makes the broker query for ready jobs.

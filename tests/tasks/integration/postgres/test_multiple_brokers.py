@@ -166,7 +166,7 @@ def test_live_worker_keeps_its_job_without_the_connection_that_fetched_it(broker
     assert second.counts() == {}
 
 
-def test_worker_without_connections_has_time_to_reconnect(brokers: Brokers) -> None:
+def test_disconnected_worker_keeps_its_jobs_if_it_reconnects_within_the_grace_period(brokers: Brokers) -> None:
     first, second = brokers.new("first"), brokers.new("second")
     first.push_all({"jid": "kept"}, {"jid": "lost"})
     for wid in ("returns", "dead"):
@@ -248,7 +248,7 @@ def test_reconnecting_worker_releases_only_the_jobs_it_never_received(brokers: B
     assert [(job.jid, job.crashes) for job in other.jobs("ready")] == [("lost", 0)]
 
 
-def test_stalled_broker_cannot_act_on_a_connection_that_the_worker_abandoned(brokers: Brokers) -> None:
+def test_broker_cannot_lease_or_release_jobs_for_a_worker_that_moved_to_another_broker(brokers: Brokers) -> None:
     stalled, other = brokers.new("w"), brokers.new("w")
     stalled.worker.epoch, other.worker.epoch = 1, 2
     stalled.push_all({"jid": "a"}, {"jid": "b"})

@@ -40,7 +40,7 @@ def broker(server: PostgresServer) -> Iterator[StoreHarness]:
     harness.store.close()
 
 
-def test_role_without_a_grant_cannot_push(broker: StoreHarness, analyst: "psycopg.Connection[Any]") -> None:
+def test_unprivileged_database_role_cannot_push_jobs(broker: StoreHarness, analyst: "psycopg.Connection[Any]") -> None:
     with pytest.raises(psycopg.errors.InsufficientPrivilege, match="function push"):
         analyst.execute("SELECT fastcore.push(%s)", [[JOB]])
 
@@ -66,7 +66,7 @@ def test_schema_upgrade_revokes_the_push_privilege_from_every_role(
         analyst.execute("SELECT upgraded.push(%s)", [[JOB]])
 
 
-def test_role_without_a_grant_cannot_reach_the_notification_channel(
+def test_unprivileged_database_role_cannot_discover_the_notify_channel_name(
     broker: StoreHarness, server: PostgresServer, analyst: "psycopg.Connection[Any]"
 ) -> None:
     eventually(lambda: broker.store.health()["is_notified"], "the broker listens")

@@ -65,7 +65,7 @@ class Unreachable:
         raise UnavailableError("down")
 
 
-def test_job_goes_to_the_schema_of_the_apps_broker(
+def test_job_is_inserted_into_the_postgres_schema_that_the_apps_broker_uses(
     server: PostgresServer, harness: StoreHarness, staging: BrokerProcess, connection: Any
 ) -> None:
     url, ran = f"tcp://127.0.0.1:{staging.port}", []
@@ -92,7 +92,7 @@ def test_job_goes_to_the_schema_of_the_apps_broker(
     assert ran == [value] * 3 and harness.counts() == {}
 
 
-def test_only_fastcore_schema_in_the_database_is_detected_while_broker_is_down(
+def test_enqueue_works_without_the_broker_if_the_database_has_exactly_one_fastcore_schema(
     harness: StoreHarness, connection: Any
 ) -> None:
     app = App()

@@ -163,7 +163,7 @@ class TestTimeLimits:
         assert details["crashes"] == 0
         assert any("in ignore_timeout" in line for line in details["backtrace"]), "the backtrace must include the task"
 
-    def test_hard_time_limit_requeues_other_jobs_without_failure(
+    def test_other_jobs_in_a_process_killed_by_a_hard_time_limit_are_requeued_without_a_failure(
         self, broker: BrokerProcess, start: Start, tmp_path: Path
     ) -> None:
         gate = tmp_path / "gate"
@@ -189,7 +189,7 @@ class TestMemory:
         assert len(set(worker.processes())) == 2
         assert "WARNING" not in worker.text
 
-    def test_child_process_above_the_kill_memory_limit_is_killed(self, start: Start) -> None:
+    def test_kill_memory_flag_kills_a_child_process_that_exceeds_the_limit(self, start: Start) -> None:
         job = jobs.allocate_and_sleep.enqueue(200)
         worker = start(*SINGLE_PROCESS, "--kill-memory", "150MB")
         worker.wait_for_log(f"MB; running jobs: allocate_and_sleep {job.id}")

@@ -216,7 +216,9 @@ def test_duplicate_task_name_is_rejected(app: App) -> None:
         app.task(name="task")(print)
 
 
-def test_external_task_is_enqueued_but_not_registered(app: App, transport: RecordingTransport) -> None:
+def test_external_task_can_be_enqueued_but_is_not_registered_to_run_locally(
+    app: App, transport: RecordingTransport
+) -> None:
     resize = app.external_task("Resize", queue="go")
     resize.enqueue("a.png", 5)
     assert (
@@ -555,7 +557,7 @@ def test_run_middleware_nests_in_order_and_sees_exceptions(app: App) -> None:
 # --- eager mode ---
 
 
-def test_eager_mode_honours_its_options_to_run_jobs_and_raise_errors(app: App) -> None:
+def test_eager_mode_options_control_whether_jobs_run_and_whether_their_errors_propagate(app: App) -> None:
     @app.task(track=True)
     def flaky(until: int) -> int:
         current().progress(50, "half")
@@ -596,7 +598,7 @@ def test_task_can_be_called_directly(app: App) -> None:
     assert add(1) == 4 and add.__doc__ == "Adds." and add.__name__ == "add"
 
 
-def test_get_raises_value_error_for_untracked_task(app: App) -> None:
+def test_getting_a_result_raises_value_error_if_result_tracking_is_off(app: App) -> None:
     with app.eager(), pytest.raises(ValueError, match="track=True"):
         app.task(name="p")(lambda: None).enqueue().get()
 

@@ -190,7 +190,7 @@ def test_progress_is_throttled_and_broker_errors_are_ignored(app: App) -> None:
     assert sent == [{"jid": "j1", "percent": number, "desc": f"row {number}"} for number in (0, 100)]
 
 
-def test_progress_does_not_block_event_loop(app: App) -> None:
+def test_reporting_job_progress_does_not_block_the_event_loop(app: App) -> None:
     replied, requested = threading.Event(), threading.Event()
 
     class Broker:
@@ -268,7 +268,7 @@ def test_async_tasks_run_concurrently_under_gevent() -> None:
     assert ran.stdout == "['0', '1', '2']\n", ran.stderr
 
 
-def test_execute_async_isolates_jobs_and_propagates_only_outer_cancellation(app: App) -> None:
+def test_async_jobs_have_separate_contexts_and_only_cancellation_by_the_caller_propagates(app: App) -> None:
     @app.task
     async def add(a: int, b: int) -> int:
         await asyncio.sleep(0)

@@ -96,7 +96,7 @@ def test_aliased_model_fields_keep_their_values() -> None:
     assert received == request and received.dry_run is True
 
 
-def test_parsed_time_zone_arrives_as_a_fixed_offset() -> None:
+def test_datetime_parsed_from_a_string_keeps_its_utc_offset_when_passed_to_a_task() -> None:
     invoice = jobs.Invoice(kind=1, issued="2026-01-02T03:04:05+02:00")
     received = Receiver(jobs.Invoice).send(invoice)
     assert received == invoice and received.issued.utcoffset() == timedelta(hours=2)
@@ -176,7 +176,9 @@ REFUSED: dict[str, tuple[Any, Callable[[], Any], str]] = {
 
 @pytest.mark.parametrize("codec", [None, "msgpack"])
 @pytest.mark.parametrize("case", REFUSED)
-def test_lossy_or_mistyped_argument_is_rejected_with_its_path(case: str, codec: str | None) -> None:
+def test_enqueue_error_names_an_argument_that_has_the_wrong_type_or_would_lose_data(
+    case: str, codec: str | None
+) -> None:
     annotation, make, message = REFUSED[case]
     receiver = Receiver(annotation, codec=codec)
     with receiver.app.eager() as broker:
@@ -224,7 +226,7 @@ def test_result_that_contradicts_its_annotation_fails_the_job() -> None:
         lookup.enqueue().get()
 
 
-def test_result_is_not_converted_for_the_next_chain_step() -> None:
+def test_task_result_is_not_coerced_to_the_parameter_type_of_the_next_chain_step() -> None:
     app = App()
 
     @app.task
@@ -239,7 +241,7 @@ def test_result_is_not_converted_for_the_next_chain_step() -> None:
     assert unannotated.received == [(jobs.Point(1.0),)]
 
 
-def test_result_is_decoded_by_a_handle_without_the_codec_option() -> None:
+def test_msgpack_result_is_decoded_when_the_job_is_looked_up_by_id_alone() -> None:
     with jobs.app.eager():
         jid = jobs.identity.options(codec="msgpack").enqueue(b"\0").id
         assert jobs.identity.handle(jid).get() == b"\0"
@@ -300,7 +302,9 @@ class Strict(BaseModel):
     ],
     ids=range(10),
 )
-def test_plain_json_from_other_clients_is_converted(annotation: Any, sent: Any, expected: Any) -> None:
+def test_untyped_json_arguments_from_other_clients_are_converted_to_the_annotated_types(
+    annotation: Any, sent: Any, expected: Any
+) -> None:
     assert describe(Receiver(annotation).run({"args": [sent]})) == describe(expected)
 
 
@@ -356,7 +360,7 @@ def test_job_queued_before_a_class_rename_decodes_once_the_old_name_is_registere
     [("jobs.py", None, "jobs"), ("shop/jobs.py", None, "shop.jobs"), ("x.py", "apps.shop.jobs", "apps.shop.jobs")],
     ids=["script", "script in a package", "python -m"],
 )
-def test_class_in_the_main_program_has_the_name_of_its_module(
+def test_class_defined_in_the_main_script_is_serialized_under_its_module_name(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, path: str, spec: str | None, module: str
 ) -> None:
     (tmp_path / "shop").mkdir()
@@ -393,7 +397,7 @@ class Account(BaseModel):
     name: str
 
 
-def test_attributes_of_strings_and_models_are_kept() -> None:
+def test_extra_attributes_of_str_subclasses_and_pydantic_models_survive_serialization() -> None:
     text = Translation("hallo")
     text.language = "de"
     assert Receiver(Translation).send(text).language == "de"

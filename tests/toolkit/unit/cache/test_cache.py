@@ -80,7 +80,7 @@ def test_item_stored_after_clock_steps_back_expires_on_time():
     assert list(cache) == ["late"]
 
 
-def test_set_removes_at_most_16_expired_items_and_len_removes_all():
+def test_setting_a_key_purges_at_most_16_expired_items_while_len_purges_all():
     cache = ttl_cache(maxsize=1000, ttl=1)
     cache.update({key: key for key in range(1000)})
     cache.timer.tick()
@@ -184,7 +184,7 @@ def test_large_value_evicts_multiple_items():
     )
 
 
-def test_replacing_with_larger_value_can_evict_old_value():
+def test_overwriting_a_key_with_a_larger_value_can_report_its_old_value_as_evicted():
     evictions = []
     cache = LRUCache(10, getsizeof=lambda value: value, on_evict=lambda *args: evictions.append(args))
     cache.update([("a", 4), ("b", 6)])

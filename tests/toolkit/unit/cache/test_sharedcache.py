@@ -94,7 +94,7 @@ def test_add_stores_only_if_key_has_no_fresh_value(cache: SharedCache) -> None:
     assert cache.get(b"x") == big
 
 
-def test_claim_grants_one_fill_lease_for_missing_or_stale_key(cache: SharedCache) -> None:
+def test_only_one_caller_at_a_time_can_claim_a_missing_or_stale_key_for_recomputation(cache: SharedCache) -> None:
     assert cache.claim(b"k", 5, now=1)
     assert not cache.claim(b"k", 5, now=2)
     assert cache.find(b"k", now=2) is None
@@ -130,7 +130,7 @@ def test_tag_invalidation_applies_to_existing_entries_and_in_progress_fills(cach
     assert cache.set(b"c", b"3", tags=(str(i) for i in range(255)))
 
 
-def test_tags_beyond_the_first_block_invalidate_and_count_toward_the_item_size_limit() -> None:
+def test_any_of_255_tags_invalidates_an_entry_and_tags_beyond_16_count_toward_its_size() -> None:
     cache = SharedCache(capacity=1 << 20, item_max=4000, tag_slots=1 << 16)
     tags = [str(i) for i in range(255)]
     for tag in tags:
@@ -143,7 +143,7 @@ def test_tags_beyond_the_first_block_invalidate_and_count_toward_the_item_size_l
         cache.set(b"k", bytes(3999), tags=tags[:17])
 
 
-def test_colliding_tags_are_invalidated_together() -> None:
+def test_tags_with_colliding_hashes_are_invalidated_together() -> None:
     cache = SharedCache(capacity=1 << 20, tag_slots=1)
     cache.set(b"a", b"1", tags=["red"])
     cache.set(b"b", b"2")
@@ -338,7 +338,7 @@ def test_out_of_range_size_options_are_rejected(arguments: dict[str, int]) -> No
         section_size(**arguments)
 
 
-def test_out_of_range_lock_wait_is_rejected() -> None:
+def test_out_of_range_lock_timeout_is_rejected() -> None:
     for wait in (-1, math.nan, 61):
         with pytest.raises(ValueError, match="wait must be"):
             SharedCache(wait=wait)

@@ -179,7 +179,7 @@ def test_adaptive_limiter_rejects_invalid_options(options: dict) -> None:
         AdaptiveLimiter(**options)
 
 
-def test_release_with_invalid_time_keeps_request_in_flight() -> None:
+def test_release_with_invalid_latency_or_time_raises_and_keeps_the_in_flight_count() -> None:
     limiter = AdaptiveLimiter()
     limiter.acquire(5)
     for latency, now, error in (

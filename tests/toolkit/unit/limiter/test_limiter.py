@@ -61,7 +61,7 @@ def test_results_cannot_be_constructed_copied_or_pickled() -> None:
             copy.copy(thing)
 
 
-def test_worst_function_returns_most_restrictive_result() -> None:
+def test_combining_rate_limit_results_returns_the_most_restrictive_one() -> None:
     def results(*found: RateLimitResult) -> RateLimitResults:
         return RateLimitResults(found)
 
@@ -203,7 +203,7 @@ def test_full_table_handles_new_keys_according_to_the_when_full_option() -> None
     assert tuple(unenforced[0]) == (False, 2, 0, 60.000000001, 60.000000001)
 
 
-def test_rejection_by_full_table_does_not_charge_other_limits() -> None:
+def test_request_rejected_by_a_full_key_table_consumes_no_quota_of_other_limiters() -> None:
     full = RateLimiter(1, 60, 2, capacity=8, when_full="closed")
     for key in range(100):
         full.hit(key, now=100)
@@ -249,7 +249,7 @@ def test_named_limiter_keeps_state_when_quota_changes() -> None:
     assert RateLimiter(20, 60, region=region).hit("k", now=100).remaining == 19
 
 
-def test_state_is_shared_only_within_compatible_shared_memory_section() -> None:
+def test_limiters_share_state_only_if_their_shared_memory_section_name_and_size_match() -> None:
     region = Region(1 << 23)
     limiter = RateLimiter(1, 60, region=region, capacity=100, section="small")
     assert limiter.hit("k", now=5) and not RateLimiter(1, 60, region=region, capacity=100, section="small").test(
@@ -285,7 +285,7 @@ def test_region_cannot_be_closed_while_limiter_uses_it() -> None:
 # Other behaviour
 
 
-def test_gcra_decides_from_caller_supplied_state() -> None:
+def test_gcra_computes_rate_limit_result_from_a_given_theoretical_arrival_time() -> None:
     gcra = Gcra(Quota(10, 1.0, 2))
     tat, result = gcra.decide(0, 5 * 10**9)
     assert tat == 5_100_000_000 and result == (True, 2, 1, 0.0, 0.1)

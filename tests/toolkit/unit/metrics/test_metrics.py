@@ -227,7 +227,7 @@ def test_series_beyond_limit_are_counted_in_overflow_series() -> None:
         metrics.gauge("one_more")
 
 
-def test_forked_child_gets_own_slot_and_adds_to_totals() -> None:
+def test_forked_child_records_metrics_separately_and_they_add_to_the_totals() -> None:
     region = Region()
     metrics = Metrics(region)
     counter, gauge = metrics.counter("hits"), metrics.gauge("busy")
@@ -250,7 +250,7 @@ def test_forked_child_gets_own_slot_and_adds_to_totals() -> None:
     assert gauge.value == 1 and counter.value == 111
 
 
-def test_worker_slots_are_limited_and_reused_after_exit() -> None:
+def test_per_process_metric_slots_are_limited_and_reused_after_a_process_exits() -> None:
     metrics = Metrics(slots_max=2)
     counter = metrics.counter("hits")
     counter.inc()
@@ -301,7 +301,7 @@ def test_next_process_becomes_leader_after_leader_exits() -> None:
         os.close(fd)
 
 
-def test_totals_survive_reattaching_region() -> None:
+def test_metric_totals_survive_reattaching_the_shared_memory_region() -> None:
     region = Region()
     Metrics(region, series_max=100).counter("hits", route="/").inc(5)
     other = Metrics(Region.attach(os.dup(region.fd)))

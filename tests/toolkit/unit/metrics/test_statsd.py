@@ -22,7 +22,7 @@ def flusher(metrics: Metrics, server: socket.socket, **options) -> Flusher:
     return Flusher(metrics, port=server.getsockname()[1], **options)
 
 
-def test_lines_report_changes_between_snapshots() -> None:
+def test_statsd_lines_report_the_changes_between_two_metric_snapshots() -> None:
     metrics = Metrics()
     hits = metrics.counter("hits", route="/a b", code="2xx")
     still = metrics.counter("still")

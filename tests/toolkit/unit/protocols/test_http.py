@@ -122,7 +122,7 @@ def test_parse_head_returns_none_for_incomplete_input() -> None:
         RequestParser().parse_head(5)  # type: ignore[arg-type]
 
 
-def test_protocol_error_carries_preceding_events() -> None:
+def test_protocol_error_includes_the_events_parsed_before_the_error() -> None:
     parser = RequestParser()
     with pytest.raises(RemoteProtocolError) as caught:
         parser.feed(GET + b"GET /\x00 HTTP/1.1\r\n")

@@ -77,7 +77,7 @@ def test_resp3_push_frame_is_parsed_as_push_notification() -> None:
     assert type(reply[1]) is PushNotification
 
 
-def test_attributes_are_exposed_separately_from_reply() -> None:
+def test_resp3_attributes_are_exposed_separately_from_the_reply() -> None:
     reader = Reader()
     reader.feed(b"|1\r\n+ttl\r\n:5\r\n*1\r\n|1\r\n+x\r\n:1\r\n:7\r\n:8\r\n")
     assert reader.gets() == [7]
@@ -224,7 +224,7 @@ def test_feed_honors_offset_and_length(data: Any) -> None:
             reader.feed(data, *range_)
 
 
-def test_len_and_has_data_track_buffered_input() -> None:
+def test_reader_reports_the_length_and_presence_of_buffered_input() -> None:
     reader = Reader()
     assert (reader.len(), reader.has_data()) == (0, False)
     reader.feed(b"+ok\r\n*2\r\n:1")

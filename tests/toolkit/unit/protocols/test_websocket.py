@@ -281,7 +281,7 @@ def test_oversized_frame_or_message_fails_with_1009():
     assert feed(client_frame(9, bytes(125)), parser=FrameParser(max_message_bytes=0)) == [Ping(bytes(125))]
 
 
-def test_masking_requirement_depends_on_role():
+def test_client_frames_must_be_masked_and_server_frames_must_not():
     masked, plain = client_frame(1, "x"), build_frame(1, "x")
     assert_fails(plain, "not_masked", 1002, 1)
     assert_fails(masked, "masked", 1002, 1, role="client")
@@ -415,7 +415,7 @@ def test_streamed_text_is_split_at_character_boundaries(rsv1):
     assert b"".join(piece.data for piece in raw) == text.encode()
 
 
-def test_text_events_are_equal_with_and_without_decoding():
+def test_text_message_events_compare_equal_whether_they_hold_str_or_bytes():
     for text in ("plain", GREEK, "é"):
         as_str, as_bytes = (
             feed(client_frame(1, text))[0],
@@ -529,7 +529,7 @@ def test_frame_builders_reject_invalid_arguments():
         build_close("1000")
 
 
-def test_mask_true_uses_random_keys():
+def test_enabling_masking_uses_random_masking_keys():
     frames = {build_frame(1, "same", mask=True) for _ in range(600)}
     assert len(frames) > 590
     assert all(feed(frame) == [Text("same")] for frame in frames)

@@ -13,7 +13,7 @@ def equal_weights(n):
     return {f"t{i}": 1 for i in range(n)}
 
 
-def test_round_robin_interleaves_picks_of_a_heavy_target():
+def test_round_robin_interleaves_a_high_weight_target_with_the_others():
     balancer = Balancer("round_robin", {"a": 5, "b": 1, "c": 1})
     assert [balancer.pick() for _ in range(7)] == [0, 0, 1, 0, 2, 0, 0]
 
@@ -56,7 +56,7 @@ def test_p2c_counts_requests_in_flight_and_weights():
     assert picks == {0: 2, 1: 6}
 
 
-def test_p2c_latency_rises_immediately_and_decays_slowly():
+def test_latency_estimate_of_a_target_rises_immediately_and_decays_slowly():
     balancer = Balancer("p2c_ewma", equal_weights(1), tau=10.0)
     for now, latency in ((1 * S, 10 * MS), (2 * S, 500 * MS)):
         balancer.started(0)

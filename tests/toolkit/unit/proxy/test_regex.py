@@ -185,7 +185,7 @@ def test_unsupported_pattern_is_rejected_with_error_position(pattern, pos, messa
         assert f"at position {pos} " in str(error.value)
 
 
-def test_program_max_option_limits_instruction_count():
+def test_size_limit_option_caps_the_instruction_count_of_a_compiled_regex():
     with pytest.raises(regex.RegexError, match="more than 5 instructions"):
         regex.compile("abcdef", program_max=5)
     assert regex.compile("abcd", program_max=5).fullmatch(b"abcd") == [(0, 4)]
@@ -200,7 +200,7 @@ def test_group_names_are_reported_in_order():
 
 @settings(max_examples=300, deadline=None)
 @given(st.data())
-def test_corrupt_program_is_rejected_or_runs_safely(data):
+def test_corrupt_compiled_regex_is_rejected_or_runs_safely(data):
     program = bytearray(regex.compile(r"(?P<x>[ab]+|c)*d\b").program)
     for _ in range(data.draw(st.integers(1, 4))):
         program[data.draw(st.integers(0, len(program) - 1))] = data.draw(st.integers(0, 255))

@@ -60,7 +60,7 @@ def test_health_check_lease_of_dead_process_can_be_acquired_immediately() -> Non
     assert tracked.health()["checker_pid"] == 0
 
 
-def test_health_view_omits_disabled_features() -> None:
+def test_upstream_status_omits_health_check_and_circuit_breaker_fields_when_they_are_disabled() -> None:
     bare = upstream(None, None)
     assert not bare.tracks_health
     assert bare.health() == {}
@@ -75,7 +75,7 @@ def test_health_view_omits_disabled_features() -> None:
     assert upstream(None).endpoints()[0]["ejected_for"] == 0.0
 
 
-def test_health_section_with_wrong_size_is_rejected() -> None:
+def test_shared_memory_for_health_state_is_rejected_if_its_size_is_wrong() -> None:
     region = Region(1 << 22)
     region.section(HEALTH_SECTION, 4096)
     with pytest.raises(RegionError, match=HEALTH_SECTION):

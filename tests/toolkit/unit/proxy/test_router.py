@@ -43,7 +43,7 @@ def test_exact_path_distinguishes_trailing_slash():
     assert [route_index(router, p) for p in ("/a", "/a/", "/a/b/", "/a/b")] == [0, None, 1, None]
 
 
-def test_template_parameters_are_raw_and_never_empty():
+def test_path_parameters_stay_percent_encoded_and_only_a_catch_all_may_be_empty():
     router = table({"template": "/users/{id}/files/{name}"}, {"template": "/all/{rest*}"})
     match = router.match("GET", "h", "/users/a%2fb/files/%C3%A9")
     assert match.params == {"id": b"a%2fb", "name": b"%C3%A9"}
@@ -54,7 +54,7 @@ def test_template_parameters_are_raw_and_never_empty():
     assert route_index(router, "/all") is None
 
 
-def test_literal_segments_beat_parameters_from_the_left():
+def test_route_with_the_leftmost_literal_segment_wins_over_one_with_a_parameter():
     router = table(
         {"template": "/{a}/b/c"}, {"template": "/a/{b}/{c}"}, {"template": "/a/b/{rest*}"}, {"template": "/{a}/{b}/{c}"}
     )
@@ -110,7 +110,7 @@ def test_most_specific_host_wins():
     assert {host: route_index(router, "/", host=host) for host in expected} == expected
 
 
-def test_route_with_more_conditions_wins_then_earlier_route():
+def test_route_with_more_conditions_wins_and_ties_go_to_the_route_added_first():
     router = table(
         {"prefix": "/"},
         {"prefix": "/", "query": {"q": True}},
@@ -218,7 +218,7 @@ def test_alternative_path_encodings_cannot_bypass_a_route():
     ("guards", "outcome"),
     [((), "ambiguous"), ("a", "ambiguous"), ("ac", "ambiguous"), ("ab", "found"), ("cba", "found")],
 )
-def test_path_is_ambiguous_if_another_reading_matches_a_route_with_additional_guards(guards, outcome):
+def test_path_is_flagged_ambiguous_if_a_backend_could_parse_it_as_a_more_protected_route(guards, outcome):
     router = table({"prefix": "/admin", "guards": "ab"}, {"prefix": "/", "guards": guards})
     assert router.match("GET", "h", "/admin;x").outcome == outcome
 
@@ -279,12 +279,14 @@ def test_letter_case_and_trailing_slash_cannot_bypass_an_access_guard(protected,
         ({}, {"forwards": False}, "found"),
     ],
 )
-def test_letter_case_variant_is_ambiguous_only_if_it_would_bypass_an_access_guard(protected, fallback, outcome):
+def test_path_in_different_letter_case_is_flagged_ambiguous_only_if_it_could_bypass_access_control(
+    protected, fallback, outcome
+):
     router = table({"prefix": "/admin", "access_guards": "a", **protected}, {"prefix": "/", **fallback})
     assert router.match("GET", "a.test", "/ADMIN").outcome == outcome
 
 
-def test_public_routes_below_a_protected_root_are_not_ambiguous():
+def test_public_routes_still_match_when_the_root_route_is_access_controlled():
     router = table({"prefix": "/", "access_guards": "a"}, {"template": "/u/{id}"}, {"prefix": "/static/"})
     assert [route_index(router, path) for path in ("/u/Ab", "/static/", "/static/A/", "/U/a")] == [1, 2, 2, 0]
 
@@ -296,7 +298,7 @@ def test_get_route_matches_head_unless_a_head_route_exists():
     assert [route_index(router, path, method="HEAD") for path in ("/", "/a")] == [0, 2]
 
 
-def test_encoded_slash_in_a_rule_is_never_merged_away():
+def test_percent_encoded_slash_in_a_route_path_is_not_collapsed_into_an_adjacent_slash():
     router = table({"prefix": "/queues/%2F"}, {"path": "/a%2Fb"}, {"path": "/%7Bid%7D"})
     assert [route_index(router, path) for path in ("/queues/%2f/q", "/queues/other", "/queues/")] == [0, None, None]
     assert [route_index(router, path) for path in ("/a%2fb", "/a/b", "/%7bid%7d")] == [1, 1, 2]
@@ -315,7 +317,7 @@ def test_malformed_request_paths_are_rejected():
         assert message in match.error
 
 
-def test_rule_paths_are_normalised_too():
+def test_configured_route_paths_are_normalized_like_request_paths():
     router = table({"path": "/caf\u00e9 bar"}, {"path": "/%7euser/./x"})
     assert route_index(router, "/caf%c3%a9%20bar") == 0
     assert route_index(router, "/~user/x") == 1
@@ -383,7 +385,7 @@ def test_two_routes_with_the_same_rules_are_refused(first, second, message):
         builder.build()
 
 
-def test_slightly_different_rules_are_not_duplicates():
+def test_routes_that_differ_in_one_match_condition_are_not_rejected_as_duplicates():
     table(
         {"prefix": "/a"},
         {"prefix": "/a/"},
@@ -419,7 +421,7 @@ def test_adding_a_route_fails_when_the_table_exceeds_its_size_limit():
             builder.add(index=n, path=f"/{n}")
 
 
-def test_router_requires_a_builder_and_outlives_it():
+def test_router_can_only_be_created_by_a_builder_and_works_after_the_builder_is_freed():
     with pytest.raises(TypeError, match="RouterBuilder"):
         Router()
     builder = RouterBuilder()

@@ -39,14 +39,14 @@ def test_publish_assigns_offsets_and_keeps_bounded_history() -> None:
     channels.reset_history("unknown")
 
 
-def test_publish_inserts_the_stream_offset_between_the_message_parts() -> None:
+def test_publish_embeds_the_assigned_stream_offset_in_the_stored_message() -> None:
     channels = make_channels()
     position = channels.publish("a", b'{"pub":{"data":1,"offset":', b"}}", history=9, ttl=9, entry=(7, 1))
     assert position is not None
     assert channels.entries("a", position.epoch, 1, 1) == [b'{"data":1,"offset":1}']
 
 
-def test_history_expires_but_position_is_kept() -> None:
+def test_channel_keeps_its_stream_position_after_its_history_expires() -> None:
     channels = make_channels()
     position = channels.publish("a", b"x", history=9, ttl=0.02)
     assert position is not None

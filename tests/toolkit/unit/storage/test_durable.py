@@ -78,7 +78,9 @@ def test_write_through_a_symlink_replaces_its_target(tmp_path: Path, synced: lis
 
 
 @pytest.mark.parametrize("number", [errno.ECONNRESET, errno.EIO], ids=errno.errorcode.get)
-def test_error_raised_by_the_caller_is_not_attributed_to_the_target_file(tmp_path: Path, number: int) -> None:
+def test_os_error_raised_inside_the_with_block_propagates_without_an_added_filename(
+    tmp_path: Path, number: int
+) -> None:
     error = OSError(number, os.strerror(number))
     with pytest.raises(OSError) as raised, durable.replacing(tmp_path / "file"):
         raise error
@@ -132,7 +134,7 @@ def test_file_permissions_are_copied_before_any_data_is_written(tmp_path: Path, 
         pytest.param(0o733, (NOBODY, NOBODY), 0o400, True, id="unreadable_directory"),
     ],
 )
-def test_unprivileged_write_keeps_permissions_or_changes_nothing(
+def test_write_by_non_root_user_preserves_file_mode_or_fails_leaving_the_file_unchanged(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     directory_mode: int,
@@ -198,7 +200,7 @@ def test_replacing_a_bind_mounted_file_fails_with_a_helpful_error(tmp_path: Path
         pytest.param((1234, 0), 0o664, False, id="owner"),
     ],
 )
-def test_owner_unmapped_in_the_user_namespace_is_dropped_only_if_it_grants_no_access(
+def test_file_with_owner_outside_the_user_namespace_is_replaced_only_if_no_access_is_lost(
     tmp_path: Path, owner: tuple[int, int], mode: int, is_replaced: bool
 ) -> None:
     unshare = ["unshare", "--user", "--map-root-user"]

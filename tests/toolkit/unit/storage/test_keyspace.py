@@ -5,7 +5,7 @@ import pytest
 from fastcore.keyspace import Keyspace
 
 
-def test_run_encodes_and_validates_arguments() -> None:
+def test_running_a_command_converts_its_arguments_to_bytes_and_rejects_invalid_ones() -> None:
     keys = Keyspace()
     assert keys.run(b"set", "k\N{SNOWMAN}", 17) == b"+OK\r\n"
     assert keys.run("get", "k\N{SNOWMAN}".encode()) == b"$2\r\n17\r\n"
@@ -26,7 +26,7 @@ def test_run_encodes_and_validates_arguments() -> None:
         Keyspace(seed=b"short")
 
 
-def test_explicit_time_and_index_control_expiry_and_versions() -> None:
+def test_caller_supplied_time_controls_key_expiry_and_log_index_sets_key_version() -> None:
     keys = Keyspace()
     keys.run("set", "k", "v", "px", 10, now=1000)
     assert keys.index == keys.version("k") == 1
@@ -47,7 +47,7 @@ def test_memory_limit_rejects_set_but_allows_get_and_del() -> None:
     assert keys.run("set", "k", "v") == b"+OK\r\n"
 
 
-def test_snapshot_ignores_writes_after_first_chunk() -> None:
+def test_snapshot_excludes_writes_made_after_streaming_has_started() -> None:
     keys, other = Keyspace(), Keyspace()
     for n in range(1000):
         keys.run("set", n, "before")

@@ -82,7 +82,9 @@ def test_incremental_backup_copies_only_new_tables(store, root, tmp_path):
             assert copy.keyspace("users").get(b"last") == last
 
 
-def test_diverged_stores_do_not_share_tables_with_same_number(store, root, tmp_path, monkeypatch):
+def test_backups_of_diverged_stores_keep_different_sstables_with_the_same_file_number_apart(
+    store, root, tmp_path, monkeypatch
+):
     """The tables have equal numbers, keys and sizes. Only their values differ, outside the hashed tail."""
     monkeypatch.setattr(backup_module, "TAIL_BYTES", 64)
     fill(store, 0, 500)
@@ -192,7 +194,7 @@ def test_damaged_backup_raises_corruption_error(store, root, tmp_path):
     assert (root / "1").is_dir()  # nothing was removed
 
 
-def test_missing_backup_occupied_target_and_held_lock_raise(store, root, tmp_path):
+def test_missing_backup_non_empty_restore_target_and_held_lock_each_raise_an_error(store, root, tmp_path):
     with pytest.raises(MissingError):
         backups(root)
     with pytest.raises(MissingError):

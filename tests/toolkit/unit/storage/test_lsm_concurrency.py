@@ -162,7 +162,7 @@ def test_only_uncached_reads_yield_to_other_greenlets() -> None:
             assert ran == [1], "no greenlet ran, so the hub was blocked"
 
 
-def test_writes_made_while_commits_are_held_share_one_fsync() -> None:
+def test_writes_made_while_group_commit_is_deferred_share_one_fsync() -> None:
     with Store(SimDisk(1), threaded=True) as store:
         before = store.stats().log.syncs
         for _ in range(20):
@@ -174,7 +174,7 @@ def test_writes_made_while_commits_are_held_share_one_fsync() -> None:
         assert store.stats().log.syncs == before + 20
 
 
-def test_holding_commits_does_not_block_synced_writes() -> None:
+def test_synced_writes_complete_while_group_commit_is_deferred() -> None:
     with Store(SimDisk(1), threaded=True) as store, gevent.Timeout(10):
         store.hold()
         store.put(b"a", b"", sync=True)
@@ -283,7 +283,7 @@ def test_throttled_writers_sleep_for_the_accumulated_write_delay(greenlets: int)
     assert seconds > stats.delayed_seconds - 0.003, "shortfall exceeds CREDIT_NS + MIN_SLEEP_NS"
 
 
-def test_synced_writes_from_threads_and_hubs_share_syncs(tmp_path: Path) -> None:
+def test_synced_writes_from_threads_and_greenlets_share_fsync_calls(tmp_path: Path) -> None:
     store = Store(tmp_path, **SMALL)
 
     def work(name: bytes) -> None:

@@ -117,7 +117,7 @@ def test_truncate_before_position_removes_only_older_records() -> None:
         log.truncate_before(log.end + 1)
 
 
-def test_truncation_past_iterator_raises_truncated_error() -> None:
+def test_iterator_raises_if_its_unread_records_are_truncated() -> None:
     log = Log(SimDisk(), segment_bytes=1 << 20)
     log.append_many([b"x" * 1000] * 4000, sync=True)
     records = log.read_from()
@@ -207,7 +207,7 @@ def test_waiters_wake_in_log_position_order() -> None:
     assert woken == sorted(woken)
 
 
-def test_killing_waiter_does_not_affect_other_waiters() -> None:
+def test_killing_a_greenlet_that_awaits_sync_does_not_affect_other_waiters() -> None:
     log = Log(SimDisk(sync_stall=0.1), threaded=True)
     waiting = [gevent.spawn(log.append, b"x", sync=True) for _ in range(5)]
     gevent.sleep(0.02)
@@ -236,7 +236,7 @@ def test_wait_and_sync_time_out_on_stalled_disk() -> None:
     disk.faults()
 
 
-def test_multiple_hubs_and_threads_can_append_concurrently(tmp_path: Path) -> None:
+def test_multiple_gevent_hubs_and_threads_can_append_concurrently(tmp_path: Path) -> None:
     log = Log(tmp_path, segment_bytes=1 << 20)
 
     def appends() -> None:
@@ -258,7 +258,7 @@ def test_multiple_hubs_and_threads_can_append_concurrently(tmp_path: Path) -> No
     log.close()
 
 
-def test_waiting_in_hub_callback_raises_runtime_error() -> None:
+def test_waiting_for_sync_in_a_gevent_hub_callback_raises_runtime_error() -> None:
     log = Log(SimDisk(sync_stall=0.05), threaded=True)
     got: list[BaseException] = []
 
@@ -558,7 +558,7 @@ def test_log_raises_forked_error_in_child(tmp_path: Path) -> None:
     log.close()
 
 
-def test_waiter_at_fork_fails_in_child_and_completes_in_parent() -> None:
+def test_append_awaiting_sync_during_fork_fails_in_the_child_and_completes_in_the_parent() -> None:
     log = Log(SimDisk(sync_stall=0.3), threaded=True)
     waiting = gevent.spawn(log.append, b"x", sync=True)
     gevent.sleep(0)  # The greenlet starts to wait, and cannot resume before the fork.

@@ -208,7 +208,7 @@ def test_lookup_without_nodes_raises(kind):
 
 
 @pytest.mark.parametrize("kind", FACTORIES)
-def test_lookup_n_returns_prefix_of_full_preference_order(kind):
+def test_looking_up_n_nodes_returns_the_first_n_of_the_keys_preference_list(kind):
     names = [f"n{i}" for i in range(100)]
     placement = FACTORIES[kind](names)
     found = placement.lookup_n("key", 100)
@@ -219,7 +219,7 @@ def test_lookup_n_returns_prefix_of_full_preference_order(kind):
 
 
 @pytest.mark.parametrize("kind", FACTORIES)
-def test_failed_node_change_leaves_placement_unchanged(kind):
+def test_failure_to_add_or_remove_a_node_leaves_key_placement_unchanged(kind):
     placement = FACTORIES[kind](["a", "b"])
     version = placement.version
     placement.add("c")
@@ -280,7 +280,7 @@ def test_jump_hash_can_only_remove_last_node():
     assert list(placement) == ["a", "b"]
 
 
-def test_different_hash_key_changes_placement():
+def test_different_hash_seed_maps_keys_to_different_nodes():
     keys = [f"k{i}" for i in range(200)]
     for kind in KINDS:
         one, other = kind(NODES), kind(NODES, key=bytes(range(16)))
@@ -356,7 +356,7 @@ def test_reported_node_shares_match_observed_key_distribution(kind):
 
 
 @pytest.mark.parametrize(("kind", "bound"), [(Ring, 0.35), (Rendezvous, 0), (Maglev, 0.01), (Jump, 0)])
-def test_node_shares_are_within_documented_bounds(kind, bound):
+def test_fraction_of_keys_per_node_is_within_documented_bounds(kind, bound):
     stats = kind(f"10.1.0.{i}:80" for i in range(50)).stats()
     assert 1 - bound - 1e-9 <= stats.lowest <= 1 <= stats.highest <= 1 + bound + 1e-9
 

@@ -24,7 +24,7 @@ def index():
 @pytest.mark.parametrize(
     "id", [0, 7, 2**40, 2**64 - 1, "jid", "", "x" * 255, "ünïcödé", b"jid", b"", b"\0\xff", bytes(255)]
 )
-def test_job_id_round_trips_with_its_type(index, id):
+def test_index_returns_a_job_id_with_the_same_value_and_python_type_as_it_was_added(index, id):
     assert id not in index
     assert index.get(id) is None
     index.add(id, "mail", priority=3, run_at=1_764_000_000_123)
@@ -47,7 +47,7 @@ def test_str_bytes_and_int_ids_are_distinct(index):
     assert ("1" in index, b"1" in index, 1 in index) == (False, True, True)
 
 
-def test_subclass_ids_equal_their_base_values(index):
+def test_job_id_of_a_builtin_subclass_equals_the_same_builtin_value(index):
     class Jid(str):
         __slots__ = ()
 
@@ -218,7 +218,7 @@ def test_next_run_at_time_is_exact_for_near_and_far_times(index):
     assert index.next_run_at("q") is None
 
 
-def test_move_preserves_insertion_order_among_equal_jobs(index):
+def test_moved_jobs_with_equal_priority_and_run_time_keep_their_insertion_order(index):
     for id in "abc":
         index.add(id, "q", run_at=5)
     index.move("a", run_at=9)

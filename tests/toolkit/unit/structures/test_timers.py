@@ -50,7 +50,7 @@ def test_advance_with_limit_leaves_remaining_items_due():
     assert wheel.advance(4) == [9]
 
 
-def test_advancing_one_item_at_a_time_loses_none_on_exception():
+def test_advancing_one_timer_at_a_time_keeps_the_remaining_timers_if_a_callback_raises():
     wheel = TimerWheel()
     called = []
 
@@ -211,7 +211,7 @@ def test_exception_in_float_conversion_propagates():
     assert len(wheel) == 0
 
 
-def test_float_conversion_can_modify_wheel():
+def test_timer_wheel_stays_consistent_if_the_float_method_of_a_deadline_modifies_it():
     wheel = TimerWheel()
     timer = wheel.set(1, "old")
 
@@ -269,7 +269,7 @@ def test_clear_cancels_timers_and_keeps_current_time():
     assert wheel.advance(6) == [0]
 
 
-def test_next_wakeup_reaches_distant_deadline_within_ten_wakeups():
+def test_distant_timer_fires_after_at_most_ten_wakeups():
     wheel = TimerWheel(now=0, tick=1)
     wheel.set(987_654_321_987, "far")
     woken = 0
