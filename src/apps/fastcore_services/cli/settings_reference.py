@@ -110,7 +110,10 @@ def _default(info: dict[str, Any]) -> str:
 
 
 def replaced(text: str, table: str) -> str:
-    """Return `text` with the part between the markers replaced by `table`. Raises ValueError if a marker is missing."""
+    """Return the Markdown `text` with its generated settings reference replaced by `table`.
+
+    Raises ValueError if the marker at the start or end of the generated part is missing.
+    """
     before, begin, rest = text.partition(BEGIN)
     _, end, after = rest.partition(END)
     if not begin or not end:

@@ -55,7 +55,7 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """The tumbling and the sliding window that end at `end`, in seconds since the Unix epoch."""
+    """The event summaries of the tumbling window and the sliding window that both end at Unix time `end`."""
 
     end: float
     tumbling: Summary
@@ -63,7 +63,10 @@ class Window:
 
 
 class Windows:
-    """Assigns each event to all windows that cover its time, or rejects it. An emitted window never changes."""
+    """Aggregates events into tumbling and sliding time windows.
+
+    Late events are rejected, so a window never changes after it has been emitted.
+    """
 
     def __init__(self, now: float, *, step: float, panes: int, late: float, ahead: float):
         """Create empty windows.
@@ -89,8 +92,9 @@ class Windows:
         return True
 
     def advance(self, now: float) -> Iterator[Window]:
-        """Yield the newly completed windows, oldest first. After a long pause, yield only the newest `panes`
-        windows.
+        """Yield the time windows that have closed since the last call, oldest first.
+
+        After a long gap between calls, only the newest are yielded: as many as a sliding window has panes.
         """
         due = self._first_open_pane(now)
         self._first = max(self._first, due - self._panes)

@@ -28,7 +28,10 @@ class ApplyMonitor:
         self._advice = advice
 
     def check_predecessor(self) -> None:
-        """Log the entry at which the previous worker died. Raise OSError if that has happened twice in a row."""
+        """If the previous worker crashed while applying a write-ahead log entry, log which entry it was.
+
+        Raises OSError after two such crashes in a row.
+        """
         has_died = any(self.current) and self._pid[0] != 0 and not _is_alive(self._pid[0])
         self._pid[0] = os.getpid()
         if not has_died:

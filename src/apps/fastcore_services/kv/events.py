@@ -36,7 +36,7 @@ def flush_events() -> None:
 
 
 def log_events(events: Iterable[Event]) -> None:
-    """Log a batch of events in a bounded number of lines."""
+    """Write a batch of server events to the log, limiting the number of lines so that a burst cannot flood it."""
     lines = 0
     for level, text in _merge(events):
         lines += level < logging.ERROR

@@ -23,7 +23,10 @@ REQUEST_TIMEOUT = 0.1
 
 
 def reject_clients(listeners: Sequence[socket], tls: bool) -> None:
-    """Reject new clients until the greenlet is killed. With `tls`, close connections without a reply."""
+    """Reject new clients while the node loads its data. Runs until the greenlet is killed.
+
+    If `tls` is true, connections are closed without an error reply.
+    """
     gevent.sleep(GRACE_PERIOD)
     rejecting = Pool(descriptor_share())  # Loading the keys needs file descriptors too.
     while True:

@@ -17,7 +17,7 @@ COLLAB_PREFIX = "/collab/"
 
 
 class DataPlaneApp:
-    """The WSGI callable for the addresses in `listen`."""
+    """The WSGI application that serves client traffic on the addresses in the `listen` setting."""
 
     def __init__(self, node: Node, upgrade_handler: UpgradeHandler, rooms: "RoomManager | None" = None):
         """Create the app. `rooms` is None if collaborative editing is disabled."""

@@ -69,7 +69,10 @@ class LabelledCounters(dict[str, Counter]):
 
 
 class RealtimeMetrics:
-    """One worker's metrics. Rare events are counted directly; `flush` copies the fan-out's own counters."""
+    """One worker's real-time metrics.
+
+    Rare events are counted as they happen. Frequent ones are counted by `Fanout`, and `flush` copies its totals.
+    """
 
     def __init__(self, metrics: Metrics):
         def labelled(name: str, text: str, label: str, *known: object) -> LabelledCounters:
@@ -172,7 +175,10 @@ class Rates:
             self._current[channel] = number + 1
 
     def rotate(self) -> None:
-        """Start a new window if the current one has ended. Must be called at least every few seconds."""
+        """Start a new window for counting publications if the current one is RATE_WINDOW_SECONDS old.
+
+        Call this at least every few seconds.
+        """
         elapsed = self._clock() - self._window_start
         if elapsed >= RATE_WINDOW_SECONDS:
             self._previous, self._current = self._current if elapsed < 2 * RATE_WINDOW_SECONDS else {}, {}

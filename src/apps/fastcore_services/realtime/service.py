@@ -43,9 +43,10 @@ SKIPLIST_BYTES_MAX = 32 << 30
 
 
 def counts_bytes(settings: Realtime) -> int:
-    """Return the size of the presence counters, which need less space than the presence tables that they count.
+    """Return the bytes of shared memory to reserve for the per-channel counts of clients and users.
 
-    The counters outlive a reload that adds workers, so they are sized for the maximum. Unused pages cost no memory.
+    The combined size of the workers' presence tables is an upper bound. It is computed for the maximum number of
+    workers, because a reload can add workers but cannot resize this memory. Unused pages cost no memory.
     """
     return min(WORKERS_MAX * settings.memory.presence, SKIPLIST_BYTES_MAX)
 

@@ -54,7 +54,12 @@ class DemandEstimator:
         return scaling.wanted(loads, now, max(0, now - oldest) / 1000, wait)
 
     def scale_reply(self, queues: Collection[QueueStats], now: int, wait: float, slots: int) -> dict[str, Any]:
-        """Return the SCALE reply for workers that each run `slots` jobs concurrently."""
+        """Return the reply to the SCALE command: the load on `queues` and the recommended number of workers.
+
+        Args:
+            wait: The target for a job's time in the queue, in seconds.
+            slots: The number of jobs that one worker runs concurrently.
+        """
         loads = [self._loads[queue.name] for queue in queues if queue.name in self._loads]
         arrivals = sum(load.arrivals(now) for load in loads)
         work = sum(load.arrivals(now) * load.service(now) for load in loads)

@@ -29,7 +29,9 @@ COMMENT = "# Written by `fastcore kv`; all keys: docs/kv/configuration.md\n"
 
 @contextmanager
 def preparing(directory: Path, configs: str, data: str) -> Iterator[None]:
-    """Create and lock the directory of new nodes, and finish or undo an interrupted `create_cluster`.
+    """Create `directory`, and lock it while the `with` block sets up new nodes in it.
+
+    If an earlier `create_cluster` call was interrupted there, its work is first completed or undone.
 
     Args:
         configs: A glob pattern for the nodes' config files.

@@ -130,7 +130,10 @@ class ClientTls(Section):
     """TLS 1.2 cipher suites in OpenSSL's format."""
 
     def ssl_context(self) -> "ssl.SSLContext":
-        """Return a standard library context with these settings, apart from `server_name`. Raises OSError."""
+        """Return an `ssl.SSLContext` with these client settings. The caller must apply `server_name` itself.
+
+        Raises OSError if a certificate or key file cannot be loaded.
+        """
         # The gunicorn master must not import ssl, because gevent has to monkey-patch it in the workers first.
         import ssl
 

@@ -40,7 +40,9 @@ def details(req: falcon.Request) -> dict[str, Any]:
 
 
 class AuditTrail:
-    """Falcon middleware that records changes. It must be the outermost, so that it also sees refused requests.
+    """Falcon middleware that writes an audit log of the control plane requests that make changes.
+
+    It must be the outermost middleware, so that it also sees refused requests.
 
     An entry that cannot be written in time is logged as an error instead, because the change has already been made.
 

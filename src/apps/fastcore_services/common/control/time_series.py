@@ -35,7 +35,12 @@ class TimeSeries:
         """Rows by label. A new label has fewer rows, which align with the end of `times`."""
 
     def append(self, at: float, total: Sequence[float], labelled: Mapping[str, Sequence[float]]) -> None:
-        """Append the row of totals and each label's row for Unix time `at`. Drop labels that are not in `labelled`."""
+        """Append one sample, taken at Unix time `at`.
+
+        Args:
+            total: The overall value of each metric.
+            labelled: The metric values for each label, such as a queue name. The history of any other label is deleted.
+        """
         self.times.append(at)
         self.rows.append(array("f", total))
         for label in self.labelled.keys() - labelled.keys():

@@ -105,7 +105,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         return super().wait_for_signals(timeout if self._pending is None else RELOAD_POLL_SECONDS)
 
     def reload(self) -> None:
-        """Start the workers of a reload. `manage_workers` later commits it or rolls it back."""
+        """Start new workers with the reloaded settings. `manage_workers` later commits or rolls back the reload."""
         if self._pending is not None:
             self._pending.deferred_signals.add(signal.SIGHUP)
             return
@@ -125,7 +125,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             self._drain(old_workers)
 
     def reap_workers(self) -> None:
-        """Reap exited workers. If one belongs to a reload, its failure to start does not stop the master."""
+        """Reap exited workers. A worker that fails to boot during a reload does not shut down the master."""
         workers = dict(self.WORKERS)
         try:
             super().reap_workers()

@@ -20,7 +20,10 @@ CLEANUP_SECONDS = 2.0  # How long the remaining processes have to exit after the
 
 
 def run_under_init() -> None:
-    """If this process is PID 1, turn it into an init process and return in its child. Call before starting threads."""
+    """If this process is PID 1, fork: the parent acts as the container's init, and only the child returns.
+
+    Call this before starting any threads.
+    """
     if os.getpid() != 1:
         _announce_successor()
         return

@@ -77,9 +77,10 @@ def helper_command(module: str, *arguments: str) -> list[str]:
 
 
 def helper_environment() -> dict[str, str]:
-    """Return an environment in which a helper finds the same packages as we did, also under gunicorn's --pythonpath.
+    """Return environment variables that let a helper subprocess import the same packages as this process.
 
-    gunicorn adds the working directory to the path. It is passed on only if fastcore itself is installed there.
+    This includes packages found through gunicorn's --pythonpath. The working directory, which gunicorn adds to
+    `sys.path`, is included only if fastcore itself is installed there.
     """
     path = [
         entry

@@ -39,7 +39,10 @@ class ResourceLimits:
     """The maximum number of client connections that one worker's open-file limit allows."""
 
     def log(self) -> None:
-        """Log the values and their sources. Warn if an explicit connection limit cannot be honoured."""
+        """Log the worker count and connection limit, and how each was chosen.
+
+        Warns if a configured connection limit cannot be honoured.
+        """
         setting = f"limits.{self.connections_key}"
         wanted = getattr(self.limits, self.connections_key)
         is_lowered = wanted > self.connections_max

@@ -9,7 +9,10 @@ Service = TypeVar("Service")
 
 
 class ServiceApp(Generic[Service]):
-    """A WSGI callable that builds the control plane on the first request. The worker starts `fastcore_service`."""
+    """The WSGI application of a service's control plane, which is built on the first request.
+
+    The attribute `fastcore_service` holds the service, for the gunicorn worker to start.
+    """
 
     def __init__(self, service: Service, create_app: Callable[[Service], Any]):
         self.fastcore_service = self.service = service

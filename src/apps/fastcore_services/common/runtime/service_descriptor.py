@@ -49,8 +49,9 @@ class ServiceDescriptor(Generic[Model]):
         return f"FASTCORE_{self.name.upper()}_CONFIG"
 
     def plan(self, launch: Launch) -> Plan:
-        """Return the result of `make_plan`. Raises the open-file limit first, and fsyncs the config files
-        afterwards.
+        """Load the service's settings with `make_plan`, and return the Plan for running its workers.
+
+        This also increases the limit on open files beforehand, and fsyncs the config files afterwards.
         """
         require_file_limit(self.name)
         with syncing_reads():

@@ -28,7 +28,10 @@ Caller = TypeVar("Caller")
 
 @dataclass(frozen=True)
 class EntryPoint:
-    """A placeholder for the service. It reads no settings, so a reload reads them again even with `--preload`."""
+    """The `app` object that gunicorn imports. It only identifies the service that the workers must run.
+
+    It holds no settings, so a reload picks up new ones even when gunicorn runs with `--preload`.
+    """
 
     service: ServiceDescriptor[Any]
 
@@ -43,7 +46,8 @@ def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:
         if application.cfg.worker_class is not GeventWorker:
             _refuse(f"{_usage(service)}, but the worker class is {application.cfg.worker_class_str!r}")
         logstream.install()
-        # Without --preload, the master keeps gunicorn's blocking log writes, so leave space for them in the log pipe.
+        # Without --preload, the master's log writes block when the log pipe is full, so workers must leave part of the
+        # pipe free.
         if not application.cfg.preload_app:
             logstream.reserve_capacity()
         _replace_main_loop()

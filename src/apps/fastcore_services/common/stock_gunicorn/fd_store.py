@@ -28,13 +28,16 @@ from fastcore_services.common.runtime.process_directory import hold_directory, i
 
 DESCRIPTORS_MAX = 253  # SCM_MAX_FD in the kernel
 POLL_SECONDS = 0.05
-LOCK_SECONDS = 120.0  # A stuck worker must not lock the others out forever.
+LOCK_SECONDS = 120.0  # Timeout for the fd store's lock, so that a stuck worker cannot block the others forever.
 HEADER = struct.Struct("=qQ")  # the sender's process ID and the length of the message
-CREDENTIALS = struct.Struct("=iII")  # struct ucred
+CREDENTIALS = struct.Struct("=iII")  # Layout of the C `struct ucred`: the peer's PID, UID and GID.
 
 
 class StoreContents(NamedTuple):
-    """The contents of the fd store. The store does not interpret `data`, and it removes `directory` when it exits."""
+    """The data and file descriptors that the fd store, a helper process, keeps across worker restarts.
+
+    `data` is opaque to that process. It deletes `directory` when it exits.
+    """
 
     data: bytes = b""
     directory: str = ""
@@ -42,7 +45,9 @@ class StoreContents(NamedTuple):
 
 
 class StoreLock:
-    """Exclusive access to the fd store of the master process `master`. Starts an fd store if none is running.
+    """Exclusive access to the fd store, the helper process that keeps file descriptors open for the workers.
+
+    `master` is the gunicorn master's process ID. If that master has no fd store, one is started.
 
     Attributes:
         contents: What the fd store held when the lock was taken. The descriptors belong to the caller.
@@ -62,7 +67,10 @@ class StoreLock:
             raise
 
     def replace(self, contents: StoreContents) -> None:
-        """Replace the fd store's contents. Call this at most once per lock. The caller's descriptors stay open."""
+        """Replace the data and file descriptors that the fd store process keeps for the workers.
+
+        Call this at most once on each StoreLock. The caller's own descriptors stay open.
+        """
         _send(self._socket, contents)
 
     def __enter__(self) -> Self:

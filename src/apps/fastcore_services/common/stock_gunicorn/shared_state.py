@@ -29,7 +29,10 @@ BIND_SECONDS = 3.0
 
 @dataclass
 class SharedState:
-    """The state that the fd store holds. A generation is the set of workers forked between two reloads."""
+    """The state that workers share through the fd store, a helper process that outlives them.
+
+    A generation is the set of workers that gunicorn forks between two reloads.
+    """
 
     directory: str = ""
     """A private directory that is removed when the master exits."""
@@ -78,12 +81,12 @@ class SharedState:
             os.close(descriptor)
 
     def load_plan(self) -> Plan:
-        """Return the plan of the newest generation."""
+        """Return the Plan (gunicorn options and callbacks) that the most recently started workers run with."""
         plan: Plan = pickle.loads(self.pending_plan or self.plan)  # noqa: S301
         return plan
 
     def begin_generation(self, reloads: int, bound: Sequence[Address]) -> None:
-        """Start a new, empty generation of workers.
+        """Start tracking a new generation: the workers that gunicorn forks from now until its next reload.
 
         Args:
             reloads: The number of reloads that the master has performed.
@@ -105,7 +108,7 @@ class SharedState:
         self.workers = [pid for pid in self.workers if is_alive(pid)]
 
     def configure(self, service: ServiceDescriptor[Any], cfg: Config, bound: Sequence[Address]) -> None:
-        """Read the settings, and bind the addresses that are new. After an error, the running plan stays.
+        """Load the service's settings and bind any new addresses. On an error, the current settings stay active.
 
         Args:
             bound: The addresses that gunicorn listens on.
@@ -141,19 +144,19 @@ class SharedState:
         self.close_unused_listeners()
 
     def roll_back(self, reason: str) -> None:
-        """Discard the pending plan and the listeners that were bound for it, and report the refused reload."""
+        """Abandon a reload: discard its settings, close the listeners bound for it, and report `reason`."""
         self.pending_plan = b""
         self.workers, self.previous_workers = [pid for pid in self.previous_workers if is_alive(pid)], []
         self.close_unused_listeners()
         self.load_plan().refuse_reload(reason)
 
     def close_unused_listeners(self) -> None:
-        """Close the listeners that the newest generation does not serve."""
+        """Close the listening sockets whose addresses are not in the newest workers' settings."""
         for address in self.listeners.keys() - set(self.load_plan().options["bind"]):
             os.close(self.listeners.pop(address))
 
     def bind_missing(self, cfg: Config, bound: Sequence[Address]) -> None:
-        """Bind the addresses of the active settings that gunicorn closed during a reload that was then refused.
+        """Reopen the listeners that gunicorn closed for a reload whose new settings were then rejected.
 
         `bound` holds the addresses that gunicorn still listens on. Raises CommandError if an address is in use.
         """

@@ -130,7 +130,7 @@ class AuthService:
                 state.remote.stop()
 
     def prepare(self, settings: Gateway) -> None:
-        """Stage the providers for a new route table. The caller must then call `commit` or `cancel`.
+        """Set up the auth providers of the new `settings` during a reload. Call `commit` or `cancel` afterwards.
 
         Unchanged providers keep their keys and cached results.
         """
@@ -143,11 +143,11 @@ class AuthService:
         self._by_number = {state.number: state for state in (*before.values(), *self._providers.values())}
 
     def commit(self) -> None:
-        """Keep the staged providers, and stop refreshing the JWKS of those that were replaced."""
+        """Keep the auth providers that `prepare` set up, and stop refreshing the JWKS of those that they replace."""
         self._stop_unused_key_fetchers(self._previous[0], self._providers)
 
     def cancel(self) -> None:
-        """Discard the staged providers and restore the previous ones."""
+        """Discard the auth providers that `prepare` set up, and restore the previous ones."""
         staged, (self._providers, self._by_number) = self._providers, self._previous
         self._stop_unused_key_fetchers(staged, self._providers)
 
@@ -213,7 +213,9 @@ class AuthService:
     def revoke(
         self, *, token: str = "", jti: str = "", sub: str = "", provider: str = "", seconds: float | None = None
     ) -> float:
-        """Revoke exactly one of `token`, `jti` and `sub` in all workers. Return the Unix time when that expires.
+        """Revoke credentials in all workers, and return the Unix time at which the revocation expires.
+
+        Pass exactly one of `token` (the token itself), `jti` (a token ID) and `sub` (a subject).
 
         Raises:
             KeyError: The provider does not exist.

@@ -60,9 +60,9 @@ class AuthResultCache:
             return self.refuse(key, "unavailable", 0.0, error)
 
     def refuse(self, key: bytes, reason: str, seconds: float, error: Exception | None = None) -> AuthResult:
-        """Return an AuthResult that rejects a credential for `reason`.
+        """Return an AuthResult that rejects a credential for `reason`, and cache it under `key` for `seconds`.
 
-        The result is cached under `key` for `seconds`, unless the reason is "unavailable".
+        The reason "unavailable" means that the credential could not be checked, so that result is not cached.
         """
         packed = engine.pack_auth_result(reason, expires=int(time.time() + seconds) + 1)
         cache_error = None

@@ -18,11 +18,12 @@ from fastcore_services.gateway.auth.revocation_file import RevocationRecord
 
 log = logging.getLogger("fastcore.gateway")
 
-MEMORY = 2 << 20  # Enough for 8,000 revocations.
+MEMORY = 2 << 20  # Size of the revocation table in bytes, enough for 8,000 revocations.
 ENTRY_BYTES = 256
 RESERVED_BYTES = 4 * ENTRY_BYTES  # Space reserved for workers that add revocations concurrently.
 INDEX_SLOTS = 16_000  # About twice the revocation capacity, so that probing finds a free slot quickly.
-INDEX_MEMORY = 2 * MEMORY  # Holds all slots, so the index never evicts.
+# Bytes for the revocation index: enough for INDEX_SLOTS entries, so that none is ever evicted.
+INDEX_MEMORY = 2 * MEMORY
 LOCK_SECONDS = 5.0  # How long to wait for a worker that was descheduled while it held the table's lock.
 POLL_SECONDS = 0.01
 ALL_PROVIDERS = ""  # Pass this to `tag` as the provider name for a revocation that applies to every provider.
@@ -39,9 +40,10 @@ class TableBusyError(Exception):
 
 
 def tag(kind: str, provider: str, value: str | bytes) -> bytes:
-    """Return the hash that identifies a revocation and tags the cached results that it invalidates.
+    """Return the hash that identifies a revoked item. Cached auth results carry it so that they can be purged.
 
-    `kind` is "token", "jti", "sub" or "key".
+    `kind` says what `value` is: "token" for a token, "jti" for a token ID, "sub" for a subject, or "key" for a signing
+    key.
     """
     data = value.encode("utf-8", "surrogatepass") if isinstance(value, str) else value
     return kind.encode() + hashlib.sha256(provider.encode() + b"\0" + data).digest()

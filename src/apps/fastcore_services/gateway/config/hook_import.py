@@ -60,7 +60,7 @@ def find_import_errors(names: Iterable[str], directory: str | None) -> dict[str,
 
 
 def forget_imports() -> None:
-    """Make the next check try every import again, because the modules may have changed."""
+    """Clear the cached results of importing hooks, so that the next config validation sees changed modules."""
     _importable.clear()
 
 

@@ -40,6 +40,6 @@ Http2OrSwitch = Annotated[
 
 
 def check_http2(settings: Http2) -> Iterator[Finding]:
-    """Yield an error if the flow-control windows conflict."""
+    """Yield an error if the HTTP/2 `connection_window` is smaller than `stream_window`."""
     if settings.connection_window < settings.stream_window:
         yield ("http2", "connection_window"), "connection_window must not be smaller than stream_window"

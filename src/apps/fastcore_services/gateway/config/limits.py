@@ -106,7 +106,7 @@ DEFAULT_KEYS = CAPACITY
 
 
 def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Finding]:
-    """Yield errors for conflicting keys and for a limit that no request could pass."""
+    """Yield an error if a rate limit's settings contradict each other or would reject every request."""
     at = ("rate_limits", name)
     given = limit.model_fields_set
     for source in sorted({source for source in limit.by if limit.by.count(source) > 1}):

@@ -23,7 +23,7 @@ NAMES_SHOWN = 10
 
 
 class TokenRequiredError(InvalidSettingsError):
-    """The change needs a control_token."""
+    """A config change affects privileged settings, which is allowed only if `control_token` is set."""
 
 
 def check_unprivileged(text: str, active_text: str) -> None:

@@ -15,7 +15,7 @@ from fastcore.proxy.router import VISIBLE, Router
 from fastcore_services.gateway.config.model import Condition, Route
 
 _WORD = "q7zx0probe"
-# Probe segments, varied enough that only a catch-all regex matches all of them.
+# Sample URL path segments for testing route patterns. Only a catch-all regex matches all of them.
 _SEGMENTS = (_WORD, "7", quote(f"é \n{string.ascii_letters}{string.digits}-._~!$&'()*+,=:@"))
 # Path depths to probe. The last one exceeds the depth of any template.
 _DEPTHS = (1, 2, 3, 40)
@@ -37,7 +37,10 @@ class Shadow:
 
 
 def find_shadows(routes: Mapping[int, Route], router: Router) -> Iterator[Shadow]:
-    """Yield a Shadow for each route whose requests go to other routes. `router` must be built from `routes`."""
+    """Yield a Shadow for each route whose requests are captured by routes with higher precedence.
+
+    `router` must have been built from `routes`.
+    """
     for index, route in routes.items():
         winners = []
         for winner in _winners(route, routes, router):

@@ -29,8 +29,9 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
 
 
 def access_guards_of(route: Route) -> set[Hashable]:
-    """Return identifiers for the route's access checks: authentication, scopes, request hook and static error
-    status.
+    """Return a set with one hashable value for each access check of the route, for comparison with other routes.
+
+    The checks are authentication, required scopes, a request hook and a static error response.
     """
     guards: set[Hashable] = set()
     if route.auth is not None:

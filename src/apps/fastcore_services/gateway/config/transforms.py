@@ -308,7 +308,7 @@ def check_transforms(
 def check_parts(
     at: Path, parts: Iterable[Part], in_response: bool, placeholder_error: Callable[[Part], str | None]
 ) -> Iterator[Finding]:
-    """Yield an error for each placeholder that is unavailable where the template is used."""
+    """Yield an error for each template placeholder that would have no value, such as `{status}` in a request."""
     for part in parts:
         if in_response and part.kind == "param":
             yield at, f"{{param.{part.text}}}: path parameters are available in requests and redirects only"

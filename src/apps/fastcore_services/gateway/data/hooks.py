@@ -55,9 +55,9 @@ class Pipeline:
 
 
 class HookRunner:
-    """Executes the hook calls that the proxy engine queues.
+    """Runs the Python hooks and JSON transforms that the proxy engine requests.
 
-    Routes refer to pipelines by number. The numbers stay valid for the lifetime of the worker.
+    A route refers to each of its `Pipeline` objects by a number, which stays valid for the lifetime of the worker.
     """
 
     def __init__(self, settings: HookSettings, reactor: Reactor, proxy: Proxy, metrics: Metrics, prefix: str):

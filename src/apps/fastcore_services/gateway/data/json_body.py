@@ -52,7 +52,7 @@ class JsonEditor:
         except UnknownCodingError as error:
             return DirectResponse(
                 415, f"{error}; send gzip or an uncompressed body\n", {"Accept-Encoding": "gzip"}
-            )  # RFC 9110, 15.5.16
+            )  # RFC 9110, section 15.5.16, defines status 415 (Unsupported Media Type).
         except MediaTypeError as error:
             return DirectResponse(415, f"{error}\n", {"Accept": "application/json"})
         except TooLargeError as error:
@@ -62,7 +62,7 @@ class JsonEditor:
         return None
 
     def response(self, response: Response) -> None:
-        """Transform the body. Raises ValueError if the response must not reach the client."""
+        """Transform the JSON response body in place. If this raises ValueError, do not forward the response."""
         if response.status == 206:
             raise ValueError(
                 "a partial response cannot be transformed: status 206 carries only a part of the JSON document"

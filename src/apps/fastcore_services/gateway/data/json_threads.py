@@ -20,7 +20,10 @@ class JsonThreads:
         self._small, self._large = ThreadPool(1), ThreadPool(1)
 
     def run(self, transform: Callable[[bytes], bytes], document: bytes) -> bytes:
-        """Return `transform(document)`. Only the calling greenlet waits."""
+        """Return `transform(document)`, computed on a thread unless the document is very small.
+
+        Other greenlets keep running while the thread works.
+        """
         if len(document) <= INLINE_BYTES_MAX:
             return transform(document)
         return in_thread_of(self._small if len(document) <= SMALL_BYTES_MAX else self._large, transform, document)

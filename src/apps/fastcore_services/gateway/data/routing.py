@@ -42,7 +42,10 @@ def limits_of(settings: Gateway, route: Route) -> tuple[str, ...]:
 
 
 def rewritten_path(route: Route) -> tuple[Piece, ...] | None:
-    """Return the pieces of the rewritten path, or None if the path is forwarded unchanged."""
+    """Return the literals and request-dependent parts from which the route builds the upstream path.
+
+    Returns None if the route forwards the path unchanged.
+    """
     rewrite: Rewrite = route.rewrite
     if rewrite.path is not None:
         return tuple(_pieces(rewrite.path))
@@ -231,7 +234,8 @@ def _static_route(settings: Gateway, index: int, route: Route, dependencies: Rou
 def request_edits(route: Route) -> tuple[Edit, ...]:
     """Return the route's request header transforms.
 
-    `response_json` needs the whole body, so it adds transforms that remove Range and, by default, disable compression.
+    A route with `response_json` needs the complete response body. Its transforms therefore also remove Range and
+    If-Range, and request an uncompressed body unless the route edits Accept-Encoding itself.
     """
     own = tuple(edits_of(route.request_headers))
     if route.response_json is None:

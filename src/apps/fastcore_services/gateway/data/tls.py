@@ -33,7 +33,7 @@ class ListenerTls(TlsWatcher):
         self._expiries = expiries
 
     def publish(self) -> None:
-        """Update the metrics. Gauges are summed over the workers, so only one of them reports expiry times."""
+        """Update the TLS metrics. Only one worker reports certificate expiry, as gauges are summed over workers."""
         for name, value in self.context.stats().items():
             self._counters[name].inc(value - self._seen[name])
             self._seen[name] = value

@@ -117,7 +117,11 @@ class RouteLimits:
         return self.engine.reset(name, _normalize_key(key))
 
     def shared_key(self, name: str, key: Mapping[str, str]) -> tuple[bytes, bytes, int] | None:
-        """Return (name, key, burst duration in ns) for a shared limit, or None for a local one. Raises like `reset`."""
+        """Return the arguments for `QuotaClient.reset`, or None if rate limit `name` is not shared through Redis.
+
+        They are the encoded name, the encoded key, and the nanoseconds that a full burst takes to refill. Raises
+        KeyError for an unknown limit, and ValueError if `key` does not match the limit's `by` setting.
+        """
         if self.engine is None:
             raise KeyError(name)
         return self.engine.shared_key(name, _normalize_key(key))

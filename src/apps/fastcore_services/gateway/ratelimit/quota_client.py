@@ -31,13 +31,13 @@ from fastcore_services.gateway.ratelimit.quota_script import NS, grant, reset_ke
 log = logging.getLogger("fastcore.gateway")
 
 TRACKED_KEYS_MAX = 65536
-UNITS_MAX = 1 << 18  # Maximum number of extra units in one lease.
+UNITS_MAX = 1 << 18  # Maximum number of rate limit units that one call to Redis reserves for future requests.
 # Maximum time for which a rejection by Redis is cached. It bounds how long a reset by another gateway goes unnoticed.
 REJECTION_TTL_NS = 1_000_000_000
 
 
 class QuotaClient:
-    """Serves the proxy engine's queue of requests that are waiting for units of a shared rate limit."""
+    """Fetches quota from Redis for requests that are waiting on a rate limit shared between gateways."""
 
     def __init__(
         self, settings: Redis, reactor: Reactor, region: Region, proxy: Proxy, metrics: Metrics, prefix: str

@@ -69,7 +69,9 @@ NS = 1_000_000_000
 
 
 def grant(client: Any, calls: list[tuple[bytes, list[int]]]) -> list[Any]:
-    """Run the script for each (key, arguments) pair, and return the replies in order.
+    """Request rate limit quota by running the Lua script in Redis for each (key, arguments) pair in `calls`.
+
+    Returns the replies in the same order.
 
     This takes one round trip, or three if Redis has to load the script first.
     """

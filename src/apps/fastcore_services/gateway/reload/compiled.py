@@ -27,7 +27,7 @@ YieldCallback = Callable[[], None]
 
 
 def no_yield() -> None:
-    """Do nothing. Use it as the yield callback when no requests are being served."""
+    """Do nothing. Pass this as a `maybe_yield` callback when there is no need to yield to the event loop."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,11 +55,11 @@ class Compiled:
     def settings(
         self, route_cache: Mapping[bytes, Route], maybe_yield: YieldCallback
     ) -> tuple[Gateway, dict[bytes, Route]]:
-        """Return the full settings, and a route cache for the next call.
+        """Unpickle the settings, including the routes. Return them with the `route_cache` for the next call.
 
         Args:
             route_cache: Already unpickled routes, keyed by their pickled bytes.
-            maybe_yield: Called after each route.
+            maybe_yield: Called after each route, so that the event loop can serve requests.
         """
         routes = []
         by_bytes = {}

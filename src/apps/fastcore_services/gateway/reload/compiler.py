@@ -57,7 +57,10 @@ class Compiler:
         self._call("check_unprivileged", (text, active_text))
 
     def describe(self, text: str) -> dict[str, Any]:
-        """Return the value and source of each setting, with secrets masked. Raises like `compile`."""
+        """Return the value and source of each setting in the YAML `text`, with secrets masked.
+
+        Raises the same errors as `compile`.
+        """
         description: dict[str, Any] = self._call("describe", text)
         return description
 

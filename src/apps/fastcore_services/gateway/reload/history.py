@@ -116,7 +116,10 @@ class History:
         return entry
 
     def activate(self, compiled: Compiled, *, source: str, by: str = "") -> Entry:
-        """Add `compiled` unless it is the active configuration already, and return its entry."""
+        """Make `compiled` the active configuration, adding it to the history unless it is already active.
+
+        Returns its history entry. `source` and `by` record how and by which client the change was made.
+        """
         current = self.current()
         if current is not None and current.digest == compiled.digest:
             return current

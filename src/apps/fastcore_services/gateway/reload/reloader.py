@@ -83,7 +83,9 @@ class Reloader:
         self._number = metrics.gauge(f"{PREFIX}_config_number", "Number of the leader worker's active configuration")
 
     def start(self) -> None:
-        """Start watching the history and, if `reload.watch` is set, the config file."""
+        """Start watching for configurations that other workers activate, and for file edits if `reload.watch` is
+        set.
+        """
         watch = DirectoryWatch(self._history.directory)
         self._history.record_running(self.number)
         _freeze_gc()
@@ -301,7 +303,8 @@ class Reloader:
                 raise InvalidSettingsError(reason)
             if (entry := self._history.current()) != checked:
                 checked = entry
-                # An entry with a different text comes from an earlier SIGHUP and is ignored.
+                # Use the active history entry only if it has the same configuration text. Otherwise it comes from an
+                # earlier SIGHUP.
                 if self._active().text == compiled.text:
                     return entry
         return None

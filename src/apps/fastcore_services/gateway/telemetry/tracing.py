@@ -19,12 +19,14 @@ from fastcore_services.gateway.config.tracing import Tracing
 log = logging.getLogger("fastcore.gateway")
 
 LEADER_POLL_SECONDS = 1.0
-FLUSH_SECONDS = 10.0  # An exporter that has only just been started can need several seconds on a busy machine.
+# How long to wait for the exporter process to send the queued spans. Its startup alone can take seconds on a busy
+# machine.
+FLUSH_SECONDS = 10.0
 RESTART_SECONDS = 10.0
 
 
 class Tracer:
-    """Tracing state of one worker. The worker runs an exporter for as long as it is the leader."""
+    """The tracing state of one worker. Only the worker that is currently the leader runs the span exporter."""
 
     def __init__(self, settings: Tracing, proxy: Proxy, region: Region, metrics: Metrics, prefix: str):
         self._settings, self._region, self._metrics = settings, region, metrics

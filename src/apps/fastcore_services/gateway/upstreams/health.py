@@ -68,7 +68,7 @@ def _breaker(breaker: model.Breaker) -> Breaker:
 
 
 class HealthChecker:
-    """Runs the health checks of one upstream while this worker holds its lease.
+    """Runs the health checks of one upstream. A lease ensures that only one worker runs them at a time.
 
     Args:
         count: Called after each check with the target's name and whether it passed.
@@ -100,7 +100,7 @@ class HealthChecker:
         self._loop = background.spawn(self._run)
 
     def stop(self) -> None:
-        """Stop checking and release the lease, so that another worker can take over immediately."""
+        """Stop the health checks, and release this worker's lease on them so that another worker can run them."""
         for greenlet in (self._loop, *self._probes.values()):
             if greenlet is not None:
                 greenlet.kill(block=False)
@@ -167,7 +167,7 @@ class HealthReporter:
         self._unrecovered: set[tuple[str, str]] = set()
 
     def report(self) -> None:
-        """Log the state changes since the last call."""
+        """Log the upstream's ejections, circuit breaker trips and recoveries since the last call."""
         state = self._upstream.health()
         if "breaker" in state:
             self._log_transition("", "opened", state["opened"], state["breaker"] == "closed")

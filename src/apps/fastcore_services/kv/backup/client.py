@@ -42,7 +42,7 @@ class Connection:
         return reply
 
     def send(self, requests: bytes) -> None:
-        """Send all of `requests`. Unlike with `sendall`, the timeout restarts whenever the node accepts more."""
+        """Write all of `requests` to the socket. Unlike with `sendall`, each partial write restarts the timeout."""
         rest = memoryview(requests)
         while rest:
             rest = rest[self._socket.send(rest) :]
@@ -142,7 +142,7 @@ class StoreClient:
         return (self.leader(slot) for _ in self.retries(f"no leader of slot {slot} responded"))
 
     def retries(self, message: str) -> Iterator[None]:
-        """Yield once per attempt, pausing and refreshing the leaders in between.
+        """Drive a retry loop: yield once per attempt, and pause and reload the slot leaders between attempts.
 
         Raises:
             TimeoutError: TIMEOUT has passed. The error starts with `message`.

@@ -167,7 +167,9 @@ def check_kinds(store: StoreClient, entries: list[LeaderlessFile]) -> None:
 
 
 def load(store: StoreClient, file: Path) -> Iterator[int]:
-    """Run the commands in `file`, and yield the number of bytes processed. Raises OSError or ReplyError.
+    """Restore leaderless keys by sending the Redis commands in the backup `file` to `store`.
+
+    Yields the number of bytes read so far. Raises OSError or ReplyError if a command fails.
 
     Commands are never retried, because an increment could be applied twice.
     """

@@ -98,8 +98,8 @@ class Agent:
         self._now = 0.0
         self._invited_at = self._join_sent_at = -inf
         if record.cluster:
-            # A record written by `bootstrap_directories` is not yet marked as joined. Adopting its metadata sets that
-            # flag.
+            # A node record from `bootstrap_directories` has cluster metadata but is not marked as joined.
+            # `_adopt_metadata` marks it.
             self._adopt_metadata(record.cluster)
 
     # --- public interface ---
@@ -109,7 +109,10 @@ class Agent:
         return self.record.cluster
 
     def known_nodes(self) -> Collection[Node]:
-        """Return the cluster's nodes, or those of `peers` before bootstrap. A joining node knows none."""
+        """Return the nodes in the cluster metadata or, before bootstrap, those in the `peers` setting.
+
+        The result is empty while this node is still joining an existing cluster.
+        """
         if self.cluster:
             return self.cluster.nodes.values()
         return self._plan.nodes.values() if self._plan and not self.record.cluster_id else ()
@@ -147,7 +150,7 @@ class Agent:
         return "waiting for a cluster: no member has responded at the addresses in `join`"
 
     def explain_mismatch(self) -> str:
-        """Describe the cluster ID mismatch if this node reaches only nodes of another cluster. Otherwise return "".
+        """Return an error message if this node reaches only nodes with a different cluster ID, or "" otherwise.
 
         Clusters that this node has left with `--force-new-cluster` are ignored.
         """
@@ -163,7 +166,7 @@ class Agent:
         )
 
     def bootstrap(self) -> None:
-        """Request the creation of the cluster. Repeat the call until the record has a cluster ID.
+        """Ask for the cluster to be created. Call this repeatedly until `self.record` has a cluster ID.
 
         Raises:
             BootstrapError: The cluster cannot be created, or not yet.
@@ -205,7 +208,7 @@ class Agent:
         self.unsaved = replace(latest, node=new_node_id(), alias=alias, cluster=None)
 
     def mark_saved(self, record: Record) -> None:
-        """Adopt `record` as the current node record. The caller has taken it from `unsaved` and written it to disk."""
+        """Make `record` the current node record, after the caller has written `self.unsaved` to `cluster.json`."""
         self.record = record
         if self.unsaved is record:
             self.unsaved = None
@@ -214,8 +217,8 @@ class Agent:
         """Send a command to the metadata leader, and retry for up to REQUEST_TIMEOUT seconds.
 
         Args:
-            command: None only requests the latest metadata epoch.
-            callback: Receives the result; see `ResultCallback`.
+            command: The change to the cluster metadata, or None to read only its epoch (version number).
+            callback: Called with the resulting epoch (0 if the outcome is unknown) and the rejection reason or "".
         """
         if len(self._pending) >= PENDING_MAX:
             callback(0, "too many cluster commands are pending; try again later")

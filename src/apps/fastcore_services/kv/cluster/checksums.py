@@ -55,7 +55,10 @@ def reported_checksums(
 
 
 class Checksums:
-    """Requests checksums of the groups that this node leads, and tracks the mismatches of all groups."""
+    """Detects diverged replicas by comparing checksums of their data.
+
+    It requests checksums in the Raft groups that this node leads, and tracks mismatches in all groups.
+    """
 
     def __init__(self, host: Host):
         self.interval = INTERVAL

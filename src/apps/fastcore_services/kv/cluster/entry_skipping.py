@@ -27,7 +27,10 @@ def pending_skips(cluster: Cluster, requested: Collection[EntryId]) -> tuple[Ent
 
 
 def describe_pending(cluster: Cluster | None, requested: Collection[EntryId]) -> str:
-    """Return a message about the first skip request that still awaits the other replicas, or "" if there is none."""
+    """Describe the first Raft log entry in `requested` that the other replicas have not yet agreed to skip.
+
+    Returns "" if there is no such entry.
+    """
     for group, index, term in pending_skips(cluster, requested) if cluster else ():
         return (
             f"group {group} stays closed until `fastcore kv repair --skip-entry {group}:{index}:{term}` has been run "

@@ -31,7 +31,7 @@ class GroupState(TypedDict):
 
 
 class Host(Protocol):
-    """A server that runs many Raft groups and exchanges messages with other nodes."""
+    """The interface through which cluster management controls this node's Raft groups and messages its peers."""
 
     def set_cluster_id(self, cluster_id: str) -> None:
         """Connect only to nodes that have this cluster ID."""
@@ -65,7 +65,7 @@ class Host(Protocol):
         """Make the open Raft group `number` ignore node `id`, as if that node were down."""
 
     def drop_group(self, number: int) -> None:
-        """Delete this node's replica of a group, whether open or not. The node must no longer be a voter."""
+        """Delete this node's replica of Raft group `number`, open or not. This node must no longer be a voter in it."""
 
     @property
     def stored_groups(self) -> list[int]:
@@ -75,7 +75,10 @@ class Host(Protocol):
         """Set the routing table for clients. Each item is (group, first slot, last slot, node IDs)."""
 
     def set_leaderless_nodes(self, nodes: Iterable[tuple[int, bool]]) -> None:
-        """Set the nodes that store leaderless keys. Each item is (node ID, whether it is draining)."""
+        """Set the nodes that store leaderless keys, which are replicated by quorum instead of by Raft.
+
+        Each item of `nodes` is (node ID, whether the node is draining).
+        """
 
     def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
         """Set the policies of leaderless keys. Each is (prefix, read quorum, write quorum, refusal message or "")."""
@@ -93,11 +96,14 @@ class Host(Protocol):
         """Start a leadership transfer. Raises BlockingIOError if this node is not the group's leader or is busy."""
 
     def checksum(self, number: int) -> None:
-        """Make all replicas compute a checksum. Raises BlockingIOError if this node is not the leader or is busy."""
+        """Make all replicas of Raft group `number` compute a checksum of their data.
+
+        Raises BlockingIOError if this node is not the group's leader or is busy.
+        """
 
     def call(self, number: int, args: Sequence[bytes], callback: Callable[[bytes], object]) -> None:
-        """Run a Redis command in a group, and pass the RESP2 reply to `callback`."""
+        """Run the Redis command `args` in Raft group `number`, and pass the RESP2 reply to `callback`."""
 
     @property
     def metadata(self) -> bytes | None:
-        """The encoded cluster metadata in the local replica of group 0, or None. It may be stale."""
+        """The encoded cluster metadata in this node's replica of the metadata Raft group, or None. It may be stale."""

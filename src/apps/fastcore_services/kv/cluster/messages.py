@@ -20,7 +20,7 @@ class ReplicaStatus(Struct, frozen=True, array_like=True):
 
 
 class LeaderStatus(Struct, frozen=True, array_like=True):
-    """The state of a group according to its leader. `planner.Report` describes the fields."""
+    """The state of a Raft group as reported by its leader. The fields are documented in `planner.Report`."""
 
     term: int
     version: int
@@ -61,7 +61,10 @@ class MetadataUpdate(Struct, frozen=True, tag=2, array_like=True):
 
 
 class CommandRequest(Struct, frozen=True, tag=3, array_like=True):
-    """Requests that the metadata leader apply `command`, if there is one, and respond with the resulting epoch."""
+    """Asks the metadata leader to apply `command` and to respond with the metadata's epoch (version number).
+
+    A request without a command only reads the current epoch.
+    """
 
     number: int
     command: Command | None
@@ -90,7 +93,7 @@ class ChecksumRequest(Struct, frozen=True, tag=16, array_like=True):
 
 
 class Bootstrap(Struct, frozen=True, tag=9, array_like=True):
-    """Notifies `BootstrapPlan.coordinator` that an operator has requested the bootstrap."""
+    """Tells the node that coordinates cluster creation that an operator has asked to create the cluster."""
 
 
 Message = NodeStatus | MetadataUpdate | CommandRequest | CommandResponse | TransferRequest | ChecksumRequest | Bootstrap

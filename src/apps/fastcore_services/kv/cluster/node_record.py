@@ -50,7 +50,7 @@ _decode = msgspec.json.Decoder(Record).decode
 
 
 def load(directory: Path) -> Record | None:
-    """Return the record of a data directory, or None if the directory is new. Never modifies the directory.
+    """Read `cluster.json` from a data directory, or return None if the directory is new. Writes nothing.
 
     Raises:
         OSError: The directory cannot be used by a cluster node. EILSEQ means that `fastcore kv repair` can help.
@@ -97,7 +97,7 @@ def new_node_id() -> int:
 
 
 def create(directory: Path, node: int) -> Record:
-    """Create the record of a new directory. If `node` is 0, the node gets a random ID."""
+    """Create `cluster.json` in a new data directory, with the node ID `node`, or a random ID if that is 0."""
     record = Record(node or new_node_id(), new_directory_id())
     durable.make_directory(directory)
     save(directory, record)
@@ -105,11 +105,14 @@ def create(directory: Path, node: int) -> Record:
 
 
 def save_with_new_node_id(directory: Path, record: Record) -> None:
-    """Save the record of a node that has never joined a cluster, and let the C server reopen it under the new ID."""
+    """Save `record`, which has a new node ID, and delete the file in which the C server stored the old ID.
+
+    Use this only for a node that has never joined a cluster.
+    """
     durable.remove(directory / SERVER_ID_FILE)
     save(directory, record)
 
 
 def save(directory: Path, record: Record) -> None:
-    """Replace the record atomically, and block until it is on disk. Raises OSError."""
+    """Atomically write `record` to `cluster.json`, and block until it is on disk. Raises OSError."""
     durable.write(directory / NAME, msgspec.json.encode(record))

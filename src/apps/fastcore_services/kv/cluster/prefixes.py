@@ -23,7 +23,10 @@ class PrefixPolicy(NamedTuple):
 
 
 def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPolicy]:
-    """Yield a policy for each prefix that this node defines or must refuse."""
+    """Compare the nodes' `leaderless` settings, and yield how the node `me` must treat each key prefix.
+
+    A policy has either the prefix's read and write quorums, or the reason for refusing commands on its keys.
+    """
     others = cluster.nodes.values() if cluster else ()
     nodes = [me, *(node for node in others if node.id != me.id and node.leaderless is not None and not node.failed)]
     settings = {node.id: {entry.prefix: entry for entry in node.leaderless or ()} for node in nodes}

@@ -10,7 +10,7 @@ RESPONSE_TIMEOUT = 0.6
 
 
 def probe_node(target: Address, secret: bytes) -> tuple[int, str]:
-    """Return the number of live nodes in the cluster of `target`, and the local IP address used to reach it.
+    """Contact the node at `target`, and return its cluster's live node count and the local IP address used.
 
     The number is 0 if that node has no cluster yet.
 

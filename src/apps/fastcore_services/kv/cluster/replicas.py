@@ -29,11 +29,11 @@ class ReplicaManager:
         """
 
     def confirm(self, unconfirmed: Mapping[int, int], epoch: int) -> None:
-        """Allow Raft membership changes in the given groups once the local cluster metadata has reached `epoch`.
+        """Allow membership changes in Raft groups that this node leads, once its cluster metadata is up to date.
 
         Args:
-            unconfirmed: Maps group numbers to terms. It is the value of `self.unconfirmed` before the epoch was
-                requested.
+            unconfirmed: The Raft term of each such group, copied from `self.unconfirmed` before `epoch` was requested.
+            epoch: The latest metadata version, as reported by the metadata leader. The local copy must reach it.
         """
         self._confirmed |= {number: (term, epoch) for number, term in unconfirmed.items()}
 

@@ -44,12 +44,12 @@ class StatusTable:
         return found
 
     def reports(self, now: float) -> dict[int, Report]:
-        """Return the leaders' reports by group, as input for the planner."""
+        """Return the latest report from each Raft group's leader, by group number, for planning replica placement."""
         return {
             number: Report(node, leader_status.term, leader_status.version, leader_status.up, leader_status.ready)
             for number, (node, leader_status) in self.leaders(now).items()
         }
 
     def metadata_leader(self, now: float) -> int:
-        """Return the node that leads group 0, or 0 if it is unknown."""
+        """Return the ID of the node that leads the metadata Raft group (group 0), or 0 if the leader is unknown."""
         return self.leaders(now).get(META, (0,))[0]

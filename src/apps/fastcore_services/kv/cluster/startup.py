@@ -48,7 +48,7 @@ def client_address(settings: Kv) -> Address:
 
 
 def describe_node(settings: Kv) -> NodeEntry:
-    """Return this node's entry for the cluster metadata, without the identity of its data directory."""
+    """Build this node's entry for the cluster metadata from its settings. The data directory's ID is left unset."""
     address, clients = peer_address(settings), str(client_address(settings))
     leaderless = tuple(Leaderless(one.prefix, one.kind, one.n, one.r, one.w) for one in settings.leaderless)
     return NodeEntry(

@@ -10,7 +10,7 @@ from fastcore_services.common.config.units import Address, parse_address
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A node's number and its address for other nodes."""
+    """An entry of the `peers` setting: a node's ID and the address at which other nodes reach it."""
 
     node: int
     address: Address

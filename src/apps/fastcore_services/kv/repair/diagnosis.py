@@ -82,7 +82,7 @@ class Diagnosis:
         return store.is_dir() and any(file.name != "LOCK" for file in store.iterdir())
 
     def agreed_skips(self, number: int) -> tuple[tuple[int, int], ...]:
-        """Return the index and term of the entries that all replicas of a group skip."""
+        """Return the (index, term) of each log entry that the replicas of Raft group `number` have agreed to skip."""
         group = self.cluster.groups.get(number) if self.cluster else None
         return group.skipped if group else ()
 

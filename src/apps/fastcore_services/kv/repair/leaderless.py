@@ -29,7 +29,7 @@ SEGMENT_BYTES = 16 << 20
 
 @dataclass(frozen=True)
 class Replica:
-    """One node's store of leaderless keys, as an input of the merge."""
+    """One node's store of leaderless keys, which the repair merges with the stores of other nodes."""
 
     store: lsm.Store
     has_valid_horizons: bool
@@ -103,7 +103,8 @@ def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -
                 target.put(stored_keys[key], state, durability="memory")
                 if not crdt_is_permanent(state):
                     target.put(bytes([partition | EXPIRY_INDEX_FLAG]) + stored_keys[key][1:], b"", durability="memory")
-        # The record has no flags or peers, so the node runs anti-entropy with all nodes before it serves the partition.
+        # Write the partition's state record without flags or peers. This makes the node synchronize with all other
+        # nodes before it serves the partition.
         merged.put(record_key, _encode_varint(horizon) + b"\0")
 
 

@@ -44,7 +44,7 @@ class Source:
 
 @dataclass
 class Outcome:
-    """The result of replaying one group."""
+    """The result of rebuilding one Raft group's keys from its snapshot and log."""
 
     position: int = 0
     """The position of the last entry."""

@@ -124,7 +124,7 @@ class Rpc(Struct, frozen=True):
 
 
 class Batch(Struct, frozen=True):
-    """Each command is an object with one method: `{"publish": {...}}`."""
+    """A request that runs several API commands. Each maps one method name to its body: `{"publish": {...}}`."""
 
     commands: list[dict[str, Raw]]
     parallel: bool = False

@@ -87,12 +87,12 @@ class Awareness:
         self._clients: dict[int, ClientState] = {}
 
     def apply(self, entries: Sequence[Entry], editor: Any, now: float, *, is_first: bool = False) -> list[Entry]:
-        """Apply valid entries, and return those that changed the state.
+        """Apply Yjs awareness entries, such as cursor positions, and return those that changed the room's state.
 
         Args:
-            editor: The connection that sent them, or None for another worker.
-            is_first: Whether this is the connection's first update. That one describes the editor itself, so the
-                connection takes over its entries, even if the editor's previous connection is still open.
+            editor: The connection that sent the entries, or None if another worker relayed them.
+            is_first: Whether this is the connection's first update, which describes the editor itself. The connection
+                then becomes the owner of these entries, even if the editor's previous connection is still open.
 
         Raises:
             MalformedError: A new state is too long. No entry was applied.
@@ -133,7 +133,7 @@ class Awareness:
         return changed
 
     def client_ids(self, editor: Any) -> list[int]:
-        """Return the IDs of the active clients that the connection `editor` owns."""
+        """Return the Yjs client IDs whose awareness state is active and belongs to the connection `editor`."""
         return [
             client_id
             for client_id, client in self._clients.items()
@@ -141,7 +141,7 @@ class Awareness:
         ]
 
     def editors(self) -> set[Any]:
-        """Return the connections that own at least one active client ID."""
+        """Return the connections that currently have an awareness state in this room."""
         return {client.editor for client in self._clients.values() if client.entry.state != REMOVED}
 
     def leave(self, editor: Any) -> list[Entry]:

@@ -42,7 +42,7 @@ def encode_delete_set(deleted: Mapping[int, Sequence[int]]) -> bytes:
 
 
 def contains(bounds: Sequence[int], clock: int) -> bool:
-    """Return whether `clock` is in one of the deleted ranges."""
+    """Return whether the Yjs `clock` is in a deleted range. `bounds` is a flat list of start and end clocks."""
     return bisect_right(bounds, clock) % 2 == 1
 
 

@@ -87,7 +87,7 @@ class _Transaction:
 
 
 class Document:
-    """The integrated structs, pending structs and delete set of one Yjs document."""
+    """An in-memory Yjs document: its applied structs, those that await dependencies, and its deleted ranges."""
 
     def __init__(self) -> None:
         self.histories: dict[int, History] = {}
@@ -102,7 +102,7 @@ class Document:
         """Maps a client ID to a heap of (missing clock, pending update that depends on that clock)."""
 
     def clock(self, client: int) -> int:
-        """Return the next expected clock of a client."""
+        """Return the logical clock at which the next change from the Yjs client `client` must start."""
         history = self.histories.get(client)
         return 0 if history is None else history.clocks[-1]
 
@@ -131,7 +131,7 @@ class Document:
         return self._is_deleted(history.parents[index])
 
     def load(self, data: bytes) -> None:
-        """Apply a stored update. After MalformedError, the document must be discarded."""
+        """Apply a Yjs update that was read from the store. If this raises MalformedError, discard the document."""
         self._apply(parse_update(data), _Transaction())
 
     @contextlib.contextmanager
@@ -204,8 +204,8 @@ class Document:
         clock = self.clock(client)
         if clock < run.start:
             return _Blocked((client, run.start - 1), run.start)
-        # Check the first struct's dependencies even if the document already has that struct. A run that was stored as
-        # pending must remain pending when the document is reloaded.
+        # Check the dependencies of the run's first Yjs struct even if the document already has it. Otherwise a run
+        # (consecutive structs of one client) that was stored as pending could be applied when the document is reloaded.
         if run.start < clock < run.end and (awaited := self._find_missing(read_header(Reader(run.struct(0))))):
             return _Blocked(awaited, run.start)
         for index in range(run.find(clock), len(run.clocks) - 1):

@@ -45,7 +45,8 @@ DELETION_HEADROOM = 2
 # A document is compacted once its snapshot is at most this many times larger than its update log. Compaction time grows
 # with the snapshot, so short logs are not worth it.
 SNAPSHOT_TO_LOG_RATIO = 8
-# Maps an input size in bytes to the number of rooms that may parse larger inputs concurrently.
+# Concurrency limits for parsing, as {size in bytes: number of rooms}. For example, only 2 rooms at a time may parse
+# more than 1 MiB.
 PERMITS = {1 << 20: 2, 64 << 10: 4, 2 << 10: 32}
 
 
@@ -150,7 +151,10 @@ class DocumentCache:
             del write, error  # A reference cycle would keep a rejected update in memory until the next collection.
 
     def listing(self, prefix: str, after: str, limit: int) -> list[tuple[str, int, int]]:
-        """Return the name, size in bytes and last use (Unix time) of up to `limit` rooms that start with `prefix`."""
+        """Return (name, size in bytes, Unix time of last use) for up to `limit` rooms, in name order.
+
+        Only names that start with `prefix` and sort after `after` are included.
+        """
         return self._call(self._store.listing, prefix, after, limit)
 
     def remove(self, room: str) -> None:

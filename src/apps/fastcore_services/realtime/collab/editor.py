@@ -43,15 +43,16 @@ INLINE_BYTES = 2048  # Longer awareness messages are validated in a greenlet, wh
 MESSAGE_BYTES = 128  # A message in an inbox counts as its length plus this overhead.
 # Bytes that each editor may always queue, even if the worker's total limit for queued input is reached.
 RESERVED_BYTES = 64 << 10
-# The close code for each value of `StorageLimitError.limit`.
+# The WebSocket close code for each exceeded limit: document size, number of rooms, or updates waiting for missing
+# dependencies.
 CLOSE_CODES = {"document": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}
 
 
 class Editor:
-    """The session of a `fastcore.fanout.Client`. A greenlet handles the messages that need the document, in order.
+    """The server side of one Yjs editor's WebSocket connection.
 
-    They wait in an inbox, and the connection is paused only when that is full: if a paused editor exits, its kernel
-    discards what it has not transmitted yet.
+    Messages that need the document are queued, and a greenlet handles them in order. The server stops reading the
+    socket only when that queue is full, because an editor that exits loses the data that it could not transmit yet.
     """
 
     __slots__ = (

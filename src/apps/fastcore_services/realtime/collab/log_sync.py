@@ -44,7 +44,7 @@ class LogSync:
         in_thread_of(self._thread, durable.sync, file.parent)
 
     def check(self) -> None:
-        """Raise SyncFailedError if a sync has failed."""
+        """Raise SyncFailedError if an earlier attempt to sync the document database to disk has failed."""
         if self.failure is not None:
             raise SyncFailedError(self.failure)
 

@@ -59,7 +59,10 @@ class Room:
         self._fanout.unlisten(self._slot)
 
     def enter(self, editor: "Editor") -> None:
-        """Subscribe an editor to the room's updates. Its initial sync may repeat some of them, which is harmless."""
+        """Subscribe an editor to the room's updates.
+
+        The editor may receive an update both here and in its initial sync, which is harmless in Yjs.
+        """
         cursor = editor.client.subscribe(self._channel)
         editor.client.follow(cursor.slot, cursor.ring)
         self.editors.add(editor)

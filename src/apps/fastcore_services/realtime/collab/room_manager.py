@@ -46,7 +46,7 @@ class RejectedSession:
         """Ignore messages that the rejected client sends before it sees the close frame."""
 
     def overrun(self) -> None:
-        """Do nothing: a rejected client has no subscriptions."""
+        """Ignore a ring buffer overrun. A rejected client has no subscriptions, so it cannot miss messages."""
 
     def closed(self, code: int) -> None:
         """Do nothing: a rejected client has no state to release."""

@@ -71,7 +71,11 @@ class Log(NamedTuple):
 
 
 class StorageLimitError(Exception):
-    """An update was rejected because of a limit: "document", "rooms" or "pending"."""
+    """A document update was rejected because it would exceed a storage limit.
+
+    The attribute `limit` is "document" for a document's size or number of client IDs, "rooms" for the number of stored
+    documents, or "pending" for the number of updates that are waiting for earlier ones.
+    """
 
     def __init__(self, limit: str, message: str = ""):
         super().__init__(message or f"the update would exceed collab.limits.{limit}")
@@ -146,14 +150,14 @@ class Store:
             return Log(room, snapshot, [data for (data,) in rows])
 
     def append(self, name: str, known: Room | None, updates: Sequence[tuple[bytes, bool]]) -> tuple[Room, list[int]]:
-        """Append updates to a room's log, and create the room if `known` is None.
+        """Append Yjs updates to the stored document of room `name`, and create the room if `known` is None.
 
         Args:
-            known: The version against which the updates were validated.
-            updates: Each with a flag that says whether the caller is going to relay it.
+            known: The stored version against which the updates were validated.
+            updates: Pairs of an encoded update and whether the caller will send it to the room's editors.
 
         Returns:
-            The new version, and the receipts to pass to `mark_relayed`.
+            The room's new version, and the IDs to pass to `mark_relayed` once the updates have been sent.
 
         Raises:
             StorageLimitError: The room would exceed `limits.rooms`.
@@ -194,7 +198,10 @@ class Store:
         return room
 
     def listing(self, prefix: str, after: str, limit: int) -> list[tuple[str, int, int]]:
-        """Return the name, size and time of last use of the rooms with this prefix, in byte order of their names."""
+        """Return (name, size in bytes, Unix time of last use) for up to `limit` rooms, in byte order of name.
+
+        Only names that start with `prefix` and sort after `after` are included.
+        """
         found: list[tuple[str, int, int]] = self._db.execute(
             "SELECT name, bytes, used FROM rooms WHERE name > ? AND name >= ? AND substr(name, 1, ?) = ?"
             " ORDER BY name LIMIT ?",

@@ -39,8 +39,9 @@ class Header(NamedTuple):
         return [target for target in (self.origin, self.right_origin, self.parent) if target is not None]
 
     def continued_after(self, origin: ID) -> "Header":
-        """Return the header for the second half of this struct, when it is split after the element with the ID
-        `origin`.
+        """Return the header of the second part of a Yjs struct that is split in two.
+
+        `origin` is the ID of the last element in the first part.
         """
         if self.kind == GC:
             return self
@@ -73,7 +74,10 @@ def read_header(reader: Reader) -> Header:
 
 
 def skip_content(reader: Reader, kind: int) -> int:
-    """Validate and skip a Yjs struct's content, and return its length in clock ticks. Raises MalformedError."""
+    """Validate and skip a Yjs struct's content, and return how many logical clock values it occupies.
+
+    Raises MalformedError if the content is invalid.
+    """
     if kind == STRING:
         text = reader.text()
         return len(text) if text.isascii() else len(text.encode("utf-16-le")) // 2
@@ -106,7 +110,9 @@ def skip_content(reader: Reader, kind: int) -> int:
 
 
 def slice_content(reader: Reader, kind: int) -> Callable[[int, int], bytes]:
-    """Return a function `(start, end)` that slices the struct content at `reader`, with offsets in clock ticks.
+    """Return a function `(start, end)` that extracts part of the Yjs struct content at `reader`.
+
+    Its arguments are offsets into the content, in Yjs clock units.
 
     The content must have been validated. Slices of the same `kind` can be concatenated and passed to `encode_struct`.
     """
@@ -127,7 +133,7 @@ def slice_content(reader: Reader, kind: int) -> Callable[[int, int], bytes]:
 
 
 def encode_struct(header: Header, length: int, payload: bytes) -> bytes:
-    """Encode a Yjs struct from its header and content. `length` is the content's length in clock ticks."""
+    """Encode a Yjs struct. `length` is the number of logical clock values that the content `payload` occupies."""
     info, neighbours = header.kind | header.has_key * _HAS_KEY, b""
     for flag, neighbour in ((_HAS_ORIGIN, header.origin), (_HAS_RIGHT_ORIGIN, header.right_origin)):
         if neighbour is not None:

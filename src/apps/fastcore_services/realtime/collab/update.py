@@ -12,7 +12,7 @@ from fastcore_services.realtime.collab.structs import SKIP, encode_struct, read_
 
 
 class Run:
-    """Encoded structs that cover consecutive clocks of one client.
+    """A sequence of encoded Yjs structs from one client, with no gaps between their logical clocks.
 
     Struct `i` covers `clocks[i]` up to `clocks[i + 1]`, and its bytes are `data[offsets[i]:offsets[i + 1]]`.
     """
@@ -39,11 +39,14 @@ class Run:
         self.offsets.append(len(self.data))
 
     def find(self, clock: int) -> int:
-        """Return the index of the struct that covers `clock`."""
+        """Return the position, within this run, of the Yjs struct whose clock range contains `clock`."""
         return bisect_right(self.clocks, clock) - 1
 
     def struct(self, index: int, clock: int = 0) -> bytes:
-        """Return the encoded struct at `index`. If `clock` falls inside it, the content before `clock` is cut off."""
+        """Return the bytes of the Yjs struct at position `index` in this run.
+
+        If `clock` falls inside the struct, the content before that clock is omitted.
+        """
         struct = bytes(self.data[self.offsets[index] : self.offsets[index + 1]])
         start, end = self.clocks[index], self.clocks[index + 1]
         if clock <= start:
@@ -112,13 +115,16 @@ def parse_update(data: bytes) -> Update:
 
 
 def encode_update(sections: Mapping[int, bytes], deleted: DeleteSet) -> bytes:
-    """Encode an update from each client's section. Yjs expects the clients in descending order."""
+    """Encode a Yjs update from `sections` (the encoded structs by client ID) and the delete set `deleted`.
+
+    The sections are written in descending order of client ID, as Yjs expects.
+    """
     structs = b"".join([sections[client] for client in sorted(sections, reverse=True)])
     return number(len(sections)) + structs + encode_delete_set(deleted)
 
 
 def parse_state_vector(data: bytes) -> dict[int, int]:
-    """Return the next expected clock of each client. Raises MalformedError."""
+    """Parse a Yjs state vector into {client ID: next expected clock}. Raises MalformedError if it is invalid."""
     reader = Reader(data)
     clocks = {}
     for _ in range(reader.count(2 * CLIENTS_MAX, "clients")):  # An editor can know clients that the server does not.

@@ -62,7 +62,10 @@ def skip_value(reader: Reader) -> None:
 
 
 def skip_subdocument_options(reader: Reader) -> None:
-    """Advance past the options of a subdocument, which clients pass to the constructor of `Y.Doc` unchecked."""
+    """Validate and skip the options of a Yjs subdocument.
+
+    The server must check them, because clients pass them directly to the `Y.Doc` constructor.
+    """
     if reader.byte() != _OBJECT:
         raise MalformedError("the options of a subdocument must be an object")
     for _ in range(reader.number()):

@@ -52,7 +52,12 @@ class Collab(Section):
 
 
 def check_collab(collab: Collab, at: Path, anonymous: bool, ring: int) -> Iterator[Finding]:
-    """Yield the errors in the collab settings. `anonymous` and `ring` are the server-wide settings."""
+    """Yield the errors in the `collab` settings.
+
+    Args:
+        anonymous: Whether the server accepts clients without a token.
+        ring: The size of the server's ring buffer, in bytes.
+    """
     if FilePath(collab.directory).exists() and not FilePath(collab.directory).is_dir():
         yield (*at, "directory"), f"{collab.directory} is not a directory"
     if 0 < collab.retention < DAY:

@@ -19,7 +19,7 @@ PAGING = {
 
 
 class Workers:
-    """Gives admin endpoints access to this worker's node and, through it, to all workers."""
+    """Lets the admin endpoints read this worker's state and send queries to all workers."""
 
     def __init__(self, service: ServiceState):
         self._service = service

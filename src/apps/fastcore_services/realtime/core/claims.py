@@ -31,7 +31,7 @@ class Grant(NamedTuple):
     override: Mapping[str, bool] = {}
 
     def applied_to(self, options: ChannelOptions) -> ChannelOptions:
-        """Return `options` with this grant's overrides applied."""
+        """Return the channel's `options`, with the values that this subscription's grant overrides replaced."""
         return options.model_copy(update=dict(self.override)) if self.override else options
 
 
@@ -50,7 +50,10 @@ class Identity(NamedTuple):
 
 
 def identity(claims: Fields) -> Identity:
-    """Read a connection token. A `channel` claim marks a subscription token, which is rejected (RFC 8725 3.12)."""
+    """Return the client's identity from the claims of its connection token.
+
+    A token with a `channel` claim is meant for subscribing, and is rejected (RFC 8725, section 3.12).
+    """
     if "channel" in claims:
         raise ValueError("a connection token must not have a channel claim")
     return Identity(
@@ -86,7 +89,7 @@ def channel_token(claims: Fields, channel: str, user: str, client: str) -> Grant
 
 
 def grant(fields: Fields) -> Grant:
-    """Parse a channel grant from a webhook result or an API request."""
+    """Parse the permission to subscribe to a channel from a webhook result or a server API request."""
     return Grant(
         json_field(fields, "info"), json_field(fields, "data"), _seconds(fields, "expire_at") or 0, _overrides(fields)
     )

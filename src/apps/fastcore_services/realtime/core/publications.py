@@ -12,7 +12,7 @@ class Position(NamedTuple):
     epoch: str = ""
 
     def belongs_to(self, epoch: str) -> bool:
-        """Return whether recovery from this position is possible in `epoch`.
+        """Return whether this history position is valid in `epoch`, so that a client can recover from it.
 
         An offset without an epoch could be from an earlier epoch, so it is accepted only if it is 0.
         """
@@ -37,7 +37,7 @@ def epoch_text(epoch: int) -> str:
 
 
 def push_parts(channel: str, entry: Entry, numbered: bool) -> tuple[bytes, bytes, tuple[int, int]]:
-    """Encode a publication push in two parts, between which the engine inserts the offset.
+    """Encode the message that delivers a publication, split where its history offset will be inserted.
 
     Returns:
         The bytes before the offset, the bytes after it (empty unless `numbered`), and the lengths of the envelope's

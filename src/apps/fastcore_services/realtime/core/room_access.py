@@ -35,7 +35,10 @@ def from_token(claims: Mapping[str, Any], room: str, default: Access) -> Permit:
 
 
 def from_webhook(result: Mapping[str, Any], user: str) -> Permit:
-    """Read the collab webhook's result. `user`, from the editor's token, applies unless the result names one."""
+    """Convert the collab webhook's result to an editor's permission.
+
+    `user` is the user ID from the editor's token. It is used if the result has no user ID.
+    """
     principal = webhook_identity({**result, "user": user} if result.get("user") is None else result)
     return Permit(_access(result.get("access", "none")), principal.user, principal.expires)
 

@@ -324,7 +324,10 @@ class Session:
                 self.submit(subscription_handlers.skip_to_latest, self, subscription)
 
     def expire(self, now: float) -> None:
-        """End the connection or the subscriptions whose grace period has elapsed. `now` is Unix time in seconds."""
+        """End the connection, or individual subscriptions, that expired and were not refreshed in the grace period.
+
+        `now` is Unix time in seconds.
+        """
         if now < self.next_expiry + GRACE_SECONDS:
             return
         if self.expires and now >= self.expires + GRACE_SECONDS:

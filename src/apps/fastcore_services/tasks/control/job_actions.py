@@ -31,7 +31,7 @@ class NewState(Struct):
 
 
 class BulkRequest(Struct, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Selects the jobs that match all of the given fields."""
+    """The request body of a bulk action. It selects the jobs that match all of the given fields."""
 
     state: Literal["ready", "scheduled", "retries", "dead"]
     jids: list[str] | None = None

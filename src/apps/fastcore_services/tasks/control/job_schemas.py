@@ -35,7 +35,10 @@ _REQUEST_FIELDS = frozenset((*JobRequest.__struct_fields__, "backtrace", "create
 
 
 def check_job_request(text: bytes) -> None:
-    """Raise InvalidJobError for unknown fields and masked secrets. `read_job` reports all other errors."""
+    """Raise InvalidJobError if the job's JSON has an unknown field, or a redaction mask in place of a secret.
+
+    All other validation is left to `read_job`.
+    """
     if MASKED.encode() in text:
         raise InvalidJobError(
             "the job contains a masked secret (a placeholder from an API response); send the secret itself"
@@ -153,7 +156,10 @@ def job_summary(job: Job, wid: str | None) -> JobSummary:
 
 
 def describe_deferral(track: Track) -> str:
-    """Return why a job for which `Track.is_deferred` holds is not in a queue yet."""
+    """Return a message that explains why a deferred job has not been enqueued yet.
+
+    `track` is the job's status record, and its `is_deferred` must be true.
+    """
     if track.waits_for is not None:
         return f"the job is a workflow step that waits for {track.waits_for}"
     return "the job's transaction has committed, and it is about to be enqueued"

@@ -10,7 +10,10 @@ from fastcore_services.tasks.metrics import MetricsPublisher
 
 
 class ServiceState(Protocol):
-    """The service's settings and components. Until it starts, `server` and `history` are None and metrics are unset."""
+    """The parts of the task service that the control plane uses.
+
+    Until the service has started, `server` and `history` are None and the metrics are not set.
+    """
 
     settings: Tasks
     file: str | None

@@ -13,7 +13,7 @@ DEPTH_POINTS = 60  # Approximate number of points per queue in a depth chart.
 
 
 class Statistics(Struct, kw_only=True):
-    """Parallel arrays with one element per sample time."""
+    """The `/statistics` response: time series as parallel arrays, with one element per sample time."""
 
     at: list[str]
     ready: list[float]

@@ -30,7 +30,11 @@ def next_step(then: list[Raw], result: bytes, bid: str | None = None) -> bytes:
 
 
 def encode_step(members: dict[str, Raw], custom: dict[str, Raw], result: bytes) -> bytes:
-    """Encode a job, adding a jid if it has none and prepending `result` to its args if it sets `takes_result`."""
+    """Encode one job of a chain as JSON, from its top-level fields (`members`) and its `custom` options.
+
+    A missing job ID is generated. If the job sets `takes_result`, the previous job's `result` becomes its first
+    argument.
+    """
     members.setdefault("jid", Raw(_encode(new_jid())))
     if bytes(custom.get("takes_result", b"")) == b"true":
         args = bytes(members["args"]).strip()[1:-1].strip()
@@ -39,7 +43,10 @@ def encode_step(members: dict[str, Raw], custom: dict[str, Raw], result: bytes) 
 
 
 def callback(job: bytes, result: bytes) -> bytes:
-    """Return the JSON of a batch callback job, passing it `result` if it sets `takes_result`."""
+    """Return the JSON of a batch's callback job, ready to enqueue.
+
+    If the job sets `custom.takes_result`, the JSON value `result` becomes its first argument.
+    """
     members = _members(job)
     return encode_step(members, _members(members["custom"]) if "custom" in members else {}, result)
 

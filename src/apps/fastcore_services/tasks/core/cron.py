@@ -75,7 +75,10 @@ class Schedule(Struct, omit_defaults=True):
         return _tick(self.cron, self.tz, after)
 
     def due(self, now: int) -> list[int]:
-        """Return the run times to enqueue now, oldest first: the latest due run and up to `missed` earlier ones."""
+        """Return the scheduled run times that are due at `now`, oldest first, in Unix milliseconds.
+
+        The list has the latest due run, preceded by at most `self.missed` earlier runs that were never enqueued.
+        """
         found: deque[int] = deque(maxlen=self.missed + 1)
         tick = self.next(self.last)
         while tick is not None and tick <= now:
@@ -84,12 +87,16 @@ class Schedule(Struct, omit_defaults=True):
         return list(found)
 
     def job_at(self, tick: int) -> bytes:
-        """Return the JSON of the job for the run at `tick`, with a jid derived from that time."""
+        """Return the JSON of the job for the run scheduled at `tick` (Unix time in milliseconds).
+
+        The job ID consists of the schedule's name and that time.
+        """
         return msgspec.json.encode({**self.job_members(), "jid": f"cron-{self.name}-{tick // 1000}"})
 
     def job_members(self) -> dict[str, Raw]:
-        """Return the JSON fields of the job template, except `jid` and `at`, which older releases allowed in
-        schedules.
+        """Return the top-level JSON fields of this schedule's job template, without `jid` and `at`.
+
+        Schedules stored by older releases may still contain those two fields.
         """
         members = msgspec.json.decode(self.job, type=dict[str, Raw])
         return {name: value for name, value in members.items() if name not in ("jid", "at")}

@@ -62,12 +62,18 @@ class Custom(Struct, omit_defaults=True):
 
     @property
     def uses_receipts(self) -> bool:
-        """Whether the job's id is also deduplicated against jobs that have ended; see `store/duplicates.py`."""
+        """Whether a repeated push of this job's ID is recognized as a duplicate even after the job has ended.
+
+        See `store/duplicates.py`.
+        """
         return bool(self.dedupe_for or self.enqueue_token)
 
     @property
     def track_seconds(self) -> int:
-        """Seconds to keep the job's outcome, or 0 if it is not tracked. Faktory clients send 1 to mean true."""
+        """The number of seconds to keep the job's outcome, or 0 if the job is not tracked.
+
+        A `track` value of 1 means true instead of one second, because Faktory clients use it that way.
+        """
         return TRACK_SECONDS if self.track in (True, 1) else int(self.track or 0)
 
     @property

@@ -55,7 +55,7 @@ class _Message(Struct, frozen=True, array_like=True):
 
 
 class Ping(_Message, tag=1, frozen=True, array_like=True):
-    """A direct probe."""
+    """A SWIM ping, sent directly to a member to check that it is alive."""
 
     to: int
     """The intended node, so that another node at the same address does not respond. 0 means any node."""
@@ -74,7 +74,10 @@ class Ack(_Message, tag=3, frozen=True, array_like=True):
 
 
 class Nack(_Message, tag=4, frozen=True, array_like=True):
-    """Reports that an indirect probe timed out. It proves that the requester can still reach the helper."""
+    """Tells the sender of a PingRequest that the probed member did not respond in time.
+
+    Receiving it shows that the requester's own network connection still works.
+    """
 
 
 Message = Ping | PingRequest | Ack | Nack
@@ -110,7 +113,7 @@ class Send(NamedTuple):
 
 
 class Changed(NamedTuple):
-    """An action: reports that a member's state or profile has changed."""
+    """An action returned by `Membership.step` to report that a member's state or profile has changed."""
 
     now: MemberUpdate
     before: MemberUpdate | None
@@ -320,7 +323,8 @@ class Membership:
         if not self._probe:
             return
         probe, self._probe = self._probe, None
-        # Missing nacks suggest that the fault lies with this member rather than with the target.
+        # Members that probe the target on our behalf send a nack if it does not respond. If those nacks are missing
+        # too, this node is probably the faulty one.
         self._adjust_health(probe.helpers - self._nacks if probe.helpers else 1)
         update = self._table.known.get(probe.node)
         if update and update.up:

@@ -38,7 +38,7 @@ Replicas = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
 
 
 class Leaderless(Struct, frozen=True, array_like=True):
-    """An entry of a node's `leaderless` setting."""
+    """The replication settings of one key prefix, from a node's `leaderless` setting."""
 
     prefix: str
     kind: str
@@ -117,7 +117,10 @@ class Cluster(Struct, frozen=True):
         return [number for number, group in self.groups.items() if node in group.members or node in group.goal]
 
     def is_excluded(self, node: int) -> bool:
-        """Return whether the node may have diverged from a group, and must therefore be replaced."""
+        """Return whether a Raft group has excluded `node` because its data may differ from the other replicas'.
+
+        An excluded node must be replaced.
+        """
         return any(node in group.excluded for group in self.groups.values())
 
     def group_of(self, key: str | bytes) -> int:

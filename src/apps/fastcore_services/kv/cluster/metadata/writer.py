@@ -42,7 +42,10 @@ class MetadataWriter:
         return not self._pending and not self._busy
 
     def submit(self, command: Command | None, callback: ResultCallback, now: float) -> None:
-        """Queue a command. With None, `callback` receives the latest epoch and nothing changes."""
+        """Queue a change to the cluster metadata, and call `callback` with the result.
+
+        If `command` is None, nothing changes and `callback` receives the metadata's current epoch (version number).
+        """
         if len(self._pending) >= PENDING_MAX:
             callback(0, "too many metadata changes are pending; try again later")
             return

@@ -77,7 +77,9 @@ def plan_actions(
     options: PlannerOptions = DEFAULT_OPTIONS,
     unfit: Collection[int] = (),
 ) -> Actions:
-    """Return the next actions. There are none if the placement is complete or a step is still in progress.
+    """Return the next metadata commands and leadership transfers that balance the Raft groups across nodes.
+
+    There are none if all replicas are in place, or if an earlier step is still in progress.
 
     Args:
         silent: Seconds since each unresponsive node was last seen, counted from the caller's election at the earliest.

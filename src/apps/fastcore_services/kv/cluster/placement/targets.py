@@ -44,7 +44,9 @@ def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int =
 
 
 def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
-    """Return the nodes that should store each group, starting from the current goals. The function is idempotent.
+    """Return the nodes that should store each Raft group, by adjusting the groups' current target nodes.
+
+    Running the function again on its own result changes nothing.
 
     Each node gets its share by weight, rounded up or down. No node has more than one replica of a group, and no zone
     more than `zone_limit`. If there are fewer usable nodes than replicas, unusable voters stay listed, because a group

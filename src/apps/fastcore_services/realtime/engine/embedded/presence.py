@@ -31,8 +31,9 @@ class Presence:
         return self._tables[index]
 
     def orphaned_entries(self) -> Iterator[list[tuple[str, str, bytes]]]:
-        """Yield each dead worker's entries as (channel, client ID, info). They are deleted when the iteration
-        resumes.
+        """Yield the presence entries that each dead worker left behind, as a list of (channel, client ID, info).
+
+        A list's entries are deleted from shared memory when the caller advances the iterator.
         """
         yield self.own_entries()
         self._own_table.clear()

@@ -36,7 +36,7 @@ FRAMES_PER_YIELD = 128  # Number of frames to read before yielding to other gree
 COMMANDS_PER_WRITE = 512  # Maximum number of commands per write.
 READS_MAX = 8  # Maximum concurrent reads of history or presence per connection.
 LONG_READS_MAX = 2  # Maximum concurrent history reads that span several pages.
-# Maximum wait before a multi-page read can start. It is below the 5 s that clients wait for a reply.
+# How long a history read of several pages may wait for one of the LONG_READS_MAX slots. Clients time out after 5 s.
 LONG_READ_WAIT_SECONDS = 4.0
 
 ReplyCallback = Callable[[Any], object]
@@ -49,7 +49,7 @@ CONFIRMATIONS = (b"subscribe", b"ssubscribe", b"unsubscribe", b"sunsubscribe")
 
 class _Parser(Parser):
     def handle_push_response(self, response: Any, **_: Any) -> Any:
-        """Return the push unchanged. redis-py's default handler would write users' messages to its debug log."""
+        """Return a RESP3 push message unchanged. redis-py's default handler would log users' messages."""
         return response
 
 
@@ -137,7 +137,9 @@ class Link:
 
     @contextmanager
     def read_permit(self, *, is_long: bool = False) -> Iterator[None]:
-        """Limit the concurrent commands with large replies. Raises EngineError if no permit becomes free in time.
+        """Hold a semaphore permit during the `with` block, to limit concurrent Redis commands with large replies.
+
+        Raises EngineError if no permit becomes free in time.
 
         Redis closes a subscribed connection with 32 MB of pending output, which would affect all of the worker's
         clients. Long reads have their own permits, so that they cannot keep short ones waiting.

@@ -26,7 +26,10 @@ LinkFactory = Callable[[dict[str, Any]], Link]
 
 
 class Servers(Protocol):
-    """A set of Redis servers, with the names of the Pub/Sub commands that it requires."""
+    """The interface to a Redis deployment: either independent shards or a Redis Cluster.
+
+    It also supplies the names of the Pub/Sub commands, which differ between the two.
+    """
 
     publish: str
     subscribe: str

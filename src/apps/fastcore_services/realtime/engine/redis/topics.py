@@ -119,7 +119,10 @@ class Topics:
         return f"{self._prefix}{{:{channel}}}{kind}".encode(errors="surrogatepass")
 
     def name(self, channel: str) -> str:
-        """Return the channel's name in the ring buffer. It is unique to this worker, since each writes its own copy."""
+        """Return the name under which this worker writes the channel's messages to the shared ring buffer.
+
+        The name is unique to the worker, because every worker writes its own copy of the messages from Redis.
+        """
         return f"\x00{self._ring.reader_id} {channel}"
 
     def execute(self, channel: str, *command: object) -> Any:
@@ -242,7 +245,7 @@ class Topics:
             max_bytes: Stop reading once the publications reach this size.
         """
         keys = [self.key(channel, ":meta"), self.key(channel, ":history")]
-        if isinstance(first, int):  # The offset comes from a client and may be out of range.
+        if isinstance(first, int):  # Validate the offset, because it comes from a client and may be out of range.
             first = min(max(first, 0), OFFSET_MAX)
         epoch = new_epoch() if start_epoch else ""
         return scripts.READ.call(
