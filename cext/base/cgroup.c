@@ -113,7 +113,8 @@ static void visit_mounts(search *s, const char *path, bool v2)
             fields[i] = strsep(&rest, " ");
         if (!rest)
             continue;
-        /* A container without a cgroup namespace sees its full path, but has only its own cgroup mounted. */
+        /* Strip the mount's root from the cgroup path. A container without a cgroup namespace sees its full path on the
+         * host, although only its own cgroup is mounted. */
         const char *mounted = unescape(fields[3]);
         size_t n = strcmp(mounted, "/") == 0 ? 0 : strlen(mounted);
         if (strncmp(path, mounted, n) == 0 && (!path[n] || path[n] == '/'))

@@ -21,11 +21,12 @@
 
 /* How long a batched log collects lines: long enough for large writes under load, and short enough for tail -f. */
 #define GATHER_MS 100
-#define HANDOFF_MS 10      /* The longest that fc_logfile_write waits for the writer thread. */
-#define RETRY_MS 64        /* The longest pause between attempts to write to a full output. */
-#define STALLED_MS 1000    /* An output that has accepted nothing for this long is stalled. */
-#define DRAIN_MIN_MS 100   /* fc_logfile_drain waits at least this long, even for a stalled output. */
-#define DRAIN_SKIP_MS 4000 /* After this long, a drain skips to the last TAIL_BYTES of each buffer. */
+#define HANDOFF_MS 10    /* The longest that fc_logfile_write waits for the writer thread. */
+#define RETRY_MS 64      /* The longest pause between attempts to write to a full output. */
+#define STALLED_MS 1000  /* An output that has accepted nothing for this long is stalled. */
+#define DRAIN_MIN_MS 100 /* fc_logfile_drain waits at least this long, even for a stalled output. */
+/* Once fc_logfile_drain has run this long, only the last TAIL_BYTES of each buffer are written. */
+#define DRAIN_SKIP_MS 4000
 #define DRAIN_MAX_MS 5000
 #define TAIL_BYTES (8 * 1024)
 #define NOTICE_MAX 256 /* Space after each buffer for the line that reports drops. */
@@ -36,8 +37,9 @@
 struct fc_logfile {
     pthread_t thread;
     pthread_mutex_t lock;
-    pthread_cond_t ready, idle; /* `idle` is also signalled when the buffers are swapped. */
-    char *path;                 /* File path, or NULL for a log from fc_logfile_adopt. */
+    /* `ready` wakes the writer thread. `idle` is signaled when it finishes writing or swaps the buffers. */
+    pthread_cond_t ready, idle;
+    char *path; /* File path, or NULL for a log from fc_logfile_adopt. */
     int fd;
     _Atomic mode_t type;
     bool nonblocking; /* Writes to `fd` never block. */
@@ -437,7 +439,7 @@ static void evict_oldest(fc_logfile *log, size_t n)
     char *end = log->filling + log->used, *from = memchr(log->filling, '\n', log->used);
     if (!from || n > log->size - (size_t)(++from - log->filling))
         return;
-    size_t wanted = n + log->size / 16; /* Evict in batches, so that few calls move the buffer. */
+    size_t wanted = n + log->size / 16; /* Drop more than needed, so that the buffer's contents are moved less often. */
     char *newline = wanted < (size_t)(end - from) ? memchr(from + wanted, '\n', (size_t)(end - from) - wanted) : NULL;
     char *to = newline ? newline + 1 : end;
     count_dropped(log, &log->stats.dropped_full, count_lines(from, (size_t)(to - from)));
@@ -491,8 +493,8 @@ static void await_handoff(fc_logfile *log)
         log->next_handoff_ns = start + 10 * waited;
 }
 
-/* Wait until `n` more bytes fit in the buffer. `wait_ms` counts from when the writer thread began its current buffer,
- * so a slow or stalled output delays only a caller that fills a whole buffer within that time. */
+/* Wait until `n` more bytes fit in the buffer, but only until the writer thread has spent `wait_ms` on its current
+ * buffer. Once that time has passed, a stalled output causes no further waiting. */
 static void await_capacity(fc_logfile *log, size_t n, uint32_t wait_ms)
 {
     while (n > log->size - log->used && n <= log->size && log->has_thread) {

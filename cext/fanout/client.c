@@ -250,7 +250,8 @@ static void limit_incomplete(fc_client *c)
             victim = FC_CONTAINER_OF(f->incomplete.prev, fc_client, incomplete);
         count_incomplete(victim, 0);
         fc_client_close(victim, FC_FANOUT_TRY_LATER, (fc_slice){reason, sizeof reason - 1});
-        /* Do not wait for the client's Close frame, which would arrive only after the rest of the message. */
+        /* Close the socket without waiting for the client's Close frame, which would arrive only after the rest of the
+         * large message that the client is sending. */
         fc_conn_close(&victim->conn);
     }
 }
@@ -368,7 +369,7 @@ void fc_client_resume(fc_client *c)
 {
     if (!c->conn.paused || c->conn.dead)
         return;
-    if (c->pinged) /* The pong may be in the unread input. */
+    if (c->pinged) /* Restart the pong timeout, because the pong may have arrived while reading was paused. */
         c->ping_at_ms = now_ms(c) + c->policy->pong_ms;
     c->conn.readable |= c->rest != NULL;
     fc_conn_resume(&c->conn);

@@ -5,7 +5,8 @@
 
 typedef enum read_result { READ, GAP, OVERRUN } read_result;
 
-/* Return the channel's offset before this record. A record without a frame only announces the current offset. */
+/* Return the channel's message offset just before this record. A record without a frame carries no message, so it does
+ * not advance the offset. */
 static uint64_t offset_before(const fc_channels_record *r) { return r->frame ? r->offset - 1 : r->offset; }
 
 /* Return whether the record follows the topic's previous one without a gap. Messages without an offset always do. */
@@ -95,7 +96,7 @@ static uint64_t filter_by_start(const fc_fanout *f, member *m, uint64_t due)
         if (!is_due(s, r->position, r->epoch, r->offset)) {
             due &= ~(left & -left);
         } else if (r->offset || !s->offset) {
-            m->fresh = NULL; /* All later records are after the start position too. */
+            m->fresh = NULL; /* Stop filtering: all later records also follow the subscription's start position. */
             break;
         }
     }
@@ -194,8 +195,7 @@ fc_slice fanout_batch_bytes(fc_fanout *f, uint64_t records, bool compressed)
     uint32_t first = (uint32_t)__builtin_ctzll(records), last = 63 - (uint32_t)__builtin_clzll(records);
     if (compressed && first == last)
         return compressed_frame(f, &batch->records[first]);
-    if (!compressed &&
-        records >> first == ~0ull >> (63 - (last - first))) /* Consecutive records are already contiguous. */
+    if (!compressed && records >> first == ~0ull >> (63 - (last - first))) /* Adjacent frames need no copying. */
         return (fc_slice){batch->frames.p + batch->records[first].begin,
                           batch->records[last].end - batch->records[first].begin};
     if (batch->assembled_mask != records || batch->assembled_compressed != compressed) {

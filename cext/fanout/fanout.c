@@ -128,7 +128,7 @@ void fc_fanout_free(fc_fanout *f)
     free(f->missed.p);
     free(f->topics);
     if (f->again.queued)
-        f->freed = true; /* The queued on_again task frees `f`. */
+        f->freed = true; /* Defer freeing `f` to the on_again task, which is already queued. */
     else
         free(f);
 }
@@ -240,7 +240,8 @@ int fc_client_subscribe(fc_client *c, fc_slice channel, fc_channels_position *fr
     return 0;
 }
 
-/* Rewind the client to position `ring` for subscription `s`, without repeating records of its other subscriptions. */
+/* Move the client's read cursor back to position `ring` of the ring buffer, so that it receives earlier messages for
+ * subscription `s`. Messages of its other subscriptions are not sent again. */
 static void rewind_client(fc_client *c, const fc_subscription *s, uint64_t ring)
 {
     fc_fanout *f = c->fanout;

@@ -11,7 +11,9 @@
 /* An entry in a topic's subscriber array. Four fit in a cache line. */
 typedef struct member {
     fc_client *client;
-    fc_subscription *fresh; /* Set while records must be checked against the subscription's start position. */
+    /* The subscription while it is new, so that messages from before its start position can be filtered out; NULL
+     * afterwards. */
+    fc_subscription *fresh;
 } member;
 
 struct fc_subscription {
@@ -26,9 +28,11 @@ struct fc_subscription {
 
 struct fc_topic {
     uint32_t slot, len, cap;
-    uint64_t due;    /* Bitmask of this topic's records in the current batch. */
-    uint64_t ring;   /* Ring position at creation. Older records with this slot may belong to another channel. */
-    uint64_t offset; /* Offset of the last record. */
+    uint64_t due; /* Bitmask of this topic's records in the current batch. */
+    /* Ring buffer position when this topic was created. Earlier records with the same slot number may belong to a
+     * channel that used the slot before. */
+    uint64_t ring;
+    uint64_t offset; /* Sequence number, within the channel, of the last message seen. */
     uint32_t epoch;
     bool has_listener; /* Registered with fc_fanout_listen. */
     member *members;
@@ -37,7 +41,7 @@ struct fc_topic {
 typedef struct record {
     uint64_t position, offset, at_ns;
     uint32_t slot, epoch;
-    uint32_t begin, end;                       /* Range in batch.frames. */
+    uint32_t begin, end;                       /* Byte range of this record's WebSocket frame in batch.frames. */
     uint32_t compressed_begin, compressed_end; /* Range in batch.compressed; empty if the frame is sent uncompressed. */
     bool compression_tried;
 } record;
@@ -46,7 +50,7 @@ typedef struct batch {
     record records[BATCH_RECORDS];
     uint32_t len;
     fc_grow frames, compressed, assembled;
-    uint64_t assembled_mask; /* Bitmask of the records cached in `assembled`; 0 if none. */
+    uint64_t assembled_mask; /* Bitmask of the records whose frames are concatenated in `assembled`; 0 if none. */
     bool assembled_compressed;
     fc_client_link due; /* Clients that have records to receive from this batch. */
 } batch;
@@ -142,7 +146,8 @@ void fanout_stop_lagging(fc_client *c);
 void fanout_arm_deadline(fc_client *c);
 /* Restart the write timeout, after write progress or when output becomes pending. */
 void fanout_note_progress(fc_client *c);
-/* Handle a reset or a failed write: close the client, at once or after its remaining input. */
+/* Handle a connection reset or a failed write by closing the client. If its policy sets reads_to_end, the messages
+ * already received from it are delivered first. */
 void fanout_stop_writing(fc_client *c);
 /* Queue the unsent remainder of a frame. Aborts the client if out of memory. */
 void fanout_queue_remainder(fc_client *c, const char *p, size_t n);

@@ -18,7 +18,8 @@ void fanout_start_lagging(fc_client *c, uint64_t position)
     c->cursor = position;
     c->due = 0;
     list_remove(c);
-    if (c->conn.writable && !c->conn.out.len) { /* Otherwise on_sent schedules the catch-up. */
+    /* If the socket is still busy, on_sent schedules the delivery of the missed messages later. */
+    if (c->conn.writable && !c->conn.out.len) {
         list_append(&f->lagging, c);
         fanout_schedule(f);
     }
@@ -33,7 +34,8 @@ void fanout_stop_lagging(fc_client *c)
     list_remove(c); /* A callback may have added the client to the list again. */
 }
 
-/* Skip to the current ring position and notify the owner, which may close the client. */
+/* Handle a client whose unread messages were overwritten in the ring buffer: skip to the current position and notify
+ * the application, which may close the client. */
 static void handle_overrun(fc_client *c)
 {
     fc_fanout *f = c->fanout;

@@ -162,7 +162,7 @@ int h2_block_field(fc_h2 *h2, nghttp2_rcbuf *name_rc, nghttp2_rcbuf *value_rc)
         break;
     case 12:
         if (EQUALS(name, "content-type") && value.n >= 16 && memcmp(value.p, "application/grpc", 16) == 0)
-            b->grpc = value.n == 16 || value.p[16] != '-'; /* not application/grpc-web */
+            b->grpc = value.n == 16 || value.p[16] != '-'; /* Exclude types such as application/grpc-web. */
         break;
     case 14:
         if (EQUALS(name, "content-length")) {
@@ -181,7 +181,8 @@ static int put_framing(fc_h2 *h2, bool end_stream)
 {
     h2_block *b = &h2->block;
     fc_h2_stream *s = b->stream;
-    /* A trailers-only gRPC response is presented as chunked, so that it is forwarded as trailers-only. */
+    /* `bare` means that the message has neither a body nor Content-Length. A trailers-only gRPC response is excluded:
+     * it must be converted to chunked encoding to be forwarded as trailers-only. */
     bool bare = !b->length && end_stream && !(b->grpc && !h2->server);
     bool no_body = !h2->server && (s->method == FC_METHOD_HEAD || equals(slice_of(b->pseudo[H2_STATUS]), "204", 3) ||
                                    equals(slice_of(b->pseudo[H2_STATUS]), "304", 3));
@@ -221,7 +222,8 @@ static int deliver_text(fc_h2 *h2, fc_buf **dest, uint32_t from)
     return 0;
 }
 
-/* Pad oversized headers to a full, unterminated buffer, so that the HTTP/1.1 parser reports the right error. */
+/* Pad oversized headers until they fill the buffer without a terminating empty line, so that the HTTP/1.1 parser
+ * rejects them as too large. */
 static int pad_oversized(fc_h2 *h2)
 {
     h2_block *b = &h2->block;

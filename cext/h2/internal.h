@@ -9,7 +9,8 @@
 #include "fc/proto/chunked.h"
 #include "fc/proto/http1.h"
 
-/* Maximum body bytes staged for framing per stream. The rest stays in the owner's queue, where watermarks apply. */
+/* Maximum body bytes per stream that wait to be sent as DATA frames. Further bytes stay in the output queue of the
+ * stream's fc_conn, where they cause backpressure. */
 #define H2_READY_BYTES (64u * 1024u)
 /* Payloads up to this size are copied after the frame header, so that they form one segment instead of two. */
 #define H2_COPY_BYTES 1024u
@@ -25,9 +26,9 @@ typedef struct h2_block {
     nghttp2_rcbuf *length; /* Value of the content-length header, or NULL. */
     nghttp2_rcbuf *host;
     fc_buf *buf;     /* HTTP/1.1 text generated so far. */
-    fc_buf *cookies; /* the value of Cookie so far */
+    fc_buf *cookies; /* The cookie fields received so far, joined into one Cookie header value. */
     bool open, begun, too_large, grpc, trailers;
-    uint64_t received; /* The session's `received` count when the block began. */
+    uint64_t received; /* Total bytes that the session had received when this header block began. */
 } h2_block;
 
 struct fc_h2 {
@@ -52,7 +53,7 @@ struct fc_h2 {
     uint64_t budget_ns;
     uint32_t open;
     int connected; /* Clients: 1 until the server's preface arrives, then 0; -errno on failure. */
-    bool begun;    /* frames may be sent */
+    bool begun;    /* The session has started, so it may send frames. */
     bool dead, draining;
     bool exclusive;      /* The session is reserved for a single stream; see fc_h2_reserve. */
     bool limit_exceeded; /* The peer sent GOAWAY with ENHANCE_YOUR_CALM. */
@@ -65,10 +66,10 @@ typedef enum h2_out { H2_OUT_HEAD, H2_OUT_BODY, H2_OUT_TRAILERS, H2_OUT_DONE } h
 struct fc_h2_stream {
     fc_transport base;
     fc_h2 *h2;     /* NULL after the session was freed. */
-    fc_conn *conn; /* NULL if the stream has no owner. */
+    fc_conn *conn; /* The connection object that reads and writes this stream, or NULL if there is none. */
     fc_h2_stream *next, **link;
     fc_task task;    /* Delivers events, and finally frees the stream. */
-    fc_timer linger; /* Timeout that applies after the owner has closed. */
+    fc_timer linger; /* Write timeout for output that remains after the stream's fc_conn has closed. */
     uint32_t events;
     int32_t id;      /* 0 until a client submits its request. */
     uint8_t method;  /* fc_http_method of the request */
@@ -96,7 +97,7 @@ struct fc_h2_stream {
     uint64_t out_left;
     fc_chunked out_chunks;
     fc_outq ready;
-    bool out_eof;         /* `ready` holds the whole rest of the body. */
+    bool out_eof;         /* All remaining body bytes have been moved to the `ready` queue. */
     bool out_sent;        /* END_STREAM has been sent. */
     fc_buf *out_trailers; /* Trailer text to submit after the body. */
     bool deferred;        /* nghttp2 waits for nghttp2_session_resume_data */
@@ -134,7 +135,8 @@ int h2_block_end(fc_h2 *h2, bool end_stream);
 void h2_block_drop(fc_h2 *h2);
 
 /* --- encode_headers.c */
-/* Submit and consume the headers at the front of the owner's queue. Returns 1, 0 if they are incomplete, or -errno. */
+/* Remove the HTTP/1.1 headers from the front of the stream's output queue and submit them to nghttp2. Returns 1 if
+ * submitted, 0 if they are incomplete, or -errno. */
 int h2_write_head(fc_h2_stream *s);
 /* Submit the trailers after the body has been framed. Returns 0 or -errno. */
 int h2_write_trailers(fc_h2_stream *s);

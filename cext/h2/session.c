@@ -178,8 +178,8 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
     case NGHTTP2_RST_STREAM:
         if (s)
             s->rejected = frame->rst_stream.error_code != NGHTTP2_REFUSED_STREAM;
-        /* Rate-limit resets only from clients. One client's requests could provoke an upstream's resets, and so close a
-         * connection that all clients share. */
+        /* Rate-limit RST_STREAM frames only when acting as a server. Otherwise one client could provoke many resets
+         * from an upstream server, and thereby close an upstream connection that all clients share. */
         if (h2->server)
             charge_control_frame(h2);
         return 0;
@@ -196,7 +196,7 @@ static int on_data(nghttp2_session *session, uint8_t flags, int32_t id, const ui
     (void)flags;
     fc_h2 *h2 = ctx;
     fc_h2_stream *s = nghttp2_session_get_stream_user_data(session, id);
-    if (!s || !s->conn) { /* The stream has no owner, so discard the data. */
+    if (!s || !s->conn) { /* No connection object reads this stream, so discard the data. */
         nghttp2_session_consume(session, id, n);
         return 0;
     }

@@ -68,8 +68,8 @@ static uint64_t progress_ms(fc_h2_stream *s)
     bool waits_for_others = s->ready.bytes && nghttp2_session_get_stream_remote_window_size(h2->session, s->id) > 0;
     uint64_t end = waits_for_others ? h2->data_end : s->data_end;
     uint64_t backlog = fc_conn_backlog(h2->conn), sent = h2->queued > backlog ? h2->queued - backlog : 0;
-    /* If the stream's data was sent since the last check, the exact time is unknown. Credit it with the connection's
-     * progress only if it is long or is waiting behind other streams. */
+    /* If this stream's data left the socket since the last check, the exact time is unknown. Use the connection's last
+     * progress time instead, but only if the stream has a large body or is waiting behind other streams. */
     bool left_recently = s->sent_mark < end && (waits_for_others || s->data_bytes > H2_READY_BYTES);
     s->sent_mark = sent;
     if (sent < end || left_recently) {
@@ -80,7 +80,7 @@ static uint64_t progress_ms(fc_h2_stream *s)
     return s->progress_ms;
 }
 
-/* Reset an ownerless stream if the peer has stopped reading the remaining output. */
+/* Reset a stream that the application has already closed, if the peer has stopped reading its remaining output. */
 static void on_linger(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
@@ -152,8 +152,8 @@ static void closed(fc_h2_stream *s)
     s->closed = true;
     s->rejected |= h2->limit_exceeded;
     h2->open--;
-    /* End the exclusive use of the session. If the response is incomplete, retire the session too, because the request
-     * may still cause a connection error. */
+    /* This stream had exclusive use of the session, which now ends. If its response is incomplete, do not reuse the
+     * session, because the request may still cause a connection error. */
     if (h2->exclusive) {
         h2->exclusive = false;
         h2->draining |= s->head_sent && !s->in_end;
@@ -208,7 +208,8 @@ int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n)
 {
     int rc = 0;
     s->in_left -= s->in_chunked ? 0 : n; /* nghttp2 enforces Content-Length. */
-    /* Pin the 64 KB input buffer only for payloads of at least 1/16 of its size. */
+    /* Keep a reference to the 64 KB input buffer only for a payload of about 4 KB or more. Copy smaller payloads, so
+     * that they do not keep the whole buffer allocated. */
     if (n >= FC_BUF_SMALL) {
         rc = fc_outq_push(&s->body, buf, p, n);
     } else {
@@ -350,7 +351,7 @@ nghttp2_data_provider h2_stream_body(fc_h2_stream *s)
     return (nghttp2_data_provider){.source.ptr = s, .read_callback = read_body};
 }
 
-/* Wake a blocked owner once the staging queue is at most half full. */
+/* Notify a blocked writer that the stream is writable again, once its send queue is at most half full. */
 static void notify_writable(fc_h2_stream *s)
 {
     if (s->conn && (s->conn->out.len || s->conn->over_high || s->conn->write_blocked) &&
@@ -405,7 +406,8 @@ static int stream_send(fc_conn *c)
         nghttp2_session_resume_data(s->h2->session, s->id);
     }
     h2_schedule(s->h2);
-    /* If nothing is staged, the queued bytes are incomplete and need more data rather than a writable event. */
+    /* Return -EAGAIN only while s->ready holds bytes to send. Otherwise any bytes left in c->out are too incomplete to
+     * convert, and waiting for a writable event would not help. */
     return c->out.len && s->ready.bytes ? -EAGAIN : 0;
 }
 
@@ -422,7 +424,8 @@ static int stream_finish(fc_conn *c)
     return 0;
 }
 
-/* Detach the owner. A complete message is still sent; otherwise the stream is reset. */
+/* Detach the stream from its fc_conn, which is closing. If the outgoing message is complete, it is still sent;
+ * otherwise the stream is reset. */
 static void stream_free(fc_conn *c)
 {
     fc_h2_stream *s = stream_of(c);
@@ -439,8 +442,8 @@ static void stream_free(fc_conn *c)
         if (s->id == 0) {
             closed(s); /* The request was never submitted. */
         } else if (h2->server ? complete && !s->out_sent
-                              /* Wait instead of resetting: a server is still sending a complete response, or a client
-                               * only awaits END_STREAM. */
+                              /* Do not reset the stream yet if it only has to finish sending a complete response
+                               * (server) or to receive END_STREAM (client). */
                               : response_received && !s->in_end) {
             fc_loop_timer(loop, &s->linger, fc_loop_now_ms(loop) + h2->settings.linger_ms);
         } else if (!s->in_end || !s->out_sent) {

@@ -29,7 +29,8 @@ void fc_http_conn_kill(fc_http_conn *c, fc_http_failure why);
 void fc_http_conn_fail(fc_http_conn *c, fc_http_failure why);
 /* Stop reading requests and close after the queued responses are sent. A half-closed client may still be reading. */
 void fc_http_conn_finish(fc_http_conn *c);
-/* Call when an idle deadline has expired. Returns true, and sets a new one, if the client was still receiving. */
+/* Handle an expired idle deadline. If the client was still receiving the last response during the idle period, set a
+ * new deadline and return true. */
 bool fc_http_conn_extend_idle(fc_http_conn *c, uint32_t idle_ms);
 /* Report that the client is being cut off for not reading. */
 void fc_http_conn_stalled(fc_http_conn *c);

@@ -55,7 +55,8 @@ static void on_failed(fc_h2 *h2, const char *why)
         fc_http_conn_close(c);
         return;
     }
-    /* The last responses are framed but not delivered. Close as HTTP/1.1 does, so that a slow client receives them. */
+    /* The last responses are still waiting to be sent. Use the HTTP/1.1 lingering close, so that a slow client receives
+     * them. */
     fc_h2_free(h2);
     c->h2 = NULL;
     c->state = FC_HTTP_RESPONSE;

@@ -56,7 +56,8 @@ void fc_http_conn_stalled(fc_http_conn *c)
         c->server->stalled(c->server, &c->peer);
 }
 
-/* The idle period begins when the last response has left the kernel. Until then the write timeout applies. */
+/* Measure the idle timeout from when the last response left the socket's send buffer. While part of that response is
+ * unsent, the write timeout applies instead. */
 bool fc_http_conn_extend_idle(fc_http_conn *c, uint32_t idle_ms)
 {
     if (!c->requests)
@@ -127,7 +128,8 @@ ssize_t fc_http_conn_input_read(fc_http_conn *c)
     return n;
 }
 
-/* If the socket is empty, forcing `readable` only costs one recv that returns EAGAIN. */
+/* Set `readable` so that the read callback runs even if the only input is already buffered. If the socket is empty,
+ * this costs one recv that returns EAGAIN. */
 void fc_http_conn_schedule_read(fc_http_conn *c)
 {
     c->conn.readable = true;
@@ -284,7 +286,7 @@ void fc_http_conn_after_response(fc_http_conn *c)
         if (c->conn.out.len == 0)
             linger_or_close(c);
         else
-            c->state = FC_HTTP_RESPONSE; /* on_sent calls this function again. */
+            c->state = FC_HTTP_RESPONSE; /* Wait for the output to be sent; on_sent then calls this function again. */
         return;
     }
     fc_conn_resume(&c->conn);
@@ -384,7 +386,9 @@ static void read_heads(fc_http_conn *c)
     c->processing = true;
     while (c->state == FC_HTTP_HEAD && !c->conn.dead) {
         if (fc_conn_full(&c->conn))
-            break; /* The client pipelines without reading. on_drain resumes this loop. */
+            /* The client sends requests without reading the responses. on_drain resumes this loop once it reads
+             * them. */
+            break;
         bool unknown = c->server->settings.h2 && !c->requests && !c->req && !c->stream;
         int detected = unknown ? fc_http_session_detect(c) : 0;
         if (detected > 0)
@@ -461,7 +465,7 @@ static void on_read(fc_conn *conn)
     case FC_HTTP_SESSION:
         fc_http_session_read(c);
         return;
-    case FC_HTTP_RESPONSE: /* The next request stays in the socket buffer. */
+    case FC_HTTP_RESPONSE: /* Do not read the next request until the current response is finished. */
         return;
     }
     if (!c->conn.dead && c->conn.out.len)

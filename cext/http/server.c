@@ -13,8 +13,8 @@
 /* Out of descriptors or memory: wait this long before accepting again. The kernel's queue holds the clients meanwhile.
  */
 #define ACCEPT_BACKOFF_MS 100
-/* Beyond this many connections, an admin server stops borrowing descriptors from the range for ordinary clients. This
- * bounds its memory and the search in evict_one. */
+/* Maximum number of connections up to which the admin server may also use file descriptors meant for ordinary clients.
+ * This bounds its memory use and the linear search in evict_one. */
 #define BORROW_MAX 4096
 
 static const char REJECTION[] = "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\n"

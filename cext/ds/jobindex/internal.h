@@ -97,11 +97,12 @@ void job_unindex(fc_jobindex *ix, const fc_job *job);
 /* Remove a job of a dropped queue and update the counters. */
 void job_unindex_dropped(fc_jobindex *ix, const fc_job *job);
 
-/* Ensure that the queue can hold a band for `priority`. Returns false if allocation fails. */
+/* Ensure that the queue has space to track jobs of this priority. Returns false if allocation fails. */
 bool job_reserve_band(fc_jobindex *ix, job_queue *q, uint8_t priority);
-/* Update the queue's bands after a job was inserted into the skip list. Call job_reserve_band first. */
+/* Update the queue's per-priority job groups (bands) after a job was inserted into the skip list. Call job_reserve_band
+ * first. */
 void job_queue_add(fc_jobindex *ix, job_queue *q, const fc_job *job);
-/* Update the queue's bands after the job with this key was removed from the skip list. */
+/* Update the queue's per-priority job groups (bands) after the job with this key was removed from the skip list. */
 void job_queue_remove(fc_jobindex *ix, job_queue *q, uint8_t priority, uint32_t entry, fc_slice key);
 void job_free_queues(fc_jobindex *ix);
 

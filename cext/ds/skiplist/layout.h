@@ -151,7 +151,8 @@ static inline bool skip_in_bounds(const fc_skiplist *l, uint32_t ref, uint64_t u
 
 /* --- memory.c --- */
 
-/* Allocate `units` words and return their ref, or 0 if the list is full. May move l->base. */
+/* Allocate `units` 8-byte words and return their offset in words, or 0 if the list is full. The list may move in
+ * memory, which changes l->base. */
 uint32_t skip_alloc(fc_skiplist *l, uint64_t units);
 void skip_free(fc_skiplist *l, uint32_t ref, uint64_t units);
 uint32_t skip_alloc_block(fc_skiplist *l, uint32_t level);

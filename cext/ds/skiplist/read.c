@@ -49,7 +49,7 @@ static int compare_rest(const fc_skiplist *l, const skip_block *b, unsigned slot
     if (LOAD(&b->level) == 0)
         return compare_entry(l, k, ref, 2);
     ref = first_entry(l, ref);
-    /* Compare from the start, because the key that the separator came from may have been removed. */
+    /* Compare the whole key. The prefix cached in this inner block may belong to a key that has since been removed. */
     return ref ? compare_entry(l, k, ref, 0) : -1;
 }
 
@@ -187,7 +187,8 @@ static bool locate_once(const fc_skiplist *l, const skip_probe *k, position *p)
 {
     if (!descend(l, k, p))
         return false;
-    /* Long keys are compared with each subtree's current first key, so the descent may end too far right. */
+    /* Move left if the descent ended in a leaf past the key's position. That can happen with long keys, which are
+     * compared with each subtree's current first key. */
     while (p->rank == 0 && !p->exact) {
         position left = *p;
         int moved = move_left(l, &left);

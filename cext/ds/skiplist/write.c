@@ -90,7 +90,8 @@ static bool insert_or_split(fc_skiplist *l, path *at, unsigned level, skip_slot_
     STORE(&b->next, fresh);
     if (half->next)
         STORE(&skip_block_at(l, half->next)->prev, fresh);
-    /* First remove the keys that were copied to the new block, so that a single store publishes the new key. */
+    /* Before inserting the new key, remove the keys that were copied to the new block from the old one. Readers then
+     * see the new key appear in a single atomic store. */
     if (keep < SKIP_SLOTS) {
         skip_keep_first(b, keep);
         skip_insert_slot(rank > keep ? half : b, rank > keep ? rank - keep : rank, v);

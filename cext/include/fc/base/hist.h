@@ -19,7 +19,7 @@
 #include "fc/base/base.h"
 
 typedef struct fc_hist_layout {
-    uint8_t sub;      /* log2 of the number of buckets per octave, 0..6. */
+    uint8_t sub;      /* Each power-of-two range of values is split into 2^sub buckets. From 0 to 6. */
     uint8_t min_log2; /* Values below 2^min_log2 use the linear buckets. */
     uint8_t max_log2; /* The overflow bucket starts at 2^max_log2. Above sub and min_log2, and at most 63. */
 } fc_hist_layout;
@@ -68,8 +68,8 @@ static inline void fc_hist_record(fc_hist_layout l, uint64_t *cells, uint64_t va
     fc_hist_record_many(l, cells, value, 1);
 }
 
-/* Return the smallest value of bucket `i`. One past the last bucket it returns 0 (2^64 wrapped), so that
- * fc_hist_floor(l, i + 1) - 1 is the largest value of every bucket. */
+/* Return the smallest value of bucket `i`. If `i` is one past the last bucket, the result is 0 (2^64 wrapped around),
+ * so fc_hist_floor(l, i + 1) - 1 always gives the largest value of bucket `i`. */
 uint64_t fc_hist_floor(fc_hist_layout l, uint32_t i);
 
 /* Return quantile `q` (clamped to 0..1): the inclusive upper bound of the bucket that holds rank ceil(q * count).

@@ -7,52 +7,63 @@
 
 typedef enum fc_unsafe_step {
     FC_UNSAFE_NOTHING = 0,
-    FC_UNSAFE_LOG_NOT_SYNCED,     /* Treat a batch as durable without syncing the log. */
-    FC_UNSAFE_LOG_DIR_NOT_SYNCED, /* Skip the directory sync after creating a log segment. */
-    FC_UNSAFE_LOG_TORN_RECORD,    /* Replay a record whose checksum is wrong. */
-    FC_UNSAFE_LOG_REMOVED_EARLY,  /* Delete log segments before the manifest marks them obsolete. */
-    FC_UNSAFE_LOG_NOT_WAITED_FOR, /* Install a table before its batches are completely logged. */
-    FC_UNSAFE_TABLE_NOT_SYNCED,   /* Add a table to the manifest without syncing the table. */
+    FC_UNSAFE_LOG_NOT_SYNCED,     /* Injected bug: treat a batch as durable without syncing the log. */
+    FC_UNSAFE_LOG_DIR_NOT_SYNCED, /* Injected bug: skip the directory sync after creating a log segment. */
+    FC_UNSAFE_LOG_TORN_RECORD,    /* Injected bug: replay a record whose checksum is wrong. */
+    FC_UNSAFE_LOG_REMOVED_EARLY,  /* Injected bug: delete log segments before the manifest marks them obsolete. */
+    FC_UNSAFE_LOG_NOT_WAITED_FOR, /* Injected bug: install a table before its batches are completely logged. */
+    FC_UNSAFE_TABLE_NOT_SYNCED,   /* Injected bug: add a table to the manifest without syncing the table. */
     FC_UNSAFE_TABLE_DIR_NOT_SYNCED,
-    FC_UNSAFE_TABLE_AFTER_MANIFEST, /* Sync a table only after adding it to the manifest. */
-    FC_UNSAFE_TABLES_REMOVED_EARLY, /* Delete tables that the manifest still lists. */
+    FC_UNSAFE_TABLE_AFTER_MANIFEST, /* Injected bug: sync a table only after adding it to the manifest. */
+    FC_UNSAFE_TABLES_REMOVED_EARLY, /* Injected bug: delete tables that the manifest still lists. */
     FC_UNSAFE_MANIFEST_NOT_SYNCED,
-    FC_UNSAFE_CURRENT_BEFORE_MANIFEST, /* Point CURRENT at a manifest before syncing that manifest. */
+    FC_UNSAFE_CURRENT_BEFORE_MANIFEST, /* Injected bug: point CURRENT at a manifest before syncing that manifest. */
     FC_UNSAFE_CURRENT_DIR_NOT_SYNCED,
-    FC_UNSAFE_DELETIONS_DROPPED, /* Drop tombstones above the last level. */
-    FC_UNSAFE_SNAPSHOTS_IGNORED, /* Ignore open snapshots during compaction. */
+    FC_UNSAFE_DELETIONS_DROPPED, /* Injected bug: drop tombstones above the last level. */
+    FC_UNSAFE_SNAPSHOTS_IGNORED, /* Injected bug: ignore open snapshots during compaction. */
     FC_UNSAFE_CHECKPOINT_NOT_SYNCED,
     FC_UNSAFE_STEPS, /* Number of storage engine faults. The Raft faults follow. */
 
-    FC_UNSAFE_RAFT_VOTE_NOT_SAVED = FC_UNSAFE_STEPS, /* Send a vote before it is durable. */
-    FC_UNSAFE_RAFT_VOTES_TWICE,                      /* Vote twice in one term. */
-    FC_UNSAFE_RAFT_OLD_LOG_ELECTED,                  /* Vote for a candidate whose log is not up-to-date. */
-    FC_UNSAFE_RAFT_COUNTS_OLD_TERMS,                 /* Commit an earlier term's entry by counting replicas. */
-    FC_UNSAFE_RAFT_ENTRY_NOT_SAVED,                  /* Acknowledge entries before they are durable. */
-    FC_UNSAFE_RAFT_LEADER_NOT_SAVED,                 /* Count the leader's entries before they are durable. */
-    FC_UNSAFE_RAFT_PREV_LOG_UNCHECKED,               /* Skip the AppendEntries consistency check. */
-    FC_UNSAFE_RAFT_CONFLICT_KEPT,                    /* Keep entries that conflict with the leader's. */
-    FC_UNSAFE_RAFT_STALE_APPEND_TRUNCATES,           /* Let a delayed AppendEntries truncate newer entries. */
-    FC_UNSAFE_RAFT_OLD_TERM_ACCEPTED,                /* Accept entries from a deposed leader. */
-    FC_UNSAFE_RAFT_ONE_MAJORITY,                     /* Ignore the old voters during joint consensus. */
-    FC_UNSAFE_RAFT_LEARNERS_COUNT,                   /* Count learners towards quorums. */
-    FC_UNSAFE_RAFT_CHANGES_OVERLAP,                  /* Allow concurrent membership changes. */
-    FC_UNSAFE_RAFT_READ_UNCONFIRMED,                 /* Serve reads without confirming leadership. */
-    FC_UNSAFE_RAFT_READ_TOO_EARLY,                   /* Serve reads before committing an entry of the current term. */
-    FC_UNSAFE_RAFT_VOTES_DURING_LEASE,               /* Vote while the leader's lease may be valid. */
-    FC_UNSAFE_RAFT_VOTES_AT_START,                   /* Vote right after a restart, ignoring a possible lease. */
-    FC_UNSAFE_RAFT_LEASE_AFTER_TRANSFER,             /* Keep using the lease after sending TimeoutNow. */
-    FC_UNSAFE_RAFT_OLD_SNAPSHOT_INSTALLED,           /* Install a snapshot that is older than the commit index. */
-    FC_UNSAFE_RAFT_TRANSFER_UNCOMMITTED,             /* Transfer leadership with uncommitted proposals. */
-    FC_UNSAFE_RAFT_COMMIT_WITHOUT_SYNC,              /* Commit regular entries before a quorum has synced them. */
-    FC_UNSAFE_RAFT_BOOT_ID_NOT_SAVED,                /* Acknowledge unsynced entries before the boot ID is durable. */
-    FC_UNSAFE_RAFT_VOTES_AFTER_POWER_LOSS,           /* Vote right after a power loss. */
-    FC_UNSAFE_RAFT_POWER_LOSS_IGNORED,               /* Keep a follower's match_index after its power loss. */
-    FC_UNSAFE_RAFT_RECOVERED_TOO_EARLY,              /* End power-loss recovery before the log is restored. */
-    FC_UNSAFE_RAFT_STALE_HEARTBEAT_COMMITS,          /* Trust a commit index sent before a power loss. */
-    /* Refuse votes for this node's own timeout instead of the leader's lease duration. */
+    FC_UNSAFE_RAFT_VOTE_NOT_SAVED = FC_UNSAFE_STEPS, /* Injected bug: send a vote before it is durable. */
+    FC_UNSAFE_RAFT_VOTES_TWICE,                      /* Injected bug: vote twice in one term. */
+    /* Injected bug: vote for a candidate whose log is not up-to-date. */
+    FC_UNSAFE_RAFT_OLD_LOG_ELECTED,
+    /* Injected bug: commit an earlier term's entry by counting replicas. */
+    FC_UNSAFE_RAFT_COUNTS_OLD_TERMS,
+    FC_UNSAFE_RAFT_ENTRY_NOT_SAVED, /* Injected bug: acknowledge entries before they are durable. */
+    /* Injected bug: count the leader's entries before they are durable. */
+    FC_UNSAFE_RAFT_LEADER_NOT_SAVED,
+    FC_UNSAFE_RAFT_PREV_LOG_UNCHECKED, /* Injected bug: skip the AppendEntries consistency check. */
+    FC_UNSAFE_RAFT_CONFLICT_KEPT,      /* Injected bug: keep entries that conflict with the leader's. */
+    /* Injected bug: let a delayed AppendEntries truncate newer entries. */
+    FC_UNSAFE_RAFT_STALE_APPEND_TRUNCATES,
+    FC_UNSAFE_RAFT_OLD_TERM_ACCEPTED, /* Injected bug: accept entries from a deposed leader. */
+    FC_UNSAFE_RAFT_ONE_MAJORITY,      /* Injected bug: ignore the old voters during joint consensus. */
+    FC_UNSAFE_RAFT_LEARNERS_COUNT,    /* Injected bug: count learners towards quorums. */
+    FC_UNSAFE_RAFT_CHANGES_OVERLAP,   /* Injected bug: allow concurrent membership changes. */
+    FC_UNSAFE_RAFT_READ_UNCONFIRMED,  /* Injected bug: serve reads without confirming leadership. */
+    /* Injected bug: serve reads before committing an entry of the current term. */
+    FC_UNSAFE_RAFT_READ_TOO_EARLY,
+    FC_UNSAFE_RAFT_VOTES_DURING_LEASE, /* Injected bug: vote while the leader's lease may be valid. */
+    /* Injected bug: vote right after a restart, ignoring a possible lease. */
+    FC_UNSAFE_RAFT_VOTES_AT_START,
+    FC_UNSAFE_RAFT_LEASE_AFTER_TRANSFER, /* Injected bug: keep using the lease after sending TimeoutNow. */
+    /* Injected bug: install a snapshot that is older than the commit index. */
+    FC_UNSAFE_RAFT_OLD_SNAPSHOT_INSTALLED,
+    FC_UNSAFE_RAFT_TRANSFER_UNCOMMITTED, /* Injected bug: transfer leadership with uncommitted proposals. */
+    /* Injected bug: commit regular entries before a quorum has synced them. */
+    FC_UNSAFE_RAFT_COMMIT_WITHOUT_SYNC,
+    /* Injected bug: acknowledge unsynced entries before the boot ID is durable. */
+    FC_UNSAFE_RAFT_BOOT_ID_NOT_SAVED,
+    FC_UNSAFE_RAFT_VOTES_AFTER_POWER_LOSS, /* Injected bug: vote right after a power loss. */
+    /* Injected bug: keep a follower's match_index after its power loss. */
+    FC_UNSAFE_RAFT_POWER_LOSS_IGNORED,
+    /* Injected bug: end power-loss recovery before the log is restored. */
+    FC_UNSAFE_RAFT_RECOVERED_TOO_EARLY,
+    FC_UNSAFE_RAFT_STALE_HEARTBEAT_COMMITS, /* Injected bug: trust a commit index sent before a power loss. */
+    /* Injected bug: refuse votes for this node's own timeout instead of the leader's lease duration. */
     FC_UNSAFE_RAFT_OWN_TIMEOUT,
-    FC_UNSAFE_RAFT_PROMISE_FORGOTTEN, /* Lose the leader's lease duration on restart. */
+    FC_UNSAFE_RAFT_PROMISE_FORGOTTEN, /* Injected bug: lose the leader's lease duration on restart. */
     FC_UNSAFE_RAFT_STEPS,
 } fc_unsafe_step;
 

@@ -43,8 +43,8 @@ static inline double fc_rendezvous_score(uint64_t draw, double weight)
     return -weight / log(fc_rendezvous_uniform(draw));
 }
 
-/* Return the index of the highest-scoring node with spare capacity, or nodes->n if there is none. `bounds` may be
- * NULL. */
+/* Return the index of the highest-scoring node that is below its load limit in `bounds`, or nodes->n if there is none.
+ * Pass NULL for `bounds` to ignore load. */
 uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash, const fc_bounded *bounds);
 
 /* Write the best `max_count` nodes to `out` in descending order, and return their number. Skips the node `excluded`;

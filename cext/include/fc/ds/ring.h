@@ -57,8 +57,8 @@ void fc_ring_free(fc_ring *ring);
 /* Hash a key to its position on the ring. */
 uint64_t fc_ring_position(const fc_ring *ring, const char *key, size_t n);
 
-/* Return the index of the first node at or after `position` with spare capacity, or FC_RING_NONE. `bounds` may be
- * NULL. */
+/* Return the index of the first node at or after `position` that is below its load limit in `bounds`, or FC_RING_NONE.
+ * Pass NULL for `bounds` to ignore load. */
 uint32_t fc_ring_find(const fc_ring *ring, uint64_t position, const fc_bounded *bounds);
 
 /* Write up to `max_count` distinct nodes to `out`, clockwise from `position`, and return their number. */

@@ -25,7 +25,7 @@
  *   5. After a writer crash, fc_skiplist_lock drops duplicates left by an incomplete split or merge, rebuilds the upper
  *      levels and frees unreferenced memory.
  *
- * Thread and process safety: only the writer may call [owner] functions; [any] functions may run concurrently with it.
+ * Thread and process safety: each function says whether it is for the writer only or also for concurrent readers.
  * Concurrent readers must use fc_skiplist_read*, unless entries are never removed or replaced, as in a memtable. A
  * growable list (bytes < max) can move in memory and must have a single user. */
 #ifndef FC_DS_SKIPLIST_H
@@ -79,13 +79,15 @@ typedef enum fc_skiplist_op {
     FC_SKIPLIST_LAST,
 } fc_skiplist_op;
 
-/* [owner] Create a list in private memory that starts at `bytes` and doubles up to `max`. If both are equal, it never
- * moves. Pages are committed on first use. Returns 0, FC_SKIPLIST_ESIZE or FC_SKIPLIST_ENOMEM. */
+/* Create a list in private memory that starts at `bytes` and doubles up to `max`. If both are equal, it never moves.
+ * Pages are committed on first use. Returns 0, FC_SKIPLIST_ESIZE or FC_SKIPLIST_ENOMEM. Only the writer may call
+ * this. */
 int fc_skiplist_open(fc_skiplist *l, uint64_t bytes, uint64_t max);
-/* [any] Attach to the list in caller-owned, 8-byte aligned memory, initializing it if the memory is zeroed. `tag` is a
- * caller-defined format identifier that must match that of an existing list. Returns 0 or a negative error code. */
+/* Attach to the list in caller-owned, 8-byte aligned memory, initializing it if the memory is zeroed. `tag` is a
+ * caller-defined format identifier that must match that of an existing list. Returns 0 or a negative error code.
+ * Readers may call this concurrently with the writer. */
 int fc_skiplist_share(fc_skiplist *l, void *memory, uint64_t bytes, uint64_t tag);
-/* [owner] Close the handle and unmap private memory. Shared memory is not modified. */
+/* Close the handle and unmap private memory. Shared memory is not modified. Only the writer may call this. */
 void fc_skiplist_close(fc_skiplist *l);
 
 /* Acquire the write lock of a shared list. Only one thread per process may do so (fc/shm/pidlock.h, invariant 2).
@@ -97,58 +99,66 @@ void fc_skiplist_unlock(fc_skiplist *l);
 /* Return the PID that holds the write lock, or 0. */
 uint32_t fc_skiplist_writer(const fc_skiplist *l);
 
-/* [owner] Set the key's value. Returns 1 if inserted, 0 if replaced, FC_SKIPLIST_EFULL or FC_SKIPLIST_ESIZE. A
- * replacement needs space for both values. Bulk loads are fastest and most compact in ascending key order. */
+/* Set the key's value. Returns 1 if inserted, 0 if replaced, FC_SKIPLIST_EFULL or FC_SKIPLIST_ESIZE. A replacement
+ * needs space for both values. Bulk loads are fastest and most compact in ascending key order. Only the writer may call
+ * this. */
 int fc_skiplist_put(fc_skiplist *l, fc_slice key, fc_slice value);
-/* [owner] Insert the key unless it exists. Returns 1 if inserted, 0 if it exists, or a negative error code. `found`, if
- * not NULL, receives the stored item. In a list without removals, the owner may update that value in place with atomic
- * stores. */
+/* Insert the key unless it exists. Returns 1 if inserted, 0 if it exists, or a negative error code. `found`, if not
+ * NULL, receives the stored item. In a list without removals, the owner may update that value in place with atomic
+ * stores. Only the writer may call this. */
 int fc_skiplist_insert(fc_skiplist *l, fc_slice key, fc_slice value, fc_skiplist_item *found);
 #define FC_SKIPLIST_PREFETCH_MAX 32u
-/* [owner] Prefetch the blocks needed to insert up to FC_SKIPLIST_PREFETCH_MAX keys. This overlaps the CPU cache misses,
- * which dominate insertion time in a large list. */
+/* Prefetch the blocks needed to insert up to FC_SKIPLIST_PREFETCH_MAX keys. This overlaps the CPU cache misses, which
+ * dominate insertion time in a large list. Only the writer may call this. */
 void fc_skiplist_prefetch(const fc_skiplist *l, const fc_slice *keys, size_t n);
-/* [owner] Return a 32-bit reference to a stored item (not a copy), for use in secondary indexes. It is valid until the
- * item is removed or replaced. */
+/* Return a 32-bit reference to a stored item (not a copy), for use in secondary indexes. It is valid until the item is
+ * removed or replaced. Only the writer may call this. */
 uint32_t fc_skiplist_ref(const fc_skiplist *l, const fc_skiplist_item *item);
-/* [owner] Resolve a reference from fc_skiplist_ref. */
+/* Resolve a reference from fc_skiplist_ref. Only the writer may call this. */
 void fc_skiplist_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *item);
-/* [owner] Remove the key. Returns 1, or 0 if it is absent. `removed` is optional and valid until the next put or
- * insert. */
+/* Remove the key. Returns 1, or 0 if it is absent. `removed` is optional and valid until the next put or insert. Only
+ * the writer may call this. */
 int fc_skiplist_remove(fc_skiplist *l, fc_slice key, fc_skiplist_item *removed);
-/* [owner] Remove the first or last key. Returns 1, or 0 if the list is empty. */
+/* Remove the first or last key. Returns 1, or 0 if the list is empty. Only the writer may call this. */
 int fc_skiplist_pop(fc_skiplist *l, bool last, fc_skiplist_item *removed);
-/* [owner] Remove all keys. */
+/* Remove all keys. Only the writer may call this. */
 void fc_skiplist_clear(fc_skiplist *l);
 
-/* [any] Position the cursor relative to `key` according to `op`. Returns false if no key matches. c->item points into
- * the list and is valid until the next modification, or until close in a fixed-size, insert-only list. */
+/* Position the cursor relative to `key` according to `op`. Returns false if no key matches. c->item points into the
+ * list and is valid until the next modification, or until close in a fixed-size, insert-only list. Readers may call
+ * this concurrently with the writer. */
 bool fc_skiplist_seek(const fc_skiplist *l, fc_slice key, fc_skiplist_op op, fc_skiplist_cursor *c);
-/* [any] Advance to the next key, even if the current one was removed. Returns false at the end. c->item.key must still
- * be readable, because it is used to seek again after a modification. */
+/* Advance to the next key, even if the current one was removed. Returns false at the end. c->item.key must still be
+ * readable, because it is used to seek again after a modification. Readers may call this concurrently with the
+ * writer. */
 bool fc_skiplist_next(const fc_skiplist *l, fc_skiplist_cursor *c);
 bool fc_skiplist_prev(const fc_skiplist *l, fc_skiplist_cursor *c);
 
-/* [any] Seek like fc_skiplist_seek, but copy the key and value to `buf`, which is safe during concurrent removals.
- * Returns 1, 0 if no key matches, or FC_SKIPLIST_ESPACE; in that case, retry with c->need bytes. */
+/* Seek like fc_skiplist_seek, but copy the key and value to `buf`, which is safe during concurrent removals. Returns 1,
+ * 0 if no key matches, or FC_SKIPLIST_ESPACE; in that case, retry with c->need bytes. Readers may call this
+ * concurrently with the writer. */
 int fc_skiplist_read(const fc_skiplist *l, fc_slice key, fc_skiplist_op op, fc_skiplist_cursor *c, char *buf,
                      size_t cap);
-/* [any] Copy the next or previous item, with the return values of fc_skiplist_read. `buf` must still start with the
- * current key (grow it with realloc), and needs space for that key plus the new item. */
+/* Copy the next or previous item, with the return values of fc_skiplist_read. `buf` must still start with the current
+ * key (grow it with realloc), and needs space for that key plus the new item. Readers may call this concurrently with
+ * the writer. */
 int fc_skiplist_read_next(const fc_skiplist *l, fc_skiplist_cursor *c, bool backwards, char *buf, size_t cap);
 
-/* [owner] Return the number of keys less than `key`, in O(log n). */
+/* Return the number of keys less than `key`, in O(log n). Only the writer may call this. */
 uint64_t fc_skiplist_rank(const fc_skiplist *l, fc_slice key);
-/* [owner] Seek to the item at `index` in O(log n). Returns false if the index is out of range. */
+/* Seek to the item at `index` in O(log n). Returns false if the index is out of range. Only the writer may call
+ * this. */
 bool fc_skiplist_at(const fc_skiplist *l, uint64_t index, fc_skiplist_cursor *c);
 
-/* [any] Return the number of keys. */
+/* Return the number of keys. Readers may call this concurrently with the writer. */
 uint64_t fc_skiplist_count(const fc_skiplist *l);
-/* [any] Return the allocated bytes, including free lists. fc_skiplist_bytes_used excludes them. */
+/* Return the allocated bytes, including free lists. fc_skiplist_bytes_used excludes them. Readers may call this
+ * concurrently with the writer. */
 uint64_t fc_skiplist_bytes(const fc_skiplist *l);
 uint64_t fc_skiplist_bytes_used(const fc_skiplist *l);
 
-/* [owner] Verify the structure in O(n), for tests. Returns NULL or a description of the violation. */
+/* Verify the structure in O(n), for tests. Returns NULL or a description of the violation. Only the writer may call
+ * this. */
 const char *fc_skiplist_check(const fc_skiplist *l);
 
 /* Return a static message for an error code. */

@@ -43,9 +43,10 @@ enum {
     FC_CRDT_ENOMEM = -1,  /* Out of memory, or out->max exceeded. `out` is unchanged. */
     FC_CRDT_EFORMAT = -2, /* Malformed state. */
     FC_CRDT_EFUTURE = -3, /* A timestamp is too far in the future (see fc_hlc_latest). */
-    FC_CRDT_EKIND = -4,   /* Wrong CRDT kind, because the nodes' settings differ. */
-    FC_CRDT_EFULL = -5,   /* Too many siblings. The client must read and resolve them. */
-    FC_CRDT_ERANGE = -6,  /* The counter would overflow 64 bits. */
+    /* The state belongs to a different CRDT type than expected, because the nodes' settings differ. */
+    FC_CRDT_EKIND = -4,
+    FC_CRDT_EFULL = -5,  /* Too many siblings. The client must read and resolve them. */
+    FC_CRDT_ERANGE = -6, /* The counter would overflow 64 bits. */
 };
 
 typedef enum fc_crdt_kind {
@@ -115,7 +116,7 @@ uint64_t fc_siblings_latest(fc_slice seen);
 /* Produce a delta that adds `members`, which may be unsorted and contain duplicates. Uses `count` consecutive
  * timestamps starting at stamp.time. REQUIRES: count > 0. */
 int fc_set_add(fc_slice local, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta);
-/* Produce a delta that removes `members` from a set. Uses one timestamp. */
+/* Produce a delta that removes `members` from the set `local`. All removals share the one timestamp in `stamp`. */
 int fc_set_remove(fc_slice local, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta);
 
 /* --- counter ------------------------------------------------------------------------------------------------------ */

@@ -15,7 +15,8 @@
 
 #define FC_HLC_MS 65536u            /* Logical ticks per millisecond. */
 #define FC_HLC_MAX (UINT64_MAX / 2) /* The year 6429. Later times are invalid, so that the clock cannot wrap. */
-/* Tolerated lag between two clocks that are both far ahead of the wall clock, in ticks. */
+/* How many ticks an untrusted timestamp may be ahead of this hybrid clock while the clock is itself far ahead of wall
+ * time. */
 #define FC_HLC_LAG (1u << 20)
 #define FC_HLC_EFUTURE (-1)
 

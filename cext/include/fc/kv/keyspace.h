@@ -36,14 +36,15 @@
 typedef struct fc_keyspace fc_keyspace;
 
 typedef struct fc_keyspace_options {
-    uint64_t memory_max; /* Threshold of fc_keyspace_full, in bytes; 0 means no limit. */
+    uint64_t memory_max; /* Memory usage in bytes above which fc_keyspace_full returns true; 0 means no limit. */
     uint64_t seed[2];    /* Secret hash seed. SCAN cursors are portable between replicas that share it. */
 } fc_keyspace_options;
 
 /* Limits on the size of the unexpired keys, in bytes; 0 means none. A command that violates one gets an OOM error. */
 typedef struct fc_memory_limits {
     uint64_t soft; /* Commands that add data (FC_COMMAND_GROWS) are rejected once this size is exceeded. */
-    uint64_t hard; /* Size that commands with large results (SETRANGE, COPY, ...STORE) must not grow the data beyond. */
+    /* Hard limit: commands that can create large values (SETRANGE, COPY, ...STORE) fail if the data would exceed it. */
+    uint64_t hard;
 } fc_memory_limits;
 
 /* The context of a command: all its inputs other than the arguments. */
@@ -59,7 +60,7 @@ typedef struct fc_call {
 
 #define FC_STRING_MAX (512u << 20) /* Maximum string length in bytes (Redis: proto-max-bulk-len). */
 
-enum { /* fc_command.flags */
+enum { /* Bit flags for fc_command.flags. */
        FC_COMMAND_READS = 1,
        FC_COMMAND_WRITES = 2,
        FC_COMMAND_GROWS = 4,  /* Rejected when the memory limit is exceeded. */
@@ -68,7 +69,8 @@ enum { /* fc_command.flags */
        /* A write that may do far more work than the size of its arguments, or of the data that it deletes, suggests.
         * See fc_keyspace_cost. */
        FC_COMMAND_COSTLY = 32,
-       FC_COMMAND_SCRIPT = 128, /* Uses the server's Lua interpreter. No command of the keyspace does. */
+       /* The command runs Lua code. Only commands that the server layer defines have this flag. */
+       FC_COMMAND_SCRIPT = 128,
 };
 
 typedef struct fc_command {
@@ -154,8 +156,8 @@ fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k);
 void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms);
 /* Return a lower bound of the earliest expiry time of any stored key; UINT64_MAX if no key has one. */
 uint64_t fc_keyspace_next_expiry(const fc_keyspace *k);
-/* Returns whether the key's TTL ends after the keyspace's time (that of the last write), but no later than the wall
- * clock time `clock_ms`. */
+/* Returns whether the key has expired by the wall clock time `clock_ms`, but not yet by the keyspace's own time, which
+ * is that of the last write. */
 bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_ms);
 
 /* Frees expired keys and lazily deleted values for about `budget_ns`. Returns the number of expired keys removed. No
@@ -173,14 +175,15 @@ void fc_keyspace_trial_rollback(fc_keyspace *k);
 
 typedef struct fc_trial_stats {
     uint64_t changes; /* Modification counter. A command that does not increase it has changed nothing. */
-    int64_t bytes;    /* Memory added by the trial, including its undo log. */
+    int64_t bytes;    /* Memory added since fc_keyspace_trial_begin, including the undo log. */
 } fc_trial_stats;
 fc_trial_stats fc_keyspace_trial_stats(const fc_keyspace *k);
 
 /* --- snapshots ---------------------------------------------------------------------------------------------------- */
 
 /* Starts an incremental point-in-time snapshot. Call it between transactions. Commands may continue: keys are
- * serialized to a buffer before they change. Returns 0, or -1 if a snapshot, checksum or trial is running. */
+ * serialized to a buffer before they change. Returns 0, or -1 if a snapshot, checksum or trial execution
+ * (fc_keyspace_trial_begin) is running. */
 int fc_keyspace_snapshot_begin(fc_keyspace *k);
 /* Appends about `bytes` of the snapshot to `out`. Returns 1 if more remains, 0 when done, or -1 if `out` cannot
  * grow. */

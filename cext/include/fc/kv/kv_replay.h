@@ -12,9 +12,11 @@
 typedef struct fc_kv_replay fc_kv_replay;
 
 typedef struct fc_kv_snapshot_report {
-    uint64_t applied, keys, term; /* Header fields. Unreliable if the block at offset 0 is damaged. */
-    uint64_t damaged_at;          /* Offset of the first damaged block. The header belongs to the block at 0. */
-    uint64_t lost_bytes;          /* Bytes skipped because of damage; 0 if the snapshot is intact. */
+    /* Applied write count, key count and Raft term from the snapshot's header. They are unreliable if the file's first
+     * block is damaged. */
+    uint64_t applied, keys, term;
+    uint64_t damaged_at; /* Offset of the first damaged block. The header belongs to the block at 0. */
+    uint64_t lost_bytes; /* Bytes skipped because of damage; 0 if the snapshot is intact. */
 } fc_kv_snapshot_report;
 
 typedef struct fc_kv_replay_status {

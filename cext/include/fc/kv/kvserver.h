@@ -76,7 +76,7 @@ typedef struct fc_kv_rule {
 #define FC_KV_METADATA_KEY "cluster"
 #define FC_KV_HOST_MAX 256u
 
-/* Callbacks to the cluster agent. They run on the event loop. */
+/* Callbacks from the server to the cluster management code. They run on the event loop. */
 typedef struct fc_kv_ops {
     /* Receives a message that another node sent with fc_kvserver_send. */
     void (*on_message)(void *owner, uint64_t from, fc_slice text);
@@ -250,7 +250,8 @@ typedef struct fc_kv_group {
     fc_raft_members members; /* This node's view of the membership. */
     bool changing;           /* A membership change is in progress. */
     uint64_t committed, keys, bytes;
-    uint64_t checksum_index, checksum; /* The latest checksum of this replica. Index 0: there is none. */
+    /* This replica's latest data checksum and the index at which it was taken. checksum_index is 0 if there is none. */
+    uint64_t checksum_index, checksum;
     /* Bit masks over `members`, set only on the leader: the members that have responded recently, and those that have
      * also nearly caught up with the log. */
     uint32_t up, ready;

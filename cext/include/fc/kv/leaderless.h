@@ -54,10 +54,12 @@ typedef struct fc_leaderless fc_leaderless;
 
 /* Settings of one leaderless key prefix. They must match on all nodes, or the nodes reject each other's messages. */
 typedef struct fc_leaderless_space {
-    char prefix[FC_LEADERLESS_PREFIX]; /* NUL-terminated. Must not start with another space's prefix. */
-    fc_crdt_kind kind;                 /* May change only while the node stores no keys under the prefix. */
-    fc_quorum quorum;                  /* N, R and W, each capped at the number of nodes. */
-    uint32_t siblings_max;             /* Maximum concurrent values per key. 0 means 16. */
+    /* NUL-terminated key prefix. It must not start with another configured prefix. */
+    char prefix[FC_LEADERLESS_PREFIX];
+    /* The CRDT type. It may change only while the node stores no keys under the prefix. */
+    fc_crdt_kind kind;
+    fc_quorum quorum;      /* N, R and W, each capped at the number of nodes. */
+    uint32_t siblings_max; /* Maximum concurrent values per key. 0 means 16. */
 } fc_leaderless_space;
 
 typedef struct fc_leaderless_node {
@@ -75,10 +77,12 @@ typedef struct fc_leaderless_options {
     /* Second secret for rotation, or zeros. Nodes that use it take part in reads and writes, but not in
      * anti-entropy. */
     fc_hash_key alternate_secret;
-    bool memory;                   /* Acknowledge writes without waiting for fsync. */
-    uint32_t timeout_ms;           /* Timeout for requests to other nodes. Default: 2,000. */
-    uint32_t anti_entropy_ms;      /* Anti-entropy interval per partition and peer. Default: 5,000. */
-    uint32_t ahead_ms;             /* Clock skew allowed in client timestamps, and the startup delay. Default: 500. */
+    bool memory;              /* Acknowledge writes without waiting for fsync. */
+    uint32_t timeout_ms;      /* Timeout for requests to other nodes. Default: 2,000. */
+    uint32_t anti_entropy_ms; /* Anti-entropy interval per partition and peer. Default: 5,000. */
+    /* How far a client's timestamp may be ahead of the wall clock. Commands also wait this long after startup, so that
+     * new timestamps exceed those of the previous run. Default: 500. */
+    uint32_t ahead_ms;
     uint64_t hint_bytes;           /* Hint memory limit per unreachable node. Default: 64 MB. */
     uint64_t hint_age_ms;          /* Maximum age of a hint. Default: one hour. */
     uint32_t value_bytes;          /* Maximum value size with metadata, capped at half a WAL record. Default: 4 MB. */
@@ -130,8 +134,8 @@ void fc_leaderless_set_time(fc_leaderless *a, uint64_t now_ms, uint64_t wall_ms)
 /* Update the time, then run timeouts, completions and background work. Call it every FC_LEADERLESS_TICK_MS, and when
  * the WAL is durable up to fc_leaderless_pending_pos. */
 void fc_leaderless_tick(fc_leaderless *a, uint64_t now_ms, uint64_t wall_ms);
-/* Return the next WAL position whose durability is awaited, for fc_wal_watch_for, or FC_WAL_NOTHING if there is
- * none. */
+/* Return the next write-ahead log position that a pending operation needs to become durable, or FC_WAL_NOTHING if none
+ * is waiting. Pass the result to fc_wal_watch_for. */
 fc_wal_pos fc_leaderless_pending_pos(const fc_leaderless *a);
 fc_wal *fc_leaderless_log(fc_leaderless *a);
 /* Process a message that node `from` passed to its options.send. */

@@ -47,14 +47,15 @@ typedef enum fc_load_failure {
 typedef struct fc_load_options {
     const struct sockaddr *addr;
     uint32_t addr_len;
-    uint32_t connections; /* at least 1 */
+    uint32_t connections; /* Number of concurrent connections; at least 1. */
     uint32_t pipeline;    /* requests in flight on one connection: 1..FC_LOAD_PIPELINE_MAX, 1 without keep_alive */
-    bool keep_alive;      /* false: a connection for each request, and connecting is part of its latency */
-    const char *request;  /* the bytes of one whole request; copied */
+    /* Whether to reuse connections. If false, each request opens its own, and its latency includes connecting. */
+    bool keep_alive;
+    const char *request; /* the bytes of one whole request; copied */
     size_t request_len;
     fc_http_method method; /* Needed because a response to HEAD has no body. */
     double rate;           /* Total requests per second; 0 selects a closed loop. */
-    uint64_t requests_max; /* measured requests; 0 no limit */
+    uint64_t requests_max; /* Stop after this many requests, not counting the warm-up; 0 means no limit. */
     uint64_t duration_ns;  /* Length of the measurement; 0 means no limit. */
     uint64_t warmup_ns;
     uint64_t timeout_ns;
@@ -66,8 +67,9 @@ typedef struct fc_load_counts {
     uint64_t statuses[600];
     uint64_t connect_errnos[FC_LOAD_ERRNOS];      /* FC_LOAD_CONNECT failures by errno. */
     uint64_t bad_errors[FC_HTTP1_BAD_EXPECT + 1]; /* FC_LOAD_BAD failures by fc_http1_error. */
-    uint64_t latency_min, latency_max;            /* ns; min is UINT64_MAX while there are no responses */
-    uint64_t *latency;                            /* Histogram with layout FC_LOAD_LATENCY. */
+    /* Lowest and highest latency in nanoseconds. latency_min is UINT64_MAX until the first response. */
+    uint64_t latency_min, latency_max;
+    uint64_t *latency; /* Histogram with layout FC_LOAD_LATENCY. */
 } fc_load_counts;
 
 typedef enum fc_load_phase { FC_LOAD_PRIME, FC_LOAD_WARM, FC_LOAD_MEASURE, FC_LOAD_DRAIN, FC_LOAD_DONE } fc_load_phase;
@@ -79,7 +81,7 @@ typedef struct fc_load_status {
     uint64_t begin_ns, end_ns;           /* The window. end_ns is the current time until it has ended. */
     uint64_t window_responses;           /* Responses completed within the window. */
     uint64_t window_bytes;               /* Bytes received within the window, including headers. */
-    uint64_t bytes_sent, bytes_received; /* over the whole run */
+    uint64_t bytes_sent, bytes_received; /* Bytes sent and received during the whole run. */
     uint64_t in_flight;                  /* Requests that have started but not completed or failed. */
     uint64_t unsent;                     /* Open loop: scheduled requests that never got a connection. */
     uint64_t opened;                     /* connections established */

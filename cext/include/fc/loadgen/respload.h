@@ -24,18 +24,19 @@ struct sockaddr;
 #define FC_RESPLOAD_NODES_MAX 64u
 #define FC_RESPLOAD_PIPELINE_MAX 4096u
 #define FC_RESPLOAD_VALUE_MAX (16u << 20)
-#define FC_RESPLOAD_KEYS_MAX 1000000000000u /* twelve digits: a key is "key:" and its number */
+/* A key is "key:" followed by its number, which is limited to twelve digits. */
+#define FC_RESPLOAD_KEYS_MAX 1000000000000u
 #define FC_RESPLOAD_ERRORS_MAX 32u
 #define FC_RESPLOAD_WORD_MAX 32u
 
 typedef struct fc_respload_options {
-    uint32_t clients;  /* at least 1 */
+    uint32_t clients;  /* Number of concurrent clients; at least 1. */
     uint32_t pipeline; /* requests in flight of each client: 1..FC_RESPLOAD_PIPELINE_MAX */
-    double reads;      /* share of GETs: 0..1 */
+    double reads;      /* Fraction of requests that are GET instead of SET, from 0 to 1. */
     uint64_t keys;     /* Number of distinct keys, from 1 to FC_RESPLOAD_KEYS_MAX. */
     uint32_t value_bytes;
     bool cluster;
-    bool fill;               /* write each key once before the clock starts */
+    bool fill;               /* Whether to write every key once before the measurement starts. */
     fc_slice setup_commands; /* Commands sent first on each connection, such as AUTH; copied. */
     uint32_t setup_replies;
     uint64_t seed;
@@ -63,9 +64,9 @@ typedef struct fc_respload_status {
     uint64_t reads, writes;    /* Successful requests. */
     uint64_t missing;          /* Reads of nonexistent keys. */
     uint64_t redirected;       /* MOVED replies in the whole run. */
-    uint64_t connections;      /* established in the whole run */
+    uint64_t connections;      /* Number of connections established during the whole run. */
     uint64_t failed;           /* sum of `errors` */
-    /* Unused entries are zero. The last entry collects all further kinds. */
+    /* Error counts by kind. Unused entries are zero, and the last entry counts all kinds that did not fit. */
     fc_respload_error errors[FC_RESPLOAD_ERRORS_MAX];
     uint64_t *read_latency, *write_latency; /* Histograms with layout FC_RESPLOAD_LATENCY. */
 } fc_respload_status;

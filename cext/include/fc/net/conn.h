@@ -65,7 +65,7 @@ typedef struct fc_conn_ops {
     void (*drain)(fc_conn *c);           /* The output queue fell to out_low after reaching out_high. */
     void (*sent)(fc_conn *c);            /* The output queue became empty after a partial write. */
     void (*connected)(fc_conn *c);       /* an outgoing connection is established */
-    void (*timeout)(fc_conn *c);         /* the deadline passed */
+    void (*timeout)(fc_conn *c);         /* Called when the deadline set by fc_conn_deadline expires. */
     void (*broken)(fc_conn *c, int err); /* Reset or failed write (`err` is -errno). The owner must close. */
     void (*closed)(fc_conn *c);          /* The owner may now free the connection. */
 } fc_conn_ops;
@@ -74,8 +74,10 @@ struct fc_conn {
     fc_io io;
     fc_loop *loop;
     const fc_conn_ops *ops;
-    uint64_t deadline_ms;                /* 0 if there is no deadline. */
-    uint64_t progress_ms, progress_mark; /* state of fc_conn_progress_ms */
+    uint64_t deadline_ms; /* 0 if there is no deadline. */
+    /* When the peer last accepted output, and the kernel's byte count at the last check. fc_conn_progress_ms maintains
+     * both. */
+    uint64_t progress_ms, progress_mark;
     uint64_t
         received_ms; /* when a transport last received bytes, which may not be readable yet (part of a TLS record) */
     fc_timer timer;
@@ -92,7 +94,8 @@ struct fc_conn {
     fc_outq out;
 };
 
-/* Take ownership of a connected non-blocking socket. Returns 0, or -errno if the caller still owns it. */
+/* Take ownership of a connected non-blocking socket. Returns 0 or -errno. On failure, the caller still owns the
+ * socket. */
 int fc_conn_open(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops);
 /* Start connecting to `addr`. Returns -errno, or 0 if ops->connected or ops->broken will follow. */
 struct sockaddr;

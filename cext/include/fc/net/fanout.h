@@ -36,10 +36,11 @@ typedef struct fc_subscription fc_subscription;
 
 /* Keepalive settings and limits shared by a group of clients. Must outlive those clients. */
 typedef struct fc_client_policy {
-    uint32_t ping_ms;   /* Ping interval; 0 disables pings. */
-    uint32_t pong_ms;   /* Time to wait for a pong. */
-    uint32_t write_ms;  /* A client that accepts no pending output for this long is closed as slow. */
-    uint32_t queue_max; /* A client with more queued bytes of direct messages is closed as slow. */
+    uint32_t ping_ms;  /* Ping interval; 0 disables pings. */
+    uint32_t pong_ms;  /* Time to wait for a pong. */
+    uint32_t write_ms; /* A client that accepts no pending output for this long is closed as slow. */
+    /* Maximum bytes that fc_client_send may queue for one client. Above it, the client is disconnected as too slow. */
+    uint32_t queue_max;
     /* Text message to use as both ping and pong, because browser scripts cannot see Ping frames. */
     fc_slice ping; /* If empty, Ping frames are used. */
     /* Limit on the total bytes that this process buffers for partly received messages over 64 KB; 0 means no limit.
@@ -68,11 +69,11 @@ typedef struct fc_fanout_ops {
 } fc_fanout_ops;
 
 typedef struct fc_fanout_stats {
-    uint64_t deliveries; /* records sent to clients */
-    uint64_t sends;      /* Socket writes for those records. */
+    uint64_t deliveries; /* Number of published messages delivered to clients. */
+    uint64_t sends;      /* Number of socket writes made to deliver published messages. */
     uint64_t bytes;
     uint64_t messages; /* Messages received from clients. */
-    uint64_t lagged;   /* Times that a client started lagging. */
+    uint64_t lagged;   /* Number of times that a client fell behind the published messages. */
     uint64_t overrun;
     uint64_t slow;             /* Clients closed for not reading. */
     uint64_t ping_timeouts;    /* Clients closed for not replying to a ping. */
@@ -101,7 +102,8 @@ struct fc_client {
     fc_subscription *subscriptions;
     fc_client_link link; /* Link in the batch's recipient list or in the catch-up list. */
     uint64_t due;        /* Bitmask of the current batch's records to send to this client. */
-    uint64_t cursor;     /* Ring position at which a lagging client resumes. */
+    /* Position in the shared ring buffer from which delivery resumes if this client has fallen behind. */
+    uint64_t cursor;
     uint64_t ping_at_ms;
     uint64_t progress_at_ms; /* Start of the write timeout: the last write progress, or when output became pending. */
     char *rest;              /* Input that is unparsed because the client was paused. */
@@ -111,7 +113,9 @@ struct fc_client {
     uint32_t incomplete_bytes;
     uint16_t code;
     bool lagging, missed, pinged, closing, compresses, reading;
-    bool broken; /* Nothing can be sent, but the remaining input is being delivered (reads_to_end). */
+    /* Writing to the client has failed. It stays open only to deliver the messages already received (see
+     * reads_to_end). */
+    bool broken;
 };
 
 /* Create the fan-out that delivers messages from `channels` to this process's clients; call fc_channels_join first.

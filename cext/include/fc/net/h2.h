@@ -101,8 +101,8 @@ void fc_h2_terminate(fc_h2 *h2, uint32_t code);
 
 /* Clients: create a stream, whose request is sent once its headers are written. Returns NULL if out of memory. */
 fc_h2_stream *fc_h2_open(fc_h2 *h2);
-/* Clients: send the preface on the established connection. Streams wait for the server's SETTINGS, which confirm HTTP/2
- * support and give the stream limit. */
+/* Send the client connection preface once the connection is established. Streams then wait for the server's SETTINGS
+ * frame, which confirms HTTP/2 support and gives the stream limit. */
 void fc_h2_begin(fc_h2 *h2);
 /* Return whether the server's preface has arrived. */
 bool fc_h2_is_connected(const fc_h2 *h2);

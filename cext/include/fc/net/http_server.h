@@ -44,7 +44,7 @@ typedef enum fc_http_failure {
     FC_HTTP_BODY_MALFORMED,    /* Invalid chunked encoding; respond with 400. */
     FC_HTTP_BODY_TOO_LARGE,    /* A chunked body exceeded body_bytes_max; respond with 413. */
     FC_HTTP_BODY_TIMEOUT,      /* The body arrived too slowly; respond with 408. */
-    FC_HTTP_WRITE_TIMEOUT,     /* the client does not read */
+    FC_HTTP_WRITE_TIMEOUT,     /* The client read none of the response for write_timeout_ms. */
     FC_HTTP_SHUTDOWN,          /* the server is being stopped */
     FC_HTTP_NO_MEMORY,         /* The loop's buffer pool is exhausted. */
 } fc_http_failure;
@@ -71,10 +71,11 @@ typedef struct fc_http_settings {
     uint32_t fields_max;
     uint32_t chunk_ext_max;
     uint32_t trailer_bytes_max;
-    uint64_t body_bytes_max;  /* 0: no limit */
-    uint32_t body_rate_min;   /* bytes/s on average; 0: no minimum */
-    uint32_t requests_max;    /* per connection; 0: no limit */
-    uint32_t connections_max; /* accepting pauses at this number */
+    uint64_t body_bytes_max; /* Maximum request body size; 0 means no limit. */
+    /* Minimum average upload rate of a request body, in bytes per second; 0 disables the check. */
+    uint32_t body_rate_min;
+    uint32_t requests_max;    /* Maximum requests per connection; 0 means no limit. */
+    uint32_t connections_max; /* The server stops accepting while this many connections are open. */
     uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms;
     uint32_t drain_idle_ms; /* while draining, idle connections are closed after this long without a request */
     uint32_t out_high, out_low;
@@ -102,8 +103,8 @@ struct fc_http_server {
     fc_http_conn *conns;
     struct fc_http_listener *listeners;
     bool draining;
-    /* Serves health checks: uses the admin descriptors (fc/net/accept.h) instead of connections_max, and evicts an idle
-     * or stalled connection to admit a new one. */
+    /* Whether this is an admin server, as used for health checks. Such a server ignores connections_max, uses reserved
+     * file descriptors (fc/net/accept.h), and closes an idle or stalled connection if necessary to admit a new one. */
     bool admin;
     /* Admin servers only: use descriptors meant for ordinary clients while they are free, and release them on
      * demand. */
@@ -111,7 +112,8 @@ struct fc_http_server {
     fc_fd_pool fd_pool;
     /* The server is a proxy, so descriptors are reserved for upstream connections and fewer clients are accepted. */
     bool proxies;
-    int accept_errno; /* last reason why accepting failed (EMFILE ...), for health; 0 when it works */
+    /* The errno of the last accept failure, such as EMFILE, for health reports; 0 while accepting works. */
+    int accept_errno;
     /* Called when the last connection of a draining server has closed. */
     void (*drained)(fc_http_server *server);
     /* Optional. Called when a client is cut off because it read nothing for write_timeout_ms, with or without a
@@ -126,7 +128,7 @@ struct fc_http_req {
     fc_buf *head_buf; /* The buffer that contains the request line and headers. */
     const char *base; /* Base address of the spans in `head`. */
     fc_http1_head head;
-    uint64_t started_ns; /* when the head was complete */
+    uint64_t started_ns; /* Time at which the last request header was received. */
     uint64_t body_in;    /* decoded body bytes received */
     uint64_t body_left;  /* Remaining body bytes, for FC_BODY_LENGTH. */
     uint64_t bytes_out;  /* head and body bytes queued for the client */
@@ -157,9 +159,11 @@ struct fc_http_conn {
     uint32_t pos, last_len;
     uint32_t requests;
     uint64_t read_deadline_ms, write_deadline_ms;
-    uint64_t queued;        /* Total bytes queued. The kernel has accepted queued - out.bytes of them. */
-    uint64_t write_mark;    /* Bytes that the kernel had accepted when the write deadline was set. */
-    uint64_t body_clock_ms; /* Start time for body_rate_min, advanced by the time that reading was paused. */
+    uint64_t queued;     /* Total bytes queued. The kernel has accepted queued - out.bytes of them. */
+    uint64_t write_mark; /* Bytes that the kernel had accepted when the write deadline was set. */
+    /* Time from which the upload rate is measured for body_rate_min. It is moved forward to exclude pauses in
+     * reading. */
+    uint64_t body_clock_ms;
     uint64_t paused_ms;
     uint32_t linger_left;
     uint8_t state;

@@ -85,7 +85,7 @@ struct fc_loop {
     fc_job *jobs, **jobs_end;
     fc_fd_pool *fd_pools;
     uint32_t extra_leases;    /* Upstream connections in use beyond one per client; limited by fc_fd_extra_max. */
-    uint32_t extra_upstreams; /* Number of upstreams that contribute to extra_leases. */
+    uint32_t extra_upstreams; /* Number of upstreams that have connections counted in extra_leases. */
     fc_loop_stats stats;
 };
 
@@ -96,8 +96,8 @@ void fc_loop_free(fc_loop *loop);
 static inline int fc_loop_fd(const fc_loop *loop) { return loop->epoll_fd; }
 static inline uint64_t fc_loop_now_ms(const fc_loop *loop) { return loop->now_ns / FC_NS_PER_MS; }
 
-/* Wait up to `timeout_ms` (0 when nested) for the first event, then process events until none is left or `budget_ns`
- * has elapsed. Returns the number of events and timers handled. */
+/* Wait up to `timeout_ms` for the first event, then process events until none is left or `budget_ns` has elapsed. Pass
+ * a timeout of 0 when calling from another event loop. Returns the number of events and timers handled. */
 int fc_loop_run(fc_loop *loop, int timeout_ms, uint64_t budget_ns);
 
 /* Refresh the cached clock, now_ns. Required after long-running code and when called from outside the loop. */

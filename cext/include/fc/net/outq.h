@@ -12,13 +12,13 @@
 #include "fc/base/buf.h"
 
 typedef struct fc_seg {
-    fc_buf *buf; /* referenced; NULL for static bytes and files */
+    fc_buf *buf; /* The buffer that this segment holds a reference to; NULL for static data and files. */
     union {
         const char *p;
         off_t off; /* File offset. */
     };
     size_t n;
-    int fd; /* -1, or a file sent with sendfile(2) and closed when done */
+    int fd; /* The file to send with sendfile(2) and then close, or -1 for bytes in memory. */
 } fc_seg;
 
 #define FC_OUTQ_INLINE 4
@@ -34,9 +34,11 @@ void fc_outq_init(fc_outq *q);
 /* Discard all segments, releasing their buffers and closing their files. */
 void fc_outq_clear(fc_outq *q);
 
-/* Append a segment; `n` may be 0. Both functions return 0, or -ENOMEM without taking ownership. */
-int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n); /* takes a new reference on buf (NULL: static) */
-int fc_outq_push_file(fc_outq *q, int fd, off_t off, size_t n);     /* takes the descriptor on success */
+/* Append the `n` bytes at `p` to the queue without copying them; `n` may be 0. `buf` contains the bytes, or is NULL for
+ * static data. This function and fc_outq_push_file return 0, or -ENOMEM without taking ownership. */
+int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n); /* Adds a reference to `buf`, if not NULL. */
+/* Append `n` bytes of file `fd`, starting at offset `off`. On success, the queue owns the descriptor. */
+int fc_outq_push_file(fc_outq *q, int fd, off_t off, size_t n);
 
 /* Send as much as the socket accepts. Returns 0 if the queue is now empty, -EAGAIN if the socket is full, or another
  * -errno, which may be a file's read error. */

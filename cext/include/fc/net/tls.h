@@ -40,7 +40,7 @@ typedef struct fc_tls_options {
     uint32_t depth; /* Maximum number of intermediate certificates; 0 means 8. */
     /* Servers: secret from which session ticket keys are derived. Workers that share it resume each other's sessions.
      * NULL disables tickets. */
-    const unsigned char *ticket_secret; /* FC_TLS_SECRET_BYTES long. */
+    const unsigned char *ticket_secret; /* Secret for TLS session tickets, FC_TLS_SECRET_BYTES long. */
     uint32_t ticket_hours;              /* Key rotation period; 0 means 12. A key is accepted for two periods. */
 } fc_tls_options;
 
@@ -64,7 +64,7 @@ typedef struct fc_tls_slot {
     fc_securer securer;
     fc_tls *tls;
     const char *name;  /* Clients: server name to verify instead of each connection's own, or NULL. */
-    fc_tls_stats past; /* Totals of the contexts that were replaced. */
+    fc_tls_stats past; /* Accumulated statistics of earlier TLS contexts that have been replaced. */
 } fc_tls_slot;
 
 void fc_tls_slot_init(fc_tls_slot *slot);

@@ -56,8 +56,8 @@ typedef struct fc_deflate_options {
     /* Log2 of the window size, 8 to 15. zlib uses 9 in place of 8, which is safe because its matches then reach back
      * only 250 bytes. */
     uint8_t bits;
-    uint8_t mem_level; /* 1 to 9 */
-    int8_t level;      /* 0 to 9 */
+    uint8_t mem_level; /* zlib memLevel, from 1 to 9. */
+    int8_t level;      /* zlib compression level, from 0 to 9. */
     bool takeover;
     bool keep_memory; /* Keep the zlib state allocated between messages even without takeover. */
 } fc_deflate_options;

@@ -18,13 +18,15 @@
 #define FC_HTTP1_LENIENT_BARE_LF 0x01u
 /* Replace obs-fold with spaces in place (RFC 9112 5.2). Only this flag needs a writable buffer. */
 #define FC_HTTP1_LENIENT_OBS_FOLD 0x02u
-#define FC_HTTP1_LENIENT_SPACE_BEFORE_COLON 0x04u /* responses only (RFC 9112 5.1): the space is dropped */
+/* In responses, ignore whitespace between a header name and its colon (RFC 9112 5.1). */
+#define FC_HTTP1_LENIENT_SPACE_BEFORE_COLON 0x04u
 /* Accept bytes over 0x7F, '"', '<' and '>' in a target, and \ ^ ` { } in its path, as some old clients send. */
 #define FC_HTTP1_LENIENT_TARGET_BYTES 0x08u
-#define FC_HTTP1_LENIENT_REPEATED_LENGTH 0x10u /* several Content-Length fields or list members that all agree */
-#define FC_HTTP1_LENIENT_MISSING_HOST 0x20u    /* an HTTP/1.1 request without Host, or with an empty one */
+#define FC_HTTP1_LENIENT_REPEATED_LENGTH 0x10u /* Accept repeated Content-Length values if they are all equal. */
+#define FC_HTTP1_LENIENT_MISSING_HOST 0x20u    /* Accept an HTTP/1.1 request whose Host header is missing or empty. */
 #define FC_HTTP1_LENIENT_NO_REASON_SPACE 0x40u /* "HTTP/1.1 200" CRLF: no space after the status (RFC 9112 4) */
-#define FC_HTTP1_NO_SIMD 0x80000000u           /* not a leniency: scan without vector instructions */
+/* Disable SIMD scanning. This does not affect which input is accepted. */
+#define FC_HTTP1_NO_SIMD 0x80000000u
 
 /* --- results ------------------------------------------------------------------------------------------------------ */
 #define FC_HTTP1_PARTIAL (-2)
@@ -34,24 +36,29 @@ typedef enum fc_http1_error {
     FC_HTTP1_OK = 0,
     FC_HTTP1_BAD_METHOD,
     FC_HTTP1_BAD_TARGET,
-    FC_HTTP1_BAD_VERSION,         /* not HTTP/d.d at all */
+    FC_HTTP1_BAD_VERSION,         /* The version does not have the form HTTP/<digit>.<digit>. */
     FC_HTTP1_UNSUPPORTED_VERSION, /* Well-formed, but not 1.0 or 1.1 (status 505). */
-    FC_HTTP1_BAD_STATUS,          /* Not 100 to 599, or a 101 without upgrade headers. */
+    FC_HTTP1_BAD_STATUS,          /* The status is not 100 to 599, or a 101 response lacks upgrade headers. */
     FC_HTTP1_BAD_REASON,
     FC_HTTP1_BAD_LINE_END,    /* bare CR or bare LF */
-    FC_HTTP1_BAD_FIELD_NAME,  /* empty, not a token, space before the colon */
-    FC_HTTP1_BAD_FIELD_VALUE, /* control character */
+    FC_HTTP1_BAD_FIELD_NAME,  /* A header name is empty, is not a valid token, or has whitespace before the colon. */
+    FC_HTTP1_BAD_FIELD_VALUE, /* A header value contains a control character. */
     FC_HTTP1_OBS_FOLD,
-    FC_HTTP1_BAD_HOST,           /* missing on 1.1, repeated, or not a host[:port] */
-    FC_HTTP1_BAD_LENGTH,         /* Not 1 to 18 digits, repeated, or nonzero in CONNECT, 1xx or 204. */
-    FC_HTTP1_BAD_CODING,         /* Malformed, repeated, chunked not last, or used in HTTP/1.0, CONNECT, 1xx or 204. */
+    FC_HTTP1_BAD_HOST, /* The Host header is missing in HTTP/1.1, is repeated, or is not host[:port]. */
+    /* Content-Length is not 1 to 18 digits, is repeated, or is nonzero in a CONNECT request or a 1xx or 204
+     * response. */
+    FC_HTTP1_BAD_LENGTH,
+    /* Transfer-Encoding is malformed, is repeated, or does not end in chunked. It is also invalid in HTTP/1.0, in a
+     * CONNECT request, and in a 1xx or 204 response. */
+    FC_HTTP1_BAD_CODING,
     FC_HTTP1_UNSUPPORTED_CODING, /* A coding other than chunked (status 501). */
-    FC_HTTP1_LENGTH_AND_CODING,  /* Both headers are present, a request smuggling risk. */
-    FC_HTTP1_HEAD_TOO_LARGE,     /* status 431 */
-    FC_HTTP1_TARGET_TOO_LONG,    /* status 414 */
-    FC_HTTP1_TOO_MANY_FIELDS,    /* status 431 */
-    FC_HTTP1_BAD_CHUNK,          /* used by fc/proto/chunked.h */
-    FC_HTTP1_BAD_EXPECT,         /* An expectation other than 100-continue (status 417). */
+    /* Both Content-Length and Transfer-Encoding are present, which risks request smuggling. */
+    FC_HTTP1_LENGTH_AND_CODING,
+    FC_HTTP1_HEAD_TOO_LARGE,  /* The start line and headers exceed head_bytes_max (status 431). */
+    FC_HTTP1_TARGET_TOO_LONG, /* The request target is too long (status 414). */
+    FC_HTTP1_TOO_MANY_FIELDS, /* The message has too many headers (status 431). */
+    FC_HTTP1_BAD_CHUNK,       /* The chunked encoding is malformed (reported by fc/proto/chunked.h). */
+    FC_HTTP1_BAD_EXPECT,      /* An expectation other than 100-continue (status 417). */
 } fc_http1_error;
 
 /* Returns a static description of the error. Never returns NULL. */
@@ -120,26 +127,26 @@ const char *fc_http_method_name(fc_http_method method);
 
 typedef struct fc_http1_field {
     fc_span name;
-    fc_span value; /* without surrounding spaces and tabs */
-    uint32_t id;   /* fc_http_field */
+    fc_span value; /* The header value, without surrounding spaces and tabs. */
+    uint32_t id;   /* Identifies a well-known header, as an fc_http_field value. */
 } fc_http1_field;
 
 typedef enum fc_http1_framing {
     FC_BODY_NONE = 0,
-    FC_BODY_LENGTH, /* content_length bytes, > 0 */
+    FC_BODY_LENGTH, /* The body has exactly content_length bytes, and is not empty. */
     FC_BODY_CHUNKED,
-    FC_BODY_CLOSE, /* responses only: until the peer closes */
+    FC_BODY_CLOSE, /* The body ends when the peer closes the connection (responses only). */
 } fc_http1_framing;
 
 typedef enum fc_http1_target {
-    FC_TARGET_ORIGIN = 0, /* /path?query */
+    FC_TARGET_ORIGIN = 0, /* Origin form: /path?query. */
     FC_TARGET_ABSOLUTE,   /* http://host/path: its authority overrides Host (RFC 9112 3.2.2) */
-    FC_TARGET_AUTHORITY,  /* host:port, CONNECT only */
-    FC_TARGET_ASTERISK,   /* *, OPTIONS only */
+    FC_TARGET_AUTHORITY,  /* Authority form: host:port, allowed only with CONNECT. */
+    FC_TARGET_ASTERISK,   /* Asterisk form: "*", allowed only with OPTIONS. */
 } fc_http1_target;
 
 typedef struct fc_http1_limits {
-    uint32_t flags;          /* FC_HTTP1_LENIENT_*, FC_HTTP1_NO_SIMD */
+    uint32_t flags;          /* Bitmask of FC_HTTP1_LENIENT_* flags and FC_HTTP1_NO_SIMD. */
     uint32_t head_bytes_max; /* Limit for the start line and headers, enforced even on a partial head. */
     uint32_t target_bytes_max;
 } fc_http1_limits;
@@ -148,9 +155,9 @@ typedef struct fc_http1_head {
     /* Input: the caller's array for header fields, and its capacity. */
     fc_http1_field *fields;
     uint32_t fields_max;
-    /* Output. */
+    /* The parser fills in the following fields. */
     uint32_t fields_len;
-    fc_span method; /* Requests only. */
+    fc_span method; /* The request method. Not set for responses. */
     fc_span target; /* The raw request target. */
     /* The request path. An absolute target without a path yields "/", or an empty span for OPTIONS, which is forwarded
      * as "*" (RFC 9112 3.2.4). Empty for CONNECT. */
@@ -159,21 +166,22 @@ typedef struct fc_http1_head {
     /* The effective host[:port]: from an absolute or CONNECT target, otherwise from Host. Empty only in HTTP/1.0
      * requests or with LENIENT_MISSING_HOST. */
     fc_span authority;
-    fc_span reason;          /* Responses only. */
-    uint64_t content_length; /* as declared; also on HEAD and 304 responses, where framing is NONE */
-    uint16_t status;         /* Responses only. */
-    uint8_t method_id;       /* fc_http_method */
-    uint8_t target_form;     /* fc_http1_target */
-    uint8_t minor;           /* HTTP/1.minor: 0 or 1 */
-    uint8_t framing;         /* fc_http1_framing */
+    fc_span reason; /* The reason phrase of a response. Not set for requests. */
+    /* The Content-Length value. It is also set for HEAD and 304 responses, which have no body. */
+    uint64_t content_length;
+    uint16_t status;     /* The status code of a response. Not set for requests. */
+    uint8_t method_id;   /* The request method, as an fc_http_method value. */
+    uint8_t target_form; /* The form of the request target, as an fc_http1_target value. */
+    uint8_t minor;       /* HTTP/1.minor: 0 or 1 */
+    uint8_t framing;     /* How the body is delimited, as an fc_http1_framing value. */
     bool has_query;
     bool has_length;       /* a Content-Length was present */
     bool keep_alive;       /* The version and Connection header allow connection reuse. */
-    bool expect_continue;  /* requests, 1.1 only */
+    bool expect_continue;  /* The message is an HTTP/1.1 request with "Expect: 100-continue". */
     bool te_trailers;      /* The request has "TE: trailers", so the client accepts trailers. */
     bool has_upgrade;      /* Connection: upgrade together with an Upgrade field */
     bool connection_names; /* Connection lists something besides close, keep-alive, upgrade and TE */
-    uint8_t error;         /* fc_http1_error */
+    uint8_t error;         /* Why parsing failed, as an fc_http1_error value. */
     uint32_t error_at;     /* Offset of the invalid byte; 0 for a missing header or a forbidden body. */
 } fc_http1_head;
 

@@ -12,8 +12,8 @@
 
 typedef struct fc_jobtext {
     fc_slice jid, jobtype, queue; /* Printable ASCII without escapes. The queue defaults to "default". */
-    fc_slice before, after;       /* Raw JSON members before and after `custom`. */
-    fc_slice custom;              /* the members of `custom` */
+    fc_slice before, after;       /* Raw JSON text of the job's members that precede and follow its "custom" member. */
+    fc_slice custom;              /* Raw JSON text of the members of the job's "custom" object. */
     uint8_t priority;
     int32_t retry;
     uint32_t reserve_seconds;

@@ -39,11 +39,11 @@ typedef enum fc_resp_error {
     FC_RESP_BAD_VERBATIM,
     FC_RESP_BAD_STREAM,          /* A misplaced '.', or a streamed string part without ';'. */
     FC_RESP_BAD_ARGUMENT,        /* A request argument does not start with '$'. */
-    FC_RESP_BAD_ARGUMENT_COUNT,  /* Malformed or over args_max, as in Redis. */
+    FC_RESP_BAD_ARGUMENT_COUNT,  /* The argument count is malformed or exceeds args_max. */
     FC_RESP_BAD_ARGUMENT_LENGTH, /* Malformed or over bulk_max. */
     FC_RESP_REQUEST_TOO_LONG,
     FC_RESP_INLINE_TOO_LONG,
-    FC_RESP_BAD_INLINE, /* unbalanced quotes, a NUL, or inline commands are off */
+    FC_RESP_BAD_INLINE, /* An inline command has unbalanced quotes or a NUL, or inline commands are disabled. */
     FC_RESP_NO_MEMORY,
     FC_RESP_ERROR_COUNT
 } fc_resp_error;
@@ -59,7 +59,7 @@ const char *fc_resp_error_text(fc_resp_error error);
 #define FC_RESP_ERROR '-'
 #define FC_RESP_INTEGER ':'
 #define FC_RESP_BLOB '$'
-#define FC_RESP_NULL '_' /* also RESP2's "$-1" and "*-1" */
+#define FC_RESP_NULL '_' /* The RESP3 null. RESP2's "$-1" and "*-1" are also reported as this type. */
 #define FC_RESP_DOUBLE ','
 #define FC_RESP_BOOLEAN '#'
 #define FC_RESP_BIG_NUMBER '('
@@ -76,11 +76,13 @@ const char *fc_resp_error_text(fc_resp_error error);
 
 typedef struct fc_resp_token {
     uint8_t type;
-    bool streamed;   /* strings: parts follow; aggregates: elements until FC_RESP_END */
+    /* The value arrives incrementally: a string as FC_RESP_PART tokens, an aggregate as elements followed by
+     * FC_RESP_END. */
+    bool streamed;
     uint32_t closes; /* Number of aggregates that this token completes. An empty aggregate completes itself. */
     union {
-        int64_t integer; /* FC_RESP_INTEGER; FC_RESP_BOOLEAN: 0 or 1 */
-        double real;     /* FC_RESP_DOUBLE */
+        int64_t integer; /* The value of an FC_RESP_INTEGER token, or 0 or 1 for FC_RESP_BOOLEAN. */
+        double real;     /* The value of an FC_RESP_DOUBLE token. */
         uint64_t count;  /* Declared number of elements, pairs (maps, attributes) or bytes (strings); 0 if unknown. */
     };
     /* The bytes of a string or number. A verbatim string includes its "txt:" prefix, and has only the prefix if
@@ -107,8 +109,8 @@ typedef struct fc_resp_limits {
                       .parts_min = 16384u})
 
 typedef enum fc_resp_status {
-    FC_RESP_FAILED = -1, /* see error and error_at */
-    FC_RESP_MORE = 0,    /* the rest of the buffer is incomplete */
+    FC_RESP_FAILED = -1, /* Parsing failed; see the parser's `error` and `error_at` fields. */
+    FC_RESP_MORE = 0,    /* More input is needed to parse the rest of the buffer. */
     FC_RESP_DONE = 1,    /* the last token completes a top-level value */
     FC_RESP_FULL = 2,    /* the array of tokens is full; call again */
 } fc_resp_status;
@@ -118,10 +120,11 @@ typedef struct fc_resp_level {
     uint64_t left;
     uint8_t type;
     bool streamed;
-    bool half; /* streamed map: a key waits for its value */
+    bool half; /* In a streamed map, a key has been parsed but its value has not. */
 } fc_resp_level;
 
-#define FC_RESP_LEVELS_INLINE 8u /* deeper than any reply of Redis' own commands */
+/* Nesting levels tracked without allocating; enough for any built-in Redis command's reply. */
+#define FC_RESP_LEVELS_INLINE 8u
 
 typedef struct fc_resp_parser {
     fc_resp_limits limits;
@@ -133,9 +136,9 @@ typedef struct fc_resp_parser {
     size_t seen;             /* Bytes of the incomplete line that have been scanned. */
     size_t need;             /* After FC_RESP_MORE: minimum unconsumed bytes needed to make progress. */
     uint64_t error_at;       /* offset of the offending byte */
-    uint8_t error;           /* fc_resp_error */
+    uint8_t error;           /* Why parsing failed, as an fc_resp_error value. */
     uint8_t state;
-    bool attributed; /* an attribute waits for its value */
+    bool attributed; /* A RESP3 attribute has been parsed, but the value that it annotates has not. */
     fc_resp_level inline_storage[FC_RESP_LEVELS_INLINE];
 } fc_resp_parser;
 
@@ -176,8 +179,9 @@ typedef struct fc_resp_request_limits {
     ((fc_resp_request_limits){ \
         .args_max = 1u << 20, .bulk_max = 512u << 20, .bytes_max = 1u << 30, .inline_max = 65536u})
 
-#define FC_RESP_ARGS_INLINE 8u  /* Enough for most commands. */
-#define FC_RESP_ARGS_KEPT 1024u /* A larger argument array is freed before the next request. */
+#define FC_RESP_ARGS_INLINE 8u /* Number of arguments stored without allocating, which suffices for most commands. */
+/* An argument array with more entries than this is freed instead of reused for the next request. */
+#define FC_RESP_ARGS_KEPT 1024u
 
 typedef struct fc_resp_request {
     fc_resp_request_limits limits; /* may be changed between requests */
@@ -186,12 +190,12 @@ typedef struct fc_resp_request {
     uint32_t argc; /* 0 for an empty line or "*0", which need no reply. */
     uint32_t capacity;
     uint32_t left;   /* Arguments remaining. */
-    uint32_t bulk;   /* bytes of the argument whose length has been read */
+    uint32_t bulk;   /* Declared length in bytes of the argument that is being read. */
     size_t at;       /* position reached in the request in progress */
-    size_t need;     /* After a result of 0: minimum request bytes needed to make progress. */
+    size_t need;     /* When the request is incomplete, the minimum number of its bytes needed to continue parsing. */
     size_t error_at; /* Error offset from the start of the request. */
-    char *text;      /* an inline command without its quotes */
-    uint8_t error;   /* fc_resp_error */
+    char *text;      /* Buffer for the unquoted arguments of an inline command. */
+    uint8_t error;   /* Why parsing failed, as an fc_resp_error value. */
     uint8_t state;
     fc_span inline_storage[FC_RESP_ARGS_INLINE];
 } fc_resp_request;
@@ -214,7 +218,7 @@ typedef struct fc_resp_out {
     char *p;
     size_t n, capacity;
     size_t max;       /* Size limit of a growing buffer; 0 for a fixed one. */
-    uint8_t protocol; /* 2 or 3; may be changed at any time (HELLO) */
+    uint8_t protocol; /* RESP version, 2 or 3. It may change at any time, as after HELLO. */
     bool failed;
 } fc_resp_out;
 

@@ -35,7 +35,7 @@ void fc_trace_id_write(const uint8_t id[16], char *out);
 /* A finished request. Strings are NUL-terminated and truncated to fit. Times are Unix nanoseconds. */
 typedef struct fc_trace_span {
     uint8_t trace[16];
-    uint64_t span, parent, client; /* As in fc_trace. */
+    uint64_t span, parent, client; /* IDs of the server span, the caller's span and the upstream request's span. */
     uint64_t start_ns, end_ns;     /* Start and end of the request. */
     uint64_t upstream_start_ns,
         upstream_response_ns; /* Start of the last upstream attempt and arrival of its response head, or 0. */

@@ -56,13 +56,13 @@ typedef enum fc_ws_error {
     FC_WS_CONTROL_TOO_LONG,
     FC_WS_NOT_MASKED,       /* A client frame is not masked. */
     FC_WS_MASKED,           /* A server frame is masked. */
-    FC_WS_BAD_LENGTH,       /* not the shortest form, or 2^63 and more */
+    FC_WS_BAD_LENGTH,       /* The payload length is not in its shortest encoding, or is 2^63 or more. */
     FC_WS_NO_START,         /* A continuation frame outside a message. */
-    FC_WS_NO_END,           /* a new message inside another */
+    FC_WS_NO_END,           /* A new message began before the previous fragmented message ended. */
     FC_WS_BAD_CLOSE_LENGTH, /* A Close payload of one byte. */
     FC_WS_BAD_CLOSE_CODE,   /* A close code that RFC 6455 7.4 and the IANA registry do not allow. */
-    FC_WS_BAD_REASON,       /* not UTF-8 */
-    FC_WS_BAD_TEXT,         /* not UTF-8 */
+    FC_WS_BAD_REASON,       /* The reason in a Close frame is not valid UTF-8. */
+    FC_WS_BAD_TEXT,         /* A text message is not valid UTF-8. */
     FC_WS_BAD_DEFLATE,      /* Invalid DEFLATE data; set by fc/proto/ws_reader.h. */
     FC_WS_FRAME_TOO_BIG,
     FC_WS_MESSAGE_TOO_BIG,
@@ -79,7 +79,7 @@ uint16_t fc_ws_error_code(fc_ws_error error);
 typedef enum fc_ws_masking {
     FC_WS_MASK_REQUIRED,  /* For servers: client frames must be masked. */
     FC_WS_MASK_FORBIDDEN, /* For clients: server frames must not be masked. */
-    FC_WS_MASK_EITHER,    /* For analyzing recorded traffic. */
+    FC_WS_MASK_EITHER,    /* Accept both masked and unmasked frames, for analyzing recorded traffic. */
 } fc_ws_masking;
 
 typedef struct fc_ws_options {
@@ -91,16 +91,16 @@ typedef struct fc_ws_options {
 
 typedef struct fc_ws_parser {
     uint64_t frame_max, message_max;
-    uint64_t at;            /* bytes used since the beginning of the stream */
-    uint64_t frame_at;      /* where the current frame began */
+    uint64_t at;            /* Number of input bytes consumed since the start of the stream. */
+    uint64_t frame_at;      /* Stream offset at which the current frame began. */
     uint64_t left;          /* payload bytes of the frame not seen yet */
-    uint64_t message_bytes; /* payload bytes of the message, announced so far */
+    uint64_t message_bytes; /* Sum of the payload lengths in the current message's frame headers so far. */
     uint64_t error_at;      /* Stream offset of the invalid byte, or of its frame if compressed. */
     uint32_t key;           /* Masking key, rotated for the next payload byte. */
     uint8_t masking, level;
     uint8_t state, error;
     uint8_t opcode;  /* Opcode of the current frame. */
-    uint8_t message; /* opcode of the open message, or 0 */
+    uint8_t message; /* Opcode of the message that is being received, or 0 between messages. */
     bool deflate, fin, fresh, compressed;
     fc_utf8 utf8; /* UTF-8 state of the current text message; 0 between messages. */
     uint8_t head_len, control_len;
@@ -110,23 +110,24 @@ typedef struct fc_ws_parser {
 
 typedef enum fc_ws_result {
     FC_WS_ERROR = -1,
-    FC_WS_MORE = 0,    /* all n bytes are used */
+    FC_WS_MORE = 0,    /* All input was consumed, and the parser needs more. */
     FC_WS_DATA = 1,    /* Message data, possibly empty, to pass to fc_ws_unmask. */
     FC_WS_CONTROL = 2, /* a whole control frame; its payload is valid until the next call */
 } fc_ws_result;
 
 typedef struct fc_ws_event {
-    /* DATA: still masked, in the caller's buffer. CONTROL: unmasked, in the parser, without the close code. */
+    /* The payload. For FC_WS_DATA, it is still masked and points into the caller's buffer. For FC_WS_CONTROL, it is
+     * unmasked, is stored in the parser, and excludes any close code. */
     const char *p;
     size_t n;
     uint64_t at; /* Stream offset of p[0]. */
     uint64_t frame_at;
     uint32_t key;    /* DATA: masking key for p[0..n), or 0. */
-    uint16_t code;   /* Close: its code, or FC_WS_NO_CODE */
-    uint8_t opcode;  /* DATA: TEXT or BINARY, in continuations as well */
-    bool first;      /* begins a message */
-    bool last;       /* ends a message */
-    bool frame_last; /* ends a frame */
+    uint16_t code;   /* The status code of a Close frame, or FC_WS_NO_CODE if it has none. */
+    uint8_t opcode;  /* For FC_WS_DATA events, the message's opcode (text or binary), even in a continuation frame. */
+    bool first;      /* Whether this event contains the start of a message. */
+    bool last;       /* Whether this event contains the end of a message. */
+    bool frame_last; /* Whether this event contains the last bytes of its frame. */
     bool compressed; /* RSV1 is set, so fc_ws_unmask skips UTF-8 validation. */
 } fc_ws_event;
 

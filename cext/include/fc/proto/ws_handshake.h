@@ -28,14 +28,15 @@ typedef enum fc_ws_handshake_error {
     FC_WS_HANDSHAKE_OK = 0,
     FC_WS_NOT_GET,     /* The method is not GET (status 405). */
     FC_WS_OLD_HTTP,    /* The HTTP version is below 1.1 (status 400). */
-    FC_WS_NO_UPGRADE,  /* Upgrade or Connection does not request WebSocket: 426 */
+    FC_WS_NO_UPGRADE,  /* The Upgrade or Connection header does not request WebSocket (status 426). */
     FC_WS_BAD_VERSION, /* The version is not 13. Respond with 426 and Sec-WebSocket-Version: 13. */
-    FC_WS_BAD_KEY,     /* missing, repeated, not 16 bytes in base64: 400 */
-    /* The list is malformed, or the server selected several subprotocols or one that was not offered. */
+    FC_WS_BAD_KEY,     /* Sec-WebSocket-Key is missing, repeated, or not 16 bytes in base64 (status 400). */
+    /* Sec-WebSocket-Protocol is malformed, or the server selected several subprotocols or one that was not offered. */
     FC_WS_BAD_PROTOCOLS,
-    FC_WS_BAD_EXTENSIONS, /* The list is malformed, or the server's selection does not match the offer. */
-    FC_WS_BAD_STATUS,     /* at a client: not 101 */
-    FC_WS_BAD_ACCEPT,     /* at a client: missing, repeated or not matching the key */
+    /* Sec-WebSocket-Extensions is malformed, or the server selected something that the client did not offer. */
+    FC_WS_BAD_EXTENSIONS,
+    FC_WS_BAD_STATUS, /* The server responded with a status other than 101. */
+    FC_WS_BAD_ACCEPT, /* The server's Sec-WebSocket-Accept is missing, repeated or does not match the key. */
     FC_WS_HANDSHAKE_ERROR_COUNT
 } fc_ws_handshake_error;
 
@@ -60,7 +61,8 @@ typedef struct fc_ws_handshake {
     bool has_deflate;
     bool client_bits_offered; /* The offer allows client_max_window_bits in the response. */
     bool upgrade, connection, version;
-    uint8_t keys, accepts, versions, protocols; /* Occurrences of each header, capped at 2. */
+    /* How often Sec-WebSocket-Key, -Accept, -Version and -Protocol occurred, each capped at 2. */
+    uint8_t keys, accepts, versions, protocols;
     uint8_t refusal;
 } fc_ws_handshake;
 

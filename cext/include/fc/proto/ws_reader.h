@@ -23,7 +23,7 @@
 
 typedef struct fc_ws_reader {
     fc_ws_parser parser;
-    fc_grow text; /* the message so far */
+    fc_grow text; /* The payload received so far of the message that is being reassembled. */
     fc_inflater *inflater;
     /* Bytes of the current message already released by fc_ws_reader_clear. They still count toward the size limit. */
     size_t delivered;

@@ -32,8 +32,10 @@
 #include "fc/shm/cache.h"
 
 #define FC_AUTH_KEY_BYTES 32
-#define FC_AUTH_CREDENTIAL_MAX 16384u /* In bytes. Exceeds what fits in a request head of the default size. */
-#define FC_AUTH_RESULT_MAX 3072u      /* In bytes, including the subject and headers. Fits in a small buffer. */
+/* Maximum credential size in bytes. It exceeds what fits in request headers under the default size limit. */
+#define FC_AUTH_CREDENTIAL_MAX 16384u
+/* Maximum size in bytes of a verification result, including its subject and headers. It fits in FC_BUF_SMALL. */
+#define FC_AUTH_RESULT_MAX 3072u
 
 /* --- credential extraction ---------------------------------------------------------------------------------------- */
 
@@ -47,7 +49,7 @@ typedef enum fc_auth_source {
 typedef enum fc_auth_found {
     FC_AUTH_ABSENT,
     FC_AUTH_FOUND,
-    FC_AUTH_AMBIGUOUS, /* Repeated, empty or malformed: invalid_request in RFC 6750 3.1. */
+    FC_AUTH_AMBIGUOUS, /* The credential is repeated, empty or malformed (invalid_request in RFC 6750 3.1). */
 } fc_auth_found;
 
 /* An authentication provider: where its credential is found, and which verifier checks it. */

@@ -34,7 +34,7 @@ typedef enum fc_value_kind {
 
 typedef struct fc_value_part {
     fc_value_kind kind;
-    fc_slice text; /* The literal text, or the name to look up. */
+    fc_slice text; /* The text of a literal part, or the name of the request value (such as a header) to insert. */
 } fc_value_part;
 
 typedef struct fc_value {
@@ -72,7 +72,7 @@ typedef enum fc_edit_target {
  * afterwards. */
 typedef struct fc_edits {
     const fc_edit *edits;
-    uint32_t len;         /* at most FC_EDITS_MAX */
+    uint32_t len;         /* Number of transforms; at most FC_EDITS_MAX. */
     uint32_t static_size; /* Upper bound on the bytes needed for names and literals. */
     uint32_t dynamic;     /* Number of value parts whose length depends on the request. */
     fc_edit_target target;
@@ -109,7 +109,8 @@ typedef struct fc_direct_response {
     uint16_t status;
     fc_slice type; /* Content-Type, or empty to omit it. */
     fc_slice body;
-    fc_value location; /* Location of a redirect; omitted if it has no parts. */
+    /* Value of the Location header for a redirect. The header is omitted if this value has no parts. */
+    fc_value location;
 } fc_direct_response;
 
 #endif

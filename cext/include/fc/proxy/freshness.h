@@ -30,9 +30,10 @@ int64_t fc_http_date(fc_slice text);
 
 typedef struct fc_response_info {
     uint16_t status;
-    fc_cache_control cc;   /* From CDN-Cache-Control if present and valid, otherwise from Cache-Control. */
-    int64_t date;          /* The Date header, or the time of receipt if it is missing or invalid. */
-    int64_t expires;       /* -1 if absent; 0 if invalid or already expired (RFC 9111 5.3). */
+    fc_cache_control cc; /* From CDN-Cache-Control if present and valid, otherwise from Cache-Control. */
+    int64_t date;        /* The Date header, or the time of receipt if it is missing or invalid. */
+    /* The Expires header as Unix time; -1 if absent, 0 if invalid or already expired (RFC 9111 5.3). */
+    int64_t expires;
     int64_t last_modified; /* -1 if absent or invalid. */
     uint32_t age;
     bool vary_any, set_cookie, has_etag;
@@ -69,8 +70,9 @@ typedef struct fc_cache_policy {
     bool store_cookies;                      /* Allow storing responses with Set-Cookie. */
     bool ignore_cookies;                     /* Do not treat requests with a Cookie header as user-specific. */
     bool collapse;                           /* Collapse concurrent misses into one upstream request. */
-    uint32_t wait_ms;                        /* Maximum wait of a collapsed request. */
-    uint64_t item_max;                       /* Maximum body size in bytes. */
+    /* How long a request may wait for a concurrent request to fetch the same response. */
+    uint32_t wait_ms;
+    uint64_t item_max; /* Maximum body size in bytes. */
 } fc_cache_policy;
 
 /* Return whether the upstream explicitly allowed reuse: the response has an explicit lifetime or `public`, and stays

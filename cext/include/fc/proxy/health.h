@@ -37,10 +37,11 @@ enum {
 };
 
 typedef struct fc_health_cell {
-    uint64_t key; /* 0 if the cell is free. */
+    uint64_t key; /* Identifies the upstream or target; 0 if this record is free. */
     uint64_t seen_ms;
     uint64_t probe, eject, breaker;
-    /* Upstreams only: the health-check leader's lease, and the time of the next failure-rate check. */
+    /* Used only in an upstream's record. `lead` is the lease of the worker that runs the health checks, and `due` is
+     * the time of the next failure-rate check. */
     uint64_t lead, due;
     union {
         uint64_t counts; /* Targets only: request and failure counts (see fc_outlier_count). */
@@ -63,7 +64,7 @@ typedef struct fc_health_settings {
 /* --- the table ---------------------------------------------------------------------------------------------------- */
 
 typedef struct fc_health_table {
-    struct fc_health_head *head; /* NULL if there is no shared table and all cells are private. */
+    struct fc_health_head *head; /* The shared table's header, or NULL if each process keeps its own health records. */
     fc_health_cell *cells;
     uint32_t len;
 } fc_health_table;
@@ -84,8 +85,11 @@ bool fc_health_touch(fc_health_cell *cell, uint64_t key, uint64_t now_ms);
 
 typedef enum fc_target_status {
     FC_HEALTH_AVAILABLE,
-    FC_HEALTH_UNHEALTHY,    /* Failed its health checks or was ejected; used only in panic mode. */
-    FC_HEALTH_BREAKER_OPEN, /* Its breaker is open; not used even in panic mode. */
+    /* The target failed its health checks or was ejected. It gets requests only if too few targets are healthy (panic
+     * mode). */
+    FC_HEALTH_UNHEALTHY,
+    /* The target's circuit breaker is open, so it gets no requests even if too few targets are healthy. */
+    FC_HEALTH_BREAKER_OPEN,
 } fc_target_status;
 
 /* Return whether a target may receive requests, or the reason why not. */
@@ -113,7 +117,7 @@ fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell
 
 /* Acquire or renew the lease to run the upstream's health checks. Returns whether `pid` holds it. */
 bool fc_health_acquire_leader(fc_health_cell *cell, uint32_t pid, uint64_t now_ms);
-/* Release the health-check lease if `pid` holds it. */
+/* If process `pid` holds the lease to run active health checks, release it so that another process can take over. */
 void fc_health_resign(fc_health_cell *cell, uint32_t pid);
 /* Return true to one caller per interval, which must then evaluate the targets' failure rates. */
 bool fc_health_due(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms);

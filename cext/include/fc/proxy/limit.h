@@ -36,10 +36,10 @@
 #define FC_LIMIT_INT_MAX 999999999999999ull /* The largest Structured Field integer (RFC 9651 3.3.1). */
 
 typedef enum fc_limit_by {
-    FC_LIMIT_IP, /* the prefix of the client's address */
+    FC_LIMIT_IP, /* The client's IP address, truncated to the limit's prefix length. */
     FC_LIMIT_USER,
     FC_LIMIT_ROUTE,
-    FC_LIMIT_HOST, /* lower case, without port */
+    FC_LIMIT_HOST, /* The request's host, in lower case and without the port. */
     FC_LIMIT_HEADER,
     FC_LIMIT_QUERY, /* A query parameter, percent-decoded. */
     FC_LIMIT_COOKIE,
@@ -95,8 +95,9 @@ typedef struct fc_limit_use {
     fc_gcra_result result;
     int64_t permit; /* The concurrency permit held, or -1. */
     bool charged;
-    bool allowance; /* The charge came from units leased from Redis. */
-    bool decided;   /* Already evaluated, so the dry-run pass skips it. */
+    bool allowance; /* The request's cost was deducted from the quota that this machine has leased from Redis. */
+    /* This limit has already been checked for the request, so the later check of dry-run limits skips it. */
+    bool decided;
 } fc_limit_use;
 
 /* Clear the address bits beyond the limit's prefix length, in place. */

@@ -28,10 +28,10 @@
 
 typedef enum fc_path_result {
     FC_PATH_SAME = 0,           /* The input is already normalized; ignore `out`. */
-    FC_PATH_CHANGED = 1,        /* the result is in out */
+    FC_PATH_CHANGED = 1,        /* The path was changed, and `out` holds the normalized form. */
     FC_PATH_BAD_ESCAPE = -1,    /* '%' without two hex digits */
     FC_PATH_NUL = -2,           /* a NUL byte or %00 */
-    FC_PATH_ENCODED_SLASH = -3, /* only with FC_PATH_REFUSE_ENCODED_SLASH */
+    FC_PATH_ENCODED_SLASH = -3, /* The path contains %2F, and FC_PATH_REFUSE_ENCODED_SLASH is set. */
     FC_PATH_NOT_ABSOLUTE = -4,  /* does not begin with '/' */
     FC_PATH_TOO_LONG = -5,      /* The path may need normalizing, but is longer than the output buffer. */
 } fc_path_result;

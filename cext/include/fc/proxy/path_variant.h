@@ -15,10 +15,15 @@
 #include "fc/proto/http1.h"
 
 enum {
-    FC_VARIANT_KEEP_SLASH = 0x001,   /* %2F does not separate segments (Express, Rails, Spring); it is written as NUL */
-    FC_VARIANT_KEEP_ESCAPES = 0x002, /* %61 is not 'a' (Express); such an escape is written as '%' */
+    /* The upstream does not treat %2F as a segment separator (Express, Rails, Spring). The output has a NUL byte in its
+     * place. */
+    FC_VARIANT_KEEP_SLASH = 0x001,
+    /* The upstream does not decode escapes, so %61 differs from 'a' (Express). The output has '%' in place of each such
+     * escape. */
+    FC_VARIANT_KEEP_ESCAPES = 0x002,
     FC_VARIANT_KEEP_LEADING = 0x004, /* slashes at the start are not merged (Django) */
-    FC_VARIANT_KEEP_INNER = 0x008,   /* other slashes are not merged (Django, Falcon, Starlette) */
+    /* The upstream does not merge repeated slashes after the start of the path (Django, Falcon, Starlette). */
+    FC_VARIANT_KEEP_INNER = 0x008,
     FC_VARIANT_AUTHORITY = 0x010,    /* "//a/b" is the path "/b" on the host "a" (URL parsers) */
     FC_VARIANT_RESOLVE_DOTS = 0x020, /* dot segments are resolved after decoding (nginx, file servers) */
     FC_VARIANT_BACKSLASH = 0x040,    /* a backslash is a slash (IIS) */

@@ -61,8 +61,10 @@ typedef enum fc_part_kind { FC_PART_LITERAL, FC_PART_PARAM, FC_PART_TAIL } fc_pa
 
 typedef struct fc_path_part {
     fc_part_kind kind;
-    fc_slice text;   /* LITERAL: the bytes; PARAM: the parameter's name (empty: by number); TAIL: the prefix to strip */
-    uint32_t number; /* Index of an unnamed PARAM. */
+    /* For FC_PART_LITERAL, the text to insert. For FC_PART_PARAM, the path parameter's name, or empty to select it by
+     * `number`. For FC_PART_TAIL, the prefix to strip from the request path. */
+    fc_slice text;
+    uint32_t number; /* For FC_PART_PARAM without a name, the index of the path parameter. */
 } fc_path_part;
 
 #define FC_STATUS_CLASSES 6
@@ -83,7 +85,7 @@ typedef struct fc_route_auth {
  * nothing was sent. */
 typedef enum fc_retry_on {
     FC_RETRY_RESET = 1,   /* The connection closed before any response byte arrived. */
-    FC_RETRY_TIMEOUT = 2, /* no first byte within first_byte_ms */
+    FC_RETRY_TIMEOUT = 2, /* The upstream did not begin its response within first_byte_ms. */
 } fc_retry_on;
 
 typedef struct fc_retry_policy {
@@ -95,7 +97,7 @@ typedef struct fc_retry_policy {
 /* Sticky key for traffic splitting. Each branch of a split is a copy of the parent route with a different upstream, and
  * is not registered in the router. */
 typedef enum fc_split_on {
-    FC_SPLIT_RANDOM, /* Not sticky. */
+    FC_SPLIT_RANDOM, /* Choose a branch at random for each request. */
     FC_SPLIT_CLIENT_IP,
     FC_SPLIT_USER, /* The authenticated subject. */
     FC_SPLIT_HEADER,
@@ -105,11 +107,11 @@ typedef enum fc_split_on {
 
 typedef struct fc_split_branch {
     uint32_t weight;
-    const fc_route *route; /* Must not have a split itself. */
+    const fc_route *route; /* The route that serves this share of the traffic. It must not split traffic again. */
 } fc_split_branch;
 
 typedef struct fc_split {
-    fc_split_on on; /* Requests that lack the key are assigned at random. */
+    fc_split_on on; /* The request attribute that selects a branch. Requests without it are assigned at random. */
     fc_slice name;
     const fc_split_branch *shares;
     uint32_t total; /* Sum of the weights; must be positive. */
@@ -149,7 +151,8 @@ struct fc_route {
     fc_hash_on hash_on;
     fc_slice hash_name;
     uint32_t first_byte_ms, between_bytes_ms, total_ms, tunnel_idle_ms; /* Timeouts; 0 disables one. */
-    uint64_t body_bytes_max;                                            /* 0 uses the listener's limit. */
+    /* Maximum request body size; 0 uses the listener's limit. */
+    uint64_t body_bytes_max;
     uint32_t share_percent; /* Percentage of the upstream's adaptive concurrency limit at which this route is shed. */
     uint32_t attempts;      /* Maximum sends of a request, including the first. Failed connects do not count. */
     fc_retry_policy retry;
@@ -200,10 +203,10 @@ typedef enum fc_proxy_cell {
     FC_CELL_CACHE_HITS,
     FC_CELL_CACHE_MISSES,      /* Requests on cached routes that went to the origin. */
     FC_CELL_CACHE_STALE,       /* Stale responses served. */
-    FC_CELL_CACHE_REVALIDATED, /* hits that the origin confirmed */
+    FC_CELL_CACHE_REVALIDATED, /* Cached responses served after successful revalidation with the origin. */
     FC_CELL_CACHE_STORED,
     FC_CELL_CACHE_COLLAPSED,   /* Requests that waited for another request's fetch. */
-    FC_CELL_SPANS,             /* sampled exchanges handed to the exporter */
+    FC_CELL_SPANS,             /* Sampled trace spans queued for export. */
     FC_CELL_SPANS_DROPPED,     /* Spans dropped because the export queue was full. */
     FC_CELL_MIRRORS,           /* Mirrored requests started. */
     FC_CELL_MIRRORS_COMPLETED, /* Mirrored requests that got a response, with any status. */
@@ -217,17 +220,19 @@ typedef enum fc_proxy_cell {
 } fc_proxy_cell;
 
 typedef struct fc_proxy_metrics {
-    uint64_t *row; /* NULL disables metrics. */
+    uint64_t *row; /* This worker's metric values in shared memory, or NULL to disable metrics. */
     uint32_t cell[FC_CELL_COUNT];
-    uint32_t unrouted[FC_STATUS_CLASSES]; /* Like fc_route.cells, for requests without a route. */
-    uint32_t duration_us;                 /* Like fc_route.duration_us, for requests without a route. */
+    /* Metrics indexes of the response counters, by status class, for requests that matched no route. */
+    uint32_t unrouted[FC_STATUS_CLASSES];
+    /* Metrics index of the latency histogram for requests that matched no route. */
+    uint32_t duration_us;
 } fc_proxy_metrics;
 
 /* --- the proxy ---------------------------------------------------------------------------------------------------- */
 
 typedef struct fc_proxy_settings {
     fc_http_settings http;
-    const char *name;      /* our pseudonym in Via; a token */
+    const char *name;      /* The name of this proxy in the Via header. It must be a valid HTTP token. */
     const fc_net *trusted; /* Networks whose forwarding headers are trusted. */
     uint32_t trusted_len;
     bool x_forwarded, forwarded; /* Whether to write X-Forwarded-* and Forwarded (RFC 7239). */
@@ -262,7 +267,7 @@ struct fc_proxy {
     fc_hash_key hash_key; /* for consistent hashing: the same in all workers */
     size_t name_len;
     fc_date date;
-    uint32_t active;                 /* Number of exchanges in progress. */
+    uint32_t active;                 /* Number of proxied requests in progress. */
     struct exchange_mirror *mirrors; /* List of in-flight mirrored requests. */
     uint32_t mirrors_len;
     struct cached_body *downloads; /* Private copies of the large cached bodies that clients are receiving. */

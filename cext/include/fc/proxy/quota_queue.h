@@ -22,7 +22,8 @@
 #include "fc/net/loop.h"
 #include "fc/shm/gcra.h"
 
-#define FC_QUOTA_REQUESTS_MAX 16u /* Must be at least FC_LIMITS_MAX. */
+/* Maximum rate limits that one request can wait for. Must be at least FC_LIMITS_MAX. */
+#define FC_QUOTA_REQUESTS_MAX 16u
 
 typedef struct fc_quota_queue fc_quota_queue;
 typedef struct fc_quota_wait fc_quota_wait;
@@ -39,7 +40,7 @@ typedef struct fc_quota_request {
 struct fc_quota_wait {
     fc_quota_wait *next;
     fc_quota_queue *queue;
-    void *owner; /* NULL once cancelled. */
+    void *owner; /* The waiting request, or NULL once the wait is cancelled. */
     void (*on_complete)(fc_quota_wait *wait);
     uint32_t n;
     fc_quota_request requests[FC_QUOTA_REQUESTS_MAX];
@@ -52,7 +53,8 @@ struct fc_quota_queue {
     fc_quota_wait *completed, **completed_end;
     uint32_t waiting, waiting_max;
     bool posted;
-    uint64_t *epoch;   /* In shared memory; odd while Redis is unreachable. */
+    /* Shared-memory counter of changes in Redis availability. It is odd while Redis is unreachable. */
+    uint64_t *epoch;
     uint64_t retry_ns; /* Retry delay reported to rejected clients while Redis is unreachable. */
     fc_job job;
     void (*wake)(fc_quota_queue *queue); /* Called when the queue becomes non-empty. */

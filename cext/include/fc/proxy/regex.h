@@ -29,7 +29,7 @@
 
 #define FC_REGEX_MAGIC 0x31786572u /* "rex1" */
 #define FC_REGEX_INSTS_MAX (1u << 20)
-#define FC_REGEX_GROUPS_MAX 16u /* Excluding group 0. */
+#define FC_REGEX_GROUPS_MAX 16u /* Maximum capture groups, not counting the whole match (group 0). */
 #define FC_REGEX_SLOTS_MAX (2 * (FC_REGEX_GROUPS_MAX + 1))
 #define FC_REGEX_UNSET UINT32_MAX /* Slot value of a group that did not participate in the match. */
 
@@ -46,12 +46,12 @@ typedef enum fc_regex_op {
 
 typedef enum fc_regex_assert {
     FC_REGEX_AT_START = 0,  /* \A, and ^ without MULTILINE */
-    FC_REGEX_AT_END,        /* \Z */
+    FC_REGEX_AT_END,        /* \Z: at the end of the text. */
     FC_REGEX_AT_FINAL_END,  /* $: at the end or before a newline that ends the text */
     FC_REGEX_AT_LINE_START, /* ^ with MULTILINE */
     FC_REGEX_AT_LINE_END,   /* $ with MULTILINE */
-    FC_REGEX_AT_WORD,       /* \b, ASCII */
-    FC_REGEX_AT_NOT_WORD,   /* \B */
+    FC_REGEX_AT_WORD,       /* \b: at an ASCII word boundary. */
+    FC_REGEX_AT_NOT_WORD,   /* \B: not at a word boundary. */
     FC_REGEX_ASSERT_COUNT
 } fc_regex_assert;
 

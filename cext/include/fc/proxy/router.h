@@ -80,7 +80,7 @@
 #define FC_ROUTER_PARAMS_MAX 16u  /* Maximum parameters per template. */
 #define FC_ROUTER_METHODS_MAX 16u /* Maximum extension methods per rule and per match. */
 
-typedef enum fc_router_kind { /* in order of precedence */
+typedef enum fc_router_kind { /* Kinds of path pattern, in order of precedence. */
                               FC_ROUTER_EXACT = 0,
                               FC_ROUTER_TEMPLATE,
                               FC_ROUTER_REGEX,
@@ -103,10 +103,10 @@ typedef struct fc_router_rule {
     uint32_t index; /* The caller's ID for the rule, returned in matches and errors. */
     int32_t priority;
     fc_router_kind kind;
-    fc_slice path;    /* Unused for FC_ROUTER_REGEX. */
+    fc_slice path;    /* The path pattern. Unused for FC_ROUTER_REGEX. */
     fc_slice program; /* Compiled pattern for FC_ROUTER_REGEX. */
     const fc_slice *hosts;
-    uint32_t hosts_len; /* 0: any host */
+    uint32_t hosts_len; /* Number of host patterns; 0 matches any host. */
     uint32_t methods;   /* Bitmask indexed by fc_http_method. */
     const fc_slice *other_methods;
     uint32_t other_methods_len; /* If this and `methods` are both 0, any method matches. */
@@ -115,7 +115,8 @@ typedef struct fc_router_rule {
     /* Caller-defined IDs of the rule's protections, such as authentication, in ascending order. */
     const uint32_t *guards;
     uint32_t guards_len;
-    const uint32_t *access_guards; /* those of `guards` that can deny access, in ascending order */
+    /* The subset of `guards` (protection IDs) that can deny access, in ascending order. */
+    const uint32_t *access_guards;
     uint32_t access_guards_len;
     bool responds; /* The route responds directly instead of forwarding. */
 } fc_router_rule;
@@ -135,7 +136,7 @@ typedef struct fc_router_limits {
 
 typedef struct fc_router_error {
     char text[240]; /* NUL-terminated error message. */
-    bool pair;      /* two rules collide: first and second are their indexes */
+    bool pair;      /* Whether the error is a conflict between two rules, whose indexes are `first` and `second`. */
     uint32_t first;
     uint32_t second;
 } fc_router_error;
@@ -178,10 +179,10 @@ bool fc_router_tested_has(const fc_router_tested *tested, fc_slice name);
 
 typedef struct fc_router_request {
     fc_http_method method_id;
-    fc_slice method; /* Used only for FC_METHOD_OTHER. */
-    fc_slice host;   /* with or without port; empty when there is none */
+    fc_slice method; /* The method name. Used only for extension methods (FC_METHOD_OTHER). */
+    fc_slice host;   /* The request's host, with or without a port; empty if there is none. */
     fc_slice path;   /* As sent by the client. */
-    fc_slice query;  /* without '?'; empty when there is none */
+    fc_slice query;  /* The query string without '?'; empty if there is none. */
     const fc_http1_field *fields;
     uint32_t fields_len;
     const char *buf; /* Base address for the spans in `fields`. */

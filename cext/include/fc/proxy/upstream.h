@@ -32,7 +32,8 @@ typedef struct fc_lease fc_lease;
 
 typedef struct fc_upstream_settings {
     fc_balance_policy balance;
-    double load_factor;       /* Load bound for FC_BALANCE_HASH; 0 disables it. */
+    /* For FC_BALANCE_HASH: an endpoint's maximum load as a multiple of its fair share; 0 means no limit. */
+    double load_factor;
     uint32_t keepalive;       /* idle connections kept per endpoint */
     uint32_t connections_max; /* Maximum connections per endpoint; 0 means unlimited. */
     uint32_t pending_max;     /* callers that may wait for a connection, per upstream */
@@ -72,7 +73,7 @@ struct fc_endpoint {
     fc_health_cell *cell;       /* NULL if health tracking is disabled. */
     uint64_t key;               /* Key of `cell` in the health table. */
     uint64_t ejections, opened; /* Ejections and breaker trips triggered by this worker. */
-    fc_health_cell own;         /* Private fallback cell, used if the shared table is full. */
+    fc_health_cell own;         /* Process-local health record, used if the shared health table is full. */
 };
 
 /* An upstream's health tracking state. */
@@ -102,12 +103,13 @@ struct fc_upstream {
     fc_balancer *balancer; /* NULL while there are no endpoints. */
     uint64_t seed;
     fc_lease_queue waiting;
-    /* Requests for an additional connection per client that exceed fc_fd_extra_max. They have their own queue so that
-     * they do not block `waiting`. */
+    /* Requests that wait because their client already uses an upstream connection, and the limit on additional ones
+     * (fc_fd_extra_max) has been reached. They have their own queue so that they do not block those in `waiting`. */
     fc_lease_queue deferred;
     fc_timer waiting_timer, deferred_timer;
-    uint32_t extra_leases;   /* This upstream's contribution to fc_loop.extra_leases. */
-    bool out_of_descriptors; /* The first waiting lease waits for a file descriptor. */
+    /* Connections to this upstream that are in use beyond one per client. They are included in fc_loop.extra_leases. */
+    uint32_t extra_leases;
+    bool out_of_descriptors; /* The request at the head of the wait queue is waiting for a free file descriptor. */
     fc_fd_pool fd_pool;
     uint64_t rejected, timed_out;
     fc_upstream_health *health; /* NULL if health tracking is disabled. */
@@ -118,15 +120,18 @@ struct fc_upstream {
 typedef enum fc_lease_failure {
     FC_LEASE_NO_ENDPOINT = 1, /* No endpoint is resolved, or all have weight 0. */
     FC_LEASE_UNREACHABLE,     /* every endpoint has been tried, and the last one refused */
-    FC_LEASE_BUSY,            /* pending_max reached, no memory left, or no descriptor became free in time */
-    FC_LEASE_TIMEOUT,         /* waited connect_timeout_ms for a free connection, or for the last untried endpoint */
-    FC_LEASE_UNHEALTHY,       /* All remaining endpoints are unhealthy, and panic mode is not active. */
-    FC_LEASE_BREAKER_OPEN,    /* The upstream's breaker is open, or those of the remaining endpoints are. */
+    /* The wait queue is full (pending_max), memory ran out, or no file descriptor became free in time. */
+    FC_LEASE_BUSY,
+    /* connect_timeout_ms elapsed while waiting for a free connection, or while connecting to the last untried
+     * endpoint. */
+    FC_LEASE_TIMEOUT,
+    FC_LEASE_UNHEALTHY,    /* All remaining endpoints are unhealthy, and panic mode is not active. */
+    FC_LEASE_BREAKER_OPEN, /* The upstream's breaker is open, or those of the remaining endpoints are. */
 } fc_lease_failure;
 
 /* Callbacks of a lease, which represents a caller's exclusive use of a connection. */
 typedef struct fc_lease_ops {
-    void (*ready)(fc_lease *lease);                        /* lease->conn is connected */
+    void (*ready)(fc_lease *lease);                        /* Called when lease->conn is connected and ready for use. */
     void (*failed)(fc_lease *lease, fc_lease_failure why); /* No connection could be acquired. */
     /* These match fc_conn_ops, and are called while the connection is leased. */
     void (*read)(fc_lease *lease);
@@ -139,36 +144,40 @@ typedef struct fc_lease_ops {
 struct fc_lease {
     const fc_lease_ops *ops;
     fc_upstream *upstream;
-    fc_upconn *conn;                      /* NULL while waiting */
+    fc_upconn *conn;                      /* The leased connection, or NULL while the request waits for one. */
     fc_lease *next, **link;               /* Wait queue links. `link` is NULL if not queued. */
     fc_lease_queue *queue;                /* The wait queue that the lease is in; valid only while `link` is set. */
     uint64_t requested_ms;                /* Time of the fc_upstream_acquire call. */
-    uint64_t since_ms;                    /* Start of the current wait. */
+    uint64_t since_ms;                    /* Time at which the request began its current wait for a connection. */
     uint64_t hash;                        /* Key hash for consistent hashing. */
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */
     /* When the attempt began waiting for the endpoint; 0 while it waits for the client instead. */
     uint64_t started_ns;
-    uint32_t attempts;         /* connections taken or tried so far */
+    uint32_t attempts;         /* Number of connections that this request has obtained or tried to open. */
     uint32_t header_list_size; /* Set by the caller: the request's header size, estimated as in RFC 9113 6.5.2. */
-    /* Set by the caller: 0 for a client's first upstream connection. For an additional one, the current number of
-     * clients, which determines the descriptor budget. */
+    /* Set by the caller. If this client already has another request in progress, it is the number of connected clients,
+     * from which fc_fd_extra_max computes the limit on additional upstream connections. Otherwise it is 0. */
     uint32_t extra_among;
-    bool is_mirror;         /* Set by the caller: the lease fails with FC_LEASE_BUSY instead of being deferred. */
-    bool fresh;             /* The lease must not reuse an idle connection. */
-    bool is_extra;          /* The connection counts toward the fc_fd_extra_max descriptor budget. */
-    bool may_have_trailers; /* Set by the caller. nginx treats HTTP/2 request trailers as a connection error. */
-    uint8_t trials;         /* Bitmask of the half-open breaker permits held. */
-    bool outcome_recorded;  /* This attempt's outcome has been recorded. */
-    const char *tls_error;  /* Static message for the last TLS handshake failure, or NULL. */
-    char label[64];         /* Truncated label of the last endpoint tried; initially empty. */
+    /* Set by the caller for a mirrored request. At the fc_fd_extra_max connection limit, it fails with FC_LEASE_BUSY
+     * instead of waiting. */
+    bool is_mirror;
+    bool fresh;    /* The lease must not reuse an idle connection. */
+    bool is_extra; /* The connection counts toward the fc_fd_extra_max descriptor budget. */
+    /* Set by the caller if the request may have trailers. It then gets its own HTTP/2 connection, because nginx treats
+     * request trailers as a connection error. */
+    bool may_have_trailers;
+    uint8_t trials;        /* Bitmask of the half-open circuit breakers that admitted this request as a trial. */
+    bool outcome_recorded; /* This attempt's outcome has been recorded. */
+    const char *tls_error; /* Static message for the last TLS handshake failure, or NULL. */
+    char label[64];        /* Truncated label of the last endpoint tried; initially empty. */
 };
 
 struct fc_upconn {
     fc_conn conn;
     fc_endpoint *endpoint;
-    fc_lease *lease;         /* NULL while idle */
+    fc_lease *lease;         /* The lease that is using this connection, or NULL while it is idle. */
     fc_upconn *next, **link; /* Links in the endpoint's idle list. */
-    uint32_t requests;       /* leases so far: > 1 means the connection was pooled */
+    uint32_t requests;       /* Number of requests that have used this connection; above 1 if it was reused. */
     bool established;
 };
 

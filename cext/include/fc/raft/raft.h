@@ -41,7 +41,7 @@
 #include "fc/base/grow.h"
 
 #define FC_RAFT_MEMBERS 15u
-#define FC_RAFT_SAVES 16u /* Maximum number of saves in progress. */
+#define FC_RAFT_SAVES 16u /* Maximum number of batches of Raft state that may be waiting to become durable. */
 
 enum {
     FC_RAFT_ENOMEM = -1,
@@ -50,7 +50,7 @@ enum {
     FC_RAFT_EBUSY = -4,      /* A membership change, leadership transfer or new leader's no-op is pending. */
     FC_RAFT_EMEMBERS = -5,   /* The configuration has no voter, too many members, or a duplicate. */
     FC_RAFT_EFORMAT = -6,    /* Malformed message or configuration. */
-    FC_RAFT_EUNKNOWN = -7,   /* Invalid transfer target, or obsolete snapshot. */
+    FC_RAFT_EUNKNOWN = -7,   /* The target of a leadership transfer is invalid, or a snapshot is obsolete. */
 };
 
 typedef enum fc_raft_kind {
@@ -93,7 +93,9 @@ typedef struct fc_raft_state {
     uint64_t boot_id;
     uint64_t loss_count; /* Number of times that this member may have lost acknowledged entries. */
     bool recovering;
-    uint32_t promise_ms; /* The last leader's election_ms; 0 if unknown, in which case the member's own applies. */
+    /* How long this member must refuse to vote after hearing from the leader or restarting. It is the last leader's
+     * election_ms, or 0 if that is unknown, in which case the member uses its own. */
+    uint32_t promise_ms;
 } fc_raft_state;
 
 /* Options of a member. A zero field selects its default. */
@@ -126,15 +128,17 @@ typedef enum fc_raft_message_kind {
     FC_RAFT_HEARTBEAT_RESPONSE,
     FC_RAFT_INSTALL_SNAPSHOT, /* Asks the caller to send `to` a snapshot that covers at least `index`. */
     FC_RAFT_TIMEOUT_NOW,      /* Makes the target of a leadership transfer start an election (thesis 3.10). */
-    FC_RAFT_RESET_LOG,        /* A quorum lost the recipient's committed entry (index, log_term) in a power loss. */
+    /* Tells the recipient to reset its log, because a quorum lost an entry in a power failure that the recipient has
+     * committed. `index` and `log_term` identify that entry. */
+    FC_RAFT_RESET_LOG,
 } fc_raft_message_kind;
 
 /* A Raft request or response. All kinds share one layout; the unions name each field's meaning per kind. */
 typedef struct fc_raft_message {
     uint64_t to, from, term;
     union {
-        /* AppendEntries response: last matching index, or the rejected prev_log_index. Also the generic name of this
-         * union. */
+        /* In an AppendEntries response, the last matching log index on success, or the rejected prev_log_index on
+         * failure. Code that handles all message kinds also accesses the union through this field. */
         uint64_t index;
         uint64_t prev_log_index; /* AppendEntries: index of the entry that precedes the new ones. */
         uint64_t last_log_index; /* RequestVote, PreVote and their responses: the candidate's last entry. */
@@ -145,13 +149,18 @@ typedef struct fc_raft_message {
         uint64_t prev_log_term, last_log_term;
     };
     union {
-        /* AppendEntries rejection: last index that may match or, if above `index`, the follower's commit index. */
+        /* In an AppendEntries rejection, tells the leader where to resume. It is the last log index that may match; a
+         * value above `index` is the follower's commit index instead. */
         uint64_t hint;
-        uint64_t known_loss_count; /* Heartbeat, TimeoutNow: the recipient's loss_count as known to the leader. */
+        /* In a heartbeat or TimeoutNow, the number of the recipient's power losses (its loss_count) that the leader
+         * knows of. */
+        uint64_t known_loss_count;
     };
     union {
         uint64_t leader_commit; /* AppendEntries, heartbeat: index up to which the follower may commit. */
-        uint64_t loss_count;    /* AppendEntries response: the sender's fc_raft_state.loss_count. */
+        /* In an AppendEntries response, how many times the sender may have lost acknowledged entries in a power
+         * failure. */
+        uint64_t loss_count;
     };
     uint64_t round;   /* Heartbeat round, echoed in responses. A heartbeat of round 0 gets no response. */
     fc_slice entries; /* Encoded entries of a received message. Outgoing entries are read from the log. */
@@ -264,12 +273,13 @@ typedef struct fc_raft_save {
 /* Get the state and entries that must be persisted since the last call. Returns false if nothing changed or
  * FC_RAFT_SAVES saves are in progress. Saves must be written in order, but may be pipelined. */
 bool fc_raft_to_save(fc_raft *r, fc_raft_save *save);
-/* Report that saves up to `number` have reached the OS page cache. Optional for saves with `must_sync`. */
+/* Report that the batches of Raft state ("saves") up to sequence number `number` have reached the OS page cache. The
+ * call is optional for batches with `must_sync`. */
 void fc_raft_written(fc_raft *r, uint64_t number);
-/* Report that saves up to `number` have been synced to disk. */
+/* Report that the batches returned by fc_raft_to_save, up to sequence number `number`, have been synced to disk. */
 void fc_raft_saved(fc_raft *r, uint64_t number);
-/* Make the next save sync all unsynced entries and record that fact, so that no power-loss recovery is needed after a
- * reboot. Call it before a clean shutdown. */
+/* Prepare for a clean shutdown. The next batch from fc_raft_to_save then syncs all entries and records that none is
+ * unsynced, so that no power-loss recovery is needed after a reboot. */
 void fc_raft_mark_clean(fc_raft *r);
 /* Return the entry at `index`; the log owns its payload. REQUIRES: snapshot_index < index <= last_log_index. */
 fc_raft_entry fc_raft_entry_at(const fc_raft *r, uint64_t index);
@@ -282,8 +292,8 @@ void fc_raft_snapshot_meta_at(const fc_raft *r, uint64_t index, uint64_t *term, 
 /* Return whether a received snapshot should be installed: it is newer than the commit index, and the log lacks its last
  * entry. */
 bool fc_raft_needs_snapshot(const fc_raft *r, uint64_t index, uint64_t term);
-/* Reset the log to start after an installed snapshot. The caller must persist the snapshot and the next save
- * atomically. Returns 0, or FC_RAFT_EUNKNOWN if the snapshot is obsolete. */
+/* Reset the log to start after an installed snapshot. The caller must persist the snapshot atomically with the state
+ * that fc_raft_to_save returns next. Returns 0, or FC_RAFT_EUNKNOWN if the snapshot is obsolete. */
 int fc_raft_restore(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members);
 /* Report to the leader that a snapshot transfer to member `id` has ended. `index` is the snapshot's index, or 0 if the
  * transfer failed. */

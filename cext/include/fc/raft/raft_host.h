@@ -88,7 +88,8 @@ int fc_raft_snapshot_meta_read(fc_raft_snapshot_meta *snapshot, const char *p, s
 typedef struct fc_raft_committed_entry {
     uint64_t index, term;
     fc_slice entry; /* Payload, valid only during the callback. */
-    bool is_local;  /* The entry is this node's oldest pending proposal. */
+    /* This node proposed the entry. Proposals are applied in order, so it is the oldest one still pending. */
+    bool is_local;
 } fc_raft_committed_entry;
 
 typedef struct fc_raft_group_ops {
@@ -157,11 +158,12 @@ void fc_raft_host_free(fc_raft_host *h);
 
 typedef struct fc_raft_host_stats {
     uint32_t groups, leader_count, peers, connected;
-    uint64_t messages_out, dropped; /* Raft messages queued for sending, and dropped instead. */
+    /* Number of Raft messages queued for sending, and number dropped without being sent. */
+    uint64_t messages_out, dropped;
     uint64_t frames_out, bytes_in, bytes_out;
     uint64_t refused; /* Connections closed for failed authentication or a protocol error. */
     uint64_t saves, log_bytes, syncs, sync_ns;
-    uint64_t sync_wait_ms; /* Age of the oldest save that is waiting for fsync. */
+    uint64_t sync_wait_ms; /* How long the oldest unsynced write of Raft state has been waiting for fsync. */
     int error;             /* Permanent WAL error, or 0. */
     bool full;             /* The disk is full, so only FC_RAFT_URGENT proposals are accepted. */
 } fc_raft_host_stats;

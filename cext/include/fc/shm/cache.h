@@ -45,16 +45,19 @@
 #include "fc/base/hash.h"
 
 #define FC_CACHE_VERSION 2
-#define FC_CACHE_ALIGN 4096 /* Required alignment of the section. */
+#define FC_CACHE_ALIGN 4096 /* Required alignment of the cache's memory, in bytes. */
 #define FC_CACHE_SHARDS_MAX 64
-#define FC_CACHE_TAGS_MAX 255 /* Maximum tags per entry. Each tag after the first 16 counts 8 bytes against item_max. \
-                               */
+#define FC_CACHE_TAGS_MAX                                                                       \
+    255 /* Maximum tags per entry. Each tag after the first 16 counts 8 bytes against item_max. \
+         */
 #define FC_CACHE_KEY_MAX 65535
 #define FC_CACHE_INSERTIONS 16  /* Maximum concurrent streaming or large insertions per shard. */
 #define FC_CACHE_COPY_MAX 16384 /* Largest value copied under the lock (about 3 us). */
-#define FC_CACHE_SWEEP 256      /* Maximum entries skipped per eviction (at most about 10 us). */
+/* Maximum entries to skip while searching for one to evict, which bounds the search to about 10 us. */
+#define FC_CACHE_SWEEP 256
 #define FC_CACHE_TENANTS 1024u
-/* Tenant IDs from this value up are guests, such as anonymous clients, and share one tenant's claim to memory. */
+/* Tenant IDs from this value up are for guests, such as anonymous clients. All guests together count as one tenant when
+ * memory is divided fairly. */
 #define FC_CACHE_GUESTS 512u
 #define FC_CACHE_NEVER UINT64_MAX
 /* Default lock timeout: three time slices, enough for a preempted owner to resume. */
@@ -102,12 +105,12 @@ const char *fc_cache_strerror(int64_t error);
 
 /* --- tags --------------------------------------------------------------------------------------------------------- */
 
-/* The cache's epoch and the generations of an entry's tags. Take the stamp before reading the data to be cached: every
- * invalidation after fc_cache_stamp_now then applies to the entry, even for tags that are added to the stamp later. Two
- * tags may share a slot (keyed hash modulo tag_slots); invalidating one then invalidates the other, never less. */
+/* A snapshot of the cache's invalidation counters, together with an entry's tags. Create it with fc_cache_stamp_now
+ * before reading the data to be cached. Every later invalidation then applies to the entry, even for tags that are
+ * added to the stamp afterwards. If two tags hash to the same slot, invalidating either invalidates both. */
 typedef struct fc_cache_stamp {
     uint64_t epoch;
-    uint64_t generation; /* The latest generation of any tag when the stamp was taken. */
+    uint64_t generation; /* Value of the cache's tag invalidation counter when the stamp was created. */
     uint32_t len;
     uint64_t tags[FC_CACHE_TAGS_MAX];
 } fc_cache_stamp;
@@ -115,7 +118,8 @@ typedef struct fc_cache_stamp {
 /* Initialize a stamp without tags. It records the current invalidation counters, so that any later clear or tag
  * invalidation applies to an entry that is stored with it. */
 void fc_cache_stamp_now(const fc_cache *c, fc_cache_stamp *stamp);
-/* Add a tag to the stamp. Returns 0 or FC_CACHE_ETAGS. */
+/* Add an invalidation tag to the stamp, so that invalidating the tag affects entries stored with this stamp. Returns 0,
+ * or FC_CACHE_ETAGS if there are too many tags. */
 int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag);
 /* Invalidate all entries that have this tag and an earlier stamp. With `soft`, mark them stale instead. Lock-free. */
 void fc_cache_invalidate(fc_cache *c, fc_slice tag, bool soft);
@@ -160,12 +164,14 @@ typedef struct fc_cache_new {
     fc_slice key, meta, value;
     uint64_t fresh_until, keep_until; /* The entry expires at the later of these times. */
     uint32_t flags;
-    uint16_t tenant;             /* Owner of the entry, for fair eviction. Must be below FC_CACHE_TENANTS. */
-    const fc_cache_stamp *stamp; /* The entry's tags (see fc_cache_stamp). NULL means no tags, as if stamped now. */
+    uint16_t tenant; /* Owner of the entry, for fair eviction. Must be below FC_CACHE_TENANTS. */
+    /* The entry's tags and invalidation counters (see fc_cache_stamp). NULL means no tags and the current counters. */
+    const fc_cache_stamp *stamp;
 } fc_cache_new;
 
-/* Store an entry. Returns 1 if stored, or a negative error code. Returns 0 if the cache was cleared after n->stamp was
- * taken, or if `absent_only` is set and a fresh entry exists. */
+/* Store the entry that `n` describes. Returns 1 if stored, or a negative error code. Returns 0 without storing it if
+ * the cache was cleared after the caller obtained n->stamp, or if `absent_only` is set and the key has a fresh
+ * entry. */
 int fc_cache_set(fc_cache *c, const fc_cache_new *n, bool absent_only, uint64_t now);
 /* Delete the key. Returns 1 if a fresh or stale entry existed, otherwise 0. On FC_CACHE_EBUSY, the entry is still
  * hidden from readers. */
@@ -191,8 +197,9 @@ typedef struct fc_cache_put {
     uint64_t length; /* Value bytes written so far. */
 } fc_cache_put;
 
-/* Begin a streaming insertion. n->value.n is a size hint, and n->value.p is ignored. Returns 0, FC_CACHE_ELOST if the
- * stamp predates a clear, or another error code. */
+/* Begin inserting the entry `n`, whose value is then written in parts with fc_cache_put_write. n->value.n is a size
+ * hint, and n->value.p is ignored. Returns 0, FC_CACHE_ELOST if the cache was cleared after n->stamp was created, or
+ * another error code. */
 int fc_cache_put_begin(fc_cache *c, fc_cache_put *put, const fc_cache_new *n, uint64_t now);
 /* Append to the value. Returns 0 or a negative error code, after which the caller must abort the insertion. */
 int fc_cache_put_write(fc_cache *c, fc_cache_put *put, const void *p, size_t n, uint64_t now);

@@ -46,7 +46,7 @@ enum {
     FC_CHANNELS_ESIZE = -1,    /* An option is out of range, or the memory is too small. */
     FC_CHANNELS_EVERSION = -2, /* The memory has an incompatible layout version. */
     FC_CHANNELS_EBUSY = -3,    /* The lock was not released within FC_CHANNELS_WAIT_NS. */
-    FC_CHANNELS_EFULL = -4,    /* No candidate slot for the channel is free or evictable. */
+    FC_CHANNELS_EFULL = -4,    /* The channel table has no free or evictable slot for this channel. */
     FC_CHANNELS_EBIG = -5,     /* The frame exceeds fc_channels_frame_max. */
     FC_CHANNELS_EREADERS = -6, /* FC_CHANNELS_READERS processes have already joined. */
     FC_CHANNELS_ESYS = -7,     /* A system call failed; see errno. */
@@ -77,7 +77,8 @@ typedef struct fc_channels_position {
 } fc_channels_position;
 
 typedef struct fc_publication {
-    /* The payload is `before`. If `after` is not empty, the decimal offset and `after` are appended. */
+    /* The message payload. It is `before` alone if `after` is empty. Otherwise it is `before`, then the message's
+     * offset in the channel as a decimal number, then `after`. */
     fc_slice before, after;
     uint8_t byte0;       /* First byte of the WebSocket frame: FC_WS_FIN and an opcode. */
     uint32_t entry_at;   /* Leading payload bytes to omit from the history entry. */
@@ -92,7 +93,7 @@ typedef struct fc_publication {
     /* Identity of the publisher; empty for the server itself. When memory is full, the publisher that uses the most
      * loses history first. */
     fc_slice publisher;
-    bool is_anonymous; /* All anonymous publishers share one publisher's claim to history memory. */
+    bool is_anonymous; /* Anonymous publishers together count as one publisher when history memory is divided fairly. */
 } fc_publication;
 
 /* Return the section size in bytes, or 0 if an option is out of range. */
@@ -118,8 +119,9 @@ int fc_channels_subscribe(fc_channels *c, fc_slice name, uint64_t now_ms, fc_cha
 /* Unsubscribe this reader from the channel in `slot`, without locking. */
 void fc_channels_unsubscribe(fc_channels *c, uint32_t slot);
 
-/* Publish to the channel and get its position, with epoch 0 if it has neither history nor subscribers. Returns 1, 0 if
- * the version is outdated, or a negative error code. */
+/* Publish message `p` to the channel, and report the channel's resulting stream position. The position's epoch is 0 if
+ * the channel has neither history nor subscribers. Returns 1 if published, 0 if skipped because p->version is outdated,
+ * or a negative error code. */
 int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, uint64_t now_ms,
                         fc_channels_position *position);
 /* Discard the channel's history by starting a new epoch at offset 0. Returns 0 or FC_CHANNELS_EBUSY. */
@@ -139,7 +141,7 @@ typedef struct fc_channels_record {
     uint32_t slot;  /* The channel's slot, or FC_CHANNELS_PADDING for filler up to the end of the ring. */
     uint32_t frame; /* Frame length; 0 for a position update (fc_channels_set_position). */
     uint32_t epoch;
-    uint64_t offset; /* 0 if the channel has no history. */
+    uint64_t offset; /* The message's sequence number in its channel; 0 if the channel has no history. */
     uint64_t at_ns;  /* Publication time on the monotonic clock. */
 } fc_channels_record;
 

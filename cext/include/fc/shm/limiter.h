@@ -48,8 +48,9 @@ enum {
 
 /* Policy for a new key when the table has no free entry for it. */
 typedef enum fc_limiter_full {
-    FC_LIMITER_FULL_OPEN = 0, /* Fail open: treat it as the key's first request. */
-    FC_LIMITER_FULL_CLOSED    /* Fail closed: reject it until an entry in its buckets expires. */
+    FC_LIMITER_FULL_OPEN = 0, /* Fail open: treat each request of the new key as if it were the key's first. */
+    /* Fail closed: reject the new key's requests until an entry in its hash buckets expires. */
+    FC_LIMITER_FULL_CLOSED
 } fc_limiter_full;
 
 typedef struct fc_limiter_entry fc_limiter_entry;

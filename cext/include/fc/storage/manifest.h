@@ -41,14 +41,16 @@ enum {
 
 /* Item kinds, each with the fc_edit_item fields that it uses. These values are stored on disk. */
 typedef enum fc_edit_kind {
-    FC_EDIT_NUMBER = 1,       /* Set a counter or WAL position (id, number). */
-    FC_EDIT_BYTES = 2,        /* Set an opaque store property (id, bytes). */
-    FC_EDIT_KEYSPACE = 3,     /* Create a keyspace or change its options (keyspace, name, bytes). */
-    FC_EDIT_DROP = 4,         /* Drop a keyspace and its tables (keyspace). */
-    FC_EDIT_ADD_TABLE = 5,    /* Add a table (keyspace, level, table). */
-    FC_EDIT_REMOVE_TABLE = 6, /* Remove a table (keyspace, level, table.number). */
-    FC_EDIT_CURSOR = 7,       /* Set the key at which compaction resumes (keyspace, level, bytes). */
-    FC_EDIT_OPTIONAL = 128,   /* Readers may skip unknown kinds from this value up. */
+    FC_EDIT_NUMBER = 1, /* Set a counter or write-ahead log position. Uses the item's `id` and `number` fields. */
+    FC_EDIT_BYTES = 2,  /* Set an opaque property of the store. Uses the item's `id` and `bytes` fields. */
+    /* Create a keyspace or change its options. Uses the item's `keyspace`, `name` and `bytes` fields. */
+    FC_EDIT_KEYSPACE = 3,
+    FC_EDIT_DROP = 4,         /* Drop a keyspace and its SSTables. Uses the item's `keyspace` field. */
+    FC_EDIT_ADD_TABLE = 5,    /* Add an SSTable. Uses the item's `keyspace`, `level` and `table` fields. */
+    FC_EDIT_REMOVE_TABLE = 6, /* Remove an SSTable. Uses the item's `keyspace`, `level` and `table.number` fields. */
+    /* Set the key at which compaction of a level resumes. Uses the item's `keyspace`, `level` and `bytes` fields. */
+    FC_EDIT_CURSOR = 7,
+    FC_EDIT_OPTIONAL = 128, /* Readers may skip unknown kinds from this value up. */
 } fc_edit_kind;
 
 /* Table metadata stored in the manifest, like LevelDB's FileMetaData. */

@@ -17,7 +17,7 @@
  *   3. Published entries never change or move until fc_memtable_free.
  *   4. A reader at snapshot S sees exactly the writes up to S, if S was published with a release store after them.
  *
- * Functions marked [writer] require external synchronization. All others may run concurrently with the writer. The
+ * The writer's functions require external synchronization. All others may run concurrently with the writer. The
  * caller manages the memtable's lifetime. */
 #ifndef FC_STORAGE_MEMTABLE_H
 #define FC_STORAGE_MEMTABLE_H
@@ -52,16 +52,16 @@ fc_memtable *fc_memtable_new(uint64_t bytes_max, const fc_hash_key *hash_key);
 void fc_memtable_free(fc_memtable *m);
 
 /* Return whether a batch is guaranteed to fit. `operations` is its number of operations, `ranges` is how many of them
- * are range deletions, and `bytes` is the total size of its keys and values. [writer] */
+ * are range deletions, and `bytes` is the total size of its keys and values. Only the writer may call this. */
 bool fc_memtable_has_space(const fc_memtable *m, uint64_t operations, uint64_t ranges, uint64_t bytes);
 /* Add an entry of type FC_KEY_VALUE, FC_KEY_EXPIRING (value prefixed with its expiry) or FC_KEY_DELETE. Returns 0 or an
- * FC_MEMTABLE_E* error. [writer] */
+ * FC_MEMTABLE_E* error. Only the writer may call this. */
 int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key, fc_slice value);
 /* Request huge pages for a memtable that will be filled quickly. This trades page fault latency for throughput. */
 void fc_memtable_use_huge_pages(fc_memtable *m);
-/* Prefetch the memory needed to insert `keys`. [writer] */
+/* Prefetch the memory needed to insert `keys`. Only the writer may call this. */
 void fc_memtable_prefetch(const fc_memtable *m, const fc_slice *keys, size_t n);
-/* Add a range tombstone that deletes older entries in [begin, end). [writer] */
+/* Add a range tombstone that deletes older entries in [begin, end). Only the memtable's writer thread may call this. */
 int fc_memtable_delete_range(fc_memtable *m, uint64_t seq, fc_slice begin, fc_slice end);
 
 /* Look up a key. Returns FC_FOUND, FC_DELETED or FC_ABSENT. */
