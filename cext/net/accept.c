@@ -14,7 +14,8 @@
 #define SHARES 16
 #define SHARE_MAX 1024
 #define STARTUP_FILES 32 /* A worker has about this many open files before the first client connects. */
-/* Descriptors, in units of fc_fd_share(), that extra upstream connections must leave free for future clients. */
+/* File descriptors that a proxy keeps free for future clients when it opens more upstream connections than it has
+ * clients. The unit is fc_fd_share(), normally 1/16 of the descriptor limit. */
 #define NEW_CLIENT_SHARES 2
 #define UPSTREAM_RESERVE_MAX (4 * SHARE_MAX)
 
@@ -78,8 +79,8 @@ static bool close_idle_descriptor(fc_loop *loop)
     return false;
 }
 
-/* Duplicate `fd` to a number below the range reserved for higher priorities than `use`, closing idle connections if
- * necessary. Returns -1 on failure. */
+/* Duplicate `fd` to a descriptor number that is allowed for the purpose `use`; the highest numbers are reserved for
+ * more important purposes. Closes idle connections if necessary. Returns -1 on failure. */
 static int duplicate_unreserved(fc_loop *loop, int fd, fc_fd_use use)
 {
     do {

@@ -10,7 +10,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-/* A deadline that is noticed this late expired while the loop was stalled. It is postponed once, by GRACE_MS. */
+/* A timeout that fires more than this many milliseconds late indicates a stalled event loop. Such a timeout is
+ * postponed once, by GRACE_MS. */
 #define STALL_MS 50
 #define GRACE_MS 10
 /* Bytes that fc_conn_send passes to a transport at once: one TLS record. */
@@ -55,7 +56,8 @@ static void on_writable(fc_conn *c)
         if (c->dead)
             return;
     }
-    /* A transport without a socket may have emptied the queue already, so the callbacks below must still be checked. */
+    /* Do not return early if the output queue is empty: a transport without a socket may have just emptied it, and the
+     * callbacks below must still run. */
     int rc = c->out.len ? fc_conn_flush(c) : 0;
     if (rc < 0) {
         c->ops->broken(c, rc);

@@ -13,7 +13,8 @@
 
 /* Maximum plaintext size of a TLS record (RFC 8446 5.1). */
 #define RECORD 16384u
-/* A callback that has run this long reads no further records until the next event. */
+/* Time limit for reading TLS records in one callback. Remaining records wait for the next event, so that other
+ * connections can run. */
 #define READ_SLICE_NS (2 * FC_NS_PER_MS)
 
 static tls_conn *tls_conn_of(const fc_conn *c) { return (tls_conn *)c->transport; }
@@ -40,7 +41,7 @@ static int socket_read(BIO *bio, char *p, int n)
     }
     while ((got = recv(t->conn->io.fd, p, (size_t)n, 0)) < 0 && errno == EINTR)
         ;
-    /* A short read drains the socket, and the next byte triggers a new edge. */
+    /* A short read means that the socket is empty. Edge-triggered epoll reports the next byte that arrives. */
     t->drained = got < 0 || (got < n && !t->conn->peer_closed);
     t->eof = got == 0;
     if (got > 0)
@@ -168,8 +169,8 @@ static bool has_input(tls_conn *t)
 
 static bool tls_pull(fc_conn *c)
 {
-    /* Assume that the socket has new bytes. has_input may not refresh `drained`, because OpenSSL skips the socket while
-     * it has a buffered record. */
+    /* Assume that the socket has unread bytes. The flag is cleared here because has_input does not read the socket
+     * while OpenSSL still has a buffered record. */
     tls_conn_of(c)->drained = false;
     tls_conn_of(c)->reads = 0;
     return has_input(tls_conn_of(c));

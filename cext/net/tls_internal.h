@@ -29,7 +29,7 @@ struct fc_tls {
     tls_name *names;
     uint32_t names_len;
     bool has_certificate;
-    fc_tls_options options; /* The pointers in this copy must not be used. */
+    fc_tls_options options; /* Shallow copy of the caller's options. Its pointers may dangle and must not be used. */
     unsigned char *alpn;
     char *ciphers, *ca_certs;
     size_t ca_certs_len;

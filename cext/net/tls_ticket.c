@@ -69,7 +69,8 @@ static int on_ticket(SSL *ssl, unsigned char *name, unsigned char *iv, EVP_CIPHE
         if (k && memcmp(name, k->name, sizeof k->name) == 0) {
             if (!use_mac(mac, k) || EVP_DecryptInit_ex(cipher, EVP_aes_256_cbc(), NULL, k->cipher, iv) != 1)
                 return -1;
-            /* TLS 1.3 tickets are single-use (RFC 8446 C.4). */
+            /* Returning 2 makes OpenSSL issue a new ticket. Do so if the key is old, and in TLS 1.3, whose tickets are
+             * single-use (RFC 8446 C.4). */
             return age || SSL_version(ssl) >= TLS1_3_VERSION ? 2 : 1;
         }
     }

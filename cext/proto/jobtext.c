@@ -44,7 +44,8 @@ static member member_of(fc_slice name)
     return USER_DEFINED;
 }
 
-/* Reads `priority` from `custom`. Returns false if `custom` has any other key that the broker interprets. */
+/* Reads `priority` from a job's `custom` JSON object. Returns false if the object has any other key that the broker
+ * interprets. */
 static bool read_custom(fc_slice text, fc_jobtext *job)
 {
     static const char *const reserved[] = {
@@ -145,7 +146,7 @@ static bool read_member(member which, fc_slice value, fc_jobtext *job)
     }
 }
 
-/* Trims whitespace and commas from both ends of a run of members. */
+/* Trims whitespace and commas from both ends of a sequence of JSON object members. */
 static fc_slice trimmed(const char *p, const char *end)
 {
     p = fc_json_skip_space(p, end);

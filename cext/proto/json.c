@@ -183,7 +183,7 @@ static const char *next_of(const char *p, const char *end, bool first, char clos
         return NULL;
     if (*p == close)
         return p + 1;
-    value->p = p; /* Non-NULL means that an item follows. */
+    value->p = p; /* A non-NULL value->p tells the caller that the array or object has another item. */
     if (first)
         return p;
     return *p == ',' ? p + 1 : NULL;

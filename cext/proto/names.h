@@ -7,8 +7,9 @@
 
 #include "fc/base/base.h"
 
-/* Nonzero where `word` differs from `name`, a word of lower-case letters, digits and '-'. Only bytes that are letters
- * in `name` (those with 0x40 set) are folded, so that no control byte passes for a '-'. */
+/* Compares 8 bytes case-insensitively, and returns nonzero if they differ. `name` must hold only lowercase letters,
+ * digits and '-'. Case is folded only where `name` has a letter (bit 0x40 set), so that a control byte cannot match
+ * '-'. */
 static inline uint64_t fc_name_differs(uint64_t word, uint64_t name)
 {
     return (word | (name & 0x4040404040404040ull) >> 1) ^ name;

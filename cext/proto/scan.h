@@ -76,10 +76,10 @@ static inline size_t fc_scan_nontoken(fc_scan *scan, size_t at) { return fc_scan
 /* --- classes of bytes --------------------------------------------------------------------------------------------- */
 #define FC_BYTE_CTL 0x01u
 #define FC_BYTE_TOKEN 0x02u
-#define FC_BYTE_PATH 0x04u    /* in a request target before '?' */
-#define FC_BYTE_QUERY 0x08u   /* in a request target after '?' */
-#define FC_BYTE_REGNAME 0x10u /* in a reg-name (RFC 3986 3.2.2), '%' excluded */
-#define FC_BYTE_RAW 0x20u     /* in a target under FC_HTTP1_LENIENT_TARGET_BYTES */
+#define FC_BYTE_PATH 0x04u    /* The byte is allowed in a URL's path. */
+#define FC_BYTE_QUERY 0x08u   /* The byte is allowed in a URL's query string. */
+#define FC_BYTE_REGNAME 0x10u /* The byte is allowed in a host name (reg-name, RFC 3986 3.2.2). Excludes '%'. */
+#define FC_BYTE_RAW 0x20u     /* The byte is allowed in a request target if FC_HTTP1_LENIENT_TARGET_BYTES is set. */
 
 extern const uint8_t fc_byte_class[256];
 

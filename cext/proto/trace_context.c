@@ -31,12 +31,12 @@ bool fc_traceparent_read(fc_trace *trace, fc_slice value)
     const char *p = value.p;
     if (value.n < FC_TRACEPARENT_LEN || p[2] != '-' || p[35] != '-' || p[52] != '-')
         return false;
-    bool later = decode_nonzero_hex(p, version, 1); /* False for version 00. */
+    bool later = decode_nonzero_hex(p, version, 1); /* Whether the traceparent version is above 00. */
     if (!later && memcmp(p, "00", 2) != 0)
         return false;
     if (later && version[0] == 0xFF)
         return false;
-    /* Only later versions may append fields, after a dash. */
+    /* Only traceparent versions above 00 may have extra fields, which must follow a dash. */
     if (value.n > FC_TRACEPARENT_LEN && (!later || p[FC_TRACEPARENT_LEN] != '-'))
         return false;
     if (!decode_nonzero_hex(p + 3, id, 16) || !decode_nonzero_hex(p + 36, parent, 8) ||

@@ -61,7 +61,8 @@ void exchange_finish(fc_exchange *ex)
         fc_buf_unref(ex->framing);
     if (ex->table)
         fc_route_table_unref(ex->table);
-    /* ex->flush may still be queued for this batch: it finds `finished` set, and the memory is kept until then. */
+    /* The task ex->flush may still be queued. That is safe: its memory stays allocated, and it does nothing once
+     * `finished` is set. */
     proxy->active--;
 }
 
@@ -421,7 +422,7 @@ static void check_user_limits(fc_exchange *ex, const fc_router_match *match)
         forward(ex, match);
 }
 
-/* Continue after the limits that are not keyed by user have passed. */
+/* Authenticate the request. This stage runs after the rate limits that do not depend on the user. */
 static void authenticate(fc_exchange *ex, const fc_router_match *match)
 {
     if (!ex->route->auth || exchange_authenticate(ex))

@@ -35,12 +35,13 @@ struct fc_exchange {
     fc_buf *in;            /* Input from the upstream. data[pos .. used) is unprocessed. */
     uint32_t head_out_len;
     uint32_t pos, last_len;
-    uint32_t sends; /* times the head was written to a connection */
+    uint32_t sends; /* Number of times that the request head was sent upstream, including retries. */
     uint8_t state;
-    bool request_chunked;  /* The request body is forwarded with chunked encoding. */
-    bool request_done;     /* The whole request has been queued for the upstream. */
-    bool body_sent;        /* Some of the body has been taken from the client. */
-    bool body_lost;        /* `replay` lacks part of the consumed body, so the request cannot be retried. */
+    bool request_chunked; /* The request body is forwarded with chunked encoding. */
+    bool request_done;    /* The whole request has been queued for the upstream. */
+    bool body_sent;       /* Some of the body has been taken from the client. */
+    /* The request cannot be retried, because part of its body was forwarded without being saved in `replay`. */
+    bool body_lost;
     bool write_failed;     /* A write to the upstream failed. Data that it already sent is still read. */
     bool client_fin;       /* The client has half-closed the tunnel. */
     bool response_started; /* a final response head has been queued for the client */
@@ -59,15 +60,17 @@ struct fc_exchange {
     uint64_t reply_left;
     fc_chunked reply_chunks;
     uint64_t hash;       /* Key hash for consistent hashing. */
-    uint32_t timeout_ms; /* length of the timeout that is running on the upstream connection */
+    uint32_t timeout_ms; /* Duration of the timeout that is currently set on the upstream connection. */
     uint64_t leased_ns, first_byte_ns;
     /* Time from the end of the request to the response head; 0 if the client's speed affected it. */
     uint64_t latency_ns;
-    uint64_t admitted_ns; /* Start of the adaptive concurrency sample; 0 if the exchange holds no permit. */
+    /* When the adaptive concurrency limiter admitted the request, for measuring its latency; 0 if it holds no
+     * permit. */
+    uint64_t admitted_ns;
     fc_timer total;
     fc_task flush;                      /* Flushes request bytes once per event batch. */
     fc_buf *req_mem;                    /* Keeps the memory of `flush` alive while it is queued. */
-    fc_buf *framing;                    /* chunk heads and trailers of the request */
+    fc_buf *framing;                    /* Buffer for the request's chunk-size lines and trailers. */
     fc_slice subject;                   /* The authenticated subject; points into `identity`. */
     fc_buf *limit_state;                /* Holds an fc_limit_state, or NULL if the route has no limits. */
     const char *error;                  /* Error code for the access log (see PROTOCOL.md), or NULL. */
@@ -75,18 +78,19 @@ struct fc_exchange {
     uint8_t request_id_len;
     uint8_t auth_reason;       /* The fc_auth_reason to report if no provider accepts the request. */
     uint32_t auth_next;        /* Index of the next auth provider to try. */
-    fc_auth_wait wait;         /* Registered in state EX_AUTH_WAIT. */
+    fc_auth_wait wait;         /* Waits for the credential to be verified while the state is EX_AUTH_WAIT. */
     fc_buf *identity;          /* Holds the fc_auth_result, subject and identity headers. */
     fc_slice identity_fields;  /* Identity header lines for the upstream. */
     fc_trace trace;            /* trace.span is 0 if tracing is off. */
     fc_hook_call *hook;        /* The hook call that is buffering a body or running. */
     bool hook_buffering;       /* Body bytes are being buffered for the hook. */
-    bool hook_changed_headers; /* Set only for the request hook of a route with a cache. */
+    bool hook_changed_headers; /* The request hook changed the headers. Tracked only on routes with a cache. */
     bool has_body;             /* `body` holds the complete request body. */
     fc_outq body;
-    fc_grow replay;      /* a copy of the body so far, for a retry at an HTTP/2 upstream */
-    fc_encoder *encoder; /* Response compressor, or NULL. */
-    uint8_t coding;      /* The encoder's fc_coding. */
+    /* Copy of the request body received so far, kept for retrying a request to an HTTP/2 upstream. */
+    fc_grow replay;
+    fc_encoder *encoder;                                     /* Response compressor, or NULL. */
+    uint8_t coding;                                          /* The encoder's fc_coding. */
     struct decompressor *response_decoder, *request_decoder; /* Body decompressors, or NULL. */
     bool coding_varies;                                      /* The response depends on Accept-Encoding. */
     const fc_mirror *mirror_to;     /* The route's mirror settings; cleared once mirroring starts. */
@@ -271,15 +275,16 @@ void exchange_send_direct_response(fc_exchange *ex, const fc_router_match *match
 
 /* --- router/slash_redirect.c -------------------------------------------------------------------------------------- */
 
-/* Redirect an ambiguous request to its path with a trailing slash, if that selects a route of higher precedence than
- * `rank`, the rank of the current match. Returns whether the request was handled. */
+/* Handle a request that would match a different route with a trailing slash: redirect it to that path if the other
+ * route has higher precedence. `rank` is the precedence of the current match (lower wins). Returns whether the request
+ * was handled. */
 bool exchange_redirect_to_slash(fc_exchange *ex, uint32_t rank);
 
 /* --- limits/adaptive_concurrency.c; REQUIRES: the upstream is adaptive -------------------------------------------- */
 
 /* Acquire an adaptive concurrency permit. Returns false after responding with 503. */
 bool exchange_admit(fc_exchange *ex);
-/* Release the adaptive concurrency permit. REQUIRES ex->admitted_ns. */
+/* Release the request's adaptive concurrency permit. REQUIRES: it holds one (ex->admitted_ns is nonzero). */
 void exchange_admit_end(fc_exchange *ex);
 
 /* --- transform/hook.c --------------------------------------------------------------------------------------------- */
@@ -415,9 +420,9 @@ void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query);
 
 /* --- response cache (cache/internal.h) ---------------------------------------------------------------------------- */
 
-/* Looks the request up. Returns true if the cache has taken over: it has responded, or it calls exchange_send_upstream
- * later. `match` may be NULL if ex->head_out is built. REQUIRES: the route has a cache, and all access checks have
- * passed. */
+/* Looks the request up in the response cache. Returns true if the cache handles it, either by responding or by calling
+ * exchange_send_upstream later. `match` may be NULL if ex->head_out is built. REQUIRES: the route has a cache, and all
+ * access checks have passed. */
 bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match);
 /* Returns whether the method may change a resource (RFC 9110 9.2.1). */
 bool exchange_is_unsafe(const fc_http_req *req);
@@ -459,11 +464,12 @@ extern const fc_http_ops exchange_http_ops;
 fc_router_request exchange_router_request(fc_exchange *ex);
 /* Resume a suspended exchange at the authentication stage. */
 void exchange_resume_auth(fc_exchange *ex);
-/* Resume a suspended exchange at the per-user limits. */
+/* Resume a request that was waiting for authentication. The next step checks the per-user rate limits. */
 void exchange_resume_user_limits(fc_exchange *ex);
 /* Resume a suspended exchange that has passed all limits, and forward it. */
 void exchange_resume_forward(fc_exchange *ex);
-/* Builds ex->head_out unless it exists. Returns false after responding with an error. */
+/* Builds the upstream request head in ex->head_out, unless it is already built. On failure, sends the client an error
+ * and returns false. */
 bool exchange_prepare(fc_exchange *ex, const fc_router_match *match);
 /* Resume after the request hook: look up the cache, and forward to the upstream on a miss. */
 void exchange_after_request_hook(fc_exchange *ex);

@@ -13,10 +13,10 @@
 
 enum {
     END_TO_END = 0,
-    HOP_BY_HOP, /* hop-by-hop (RFC 9110 7.6.1) or framing */
-    FORWARDING, /* accepted from trusted proxies only */
+    HOP_BY_HOP, /* A hop-by-hop header (RFC 9110 7.6.1), or one that describes body framing. */
+    FORWARDING, /* A header such as X-Forwarded-For, which is accepted only from trusted proxies. */
     GENERATED,  /* written by the gateway */
-    UNSAFE,     /* never accepted from a client */
+    UNSAFE,     /* A header that is always removed from client requests, because it can be abused. */
 };
 
 static const uint8_t request_header_class[FC_FIELD_COUNT] = {
@@ -81,7 +81,8 @@ static bool named_by_connection(const char *base, const fc_http1_head *head, fc_
 static uint8_t classify_other(fc_slice name, bool plain)
 {
     char buffer[32], first = name.p[0] | 0x20;
-    if (plain && !memchr("xpct-", first, 5)) /* Fast path: no name checked below starts with another character. */
+    /* Fast path: every header name checked below starts with one of these characters. */
+    if (plain && !memchr("xpct-", first, 5))
         return END_TO_END;
     fc_slice folded = {buffer, fc_header_name_fold(name, buffer, sizeof buffer)};
     /* CGI exposes a Proxy header as HTTP_PROXY (the httpoxy attack). In IIS and several PHP frameworks, X-Original-URL
@@ -91,8 +92,8 @@ static uint8_t classify_other(fc_slice name, bool plain)
     /* gunicorn copies these into the WSGI environment when they come from a local proxy. */
     if (!plain && (IS_NAME(folded, "script-name") || IS_NAME(folded, "path-info") || IS_NAME(folded, "remote-user")))
         return UNSAFE;
-    /* Drop alternative spellings of known headers, such as X_Forwarded_For. A trusted proxy overwrites only the
-     * standard spelling, so its client controls the others. */
+    /* Drop alternative spellings of known headers, such as X_Forwarded_For. Even a trusted proxy overwrites only the
+     * standard spelling, so the others may be forged. */
     if (fc_http_field_id(folded.p, folded.n) != FC_FIELD_OTHER)
         return UNSAFE;
     if (folded.n > 12 && memcmp(folded.p, "x-forwarded-", 12) == 0)
@@ -328,7 +329,7 @@ static void put_param(fc_text *out, const char *start, fc_slice path, fc_span va
 {
     if (out->p == start)
         FC_TEXT_LIT(out, "/");
-    /* Matching merged the slashes in front of the parameter. Restore them. */
+    /* Route matching treats repeated slashes as one. Restore any extra slashes that preceded this path parameter. */
     for (uint32_t i = value.off; i >= 2 && path.p[i - 1] == '/' && path.p[i - 2] == '/' && out->p[-1] == '/'; i--)
         FC_TEXT_LIT(out, "/");
     put_piece(out, start, fc_slice_at(path.p, value));
@@ -376,7 +377,7 @@ static bool put_path(fc_text *out, fc_exchange *ex, const fc_router_match *match
     const char *start = out->p;
     put_rewritten_path(out, ex->route, match);
     if (out->overflow)
-        return true; /* The caller responds with 431. */
+        return true; /* The caller detects the buffer overflow and responds with status 431. */
     fc_router_request q = exchange_router_request(ex);
     q.path = (fc_slice){start, (size_t)(out->p - start)};
     return fc_router_allows_rewrite(ex->table->router, &q, match, proxy_of(ex->req)->scratch);

@@ -543,8 +543,9 @@ static void on_timeout(fc_lease *lease)
     }
     uint32_t limit_ms = ex->state == EX_AWAIT && fc_conn_backlog(c) ? ex->route->between_bytes_ms : ex->timeout_ms;
     uint64_t at = active + limit_ms, now = fc_loop_now_ms(c->loop);
-    /* The connection made progress, so extend the deadline. Wait at most ex->timeout_ms, which applies again once all
-     * output has been sent. */
+    /* The connection was recently active, so extend the deadline. While request bytes are unsent, the limit is the
+     * route's between_bytes_ms; afterwards it is ex->timeout_ms. Check again within ex->timeout_ms, in case sending
+     * finishes in the meantime. */
     if (at > now) {
         fc_conn_deadline(c, at < now + ex->timeout_ms ? at : now + ex->timeout_ms);
         return;

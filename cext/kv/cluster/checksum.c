@@ -10,7 +10,8 @@
 #include "kv/server/server.h"
 #include "replica.h"
 
-#define CHECKSUM_MARK UINT64_C(0x6d75736b63656863) /* Replaces the random seed in a checksum request. */
+/* A log entry with this value in its random seed field asks all replicas to compute a checksum. */
+#define CHECKSUM_MARK UINT64_C(0x6d75736b63656863)
 #define STEP_BYTES 32768u
 #define SLICE_NS 500000u /* Length of one work slice, after which the loop serves clients for PAUSE_MS. */
 #define PAUSE_MS 2u

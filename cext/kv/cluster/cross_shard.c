@@ -101,8 +101,8 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
     uint32_t number = (uint32_t)((uint64_t)cursor % CURSOR_SHARDS);
     shard *sh = next_served(c, number ? number : 1);
     bool past_end = !sh;
-    /* A cursor past the last shard still runs on the first one, to validate the options. Without any shard, the result
-     * is empty. */
+    /* If the cursor is past the last shard, run SCAN on the first shard just to validate its options. If this node
+     * serves no shard, the result is empty. */
     if (past_end && !(sh = next_served(c, 1))) {
         PUT_RAW(out, "*2\r\n$1\r\n0\r\n*0\r\n");
         return;
@@ -234,7 +234,8 @@ static bool write_all(client *c, const fc_command *command, const fc_slice *args
             !kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write))
             continue;
         c->parts++;
-        c->last_seq = seq; /* All parts share one reply. */
+        /* The per-shard commands share one reply sequence number, because the client gets a single reply. */
+        c->last_seq = seq;
     }
     if (!c->parts) {
         PUT_OK(&c->s->out);

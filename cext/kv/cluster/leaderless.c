@@ -31,7 +31,8 @@ struct leaderless_state {
 
 /* --- events and timers -------------------------------------------------------------------------------------------- */
 
-/* Advances the store and watches for the next log position that it needs to be durable. */
+/* Runs the leaderless store's periodic work, and requests a wake-up for when its next pending write is synced to
+ * disk. */
 static void tick(leaderless_state *x)
 {
     fc_loop *loop = x->s->loop;

@@ -1,5 +1,5 @@
-/* Handles leaderless prefixes that nodes have configured differently, by raising quorums or rejecting their
- * commands. */
+/* Policy for leaderless key prefixes whose settings differ between nodes: either use larger quorums, or reject commands
+ * on those keys. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>

@@ -153,7 +153,8 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
         replay_entry(sh, e);
     kvs_checksum_if_requested(sh, e);
     if (e->index == sh->checksum.proposed_index && !sh->error)
-        kvs_shard_commit(sh, e->index); /* Reads may be waiting for this entry, which belongs to no batch. */
+        /* This entry has no local batch of commands, but reads may be waiting for its commit. */
+        kvs_shard_commit(sh, e->index);
     if (sh->s->held_first)
         kvs_clients_release_held(sh->s);
     if (sh->number == 0)
@@ -227,7 +228,9 @@ int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
                                     .heartbeat_ms = o->election_ms < 800 ? o->election_ms / 8 : 100,
                                     .election_ms = o->election_ms,
                                     .stall_ms = o->stall_ms,
-                                    .lease = true, /* Only FC_KV_LEASE reads rely on it. */
+                                    /* Enable leader leases. Only reads with the consistency level FC_KV_LEASE use
+                                     * them. */
+                                    .lease = true,
                                     .peers_max = PEERS_MAX,
                                     .log = FC_WAL_OPTIONS,
                                     .outgoing = o->outgoing,
@@ -288,7 +291,8 @@ void kvs_replica_drop(shard *sh)
     server *s = sh->s;
     fc_raft_host_delete_group(s->host,
                               RAFT_NUMBER(sh)); /* After a restart, the log can have a group that is not open. */
-    sh->error = -ENOENT;                        /* This makes late callbacks do nothing. */
+    /* Mark the shard as failed, so that callbacks that are still pending do nothing. */
+    sh->error = -ENOENT;
     if (sh->replica.is_leader)
         kvs_wait_leadership_lost(sh);
     sh->replica.is_leader = false;

@@ -7,12 +7,13 @@
 /* This node's replica of a Raft group. */
 typedef struct replica {
     kv_log log;
-    fc_raft_group *group;               /* NULL until the group is opened. */
-    uint64_t leader;                    /* 0 if unknown. */
-    uint64_t leader_lost_ms;            /* Loop time since which no leader has been known. */
-    bool is_leader;                     /* This node is the leader and has applied all entries of earlier terms. */
-    uint64_t rounds;                    /* ReadIndex rounds started so far. */
-    uint64_t first_round;               /* The round whose completion lets a new leader serve clients. */
+    fc_raft_group *group;    /* NULL until the group is opened. */
+    uint64_t leader;         /* 0 if unknown. */
+    uint64_t leader_lost_ms; /* Loop time since which no leader has been known. */
+    bool is_leader;          /* This node is the leader and has applied all entries of earlier terms. */
+    uint64_t rounds;         /* ReadIndex rounds started so far. */
+    /* The ReadIndex round that a new leader must complete before it serves clients. */
+    uint64_t first_round;
     struct snapshot_receiver *receiver; /* The snapshot being received from the leader, or NULL. */
 } replica;
 
@@ -33,8 +34,8 @@ void kvs_notify_metadata_changed(server *s);
 typedef struct replica_checksum {
     /* Index of this leader's last checksum request. No later write may be applied before it. */
     uint64_t proposed_index;
-    uint64_t running_index; /* Index of the checksum being computed, or 0. */
-    uint64_t index, value;  /* The latest result. */
+    uint64_t running_index; /* Log index at which the running checksum was started, or 0 if none is running. */
+    uint64_t index, value;  /* Log index and value of the last completed checksum. */
 } replica_checksum;
 
 /* Starts a checksum if the entry that was just applied requests one. */

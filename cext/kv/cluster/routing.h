@@ -36,7 +36,8 @@ typedef enum exec_mode {
     EXEC_REDIRECT, /* Redirect the client to another node. */
 } exec_mode;
 
-/* Decides how a cluster node handles a command for `sh`, which is NULL if there is no local replica. */
+/* Decides whether a cluster node runs, delays or redirects a command. `sh` is the command's shard, or NULL if this node
+ * has no replica of it. */
 exec_mode kvs_cluster_exec_mode(client *c, const shard *sh, bool writes, fc_kv_read read);
 /* Returns the MOVED, TRYAGAIN or CLUSTERDOWN error for a slot. The string is valid until the next call. */
 const char *kvs_redirect_error(server *s, uint32_t slot);

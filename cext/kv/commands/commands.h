@@ -7,23 +7,23 @@
 
 typedef int command_run(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);
 
-/* random_member.c */
+/* Commands that return random members, defined in random_member.c. */
 command_run ks_cmd_hrandfield, ks_cmd_srandmember, ks_cmd_zrandmember;
-/* collection_scan.c */
+/* Commands that scan a collection, defined in collection_scan.c. */
 command_run ks_cmd_hscan, ks_cmd_sscan, ks_cmd_zscan;
-/* set_algebra.c */
+/* Set intersection, union and difference, defined in set_algebra.c. */
 command_run ks_cmd_sinter, ks_cmd_sunion, ks_cmd_sdiff, ks_cmd_sinterstore, ks_cmd_sunionstore, ks_cmd_sdiffstore,
     ks_cmd_sintercard;
-/* zset_algebra.c */
+/* Sorted set intersection, union and difference, defined in zset_algebra.c. */
 command_run ks_cmd_zinter, ks_cmd_zunion, ks_cmd_zdiff, ks_cmd_zinterstore, ks_cmd_zunionstore, ks_cmd_zdiffstore,
     ks_cmd_zintercard;
-/* zset_range.c */
+/* Sorted set range commands, defined in zset_range.c. */
 command_run ks_cmd_zrange, ks_cmd_zrevrange, ks_cmd_zrangebyscore, ks_cmd_zrevrangebyscore, ks_cmd_zrangebylex,
     ks_cmd_zrevrangebylex, ks_cmd_zrangestore, ks_cmd_zcount, ks_cmd_zlexcount, ks_cmd_zremrangebyrank,
     ks_cmd_zremrangebyscore, ks_cmd_zremrangebylex;
-/* zset_pop.c */
+/* Sorted set pop commands, defined in zset_pop.c. */
 command_run ks_cmd_zpopmin, ks_cmd_zpopmax, ks_cmd_zmpop, ks_cmd_bzpopmin, ks_cmd_bzpopmax, ks_cmd_bzmpop;
-/* list_pop.c */
+/* List pop and move commands, defined in list_pop.c. */
 command_run ks_cmd_lpop, ks_cmd_rpop, ks_cmd_lmpop, ks_cmd_lmove, ks_cmd_rpoplpush, ks_cmd_blpop, ks_cmd_brpop,
     ks_cmd_blmpop, ks_cmd_blmove, ks_cmd_brpoplpush;
 
@@ -48,7 +48,7 @@ bool ks_check_timeout(fc_slice text, fc_resp_out *out);
 typedef struct pop_request {
     const fc_slice *keys;
     uint32_t key_n;
-    bool second; /* The direction is RIGHT or MAX. */
+    bool second; /* The direction argument is RIGHT or MAX, rather than LEFT or MIN. */
     int64_t count;
 } pop_request;
 bool ks_read_pop_request(const fc_slice *args, uint32_t argc, uint32_t at, const char *first, const char *second,

@@ -114,7 +114,8 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 /* --- OBJECT, MEMORY ----------------------------------------------------------------------------------------------- */
 
-/* Replies with an arity error for the subcommand `known`, or with an unknown-subcommand error if that is NULL. */
+/* Replies that the subcommand has the wrong number of arguments. `known` is its name, or NULL to reply that the
+ * subcommand is unknown. */
 static void reply_no_subcommand(fc_resp_out *out, const char *command, fc_slice name, const char *known)
 {
     char text[256];

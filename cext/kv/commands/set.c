@@ -54,7 +54,8 @@ static int smove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 
 static void reply_empty_set(fc_resp_out *out) { fc_resp_put_aggregate(out, FC_RESP_SET, 0); }
 
-/* Members are chosen by index, and all replicas share the order, so they remove the same members. */
+/* Implements SPOP. Members are chosen by index and are in the same order on all replicas, so every replica removes the
+ * same ones. */
 static int spop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t count = 1;

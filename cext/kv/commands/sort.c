@@ -257,7 +257,8 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
         ks_reply_wrong_type(out);
         return 0;
     }
-    /* Redis sorts a set alphabetically here, to make the stored result deterministic. */
+    /* As in Redis, SORT with STORE sorts a set alphabetically even if BY disables sorting, so that the stored list is
+     * deterministic. */
     if (r.no_sort && r.store.p != NULL && e != NULL && e->type == KV_SET) {
         r.no_sort = false;
         r.alpha = true;

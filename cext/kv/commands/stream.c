@@ -70,7 +70,9 @@ static bool read_count(fc_slice text, const char *negative, int64_t *v, fc_resp_
 
 typedef struct trim {
     enum { ALL, BY_COUNT, BY_ID } by;
-    bool approximate, limited; /* "~" or LIMIT was given. Trimming is always exact, which costs no more here. */
+    /* Whether the "~" and LIMIT options were given. Streams are trimmed exactly even with "~", because approximate
+     * trimming would be no faster. */
+    bool approximate, limited;
     int64_t count;
     stream_id id;
 } trim;
@@ -346,7 +348,8 @@ static bool read_request_of(const fc_slice *args, uint32_t argc, read_request *r
     return false;
 }
 
-/* Maps "$" to the maximum ID, because no existing entry is newer. */
+/* Parses the ID after which XREAD starts. "$" (only new entries) becomes the maximum ID, so that no existing entry is
+ * returned. */
 static bool read_last_seen(fc_slice text, stream_id *id, fc_resp_out *out)
 {
     *id = STREAM_ID_MAX;

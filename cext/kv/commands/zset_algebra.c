@@ -20,7 +20,7 @@ typedef struct request {
     source *from;
     uint32_t n;
     aggregate aggregate;
-    bool scores; /* WITHSCORES */
+    bool scores; /* The WITHSCORES option was given. */
     int64_t limit;
     source_sizes sizes;
 } request;

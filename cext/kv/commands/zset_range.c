@@ -18,7 +18,7 @@ typedef struct range {
 
 /* --- parsing of bounds -------------------------------------------------------------------------------------------- */
 
-/* A leading "(" makes the bound exclusive. */
+/* Parses the minimum or maximum of a score range. A leading "(" makes the bound exclusive. */
 static bool read_score(fc_slice text, bool is_max, zset_bound *e)
 {
     bool open = text.n > 0 && text.p[0] == '(';

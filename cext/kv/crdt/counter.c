@@ -7,7 +7,7 @@
 
 typedef struct actor_entry {
     uint64_t actor;
-    /* Timestamps of the actor's last increment, and of the last one that was deleted (never later). */
+    /* Timestamps of the actor's latest increment and of its latest deleted increment. deleted_time <= time. */
     uint64_t time, deleted_time;
     int64_t sum, deleted_sum;
 } actor_entry;
@@ -73,9 +73,9 @@ static actor_entry join(actor_entry a, actor_entry b)
     return a;
 }
 
-/* Return `p`, marked as deleted if the other replica has deleted it and purged the tombstone. That is the case if the
- * replica lacks `p` although it has seen all updates up to the timestamp `horizon`. `other` is that replica's entry for
- * the same actor (possibly restored by a delayed message), or NULL. */
+/* Return the counter entry `p`, marked as deleted if the other replica must have deleted it. A deletion is inferred if
+ * that replica has seen all updates up to the timestamp `horizon`, including `p`, but no longer has `p`. `other` is
+ * that replica's entry for the same actor (possibly restored by a delayed message), or NULL. */
 static actor_entry apply_horizon(actor_entry p, const actor_entry *other, uint64_t horizon)
 {
     return p.time <= horizon && (!other || other->time < p.time) ? delete_entry(p) : p;

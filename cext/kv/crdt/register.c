@@ -46,9 +46,9 @@ static int compare(const content *a, const content *b)
     return crdt_compare_bytes(a->value, b->value);
 }
 
-/* Return `c`, or a tombstone if the other replica has deleted it and purged its own tombstone. That is the case if the
- * replica lacks `c` although it has seen all updates up to the timestamp `horizon`. `other` is that replica's value, or
- * NULL. */
+/* Return the register value `c`, or a tombstone if the other replica must have deleted it. A deletion is inferred if
+ * that replica has seen all updates up to the timestamp `horizon`, including `c`, but no longer has `c`. `other` is
+ * that replica's value, or NULL. */
 static content apply_horizon(content c, const content *other, uint64_t horizon)
 {
     if (c.time <= horizon && (!other || other->time < c.time))

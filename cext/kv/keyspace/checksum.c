@@ -13,7 +13,8 @@
 /* Length in bytes beyond which strings are hashed with CRC32C. It is several times faster than SipHash, which matters
  * because hashing one string cannot be interrupted. */
 #define LONG_TEXT 4096u
-#define KEY_COST 64u /* Overhead in bytes that each bucket and key counts towards a checksum step's work limit. */
+/* The work of one checksum step is limited in bytes. Each visited bucket or key counts as this many extra bytes. */
+#define KEY_COST 64u
 
 static uint64_t combine(uint64_t state, uint64_t value) { return fc_hash_mix(fc_hash_mix(state + 1) ^ value); }
 

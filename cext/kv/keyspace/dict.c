@@ -77,7 +77,7 @@ static void undo_replace_pair(const undo_record *r)
 
 static void undo_remove_pair(const undo_record *r) { members_restore(r->target, r->old); }
 
-/* Frees a pair that has left the table, unless the undo log needs it. */
+/* Frees a name-value pair that was removed from the table, unless the undo log keeps it for a rollback. */
 static void retire_pair(members *t, pair *p, void (*undo)(const undo_record *r))
 {
     if (FC_UNLIKELY(t->tracked))

@@ -15,10 +15,10 @@
 #define DICT_PACK_TEXT 64u   /* Maximum length of a packed name or value, in bytes. */
 
 typedef struct dict {
-    pack *pack; /* NULL after conversion to a table. */
+    pack *pack; /* The compact encoding of a small dict; NULL once it has grown into a hash table. */
     union {
         members *table;
-        const fc_hash_key *key; /* Hash key for a later conversion to a table. */
+        const fc_hash_key *key; /* Secret key of the hash function, kept for when the dict grows into a hash table. */
     };
     bool has_values;
 } dict;
@@ -29,7 +29,8 @@ typedef struct dict_item {
 
 dict *dict_new(bool has_values, const fc_hash_key *key);
 dict *dict_clone(const dict *d);
-bool dict_free(void *d, uint32_t items); /* Implements collection_ops.free. */
+/* Frees up to `items` items, and finally the dict itself. Returns false if another call is needed. */
+bool dict_free(void *d, uint32_t items);
 uint64_t dict_bytes(const void *d);
 
 static inline uint32_t dict_count(const dict *d) { return d->pack ? d->pack->count >> d->has_values : d->table->count; }
@@ -40,7 +41,7 @@ bool dict_find(const dict *d, fc_slice name, fc_slice *value);
 bool dict_put(dict *d, fc_slice name, fc_slice value);
 bool dict_remove(dict *d, fc_slice name);
 
-/* REQUIRES: index < dict_count(d). */
+/* Returns the item at `index` in iteration order. REQUIRES: index < dict_count(d). */
 dict_item dict_at(const dict *d, uint32_t index);
 
 /* An iterator. Usage: dict_iter w = {0}; while (dict_next(d, &w, &item)) ... */
@@ -49,7 +50,7 @@ typedef struct dict_iter {
 } dict_iter;
 bool dict_next(const dict *d, dict_iter *w, dict_item *item);
 
-/* These functions implement collection_ops. */
+/* These functions implement the generic collection interface (collection_ops in internal.h) for hashes and sets. */
 void dict_track(void *d);
 int dict_write(const void *d, fc_grow *out);
 void dict_view_begin(void *d);

@@ -29,7 +29,8 @@ uint64_t entry_bytes(const entry *e)
     return n + (e->type == KV_STRING ? string_of(e).n : ks_ops_of(e->type)->bytes(e->value));
 }
 
-/* Returns the capacity for an inline string of n bytes, using the slack from malloc's rounding to 16k + 8 bytes. */
+/* Returns the capacity to allocate for an inline string of n bytes. It includes the spare bytes that malloc's size
+ * classes provide anyway. */
 static inline uint32_t inline_capacity(uint32_t key_n, size_t n)
 {
     size_t size = HEADER_BYTES + key_n + n;
@@ -209,7 +210,7 @@ void ks_signal_ready(fc_keyspace *k, fc_slice key)
 
 /* --- strings ------------------------------------------------------------------------------------------------------ */
 
-/* Maximum spare capacity of a growing string. It is capped because memory limits do not count it. */
+/* Maximum bytes of spare capacity for a growing string. Memory limits ignore spare capacity, so it must stay small. */
 #define STRING_SLACK_MAX (1u << 20)
 
 /* Resizes a separately allocated string to n bytes and points *p at them. With `edits` (APPEND, SETRANGE), preserves

@@ -9,7 +9,7 @@
 typedef struct key_index {
     bool on, complete;
     bool failed; /* The index was abandoned because memory ran out. */
-    uint64_t at; /* While building, keys before this table position are indexed. */
+    uint64_t at; /* While the index is being built, the hash table position up to which keys have been added. */
     uint64_t last_used_ms;
     fc_skiplist list;
 } key_index;
@@ -23,7 +23,8 @@ typedef struct lazy_free {
 typedef struct value_checksum {
     uint64_t key; /* Hash of the key's name, type and expiry time. */
     uint64_t sum, items;
-    uint64_t first; /* Hash of a field or score whose value or member comes next. */
+    /* Hash of the first half of a pair (a hash field or a score), kept until its value or member is read. */
+    uint64_t first;
     bool started;
 } value_checksum;
 
@@ -83,8 +84,8 @@ struct fc_keyspace {
         keyspace_checksum checksum;
     } snapshot;
     fc_grow parts;      /* Accumulated parts of the large value being loaded. */
-    bool salvaging;     /* Pieces of the snapshot that is being loaded are missing. */
-    bool parts_suspect; /* The next large value may lack some of its parts. */
+    bool salvaging;     /* A corrupt snapshot is being loaded, and some of its data had to be skipped. */
+    bool parts_suspect; /* Corrupt snapshot data was skipped, so the next multi-part value may be incomplete. */
 };
 
 static inline fc_timer *entry_timer(const entry *e)

@@ -24,7 +24,8 @@ void *entry_value(const entry *e); /* Returns the entry's collection. Must not b
 /* Returns the key's entry, or NULL if it is missing or expired. Deleting the key or changing its string or TTL
  * invalidates the pointer. Must be called before ks_add_collection, to remove an expired entry. */
 entry *ks_find(fc_keyspace *k, fc_slice key, const fc_call *call);
-/* Returns the key's entry if it has the given type. Otherwise replies with `absent` or WRONGTYPE and returns NULL. */
+/* Returns the key's entry if it has the given type, and NULL otherwise. For a missing key, calls `absent` to write the
+ * reply; for another type, replies with WRONGTYPE. */
 entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
                      void (*absent)(fc_resp_out *out));
 /* Stores a collection under `key`, which must not exist. */
@@ -34,7 +35,8 @@ void ks_delete(fc_keyspace *k, entry *e, const fc_call *call);
  * state. `bytes` is the change in size. */
 void ks_before_change(fc_keyspace *k, entry *e);
 void ks_after_change(fc_keyspace *k, entry *e, int64_t bytes, const fc_call *call);
-/* Schedules fc_keyspace_ops.ready for `key` after the current command. */
+/* Records that `key` may now have data for blocked clients. The `ready` callback reports it after the current
+ * command. */
 void ks_signal_ready(fc_keyspace *k, fc_slice key);
 /* Returns the secret hash key, which `k` owns. It may differ between replicas, so no write may depend on it. */
 const fc_hash_key *ks_hash_key(const fc_keyspace *k);
@@ -54,7 +56,8 @@ typedef struct source_sizes {
  * keys are repeated too often. REQUIRES: no key holds a string. */
 bool ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
                         fc_resp_out *out);
-/* Return whether a difference of `n` sources is cheaper to compute by copying the first and removing the others. */
+/* Return whether the set difference of `n` sets is cheaper to compute by copying the first set and removing the members
+ * of the others. */
 static inline bool subtracts_by_removal(const source_sizes *sizes, uint32_t n)
 {
     return sizes->first / 16 > sizes->distinct / n;
@@ -67,11 +70,12 @@ static inline bool subtracts_by_removal(const source_sizes *sizes, uint32_t n)
 #define VIEW_MIN (1u << 16)
 
 typedef struct collection_ops {
-    /* Frees up to `items` items, and the collection after the last one. Returns false if another call is needed. */
+    /* Frees a collection incrementally: up to `items` items per call, and then the collection itself. Returns false if
+     * another call is needed. */
     bool (*free)(void *value, uint32_t items);
     /* Returns a size that depends only on the contents, so that replicas agree on memory use. */
     uint64_t (*bytes)(const void *value);
-    void *(*clone)(const void *value);             /* Implements COPY. */
+    void *(*clone)(const void *value);             /* Returns a copy of the collection, for the COPY command. */
     void (*track)(void *value);                    /* Starts recording changes to the value in the undo log (undo.h). */
     int (*write)(const void *value, fc_grow *out); /* Serializes the value. Returns 0, or -1 if `out` cannot grow. */
     /* A view produces the same bytes as `write`, but incrementally while the value changes. It is used for values over
@@ -94,7 +98,7 @@ bool ks_read_double(fc_slice text, double *v);
  * ranges.
  */
 bool ks_read_lenient_double(fc_slice text, double *v);
-bool ks_is_word(fc_slice text, const char *word); /* Case-insensitive. */
+bool ks_is_word(fc_slice text, const char *word); /* Returns whether `text` equals `word`, ignoring case. */
 void ks_reply_ok(fc_resp_out *out);
 void ks_reply_wrong_type(fc_resp_out *out);
 void ks_reply_not_integer(fc_resp_out *out);

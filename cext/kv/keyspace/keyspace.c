@@ -60,7 +60,8 @@ fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
 
 /* --- command execution -------------------------------------------------------------------------------------------- */
 
-/* Detaches the list of ready keys before notifying the owner, because the callback may execute commands. */
+/* Reports the keys that now have data for blocked clients. The list of keys is detached first, because the callback may
+ * execute commands that change it. */
 static void notify_ready(fc_keyspace *k)
 {
     fc_grow ready = k->ready;

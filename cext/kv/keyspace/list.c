@@ -80,7 +80,8 @@ static void release_pack(pack *p)
         free(p);
 }
 
-/* Returns a pack that may be changed: a clone, if a snapshot or the undo log needs the original. */
+/* Returns the list's pack `i` for writing (copy-on-write). The pack is cloned first if a snapshot or the undo log needs
+ * the original. */
 static pack **own_pack(list *l, uint32_t i)
 {
     pack **at = pack_at(l, i);

@@ -36,7 +36,7 @@ void list_drop_end(list *l, bool back);
 /* Keeps only the items with indexes in [from, to). */
 void list_trim(list *l, uint64_t from, uint64_t to);
 
-/* REQUIRES: index <= l->count. */
+/* Returns the position of the item at `index`. REQUIRES: index <= l->count. */
 list_pos list_seek(const list *l, uint64_t index);
 fc_slice list_get(const list *l, list_pos where);
 /* These functions return the next or previous position. The caller must stay within the list. */

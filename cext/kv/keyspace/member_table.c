@@ -54,7 +54,9 @@ static void grow(members *t)
         if (t->capacity == 0)
             t->segments = ks_malloc(sizeof *t->segments), t->segments[0] = NULL;
         t->capacity = t->capacity ? 2 * t->capacity
-                                  : 1; /* Start small, because a single long value converts a hash to a table. */
+                                  /* Start small: one long value is enough to convert a hash to this encoding, so it may
+                                   * have very few members. */
+                                  : 1;
         t->segments[0] = ks_realloc(t->segments[0], t->capacity * sizeof **t->segments);
         return;
     }
@@ -171,7 +173,7 @@ typedef struct saved_member {
 } saved_member;
 
 struct members_view {
-    uint32_t count; /* Member count when the view was created. */
+    uint32_t count; /* Member count when this snapshot of the table was started. */
     uint32_t at;    /* Index of the next member to write. */
     member_writer *write;
     saved_member **segments[]; /* Saved members by original index, segmented like the table. NULL means unchanged. */

@@ -71,15 +71,16 @@ bool members_write(const members *t, member_writer *write, fc_grow *out);
 
 /* Starts incremental serialization of the current state. Members are saved before they change. */
 void members_view_begin(members *t, member_writer *write);
-/* Appends about `bytes` of the view. Returns 1 if more remains, 0 when done, or -1 if `out` cannot grow. */
+/* Serializes about `bytes` more bytes of the table's point-in-time snapshot to `out`. Returns 1 if more remains, 0 when
+ * done, or -1 if `out` cannot grow. */
 int members_view_write(members *t, size_t bytes, fc_grow *out);
-void members_view_end(members *t); /* Finishes or cancels the view. */
+void members_view_end(members *t); /* Finishes or cancels the incremental snapshot of the table. */
 /* Saves the member at index `at` for a snapshot in progress. Call it before changing a value; inserts and removals need
  * no call. */
 void members_save_for_view(members *t, uint32_t at);
 
-/* Frees up to `items` members, and the table after the last one. Returns false if members remain or a view is active. A
- * partly freed table may only be passed to this function. */
+/* Frees a table incrementally: up to `items` members per call, and then the table itself. Returns false if members
+ * remain or a snapshot is still reading the table. A partly freed table may only be passed to this function. */
 bool members_free(members *t, uint32_t items);
 
 #endif

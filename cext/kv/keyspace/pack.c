@@ -3,9 +3,10 @@
 #include "internal.h"
 
 #define CAPACITY_MIN 24u
-#define CAPACITY_MAX ((1u << 30) - 24) /* The largest item has FC_STRING_MAX bytes and a pack of its own. */
+/* Maximum capacity of a pack in bytes. It is enough for one item of the maximum size, FC_STRING_MAX. */
+#define CAPACITY_MAX ((1u << 30) - 24)
 
-/* Rounds the capacity up to malloc's size classes (16k - 8 bytes). */
+/* Allocates a pack. The capacity is rounded up to fill a malloc size class (a multiple of 16 bytes, minus 8). */
 static pack *alloc_pack(uint32_t capacity)
 {
     capacity = (capacity + 7) / 16 * 16 + 8;
@@ -69,8 +70,8 @@ uint32_t pack_offset(const pack *p, uint32_t index)
     return at;
 }
 
-/* Opens a gap of n bytes at `at` and returns its new offset. An end that runs out of space gets all the free space,
- * because more pushes there are likely. */
+/* Makes space for n bytes at offset `at`, and returns the offset of that space, which may have moved. If the front or
+ * back of the pack runs out of space, all free space goes to that end, because more pushes there are likely. */
 static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
 {
     pack *p = *where;

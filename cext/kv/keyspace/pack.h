@@ -13,8 +13,9 @@ typedef struct pack {
     uint32_t count;
     uint32_t begin, end; /* Range of bytes[] that the entries occupy. */
     uint32_t capacity : 30;
-    uint32_t scratch : 1; /* Created since undo logging began, so changes need no undo record (undo.h). */
-    uint32_t shared : 1;  /* A snapshot view also references the pack, so it must not change. */
+    /* This pack was created after undo logging began, so changes to it need no undo record (undo.h). */
+    uint32_t scratch : 1;
+    uint32_t shared : 1; /* A snapshot view also references the pack, so it must not change. */
     char bytes[];
 } pack;
 

@@ -26,7 +26,8 @@ bool stream_id_decrement(stream_id *id);
 size_t stream_id_write(char out[STREAM_ID_TEXT_MAX], stream_id id);
 
 list *stream_new(void);
-void *stream_read(const char *p, size_t n, const fc_hash_key *key); /* Implements collection_ops.read. */
+/* Deserializes a stream from a snapshot. Returns NULL if the data is corrupt. */
+void *stream_read(const char *p, size_t n, const fc_hash_key *key);
 static inline uint64_t stream_count(const list *l) { return l->count - 1; }
 stream_id stream_last(const list *l);
 

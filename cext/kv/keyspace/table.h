@@ -15,11 +15,12 @@
 #include "fc/ds/wheel.h"
 #include "internal.h"
 
-enum { /* entry.flags */
+enum { /* Bits of entry.flags. */
        EXPIRES = 1,
-       HAS_TIMER = 2, /* A timer is allocated before the entry, even if EXPIRES is clear. */
-       EXTERNAL = 4,  /* The string has its own allocation. */
-       EDITED = 8,    /* Modified by APPEND or SETRANGE, so OBJECT ENCODING reports "raw", as in Redis. */
+       /* Space for an expiry timer precedes the entry in memory, even if the key currently has no TTL. */
+       HAS_TIMER = 2,
+       EXTERNAL = 4, /* The string has its own allocation. */
+       EDITED = 8,   /* Modified by APPEND or SETRANGE, so OBJECT ENCODING reports "raw", as in Redis. */
        /* These flags are set only while changes are recorded in the undo log (undo.h). */
        SAVED = 16,    /* The undo log can restore this key. */
        BORROWED = 32, /* The value is shared with the undo log's copy of the entry and must not be freed. */

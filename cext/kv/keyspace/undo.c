@@ -1,4 +1,4 @@
-/* Trials: commands whose changes are rolled back. undo.h describes the method. */
+/* Runs commands tentatively and then rolls their changes back (a "trial"). undo.h describes the method. */
 #include "undo.h"
 
 #include <stdlib.h>
@@ -6,7 +6,7 @@
 #include "entry.h"
 #include "fc/base/event.h"
 
-#define KEPT_BYTES 65536u /* Undo log capacity retained between trials. */
+#define KEPT_BYTES 65536u /* Bytes of the undo log's buffer that are kept for reuse after a rollback. */
 
 /* The undo log that undo_add appends to. It is thread-local because collections have no pointer to their keyspace. The
  * ks_trial_* functions set it before a collection can change. */

@@ -13,12 +13,12 @@
 #define ZSET_PACK_TEXT 64u
 
 typedef struct zset {
-    pack *pack; /* NULL after conversion to a table. */
+    pack *pack; /* The compact encoding of a small set; NULL once it has grown into a hash table. */
     union {
         members *table;
-        const fc_hash_key *key; /* Hash key for a later conversion to a table. */
+        const fc_hash_key *key; /* Secret key of the hash function, kept for when the set grows into a hash table. */
     };
-    ranks *ranks; /* NULL while packed. */
+    ranks *ranks; /* The skip list, or NULL while the set uses the compact encoding (pack.h). */
 } zset;
 
 typedef struct zset_item {
@@ -27,7 +27,8 @@ typedef struct zset_item {
 } zset_item;
 
 zset *zset_new(const fc_hash_key *key);
-bool zset_free(void *z, uint32_t items); /* Implements collection_ops.free. */
+/* Frees up to `items` members, and finally the set itself. Returns false if another call is needed. */
+bool zset_free(void *z, uint32_t items);
 uint64_t zset_bytes(const void *z);
 
 static inline uint32_t zset_count(const zset *z) { return z->pack ? z->pack->count : z->table->count; }

@@ -119,7 +119,8 @@ void leaderless_anti_entropy_tick(leaderless *a)
     for (uint32_t i = 0; i < SYNC_SESSIONS; i++)
         if (a->sessions[i].id && (a->sessions[i].until_ms <= a->now_ms || !a->sessions[i].partition->is_replica))
             end(&a->sessions[i]);
-    /* Use round robin, or requests that keep timing out for the first partitions could occupy all sessions forever. */
+    /* Visit the partitions in round-robin order. Otherwise, repeated timeouts on the first partitions could occupy all
+     * anti-entropy sessions forever. */
     uint32_t partitions = a->options.spaces_count * PARTITIONS;
     for (uint32_t left = partitions; left > 0; left--) {
         if (!begin_due(a, &a->spaces[a->sync_cursor / PARTITIONS].partitions[a->sync_cursor % PARTITIONS]))

@@ -1,7 +1,7 @@
 /* Hinted handoff: writes that a replica missed are sent when it reconnects, and kept until it acknowledges them. */
 #include "internal.h"
 
-/* A hint's key is one byte for the index in options.spaces, followed by the user's key. */
+/* Bytes that precede the user's key in a hint's key: one, for the index of its key prefix in options.spaces. */
 #define HEAD 1u
 
 static void ensure_queue(leaderless *a, node *n)

@@ -42,7 +42,9 @@ typedef struct sync_peer {
     uint64_t id;
     uint64_t next_sync_ms; /* Time of the next anti-entropy session. */
     uint64_t wall_ms;      /* The peer's wall clock in the last session, or 0 if there was none since startup. */
-    bool synced;           /* A session has completed or, during a handoff, the peer has fetched the partition. */
+    /* An anti-entropy session with this peer has completed. If this node is handing off the partition, it means that
+     * the peer has fetched the data. */
+    bool synced;
 } sync_peer;
 
 struct partition {
@@ -55,18 +57,21 @@ struct partition {
     uint32_t peers_count;
     sync_peer peers[FC_HORIZON_PEERS];
     fc_horizon horizon;
-    uint64_t saved_horizon; /* Stability horizon last written to the store. */
-    fc_hash_tree *tree;     /* NULL if this node does not store the partition. */
+    /* Last persisted stability horizon, the timestamp up to which tombstones may be purged (fc/kv/horizon.h). */
+    uint64_t saved_horizon;
+    fc_hash_tree *tree; /* NULL if this node does not store the partition. */
     uint64_t keys;
 };
 
 struct space {
     const fc_leaderless_space *settings;
-    uint32_t id;             /* Keyspace ID in the local store. */
-    uint32_t name;           /* Identifies the key prefix in peer messages; a hash of its settings. */
-    uint32_t alternate_name; /* ID in messages from nodes that use the alternate secret. */
-    bool refused;            /* Reject forwarded commands; set by fc_leaderless_adjust. */
-    fc_grow purge_cursor;    /* Key at which tombstone purging resumes; empty to start over. */
+    uint32_t id;   /* Keyspace ID in the local store. */
+    uint32_t name; /* Identifies the key prefix in peer messages; a hash of its settings. */
+    /* This key prefix's ID in messages from nodes that use the other cluster secret during a secret rotation. */
+    uint32_t alternate_name;
+    /* Commands that other nodes forward for this key prefix are rejected. Set by fc_leaderless_adjust. */
+    bool refused;
+    fc_grow purge_cursor; /* Key at which tombstone purging resumes; empty to start over. */
     partition partitions[PARTITIONS];
 };
 
@@ -137,16 +142,22 @@ void leaderless_durability_tick(leaderless *a);
 /* --- message.c ---------------------------------------------------------------------------------------------------- */
 
 typedef enum message_kind {
-    MSG_READ = 1,      /* Fields: request ID, partition, key. */
-    MSG_READ_RESPONSE, /* Fields: request ID, success flag, horizon, state. */
+    MSG_READ = 1, /* Fields: request ID, partition, key. */
+    /* Response to a read. Fields: request ID, success flag, stability horizon (fc/kv/horizon.h), CRDT state. */
+    MSG_READ_RESPONSE,
     MSG_MERGE,         /* Fields: request ID (0 for no response), partition, key, delta. */
-    MSG_MERGE_ACK,     /* Fields: request ID. */
+    MSG_MERGE_ACK,     /* Acknowledges that a CRDT state was merged. Its only field is the request ID. */
     MSG_FORWARD,       /* Fields: request ID, RESP version, arguments. */
     MSG_FORWARD_REPLY, /* Fields: request ID, RESP reply. */
     MSG_TREE_REQUEST,  /* Fields: request ID, partition, tree level, tree node. */
-    MSG_TREE_RESPONSE, /* Fields: request ID, handoff flag, time, low watermark, wall clock, child hashes. */
-    MSG_LEAF_REQUEST,  /* Fields: request ID, partition, leaf, key to resume after. */
-    MSG_LEAF_RESPONSE, /* Fields: request ID, has-more flag, horizon, (key, state) pairs. */
+    /* Response with the children of a Merkle tree node. Fields: request ID, handoff flag, logical time, low watermark
+     * (fc/kv/horizon.h), wall clock, child hashes. */
+    MSG_TREE_RESPONSE,
+    /* Requests the keys of a Merkle tree leaf. Fields: request ID, partition, leaf, key to resume after. */
+    MSG_LEAF_REQUEST,
+    /* Anti-entropy response with the keys of one Merkle tree leaf. Fields: request ID, has-more flag, stability horizon
+     * (fc/kv/horizon.h), and (key, CRDT state) pairs. */
+    MSG_LEAF_RESPONSE,
     MSG_HANDOFF_OFFER, /* A former replica requests that a partition be fetched from it. */
     MSG_HANDOFF_DONE,  /* A replica confirms that it has fetched a partition. */
     MSG_KIND_COUNT,
@@ -165,8 +176,9 @@ void leaderless_message_send(leaderless *a, uint64_t to);
 uint64_t leaderless_get_varint(fc_slice *text);
 fc_slice leaderless_get_bytes(fc_slice *text);
 partition *leaderless_get_partition(leaderless *a, fc_slice *text);
-/* Like leaderless_get_partition, but return NULL if the sender uses the alternate secret. Its Merkle trees put keys in
- * different leaves, so anti-entropy would treat them as deleted. */
+/* Like leaderless_get_partition, but return NULL if the sender hashes keys with a different cluster secret, as happens
+ * during secret rotation. The sender's Merkle trees then put keys in different leaves, so anti-entropy would treat
+ * those keys as deleted. */
 partition *leaderless_get_sync_partition(leaderless *a, fc_slice *text);
 static inline bool fully_consumed(const fc_slice *text) { return text->p && text->n == 0; }
 /* Validate a CRDT state from a peer, and count it in the statistics if it is rejected. */
@@ -303,7 +315,8 @@ typedef struct node {
 
 void leaderless_add_hint(leaderless *a, uint64_t id, const partition *p, fc_slice key, fc_slice delta);
 void leaderless_hints_tick(leaderless *a);
-/* Free the hint that was sent with request `id`. Returns false if the request was not a hint. */
+/* Handle the acknowledgement of a hinted handoff write: free the hint that was sent to node `from` as request `id`.
+ * Returns false if that request was not a hint. */
 bool leaderless_ack_hint(leaderless *a, uint64_t from, uint64_t id);
 void leaderless_free_hints(node *n);
 
@@ -312,11 +325,13 @@ void leaderless_free_hints(node *n);
 #define SYNC_SESSIONS 16u /* Maximum concurrent anti-entropy sessions. */
 
 typedef struct sync_session {
-    uint64_t id; /* Request ID, or 0 if the slot is free. */
+    uint64_t id; /* ID of this anti-entropy session's pending request, or 0 if the session is unused. */
     uint64_t until_ms;
     partition *partition;
     uint64_t peer;
-    uint64_t time, low; /* The peer's clock and low watermark at the start of the session. */
+    /* The peer's logical clock, and the timestamp up to which it had all updates, when this anti-entropy session
+     * started. */
+    uint64_t time, low;
     bool handing_off;
     uint32_t level; /* Tree level of the pending request; LEVELS for a leaf. */
     uint32_t node[LEVELS + 1];
@@ -350,7 +365,7 @@ struct fc_leaderless {
     uint32_t nodes_count;
     command **commands; /* Commands in flight, indexed by ID modulo 2 * commands_max. */
     command *oldest, *newest;
-    command *early; /* Oldest command that is waiting for the startup delay (ready_ms). */
+    command *early; /* Oldest command that arrived just after startup and must wait until the time `ready_ms`. */
     uint32_t commands_count;
     wait *waits, **waits_end;
     sync_session sessions[SYNC_SESSIONS];

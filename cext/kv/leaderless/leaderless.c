@@ -114,7 +114,7 @@ static int choose_actor(leaderless *a)
     if (!seed && getrandom(&seed, sizeof seed, 0) != sizeof seed)
         return -EIO;
     a->actor = (fc_hash_mix(seed) >> 16) + 1;
-    /* Randomize request IDs, so that responses from before a restart do not match. */
+    /* Start request IDs at a random value, so that a late response from before a restart matches no new request. */
     a->last_id = fc_hash_mix(seed + 1) >> 8;
     return 0;
 }

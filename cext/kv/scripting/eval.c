@@ -115,7 +115,9 @@ void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
 /* Work for a function that runs in Lua's protected mode. */
 typedef struct task {
     char name[SCRIPT_NAME_BYTES];
-    fc_slice source; /* The part that is not compiled yet. If p is NULL, the script is only known by name. */
+    /* Script source that has not been passed to the compiler yet. source.p is NULL if the client sent only the SHA1
+     * digest. */
+    fc_slice source;
     uint64_t compile_until_ns;
     const fc_slice *args; /* The script's KEYS, followed by its ARGV. */
     uint32_t keys, argc;

@@ -27,18 +27,21 @@ struct scripts {
     size_t rehook_at; /* Heap size in bytes above which the hook that interrupts scripts must run more often. */
     uint32_t allocations;
 
-    /* The batch that is running in s->scripting. */
+    /* State of the batch of scripts that is currently running. server.scripting points to its shard. */
     fiber *fiber;
     fc_task resume;
     bool on_fiber, was_suspended;
     const batch *input;
     batch *output;
     uint32_t next_item; /* Index of the next item of `input`. */
-    uint64_t applied;   /* The value that shard.applied will have after the writes recorded so far. */
+    /* The shard's count of applied writes (shard.applied), plus the script writes recorded so far. */
+    uint64_t applied;
     uint64_t yield_at_ns;
     fc_memory_limits batch_memory;
     bool has_plain_reads;
-    fc_resp_out out; /* out, args and args_max are swapped with the server's while the fiber runs. */
+    /* The script fiber's own reply and argument buffers (out, args, args_max). They are swapped with the server's while
+     * the fiber runs. */
+    fc_resp_out out;
     fc_slice *args;
     uint32_t args_max;
 

@@ -7,16 +7,16 @@
 typedef struct scripts scripts;
 
 extern const fc_command kvs_eval_command, kvs_evalsha_command, kvs_eval_ro_command, kvs_evalsha_ro_command;
-/* Runs a batch with scripts, and fills `output` with their results. kvs_shard_scripts_done follows, from inside this
- * call or later. Returns false if there is no memory. REQUIRES: all of the shard's entries are applied, and
- * !s->scripting. */
+/* Starts running the batch `input`, which contains scripts, and records the results in `output`. Calls
+ * kvs_shard_scripts_done on completion, possibly before returning. Returns false if out of memory. REQUIRES: all of the
+ * shard's log entries are applied, and no script is running. */
 bool kvs_scripts_start(shard *sh, const batch *input, batch *output);
 /* Discards the shard's running scripts and their output, if there are any. */
 void kvs_scripts_cancel(shard *sh);
 /* Returns whether the command must wait for the running script. */
 bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc);
-/* Returns the BUSY error for a command that a script holds up, or NULL while the command should keep waiting. REQUIRES:
- * s->scripting. */
+/* Returns the BUSY error for a command that is waiting for the running script, or NULL if the command should keep
+ * waiting. REQUIRES: a script is running (s->scripting is set). */
 const char *kvs_script_busy_error(const server *s);
 void kvs_scripts_free(scripts *x);
 

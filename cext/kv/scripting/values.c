@@ -56,7 +56,8 @@ bool kvs_script_string_field(lua_State *L, const char *name, fc_slice *value)
     return value->p != NULL;
 }
 
-/* Pushes a field of the table on top of the stack, if it has this type. */
+/* Pushes the field `name` of the Lua table on top of the stack. Returns false, pushing nothing, unless the field's Lua
+ * type is `type`. */
 static bool push_field(lua_State *L, const char *name, int type)
 {
     lua_pushstring(L, name);
@@ -86,7 +87,8 @@ static void put_pairs(lua_State *L, fc_resp_out *out, bool is_map, int depth)
     lua_settop(L, table - 1);
 }
 
-/* Pops a table, and writes it if it has the fields of a verbatim string. */
+/* Pops a Lua table. If it has `format` and `string` fields, writes it to `out` as a RESP verbatim string and returns
+ * true. */
 static bool put_verbatim(lua_State *L, fc_resp_out *out)
 {
     fc_slice format, text;

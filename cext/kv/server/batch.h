@@ -37,8 +37,9 @@ typedef struct item {
  * offsets. This structure is stored directly after the reply. */
 typedef struct script_result {
     uint32_t slot;
-    uint32_t effects, effects_end; /* Write commands, in batch.entry. */
-    uint32_t messages, reply;      /* (S)PUBLISH commands followed by the reply, in batch.unlogged. */
+    uint32_t effects, effects_end; /* Start and end offsets of the script's write commands in batch.entry. */
+    /* Offsets in batch.unlogged of the script's PUBLISH and SPUBLISH commands, and of the reply that follows them. */
+    uint32_t messages, reply;
 } script_result;
 
 typedef struct batch {
@@ -59,13 +60,15 @@ typedef struct batch {
      * the scripts saw. */
     bool effects;
     bool on_follower; /* The batch was started on a follower, so all of its reads accept stale data. */
-    uint32_t first;   /* The items before this one have moved to another batch. */
+    uint32_t first;   /* Index of the first item still in this batch. Earlier items have moved to another batch. */
 } batch;
 
 #define ENTRY_TARGET_BYTES (1u << 20) /* An entry of this size takes no more commands. */
 #define ENTRY_HEADER_BYTES 16u        /* An entry starts with a timestamp and a random seed. */
-#define ENTRY_WAITED (1u << 31)       /* Flag in a command's argument count that sets fc_call.waited. */
-#define ENTRY_LIMITS ENTRY_WAITED     /* An argument count of this value introduces an fc_memory_limits record. */
+/* Bit in a logged command's argument count that marks it as the retry of a blocked command (fc_call.waited). */
+#define ENTRY_WAITED (1u << 31)
+/* Marker in a log entry: in place of an argument count, it means that an fc_memory_limits record follows. */
+#define ENTRY_LIMITS ENTRY_WAITED
 #define ENTRY_LIMITS_BYTES 16u
 
 /* Returns whether the command must be written to the log. */

@@ -110,7 +110,8 @@ bool kvs_is_transaction_too_costly(shard *sh, const batch *commands)
     if (FC_LIKELY(!has_costly_command(commands)))
         return false;
     uint64_t total = 0, largest = 0;
-    uint32_t written[1024] = {0}; /* bytes of the transaction's earlier writes, by a hash of their first key */
+    /* Bytes written by the transaction's earlier commands, indexed by a hash of each command's first key. */
+    uint32_t written[1024] = {0};
     for (uint32_t i = 0, argc; i < commands->count; i++) {
         const item *it = &commands->items[i];
         const fc_slice *args = it->logged ? kvs_batch_args(sh->s, commands, it, &argc) : NULL;

@@ -19,7 +19,8 @@
 /* With this many unsent bytes, a client's requests are paused until its output drains to OUT_LOW. */
 #define OUT_HIGH (1u << 20)
 #define OUT_LOW (OUT_HIGH / 4)
-#define LAST_REPLY_MS 60000u /* write timeout of a closing client if there is no idle timeout */
+/* How long a closing client may take to read its last replies, if no idle timeout is configured. */
+#define LAST_REPLY_MS 60000u
 #define LINGER_MS 1000u
 #define KEEPALIVE_S 300 /* The default of tcp-keepalive in Redis. */
 #define KEEPALIVE_PROBES 3
@@ -50,7 +51,8 @@ static uint64_t active_ms(client *c)
         return fc_loop_now_ms(c->s->loop);
     uint64_t read = fc_conn_progress_ms(&c->conn);
     uint64_t sent = c->conn.received_ms > c->last_input_ms ? c->conn.received_ms : c->last_input_ms;
-    return c->closing || read > sent ? read : sent; /* The input of a closing client is discarded. */
+    /* Input from a closing client is discarded, so it does not count as activity. */
+    return c->closing || read > sent ? read : sent;
 }
 
 /* Return when the client must have finished its TLS handshake and authenticated; 0 if it has, or there is no limit. */
@@ -140,7 +142,8 @@ void kvs_client_update_limits(client *c)
     };
     if (c->authenticated) {
         c->auth_deadline_ms = 0;
-    } else if (!c->auth_deadline_ms && c->s->settings.auth_ms) { /* RESET must not extend a running deadline. */
+    } else if (!c->auth_deadline_ms && c->s->settings.auth_ms) {
+        /* Keep an existing login deadline, so that a client cannot extend it by sending RESET. */
         c->auth_deadline_ms = fc_loop_now_ms(c->s->loop) + c->s->settings.auth_ms;
         if (!c->conn.deadline_ms || c->auth_deadline_ms < c->conn.deadline_ms)
             fc_conn_deadline(&c->conn, c->auth_deadline_ms);
@@ -207,7 +210,8 @@ client *kvs_client_for_call(server *s, fc_kv_call *call)
     c->protocol = 2;
     c->next_seq = 1;
     c->read = c->write = -1;
-    c->conn.dead = c->closed = true; /* The client is freed after its reply. */
+    /* This client has no connection. Marking it as closed makes the server free it after its reply. */
+    c->conn.dead = c->closed = true;
     return c;
 }
 

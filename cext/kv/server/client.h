@@ -11,7 +11,7 @@
 
 /* Flags of client.held: reasons why the next request must wait. */
 enum {
-    HELD_ORDER = 1,   /* Earlier commands have not been replied to yet. */
+    HELD_ORDER = 1,   /* The client is paused until its earlier commands have been replied to. */
     HELD_BLOCKED = 2, /* The client is blocked on a key. */
     HELD_OUTPUT = 4,  /* The output buffer is full. */
     /* The server cannot take the request yet, for example because the log is busy or has no leader. */
@@ -46,7 +46,7 @@ struct client {
     fc_conn conn; /* Connection callbacks find the client from this field's address. */
     server *s;
     client *next, *prev;
-    client *next_held; /* Link in the list of clients with HELD_RETRY. */
+    client *next_held; /* Next in the list of clients that are waiting to retry a request (HELD_RETRY). */
     uint64_t id;
     fc_resp_request request;
     fc_grow in; /* Input buffer. Unprocessed requests start at in_at. */
@@ -65,32 +65,36 @@ struct client {
     uint8_t protocol;
     uint8_t reply;
     bool authenticated, no_evict;
-    bool readonly;              /* Set by READONLY: the client accepts stale reads. */
-    int8_t read, write;         /* Levels set with CONSISTENCY (fc_kv_read, fc_kv_write); negative if unset. */
-    bool closing;               /* Input is discarded, and the connection closes once its output is sent. */
-    bool read_eof;              /* The client has finished sending. The connection closes after the last reply. */
-    bool closed;                /* The connection is closed, but batches may still refer to this struct. */
-    bool transaction_failed;    /* A command since MULTI was rejected. */
-    bool part_failed;           /* A part of the current cross-shard command failed. */
-    bool saving;                /* SAVE is waiting for snapshots. */
-    uint32_t snapshot_failures; /* server.snapshot_failures when this client last requested a snapshot. */
-    batch *transaction;         /* Commands queued since MULTI. */
-    uint32_t slot;              /* In a cluster, the hash slot of all watched and queued keys. */
+    bool readonly;           /* Set by READONLY: the client accepts stale reads. */
+    int8_t read, write;      /* Levels set with CONSISTENCY (fc_kv_read, fc_kv_write); negative if unset. */
+    bool closing;            /* Input is discarded, and the connection closes once its output is sent. */
+    bool read_eof;           /* The client has finished sending. The connection closes after the last reply. */
+    bool closed;             /* The connection is closed, but batches may still refer to this struct. */
+    bool transaction_failed; /* A command since MULTI was rejected. */
+    bool part_failed;        /* A part of the current cross-shard command failed. */
+    bool saving;             /* SAVE is waiting for snapshots. */
+    /* The server's count of failed snapshots when this client last requested one. A higher count reveals a new
+     * failure. */
+    uint32_t snapshot_failures;
+    batch *transaction; /* Commands queued since MULTI. */
+    uint32_t slot;      /* In a cluster, the hash slot of all watched and queued keys. */
     fc_grow watched;
     uint32_t watched_count;
     blocked_state *blocked;
     membership_list memberships[REGISTRY_KINDS];
     const fc_command *last;
     uint64_t connected_ms, last_input_ms;
-    uint64_t auth_deadline_ms; /* 0: authenticated, or no deadline is configured */
-    uint64_t *seen;            /* By group number, the log index that session reads must see (CONSISTENCY AFTER). */
+    /* Time by which the client must authenticate; 0 if it already has, or if there is no limit. */
+    uint64_t auth_deadline_ms;
+    uint64_t *seen; /* By group number, the log index that session reads must see (CONSISTENCY AFTER). */
     uint32_t seen_capacity;
     /* Deadline for this replica to catch up for a session read; 0 if no read is waiting. */
     uint64_t session_until_ms;
     /* Bitmask, indexed by group number modulo 64, of the Raft groups in which this client may have an uncommitted
      * write. WAIT uses it. */
     uint64_t written_groups;
-    bool writes_in_doubt;        /* This node has lost leadership of a group in written_groups. */
+    /* This node lost leadership of a Raft group that the client wrote to, so WAIT cannot confirm those writes. */
+    bool writes_in_doubt;
     struct wait_point *wait_for; /* Log indexes that the current WAIT is waiting for, or NULL. */
     uint32_t wait_count;
     uint64_t wait_until_ms; /* Deadline of WAIT; 0 if there is none. */

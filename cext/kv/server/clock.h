@@ -15,7 +15,8 @@ typedef struct peer_clock {
 typedef struct node_clock {
     uint64_t now_ms;  /* cached result of kvs_clock_ms */
     uint64_t read_ns; /* Event loop time at which now_ms was cached. */
-    int64_t base_ms;  /* Node time minus the monotonic clock at the last tick; 0 if unknown. */
+    /* Offset from the monotonic clock to this node's wall-clock time, as of the last kvs_clock_tick; 0 if unknown. */
+    int64_t base_ms;
     /* Median of all nodes' wall clocks minus the local monotonic clock; 0 if no peer has reported its clock. */
     int64_t cluster_base_ms;
     uint64_t jumped_ms; /* Event loop time of the last reported clock jump. */
@@ -41,7 +42,8 @@ void kvs_shard_set_time(shard *sh, uint64_t now_ms);
 uint64_t kvs_shard_read_time(shard *sh);
 /* Return the execution context for a command that is not written to the log, such as a read. */
 fc_call kvs_shard_call(shard *sh);
-/* Return whether any key may be overdue: its TTL has ended, but after the timestamp of the last log entry. */
+/* Return whether any key's TTL may have ended since the timestamp of the last log entry, so that its expiry is not
+ * logged yet. */
 bool kvs_shard_may_have_overdue_keys(shard *sh);
 /* Return whether the command names a key whose TTL has ended since the timestamp of the last log entry. Such a command
  * must wait for a new entry, which makes the expiry permanent. */

@@ -16,13 +16,14 @@ void kvs_data_dir_report_torn_tail(const char *directory, const fc_wal_report *r
  * snapshot's directory entry is synced. */
 void kvs_data_dir_expect_snapshot(fc_disk *disk, uint32_t number);
 void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number);
-/* Fail if a group had a snapshot and none was found. */
+/* Fail if Raft group `number` is known to have saved a snapshot, but `found` says that its file is missing. */
 int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_diagnostic *diagnostic);
-/* Fail if there was a store of leaderless keys and its directory is missing or empty. */
+/* Fail if this node has stored leaderless keys before, but their directory is now missing or empty. */
 int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic);
 void kvs_data_dir_expect_leaderless(fc_disk *disk);
 
-/* Fail, without changing the directory, if an earlier version has left a script in the log. */
+/* Fail if the log contains a Lua script, which only older server versions wrote there. Does not modify the data
+ * directory. */
 int kvs_legacy_log_check(fc_disk *disk, fc_kv_diagnostic *diagnostic);
 
 #endif

@@ -494,7 +494,8 @@ bool kvs_handle_request(client *c)
     /* The arguments are rebuilt because EXEC overwrites server.args. */
     if (kvs_record_timing(s, command, &took_us) && (args = args_of(c)))
         kvs_slowlog_add(c, command, args, argc, took_us);
-    /* Without a log, serve unblocked clients now, before any other command can take their data. */
+    /* A server without a log applies writes immediately. Serve the clients that this command unblocked now, before
+     * another command can take their data. */
     if (FC_UNLIKELY(s->standalone && !s->standalone->log && s->standalone->open_batch))
         kvs_shard_propose(s->standalone);
     return true;

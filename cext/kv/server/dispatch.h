@@ -8,13 +8,13 @@
 typedef struct server_command {
     fc_command c;
     void (*run)(client *c, const fc_slice *args, uint32_t argc);
-    /* Optional. Polled until it returns false; then the command runs. */
+    /* Optional callback that delays the command for as long as it returns true. */
     bool (*must_wait)(client *c, const fc_slice *args);
     uint8_t flags;
     const char *subcommands; /* The syntax of each subcommand, one per line, for HELP. NULL if there are none. */
 } server_command;
 
-/* server_command.flags */
+/* Bits of server_command.flags. */
 enum {
     CMD_NO_AUTH = 1,    /* Allowed before AUTH. */
     CMD_NOT_QUEUED = 2, /* Runs immediately inside MULTI. */
@@ -58,7 +58,8 @@ bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us);
 /* Returns server.args with capacity for `argc` arguments, or NULL if memory is exhausted. */
 fc_slice *kvs_reserve_args(server *s, uint32_t argc);
 
-/* Like fc_keyspace_run, but also handles ONCE. Appends the reply to server.out. */
+/* Runs a command as fc_keyspace_run does, but also supports ONCE, the wrapper that makes a command idempotent. Appends
+ * the reply to server.out. */
 int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call);
 
 #endif

@@ -9,8 +9,11 @@
  * for a new entry, much as Redis logs a DEL. Followers hide overdue keys by their own clocks, like Redis replicas. */
 #include "kv/server/commands/once.h"
 
-#define LOG_TIME_MS 250u /* minimum interval between entries that only carry the time */
-#define KEYS_MAX 64u     /* Keys checked for expiry per command. With more, one is assumed to have just expired. */
+/* Minimum interval between log entries that hold only a timestamp, which are written to expire keys. */
+#define LOG_TIME_MS 250u
+/* Maximum number of a command's keys that are checked for expiry. A command with more keys is treated as if one had
+ * just expired. */
+#define KEYS_MAX 64u
 
 static bool logs_time(const shard *sh) { return sh->s->host ? sh->replica.is_leader : sh->log && !sh->s->stats.error; }
 

@@ -50,7 +50,7 @@ size_t kvs_prefetch_requests(const server *s, const char *p, size_t n)
     return (size_t)(at - p);
 }
 
-/* Scanning stops at a transaction. */
+/* Prefetches the keys of a log entry's next commands, stopping at the first transaction. */
 const char *kvs_prefetch_entry(const shard *sh, const char *p, const char *end)
 {
     fc_slice keys[PREFETCH_KEYS];

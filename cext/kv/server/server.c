@@ -27,9 +27,10 @@
 
 #define IN_BYTES 65536u
 #define ACCEPT_BATCH 16
-#define ACCEPT_BACKOFF_MS 100  /* Pause after running out of descriptors. New clients wait in the listen backlog. */
-#define SWEEP_NS 1000000u      /* Time budget for removing expired keys in each housekeeping run. */
-#define ENTRY_EXTRA (2u << 20) /* Space for the commands that precede a maximum-size request in an entry. */
+#define ACCEPT_BACKOFF_MS 100 /* Pause after running out of descriptors. New clients wait in the listen backlog. */
+#define SWEEP_NS 1000000u     /* Time budget for removing expired keys in each housekeeping run. */
+/* Extra bytes allowed in a log entry, so that a maximum-size request still fits after other commands. */
+#define ENTRY_EXTRA (2u << 20)
 #define OUT_RETAINED_BYTES (1u << 20)
 #define WAITING_BYTES_MAX (16u << 20)
 #define DRAIN_IDLE_MS \
@@ -421,15 +422,16 @@ void fc_kvserver_drain(fc_kvserver *s)
     }
 }
 
-/* Returns whether this node leads no group any more, or has tried to transfer leadership for one election timeout. */
+/* Returns whether shutdown can stop waiting for leadership transfers: either this node leads no Raft group, or one
+ * election timeout has passed. */
 static bool is_transfer_done(const server *s)
 {
     return !s->host || !fc_raft_host_leader_count(s->host) ||
            fc_loop_now_ms(s->loop) >= s->draining_ms + s->settings.election_ms;
 }
 
-/* Active clients should be redirected before their connections close. Some never leave, such as those that read from
- * followers, so the wait is limited to two election timeouts. */
+/* Returns whether shutdown can stop waiting for active clients to be redirected to other nodes. Some never leave, such
+ * as those that read from followers, so the wait is limited to two election timeouts. */
 static bool have_clients_left(const server *s)
 {
     uint64_t now_ms = s->host ? fc_loop_now_ms(s->loop) : 0;

@@ -43,7 +43,8 @@ struct fc_kvserver {
     fc_kv_stats stats;
     uint64_t started_ms; /* Event loop time at which the server started. */
     char node[41];
-    /* Standalone only. Regenerated at every start, because the data may have been rolled back. */
+    /* Redis replication ID of a standalone node. It changes at every start, because the data may have been rolled
+     * back. */
     char replication_id[41];
 
     listener *listeners;
@@ -80,7 +81,7 @@ struct fc_kvserver {
     fc_grow peer_message; /* Scratch buffer for outgoing peer messages. */
     fc_task announce;
     uint64_t announced_ms;    /* When this node last announced its address. */
-    uint32_t announced_peers; /* Number of peers connected at announced_ms. */
+    uint32_t announced_peers; /* Number of peers that were connected when this node last announced its address. */
     uint64_t draining_ms;     /* Loop time at which draining began, or 0. */
     bool stopped;
     char redirect[FC_KV_HOST_MAX + 64];

@@ -282,7 +282,8 @@ static bool can_run_scripts(const shard *sh)
            (!fc_timer_armed(&sh->linger) || first_waiting(sh)->count >= sh->awaited);
 }
 
-/* Scripts start only from the shard's task, never while another command or entry is being executed. */
+/* Proposes the waiting batches to the log. Scripts are deferred to an event loop task, so that they never start in the
+ * middle of another command or log entry. */
 void kvs_shard_propose(shard *sh)
 {
     if (propose_waiting(sh) && can_run_scripts(sh))

@@ -22,14 +22,16 @@ struct shard {
     replica_checksum checksum;
     int error; /* The fatal error that stopped this replica, or 0. */
 
-    batch *open_batch;               /* The batch that takes new commands, or NULL. */
-    batch *queued;                   /* Older batches that take no more commands and wait for scripts to run. */
+    batch *open_batch; /* The batch that takes new commands, or NULL. */
+    /* Batches that are closed to new commands, but cannot be proposed until pending scripts have run. */
+    batch *queued;
     batch *proposed, **proposed_end; /* Batches that are in the log but not committed yet. */
     uint64_t last_proposed;
     uint64_t confirmed_round; /* The last completed ReadIndex round. */
     fc_task propose;
     uint64_t effects_proposed_ns; /* Monotonic time at which script writes were last proposed to the log. */
-    /* Batch size at which scripts start without waiting for the group commit timer `linger`. */
+    /* Scripts wait for the `linger` timer so that more of them share a commit. They start early once their batch
+     * reaches this size. */
     uint32_t awaited;
     fc_timer linger;
 
@@ -37,14 +39,18 @@ struct shard {
     uint64_t committed; /* Position of the last entry that is both committed and applied. */
     /* Position of the last entry applied before its commit. It can be lost while it exceeds `committed`. */
     uint64_t speculative;
-    bool diverged;          /* A speculatively applied entry may be lost, so the keyspace is being replaced. */
+    /* An entry that was applied before its commit may have been lost, so the keyspace is invalid and is being
+     * replaced. */
+    bool diverged;
     uint64_t applied_bytes; /* Total size of the applied entries. */
     uint64_t written_ms;    /* Timestamp of the last applied entry. */
 
     fc_kv_entry_id *skipped; /* Entries that all replicas have agreed to ignore. */
     uint32_t skipped_count;
     uint64_t watch_failures; /* Replayed transactions that were aborted by WATCH. */
-    uint64_t admitted_cost;  /* Cost of the FC_COMMAND_COSTLY commands admitted since the last entry was applied. */
+    /* Estimated work, in bytes, of the expensive commands (FC_COMMAND_COSTLY) accepted since a log entry was last
+     * applied. */
+    uint64_t admitted_cost;
 
     bool snapshot_requested;
     snapshot_header snapshot; /* Header of the latest snapshot. */
@@ -66,8 +72,8 @@ batch *kvs_shard_open_batch(shard *sh);
 void kvs_shard_propose_soon(shard *sh);
 /* Proposes the waiting batches now. If the shard has no log, executes them. */
 void kvs_shard_propose(shard *sh);
-/* Replaces the items before `next_item` in the oldest queued batch, whose scripts have now run, with their results in
- * `output`, and proposes those. */
+/* Called when the scripts in the oldest queued batch have run. Replaces that batch's items before index `next_item`
+ * with `output`, which holds the scripts' writes and replies, and proposes `output` to the log. */
 void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item);
 /* Rejects all commands that are not in the log yet, and cancels running scripts. See kvs_batch_reject for `reason`. */
 void kvs_shard_reject_waiting(shard *sh, const char *reason);
@@ -78,8 +84,8 @@ void kvs_shard_confirm_reads(shard *sh, uint64_t round);
 /* Fails all proposed batches with `reason`, because their outcome is unknown. */
 void kvs_shard_fail_proposed(shard *sh, const char *reason);
 bool kvs_shard_skips(const shard *sh, uint64_t index, uint64_t term);
-/* Applies a log entry with kvs_batch_replay. The entry's ID is stored in settings.progress during the call, so that a
- * crash can be traced to it. */
+/* Applies a log entry. While it runs, the entry's ID is recorded in settings.progress, so that an entry that crashes
+ * the server can be identified. */
 int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry);
 /* Returns whether the shard has pending batches. */
 static inline bool shard_is_busy(const shard *sh)
@@ -88,7 +94,8 @@ static inline bool shard_is_busy(const shard *sh)
 }
 /* Returns whether every applied entry is committed. */
 static inline bool shard_is_committed(const shard *sh) { return sh->speculative <= sh->committed; }
-/* The index of the last applied entry. A write at the level `local` is applied before it is committed. */
+/* Returns the log index of the last applied entry. That entry may be uncommitted, because writes with the durability
+ * level `local` are applied before their commit. */
 static inline uint64_t shard_visible_index(const shard *sh)
 {
     return shard_is_committed(sh) ? sh->committed : sh->speculative;

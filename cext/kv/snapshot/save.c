@@ -198,7 +198,8 @@ static snapshot_writer *new_writer(shard *sh)
         w->header.raft = fc_raft_group_snapshot_meta(sh->replica.group);
         w->header.position = w->header.raft.index;
     } else {
-        w->header.raft = sh->snapshot.raft; /* Empty, unless fc_kv_replay_save has set it. */
+        /* Without a Raft group, this metadata is empty unless offline replay (fc_kv_replay_save) has set it. */
+        w->header.raft = sh->snapshot.raft;
     }
     w->applied_bytes = sh->applied_bytes;
     fc_grow_init(&w->block, SNAPSHOT_BLOCK_MAX);

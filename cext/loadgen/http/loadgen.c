@@ -17,7 +17,7 @@
  * per connection. */
 #define RETRY_MS 100u
 #define LOOP_BUDGET_NS (5 * FC_NS_PER_MS)
-/* Buffer budget per connection, including the pool's rounding to slabs. */
+/* Buffer memory allowed per connection. It includes slack, because the buffer pool allocates whole slabs. */
 #define CARRY_BYTES (128u * 1024u)
 
 static slot *slot_at(const fc_load *load, uint32_t i) { return (slot *)(void *)(load->slots + i * load->stride); }
@@ -137,8 +137,8 @@ void load_slot_available(slot *s)
     pump(load);
 }
 
-/* Reconnect a slot if it has requests. A closed loop first assigns it new ones; an open loop also reconnects idle
- * slots. */
+/* Reconnect a connection slot that has requests to send. In closed-loop mode, the slot is first given new requests. In
+ * open-loop (fixed-rate) mode, idle slots reconnect too. */
 static void restart(slot *s)
 {
     fc_load *load = s->load;
@@ -149,7 +149,8 @@ static void restart(slot *s)
         return;
     if (!idle || load->options.keep_alive)
         load_slot_connect(s);
-    if (!s->len && !s->link) /* An immediate connect failure may have listed the slot already. */
+    /* Add an idle slot to the `spare` list, unless a failed connect has just put it on a list. */
+    if (!s->len && !s->link)
         list_add(&load->spare, s);
     if (idle)
         pump(load);
@@ -181,7 +182,7 @@ static void begin(fc_load *load)
     }
 }
 
-/* Open the connections of a keep-alive run, some at a time; then start the clock. */
+/* Open all connections of a keep-alive benchmark, a limited number at a time, and then start timing the run. */
 static void prime(fc_load *load)
 {
     if (load->pumping)

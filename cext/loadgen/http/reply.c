@@ -23,7 +23,8 @@ static fc_reply_event done(fc_reply *r)
     return FC_REPLY_DONE;
 }
 
-/* Parse headers or trailers. Returns their length, or 0 after storing the caller's result in *event. */
+/* Parse headers or trailers and return their length. If they are incomplete or invalid, return 0 and set *event
+ * accordingly. */
 static int parse(fc_reply *r, fc_http_method method, const char *p, size_t n, fc_http1_head *head,
                  fc_reply_event *event)
 {
@@ -93,7 +94,7 @@ fc_reply_event fc_reply_next(fc_reply *r, fc_http_method method, const char *p, 
                 return event;
             *used = at + part;
             return done(r);
-        default: /* until the peer closes */
+        default: /* The body extends until the server closes the connection. */
             *used = n;
             return FC_REPLY_MORE;
         }

@@ -18,7 +18,7 @@ typedef struct fc_reply {
     uint64_t left; /* Remaining body bytes. */
     uint32_t seen; /* Length of the incomplete headers or trailers at the last call. */
     uint16_t status;
-    uint8_t stage, error; /* error: fc_http1_error */
+    uint8_t stage, error; /* The parser's current stage, and an fc_http1_error after a failure. */
     bool begun;           /* Part of the current response, or an interim response, has arrived. */
     bool keep_alive;
 } fc_reply;

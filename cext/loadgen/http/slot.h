@@ -20,7 +20,7 @@ typedef struct slot slot;
 struct slot {
     fc_conn conn;
     fc_load *load;
-    slot *next, **link; /* Open loop: link in the `ready` or `spare` list. */
+    slot *next, **link; /* Links in the `ready` or `spare` list of slots. Used only in open-loop (fixed-rate) mode. */
     fc_timer retry;
     fc_reply reply;
     fc_buf *carry; /* an incomplete head or trailer section */

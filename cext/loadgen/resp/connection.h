@@ -11,7 +11,8 @@
 #include "fc/proto/resp.h"
 
 #define IN_BYTES 65536u
-#define PARTS_MIN 4096u /* Longer values are parsed incrementally, which bounds the carried-over input. */
+/* Values longer than this many bytes are parsed in parts, so that little input is buffered between reads. */
+#define PARTS_MIN 4096u
 #define CARRY_BYTES (2 * PARTS_MIN + FC_RESPLOAD_WORD_MAX)
 #define OUT_BYTES 65536u
 
@@ -71,7 +72,7 @@ struct fc_respload {
 
 #define KEY_ZERO "key:000000000000"
 
-/* Write `number` into the digits of `key`, which must be a copy of KEY_ZERO. */
+/* Write `number` into the digits of `key`, which must be a copy of the key template KEY_ZERO. */
 static inline void respload_put_key(char *key, uint64_t number)
 {
     for (char *digit = key + sizeof KEY_ZERO - 1; number; number /= 10)

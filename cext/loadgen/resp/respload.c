@@ -9,7 +9,8 @@
 
 #define BACKOFF_MS 10u
 #define REDIRECTS_MAX 16u /* Maximum redirects per request, to break redirect loops. */
-/* Buffer budget per client in addition to queued requests, including the pool's rounding to slabs. */
+/* Buffer memory allowed per client, in addition to its queued requests. It includes slack, because the buffer pool
+ * allocates whole slabs. */
 #define CLIENT_BYTES (256ul * 1024)
 #define LOOP_BUDGET_NS (5 * FC_NS_PER_MS)
 

@@ -11,8 +11,8 @@ struct fc_inflater {
     z_stream strm;
     uint8_t bits;
     bool takeover;
-    bool live;     /* strm is initialised */
-    bool boundary; /* at an octet boundary between blocks */
+    bool live;     /* The zlib stream `strm` is initialized. */
+    bool boundary; /* The input so far ends between two DEFLATE blocks, on a byte boundary. */
 };
 
 fc_inflater *fc_inflater_new(unsigned bits, bool takeover)

@@ -9,7 +9,8 @@
  * error, which also sets *bad. */
 bool fc_ws_list_token(const char **p, const char *end, fc_slice *token, bool *bad);
 
-/* Applies one header value to `h`. Returns FC_WS_HANDSHAKE_OK or FC_WS_BAD_EXTENSIONS. */
+/* Parses one Sec-WebSocket-Extensions value and updates the handshake `h`. Returns FC_WS_HANDSHAKE_OK or
+ * FC_WS_BAD_EXTENSIONS. */
 fc_ws_handshake_error fc_ws_extensions_read(fc_ws_handshake *h, const char *p, size_t n);
 
 #endif

@@ -12,7 +12,7 @@
 #define DOWNLOAD_BYTES (64u << 20)
 
 struct cached_body {
-    cached_body *next, **link; /* In proxy->downloads; `link` is NULL for a copy that is not listed. */
+    cached_body *next, **link; /* Links in the list proxy->downloads. `link` is NULL if this copy is not in the list. */
     fc_cache_item item;
     uint64_t at, n; /* Byte offset and length of the copied range of the cached body. */
     uint32_t refs, pieces_len;

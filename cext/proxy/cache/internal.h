@@ -35,7 +35,7 @@
 enum cached_kind { CACHED_RESPONSE = 1, CACHED_VARIES, CACHED_PASS };
 
 typedef struct cached_head {
-    uint64_t stored_ns;    /* The monotonic time at which the age was initial_age. */
+    uint64_t stored_ns;    /* Monotonic time at which the response was stored. Its age was then `initial_age`. */
     int64_t last_modified; /* Unix time, or -1 if absent. */
     uint32_t initial_age, lifetime, while_revalidate, if_error;
     uint32_t etag_at, etag_len, modified_at, modified_len; /* Validator spans in the head text; empty if absent. */
@@ -89,18 +89,21 @@ bool cached_entry_exists(const struct fc_exchange *ex);
 /* Parse the upstream request head ex->head_out into ex->cache->forwarded. Returns false if no buffer is available.
  * REQUIRES: ex->head_out is built. */
 bool cached_parse_forwarded(struct fc_exchange *ex);
-/* Makes ex->head_out the forwarded request, with the stored validators in place of the client's conditions if
- * ex->cache->validating is set. Clears that flag if they do not fit. REQUIRES: cached_parse_forwarded succeeded. */
+/* Rebuilds the upstream request in ex->head_out. If ex->cache->validating is set, the cached response's validators
+ * (ETag, Last-Modified) replace the client's conditional headers; if they do not fit, that flag is cleared. REQUIRES:
+ * cached_parse_forwarded succeeded. */
 void cached_set_validators(struct fc_exchange *ex);
 
 /* --- key.c: keys and tags ----------------------------------------------------------------------------------------- */
 
-/* Returns whether the route's transforms or hooks can change the request in ways that its URL does not determine. */
+/* Returns whether the route's transforms or hooks can make the upstream request depend on more than the requested
+ * URL. */
 bool cached_route_transforms(const fc_route *route);
 /* Compute the request's cache key without Vary, in ex->cache->primary. Returns false if the request is too long to
  * cache. */
 bool cached_primary_key(struct fc_exchange *ex);
-/* Sets ex->cache->key to the variant for the headers in `names`, one name per line. */
+/* Sets ex->cache->key to the cache key for this request's values of the Vary headers. `names` lists those headers, one
+ * per line. */
 void cached_variant_key(struct fc_exchange *ex, fc_slice names);
 /* Initialize the response's invalidation stamp, which lets purges reach it, with tags for its URL and path prefixes.
  * Returns false if the URL is malformed or exceeds a limit. */

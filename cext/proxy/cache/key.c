@@ -128,7 +128,8 @@ static bool mix_header(fc_exchange *ex, uint64_t kind, const char *base, const f
         fc_slice name = fc_slice_at(base, head->fields[i].name);
         if (!fc_header_name_same(name, wanted))
             continue;
-        /* Some upstreams read X_Name as X-Name and others ignore it, so it selects a variant of its own. */
+        /* Some upstreams treat the header X_Name as X-Name and others ignore it, so the two spellings must give
+         * different cache keys. */
         mix(proxy_of(ex->req)->cache, ex->cache->key, kind + !equal(name, wanted),
             fc_slice_at(base, head->fields[i].value));
         found = true;
@@ -147,8 +148,9 @@ static bool edits_read_header(const fc_edits *edits, fc_slice name)
     return false;
 }
 
-/* Returns whether the client's header may reach the upstream in another form, as a token does in the identity headers
- * that replace it. The upstream's `Vary: Authorization` then refers to a header that it did not receive. */
+/* Returns whether the route may convert the client's header into other headers, as it converts an Authorization token
+ * into identity headers. The upstream's `Vary: Authorization` then refers to a header that the upstream never
+ * received. */
 static bool route_consumes_header(const fc_exchange *ex, fc_slice name, bool forwarded)
 {
     const fc_route *route = ex->route;
@@ -345,7 +347,8 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
     stamp->epoch = ex->cache->epoch;
     stamp->generation = ex->cache->generation;
     stamp->len = 0;
-    /* Behind a proxy, a purge may name the URL as the client requested it or as it reached us. */
+    /* Behind another proxy, the public URL can differ from the one that the gateway received. A purge may name
+     * either. */
     url_parts requested = public_url(ex->req), received = received_url(ex->req);
     if (!add_url_tags(ex, stamp, requested))
         return false;

@@ -81,7 +81,8 @@ static void put_conditional(const fc_exchange *ex, fc_text *out)
     }
     if (use->head.etag_len)
         put_header(out, (fc_slice){"If-None-Match", 13}, stored + use->head.etag_at, use->head.etag_len);
-    /* Send If-Modified-Since only if the entry has a freshness lifetime; fc_may_store explains why. */
+    /* Send If-Modified-Since only if the entry has a freshness lifetime. Otherwise another user's document at the same
+     * URL could yield a false 304 (see fc_may_store). */
     if (use->head.modified_len && use->head.lifetime)
         put_header(out, (fc_slice){"If-Modified-Since", 17}, stored + use->head.modified_at, use->head.modified_len);
     if (ex->route->host_mode != FC_HOST_UPSTREAM)

@@ -28,7 +28,9 @@ void exchange_cache_end(fc_exchange *ex)
     fc_loop_timer_cancel(exchange_loop(ex), &use->timer);
     if (use->storing)
         fc_cache_put_abort(cache, &use->put);
-    if (use->claimed) { /* Nothing was stored: release the claim, so that the next request does not wait for it. */
+    /* This request was fetching the entry for all waiting requests, but stored nothing. Release its claim, so that
+     * others stop waiting. */
+    if (use->claimed) {
         fc_cache_item item;
         fc_cache_state state = fc_cache_find(cache, key_slice(use->key), now_ns(ex), &item);
         if (state == FC_CACHE_PENDING)
@@ -258,7 +260,7 @@ enum lookup_result {
     CACHE_FORWARD,  /* Send the request to the upstream. */
     CACHE_HANDLED,  /* A response was sent; the exchange may have ended. */
     CACHE_WAITING,  /* Another request is fetching the response. */
-    CACHE_UNUSABLE, /* The entry that was found could not be read, or may not be validated. */
+    CACHE_UNUSABLE, /* A cache entry was found, but it could not be read or this request may not revalidate it. */
 };
 
 /* Copy the entry's metadata to use->text and use->head. Returns false if it cannot be read. */
@@ -288,7 +290,8 @@ static bool build_forwarded(fc_exchange *ex, const fc_router_match *match)
     return false;
 }
 
-/* Replaces the Vary record in use->item with the variant for this request. */
+/* use->item lists the Vary header names of this URL. Replace it with the cached response for this request's values of
+ * those headers. */
 static fc_cache_state find_variant(fc_exchange *ex)
 {
     cached_context *use = ex->cache;
@@ -313,9 +316,9 @@ static bool forwards_any(const cached_context *use, bool (*is_wanted)(fc_slice n
     return has_any(use->forwarded, use->forwarded_base, is_wanted);
 }
 
-/* Set request.has_identity if a hook changed the headers or the client sent a header that looks like a credential. Only
- * the client's headers are searched, because a credential added by a transform is usually the gateway's own key. Hits
- * on explicitly cacheable responses skip this search. */
+/* Set request.has_identity if the response may be user-specific: a hook changed the request headers, or the client sent
+ * a header that looks like a credential. Headers added by transforms are ignored, because they usually carry the
+ * gateway's own key. Cache hits on explicitly cacheable responses skip this check. */
 static void detect_identity(fc_exchange *ex)
 {
     ex->cache->request.has_identity =
@@ -473,8 +476,8 @@ static bool lookup(fc_exchange *ex, const fc_router_match *match)
         result = miss(ex, false);
     if (result == CACHE_HANDLED)
         return true;
-    /* Build the upstream request even if this request must wait, because the next request overwrites the memory of
-     * `match`. */
+    /* Build the upstream request now, even if this request must wait: `match` points to scratch memory that the next
+     * route lookup overwrites. */
     if (!build_forwarded(ex, match) || result == CACHE_WAITING)
         return true;
     detect_identity(ex);
@@ -535,8 +538,8 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
     use->forwarded = head;
     use->forwarded_base = req->base;
     fc_request_info_parse(head, req->base, &use->request);
-    /* If transforms or Connection can change the headers, build the upstream request first and base the lookup on it.
-     * All other requests are looked up by the client's headers. */
+    /* If the route's transforms or the Connection header can change the request headers, build the upstream request
+     * first and use its headers for the cache lookup. Otherwise use the client's headers. */
     if (cached_route_transforms(ex->route) || head->connection_names) {
         fc_request_info client = use->request;
         if (!build_forwarded(ex, match))

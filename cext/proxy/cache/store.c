@@ -74,8 +74,8 @@ static void fill_head(fc_exchange *ex, const fc_response_info *info, cached_head
 
 /* --- storing ------------------------------------------------------------------------------------------------------ */
 
-/* Stores the names in Vary under the primary key, one per line, and selects this request's variant. Returns false if
- * they cannot be stored. */
+/* Stores the response's Vary header names under the URL's cache key, one per line, and computes the key for this
+ * request's values of those headers. Returns false if the names cannot be stored. */
 static bool set_vary(fc_exchange *ex, const fc_response_info *info, const fc_cache_stamp *stamp)
 {
     cached_context *use = ex->cache;
@@ -305,7 +305,8 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
     use->ttl_s = use->head.lifetime > use->age ? use->head.lifetime - use->age : 0;
     if (!fc_may_store(&use->request, info, ex->route->cache, &use->detail) ||
         (use->detail = begin(ex, base, head, info, text, use->item.value_len)) || !copy_body(ex)) {
-        return true; /* The entry stays stale, and the next request validates it again. */
+        /* The updated response was not stored, so the cache entry stays stale and the next request revalidates it. */
+        return true;
     }
     exchange_cache_commit(ex);
     fc_cache_item item;

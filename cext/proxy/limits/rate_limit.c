@@ -11,8 +11,10 @@
 struct fc_limit_state {
     /* Number of limits in `uses`, and how many of them add RateLimit headers if the request is admitted. */
     uint32_t n, reported;
-    uint32_t first;  /* Index of the first of `uses` in the current phase (before or after authentication). */
-    uint32_t rounds; /* Redis round trips in the current phase. */
+    /* Limits are checked in two phases, before and after authentication. This is the index in `uses` at which the
+     * current phase starts. */
+    uint32_t first;
+    uint32_t rounds; /* Redis round trips made for the limits that are currently being checked. */
     bool after_auth;
     fc_quota_wait *wait;              /* Set while waiting for Redis. */
     const fc_limit *refused;          /* The first limit that rejected the request. */
@@ -154,8 +156,9 @@ static bool take_units(const fc_quota_queue *queue, uint32_t rounds, fc_limit_us
 
 typedef enum outcome { CHARGED, REFUSED, NEEDS_FETCH } outcome;
 
-/* Charge the enforced limits. Concurrency permits and leased units are taken first, because they are easy to return.
- * Local rate limits are then charged all or nothing. Charges from earlier rounds are kept. */
+/* Charge the request to all limits that are not in dry-run mode. Concurrency permits and quota leased from Redis are
+ * taken first, because they are easy to refund. Local rate limits are then charged all or nothing. Charges made before
+ * an earlier Redis round trip are kept. */
 static outcome charge(const fc_quota_queue *queue, struct fc_limit_state *state, uint64_t now_ns)
 {
     fc_limiter_limit rates[FC_LIMITS_MAX];
@@ -294,8 +297,8 @@ static void wait_for_quota(fc_exchange *ex, struct fc_limit_state *state)
     fc_quota_submit(wait);
 }
 
-/* Evaluate the current phase's limits. Returns true if the request may proceed, or false if it was rejected or is
- * waiting for Redis. */
+/* Evaluate the limits of the current phase (before or after authentication). Returns true if the request may proceed,
+ * or false if it was rejected or is waiting for Redis. */
 static bool decide(fc_exchange *ex, struct fc_limit_state *state)
 {
     uint64_t now_ns = exchange_loop(ex)->now_ns;
@@ -392,7 +395,7 @@ void exchange_limit_end(fc_exchange *ex)
     if (state->wait) {
         fc_quota_cancel(state->wait, true);
         for (uint32_t i = 0; i < state->n; i++)
-            if (state->uses[i].allowance) /* Refund the units, because the request was never served. */
+            if (state->uses[i].allowance) /* Refund the rate limit quota, because the request was never served. */
                 refund(&state->uses[i], exchange_loop(ex)->now_ns);
     }
     for (uint32_t i = 0; i < state->n; i++) {

@@ -38,7 +38,8 @@ typedef struct build {
     uint32_t children_mask;
     uint32_t *regex_nodes; /* The node of each regex entry, indexed by rank. */
     uint32_t regexes_len;
-    /* Building the table that ignores case and trailing slashes, which holds only rules with access checks. */
+    /* Set while building the secondary table, which ignores case and trailing slashes and holds only rules with access
+     * checks. */
     bool lenient;
 } build;
 
@@ -432,7 +433,8 @@ static void sum_tries(build *w)
     }
 }
 
-/* Return the worst-case visits for a host, including the tries of all wildcards that match it. */
+/* Return the most nodes and entries that one route lookup for `host` can visit, including those of matching wildcard
+ * hosts. */
 static uint64_t worst_of_host(const build *w, const host_slot *host)
 {
     const fc_router *r = w->r;
@@ -517,8 +519,8 @@ static bool make_table(build w, uint32_t visits_max, fc_router_error *error)
     return ok;
 }
 
-/* Build the main route table and, if any rule has access checks, the lenient table that ignores case and trailing
- * slashes. Both use the host slots and trie roots from `expand`. */
+/* Build the main route table. If any rule has access checks, also build a second table that ignores case and trailing
+ * slashes. Both use the host table and trie roots that expand() created. */
 static bool make_tables(build *w, uint32_t visits_max, fc_router_error *error)
 {
     build lenient = *w;

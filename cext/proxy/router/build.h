@@ -12,7 +12,7 @@ typedef struct rule {
     bool below; /* Matches only if another path segment follows; see entry.below. */
     uint8_t params_len;
     uint8_t depth;      /* Number of segments in `path`. */
-    uint8_t conditions; /* Condition count for precedence; saturates at 255. */
+    uint8_t conditions; /* Number of match conditions, capped at 255. Used to order rules by precedence. */
     fc_slice path;      /* Normalized, with parameters as {} and {*}. A prefix has no trailing slash. */
     /* For templates, one byte per segment: 0 for a literal, 1 for a parameter, 2 for a catch-all. */
     fc_slice shape;

@@ -8,8 +8,8 @@ static fc_slice without_trailing_slash(fc_slice path)
     return path;
 }
 
-/* Copy `text` in lower case and append a slash, which the result includes only if `slash` is true. p is NULL on
- * failure. */
+/* Return a lowercase copy of `text`, or a NULL slice if out of memory. A slash is always stored after the copy, but
+ * counts towards its length only if `slash` is true. */
 static fc_slice lower_case_copy(fc_arena *arena, fc_slice text, bool slash)
 {
     char *copy = fc_arena_alloc(arena, text.n + 1);

@@ -6,8 +6,8 @@
 #include "fc/proxy/header_name.h"
 #include "fc/proxy/query.h"
 
-/* Bound on the work of checking one request, in bytes of path over all variants. A lookup costs about as much as
- * decoding LOOKUP_COST bytes. This allows 512 variants of a short path, and 16 of a path of 8 KB. */
+/* Limits the work of trying alternative decodings of one request's path. Each decoding counts as the path's length plus
+ * LOOKUP_COST bytes. This allows 512 decodings of a short path, and 16 of an 8 KB path. */
 #define VARIANT_BYTES_MAX (256u * 1024u)
 #define LOOKUP_COST 128u
 #define OVERRIDE_BYTES_MAX 32u
@@ -25,9 +25,9 @@ struct fc_router_scratch {
     uint32_t segments_max;
     uint32_t regex_insts, regex_groups;
     char *path;        /* Buffer for the normalized path, if it differs from the request's. */
-    char *variant;     /* the form of the path that is being matched */
+    char *variant;     /* Buffer for the alternative decoding of the path that is being matched. */
     char *lower;       /* `variant` in lower case, for case-insensitive matching. */
-    char *query_value; /* a decoded query value, for a regex */
+    char *query_value; /* Buffer for a percent-decoded query value that is matched against a regex. */
     segment *segments;
     fc_regex_scratch *regex;
     uint32_t slots[FC_REGEX_SLOTS_MAX];      /* Captures of the regex being tried. */
@@ -42,14 +42,16 @@ int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
         char **buffers[] = {&s->path, &s->variant, &s->lower, &s->query_value};
         for (size_t i = 0; i < FC_ARRAY_LEN(buffers); i++) {
             char *grown =
-                realloc(*buffers[i], (size_t)r->path_max + 2); /* A lenient lookup appends up to two slashes. */
+                /* Two extra bytes allow a lookup to retry the path with up to two trailing slashes. */
+                realloc(*buffers[i], (size_t)r->path_max + 2);
             if (grown == NULL)
                 return -1;
             *buffers[i] = grown;
         }
         s->path_max = r->path_max;
     }
-    uint32_t segments_max = r->depth + 2; /* The lenient table can be one level deeper. */
+    /* The table that ignores case and trailing slashes can be one level deeper than the main table. */
+    uint32_t segments_max = r->depth + 2;
     if (s->segments_max < segments_max) {
         segment *segments = realloc(s->segments, segments_max * sizeof *segments);
         if (segments == NULL)
@@ -210,20 +212,21 @@ typedef struct search {
     uint32_t segments_len; /* At most the table's depth plus one. */
     uint32_t best;         /* Rank of the best match so far, or NONE. */
     bool method_failed;
-    bool ambiguous; /* the result of a condition was ambiguous */
+    bool ambiguous; /* An upstream might evaluate one of the route conditions differently. */
     /* The following fields are used to check whether an upstream could interpret the request as one for another route.
      * `best` is then the highest-precedence entry that matches unambiguously. */
     const entry *selected; /* the entry that the request is routed to; NULL while selecting it */
     const entry *intended; /* The entry that the rewritten path matches literally, or NULL. */
-    /* Rank of the best possible match whose guards (protections such as authentication) `selected` and `intended` lack,
-     * or NONE. */
+    /* Rank of the best route that the request might also match and that has an access check which the entries
+     * `selected` and `intended` lack. NONE if there is no such route. */
     uint32_t bypassed;
-    uint32_t empty_params; /* parameters on the way to the current node that matched an empty segment */
+    uint32_t empty_params; /* Number of path parameters so far that matched an empty segment. */
     /* The following fields are used when `r` is the lenient table, which ignores case and trailing slashes. */
-    const struct search *strict; /* The main table's lookup of the same path, or NULL if this is that lookup. */
-    bool has_upper_case;         /* strict->path contains an upper-case letter. */
-    bool ends_at_param;          /* The path ends with a slash where a template expects a parameter. */
-    bool empty_last;             /* the trailing slash of strict->path is read as an empty parameter */
+    /* The exact-spelling lookup of the same path, if this lookup ignores case and trailing slashes; otherwise NULL. */
+    const struct search *strict;
+    bool has_upper_case; /* strict->path contains an upper-case letter. */
+    bool ends_at_param;  /* The path ends with a slash where a template expects a parameter. */
+    bool empty_last;     /* the trailing slash of strict->path is read as an empty parameter */
 } search;
 
 static void allow(fc_router_match *out, const entry *e)
@@ -286,13 +289,13 @@ static bool regex_matches_leniently(const search *f, const rule *u)
         return false;
     char *text = memmove(f->s->variant, path.p, path.n);
     text[path.n] = text[path.n + 1] = '/';
-    /* Try the path with a trailing slash. Ignore generic regexes for any directory, which also match with two
-     * slashes. */
+    /* Retry the regex with a slash appended to the path. If it also matches with two slashes, it accepts any directory
+     * and is not specific to this path, so ignore it. */
     return regex_matches(f, u, text, path.n + 1) && !regex_matches(f, u, text, path.n + 2);
 }
 
-/* Return whether the main table has a rule for exactly this spelling of the path. If so, it is intentional that the
- * request avoids the similar rule `lenient`. */
+/* Return whether a rule exists for the request path's exact letter case and trailing slash. If so, the request is not
+ * bypassing the rule `lenient`, which matches only when those are ignored. */
 static bool is_deliberate(const search *f, const rule *lenient)
 {
     const search *strict = f->strict;
@@ -318,7 +321,8 @@ static void consider_lenient(search *f, uint32_t rank)
         f->best = rank;
 }
 
-/* Consider an entry whose host matches, and whose path does too unless it is a regex. */
+/* Check whether the route entry at index `rank` is the best match so far. The caller has already matched its host and,
+ * unless the entry is a regex, its path. */
 static void consider(search *f, uint32_t rank)
 {
     if (FC_UNLIKELY(f->selected != NULL)) {
@@ -328,7 +332,7 @@ static void consider(search *f, uint32_t rank)
     const entry *e = &f->r->entries[rank];
     bool method_ok = method_fits(e, f->q);
     if (!method_ok && f->best != NONE)
-        return; /* allowed methods only matter when nothing is found */
+        return; /* The allowed methods are needed only for a 405 response, when no route matches. */
     if (e->conds_len > 0 && !conditions_hold(e, f->q, f->s, &f->ambiguous))
         return;
     bool captures = method_ok && e->regex != NULL && e->regex->groups > 0;
@@ -398,7 +402,8 @@ static void walk(search *f, uint32_t at, uint32_t depth)
         if (n->param != 0 && seg->text.n > 0) {
             walk(f, n->param, depth + 1);
         } else if (n->param != 0 && f->selected != NULL && depth + 1 < f->segments_len) {
-            f->empty_params++; /* Falcon matches /a//b against /a/{id}/b. */
+            /* Some frameworks, such as Falcon, accept an empty parameter: /a//b matches /a/{id}/b. */
+            f->empty_params++;
             walk(f, n->param, depth + 1);
             f->empty_params--;
         } else {
@@ -469,7 +474,8 @@ static void fill(search *f)
     }
 }
 
-/* Find the best entry for f->path whose rank is below `limit`. Returns false, with f->best NONE, if there is none. */
+/* Find the best route entry for f->path among those with a rank below `limit`; a lower rank means higher precedence. If
+ * there is none, sets f->best to NONE and returns false. */
 static bool look_up(search *f, uint32_t limit)
 {
     f->best = limit;
@@ -485,8 +491,9 @@ static void use_variant(search *f, uint32_t variant)
     f->path = (fc_slice){f->s->variant, fc_path_variant(f->out->path, variant, f->s->variant)};
 }
 
-/* Look up the path as decoded with the FC_VARIANT_* flags in `variant`. If the match has at least the precedence of
- * `rank`, store it in f->out and return its rank; otherwise return `rank`. */
+/* Look up one alternative decoding of the path, selected by the FC_VARIANT_* flags in `variant`. `rank` is the
+ * precedence of the best match so far (lower wins). If this match is at least as good, store it in f->out and return
+ * its rank; otherwise return `rank`. */
 static uint32_t select_variant(search *f, uint32_t variant, uint32_t rank)
 {
     fc_router_match *out = f->out;
@@ -524,13 +531,14 @@ static bool bypasses_leniently(const search *strict, const entry *selected)
     if (look_up(&f, strict->best))
         return true;
     f.path.n++;
-    f.empty_last = true; /* Falcon matches /a/ against /a/{id}. */
+    /* Some frameworks, such as Falcon, read a trailing slash as an empty parameter: /a/ matches /a/{id}. */
+    f.empty_last = true;
     return has_slash && f.ends_at_param && look_up(&f, strict->best);
 }
 
-/* Try the path with every combination of the FC_VARIANT_* `flags`. Returns true if one matches a route with a
- * protection that the selected route lacks, or escapes the selected route through a dot segment, or if there are too
- * many to try. Sets *routed if any combination matches a route. */
+/* Try every way in which an upstream might decode the path (all combinations of the FC_VARIANT_* `flags`). Returns true
+ * if one matches a route with an access check that the selected route lacks, if one leaves the selected route through a
+ * dot segment, or if there are too many to try. Sets *routed if any of them matches a route. */
 static bool any_variant_bypasses(search *f, uint32_t flags, bool *routed)
 {
     if ((f->out->path.n + LOOKUP_COST) << __builtin_popcount(flags) > VARIANT_BYTES_MAX)

@@ -14,7 +14,8 @@ static char decode_once(fc_slice path, size_t *at)
     return c;
 }
 
-/* Given that a '%' was just decoded, consume two hex digits and return their byte. Returns -1 if there are none. */
+/* Decode a double-encoded escape such as %252F, whose "%25" has just been read: consume two hex digits and return their
+ * byte, or -1 if there are none. */
 static int decode_again(fc_slice path, size_t *at)
 {
     size_t next = *at;

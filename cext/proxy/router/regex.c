@@ -208,7 +208,7 @@ typedef struct run {
     const fc_regex *re;
     const char *text;
     size_t n;
-    uint32_t stride; /* slots carried per thread; 0 without captures */
+    uint32_t stride; /* Number of capture slots per VM thread; 0 if captures are not needed. */
     fc_regex_scratch *s;
 } run;
 

@@ -1,5 +1,6 @@
-/* Redirects /admin to a protected /admin/, as nginx does. The router rejects such a request as ambiguous, because some
- * upstreams ignore the slash, but people type it. */
+/* Redirects a path such as /admin to the access-controlled route /admin/, as nginx does. Users often omit the slash.
+ * Without the redirect, the router would reject the request as ambiguous, because some upstreams treat both paths
+ * alike. */
 #include <stdlib.h>
 
 #include "proxy/exchange.h"

@@ -14,7 +14,8 @@
 #include "fc/proxy/router.h"
 
 #define NONE UINT32_MAX
-#define HOST_MAX 255u /* RFC 1035 2.3.4. A longer host matches only rules without hosts. */
+/* Maximum length of a host name (RFC 1035 2.3.4). A longer one matches only rules that accept any host. */
+#define HOST_MAX 255u
 
 _Static_assert(FC_REGEX_GROUPS_MAX <= FC_ROUTER_PARAMS_MAX, "fc_router_match must be able to hold all regex groups");
 
@@ -50,11 +51,13 @@ typedef struct entry {
 } entry;
 
 typedef struct node {
-    uint32_t param; /* ID of the parameter child, or 0. */
-    uint32_t ends;  /* entries for paths that end here */
+    uint32_t param; /* ID of the child node that matches a path parameter such as {id}, or 0 if there is none. */
+    uint32_t ends;  /* Head of the list of route entries whose path ends at this trie node. */
     uint32_t opens; /* List of prefix and catch-all entries. */
     uint32_t best;  /* Rank of the highest-precedence entry in this subtree. */
-    uint32_t only;  /* ID of the sole literal child; 0 if none, or NONE if several are in the hash table. */
+    /* Node ID of the only child with a literal path segment. It is 0 if there is no such child, and NONE if there are
+     * several, which are then found through the hash table. */
+    uint32_t only;
     uint32_t text_len;
     uint32_t literals; /* Index of this node's first regex prefix in fc_router.literals. */
     uint32_t literals_len;
@@ -82,12 +85,12 @@ _Static_assert(sizeof(entry) == 64 && sizeof(child_slot) == 32, "entry and child
  * path also starts with that prefix. */
 typedef struct literal {
     fc_slice text;
-    uint32_t parent; /* longest other literal of the node that this one begins with; or NONE */
+    uint32_t parent; /* The longest other literal at this node that is a prefix of this one, or NONE. */
     uint32_t entries;
 } literal;
 
 typedef struct host_slot {
-    fc_slice name; /* Without "*.". name.p is NULL in a free slot. */
+    fc_slice name; /* Host name, without the "*." of a wildcard. name.p is NULL in an unused hash table slot. */
     uint32_t root;
     bool wildcard;
 } host_slot;

@@ -14,7 +14,8 @@
 struct decompressor {
     fc_decoder *decoder;
     fc_exchange *ex;
-    fc_buf *input; /* Holds the pending input p[0 .. n), or is NULL if there is none. */
+    /* The buffer that holds the `n` compressed bytes at `p` still to be decoded, or NULL if there are none. */
+    fc_buf *input;
     const char *p;
     size_t n;
     uint64_t output_bytes; /* Total decompressed size so far. */

@@ -179,8 +179,8 @@ void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edi
     }
 }
 
-/* Return an upper bound on the size of `parts` dynamic values, assuming that each is used once: the whole request head
- * percent-encoded, plus addresses, IDs and identity data. */
+/* Return an upper bound on the bytes that `parts` template variables expand to, assuming that no variable is repeated.
+ * The bound covers the whole request head percent-encoded, plus addresses, IDs and identity data. */
 static size_t dynamic_size(const fc_exchange *ex, uint32_t parts)
 {
     const fc_http1_head *head = &ex->req->head;

@@ -31,7 +31,7 @@ fc_balancer *fc_balancer_new(const fc_balance_options *options, const fc_balance
     if (n == 0 || n > FC_BALANCE_TARGETS_MAX || options->policy >= FC_BALANCE_POLICY_COUNT || options->tau_ns == 0)
         return NULL;
     if (!(options->load_factor == 0 || options->load_factor >= 1))
-        return NULL; /* A factor below 1 could exclude every target. */
+        return NULL; /* A load bound below 1 times the average could exclude every target. */
     fc_balancer *b = calloc(1, sizeof *b + n * sizeof b->targets[0]);
     if (b == NULL)
         return NULL;

@@ -56,7 +56,9 @@ fc_breaker_decision fc_breaker_admit(const fc_breaker_settings *s, uint64_t *wor
                 return FC_BREAKER_REJECT;
             in_flight = 0;
             doublings++;
-            if (succeeded >= s->trials) /* A reload lowered `trials`, so one more success closes the breaker. */
+            /* A configuration reload lowered the number of required trial successes, so let the next success close the
+             * breaker. */
+            if (succeeded >= s->trials)
                 succeeded = s->trials - 1;
         }
         break;

@@ -30,7 +30,7 @@ void fc_ping_stop(fc_endpoint *e);
 
 typedef enum fc_choice {
     FC_CHOICE_NONE,         /* every endpoint has been tried, or there is none */
-    FC_CHOICE_UNHEALTHY,    /* The remaining endpoints are unhealthy. */
+    FC_CHOICE_UNHEALTHY,    /* All endpoints that the request has not tried yet are unhealthy. */
     FC_CHOICE_BREAKER_OPEN, /* The remaining endpoints have open breakers. */
     FC_CHOICE_WAIT,         /* All candidates are at their connection limit. */
     FC_CHOICE_SOME,
@@ -47,7 +47,8 @@ bool fc_lease_admit_upstream(fc_lease *lease);
 bool fc_lease_admit_endpoint(fc_lease *lease, fc_endpoint *e);
 /* Return whether the upstream's breaker would reject a request now. */
 bool fc_upstream_breaker_rejects(const fc_upstream *u);
-/* Release the half-open permit of an attempt that ended without an outcome. */
+/* Give back the trial request that the endpoint's half-open circuit breaker granted, because the attempt neither
+ * succeeded nor failed. */
 void fc_lease_drop_endpoint_trial(fc_lease *lease, fc_endpoint *e);
 void fc_lease_drop_upstream_trial(fc_lease *lease);
 /* Record an attempt's outcome for endpoint `e`. The lease does not need a connection. */

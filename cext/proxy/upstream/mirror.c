@@ -20,7 +20,7 @@ typedef struct exchange_mirror {
     const fc_route *route; /* The mirror's route. */
     fc_buf *head;          /* The request head, shared with the original exchange. */
     uint32_t head_len;
-    bool needs_host; /* The leased endpoint's Host header must be appended to the head. */
+    bool needs_host; /* The request head still needs a Host header, which depends on the endpoint that is selected. */
     bool chunked, ready, request_done, response_started;
     uint8_t method;
     fc_buf *framing; /* Buffer for chunk headers. */

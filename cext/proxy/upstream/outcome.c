@@ -5,8 +5,8 @@
 /* Errors within this many milliseconds of the client's grpc-timeout are not the upstream's fault. It enforces the same
  * deadline, and its timer may fire before ours. */
 #define DEADLINE_SLACK_MS 10
-/* A timeouts.total expiry is the upstream's fault only if the gateway waited for it continuously for at least this
- * percentage of the timeout. */
+/* When a request exceeds its total timeout, the upstream is blamed only if the gateway spent at least this percentage
+ * of that time continuously waiting for the upstream. */
 #define TOTAL_SHARE_PERCENT 90
 
 static uint64_t elapsed_ms(fc_exchange *ex, uint64_t since_ns)
@@ -25,7 +25,7 @@ bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem)
         /* The outcome was recorded when the response head arrived. Later errors may be caused by a slow client. */
         return false;
     if (lease->conn->conn.paused)
-        return false; /* The client is not reading interim responses. */
+        return false; /* The client caused the delay by not reading 1xx responses, so the upstream is not at fault. */
     uint64_t deadline_ms = exchange_grpc_timeout(ex->req);
     if (deadline_ms && elapsed_ms(ex, ex->req->started_ns) + DEADLINE_SLACK_MS >= deadline_ms)
         return false;

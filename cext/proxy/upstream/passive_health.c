@@ -7,7 +7,8 @@
 #include "fc/base/hash.h"
 #include "internal.h"
 
-/* Bits of fc_lease.trials: the half-open breaker permits that a lease holds. */
+/* Bits of fc_lease.trials. Each marks the request as a trial request of a half-open circuit breaker: the endpoint's or
+ * the whole upstream's. */
 enum { TRIAL_ENDPOINT = 1, TRIAL_UPSTREAM = 2 };
 
 /* The key is fixed, so that all workers compute the same hashes. */
@@ -131,8 +132,9 @@ static uint32_t count_ejected(const fc_upstream *u, uint64_t now, uint32_t *targ
     return n;
 }
 
-/* Eject an endpoint unless that exceeds max_percent. Two workers can race past the limit, so each rechecks and undoes
- * its own ejection. If both undo, the next failure tries again. */
+/* Eject an endpoint from load balancing, unless more than max_percent of the endpoints would then be ejected. Two
+ * workers can exceed that limit concurrently, so each rechecks it and undoes its own ejection. If both undo, the next
+ * failure tries again. */
 static void eject(fc_endpoint *e)
 {
     fc_upstream *u = e->upstream;

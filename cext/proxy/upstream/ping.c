@@ -12,7 +12,9 @@
 typedef struct fc_ping {
     fc_conn conn;
     fc_endpoint *endpoint; /* Valid until the connection is closed. */
-    uint32_t closes;       /* Number of closed connections to count as failures if this ping fails. */
+    /* Connections that the endpoint closed unexpectedly. They count as endpoint failures only if this ping fails
+     * too. */
+    uint32_t closes;
     bool connected;
 } fc_ping;
 
@@ -61,7 +63,7 @@ static void on_read(fc_conn *conn)
 static void on_broken(fc_conn *conn, int err)
 {
     (void)err;
-    char byte; /* A response may have arrived before the reset. */
+    char byte; /* Try to read one byte, because a response may have arrived before the connection was reset. */
     if (ping_of(conn)->connected && fc_conn_recv(conn, &byte, 1) > 0)
         fc_ping_stop(ping_of(conn)->endpoint);
     else

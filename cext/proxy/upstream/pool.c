@@ -7,9 +7,10 @@
 #include "fc/net/accept.h"
 #include "internal.h"
 
-/* A lease fails after this many connect timeouts. Refused connections fail fast, so they are not limited. */
+/* A request gives up after this many connect timeouts. Refused connections fail quickly, so they do not count. */
 #define CONNECT_ROUNDS 2
-/* Any part of the process can free a descriptor, so leases that wait for one poll at this interval. */
+/* Retry interval for requests that are waiting for a free file descriptor. They must poll, because any code in the
+ * process may close one. */
 #define DESCRIPTOR_RETRY_MS 10
 
 static const fc_conn_ops conn_ops;
@@ -18,7 +19,8 @@ static fc_upconn *upconn_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_upc
 
 fc_upstream_settings fc_upstream_settings_default(void)
 {
-    /* Clients share a connection, so those that stop reading must not be able to use up its window. */
+    /* Clients share one HTTP/2 upstream connection, so those that stop reading must not exhaust its flow-control
+     * window. */
     fc_h2_settings streams = fc_h2_settings_default();
     streams.connection_window = streams.streams_max * streams.stream_window;
     return (fc_upstream_settings){
@@ -112,7 +114,8 @@ static void lease_detach(fc_upconn *c, uint64_t latency_ns, bool failed)
         /* The request ended before a response arrived, so use the elapsed time as a lower bound on the latency. */
         c->lease->started_ns)
         latency_ns = now - c->lease->started_ns;
-    else if (!latency_ns && e->index >= 0) /* There is no sample, so repeat the current estimate. */
+    else if (!latency_ns && e->index >= 0)
+        /* This request has no latency measurement, so report the load balancer's current estimate instead. */
         latency_ns = (uint64_t)fc_balancer_latency_ns(e->upstream->balancer, (uint32_t)e->index, now);
     if (c->lease->is_extra && --e->upstream->extra_leases == 0)
         c->conn.loop->extra_upstreams--;
@@ -182,7 +185,9 @@ static int connect_to(fc_endpoint *e, fc_lease *lease)
         return rc;
     }
     if (c->established)
-        c->requests++; /* Count as reused: like a pooled connection, an existing session may have been closed. */
+        /* Treat the stream like a reused connection, because the peer may already have closed the existing HTTP/2
+         * session. */
+        c->requests++;
     lease_attach(lease, c);
     if (c->established) {
         e->reuses++;
@@ -245,8 +250,8 @@ static void wait_insert(fc_lease_queue *q, fc_lease *lease, fc_lease **at)
     q->len++;
 }
 
-/* Insert the lease in order of its wait start time. It may not belong at the end, because it may already have waited in
- * another queue. */
+/* Insert a connection request (lease) into a wait queue, ordered by when it began to wait. It may not belong at the
+ * end, because it may already have waited in another queue. */
 static void wait_insert_sorted(fc_lease_queue *q, fc_lease *lease)
 {
     fc_lease **at = q->end;
@@ -255,9 +260,10 @@ static void wait_insert_sorted(fc_lease_queue *q, fc_lease *lease)
     wait_insert(q, lease, at);
 }
 
-/* Return whether the descriptor budget allows an extra upstream connection, for a mirrored request or a client's
- * additional HTTP/2 stream. Mirrors may use only half of the budget. If a stalled upstream has used it up, each of the
- * n active upstreams may still use fc_fd_share() / n descriptors, so the excess grows only logarithmically. */
+/* Return whether enough file descriptors remain for an extra upstream connection: one for a mirrored request or for a
+ * client's additional HTTP/2 stream. Mirrors may use only half of the budget for such connections. So that one stalled
+ * upstream cannot starve the rest, each of the n active upstreams may always use fc_fd_share() / n descriptors; the
+ * total overshoot is logarithmic in n. */
 static bool extra_fits(const fc_upstream *u, const fc_lease *lease)
 {
     uint32_t budget = fc_fd_extra_max(lease->extra_among);
@@ -274,8 +280,8 @@ static void defer(fc_upstream *u, fc_lease *lease)
         fc_loop_timer(u->loop, &u->deferred_timer, fc_loop_now_ms(u->loop) + DESCRIPTOR_RETRY_MS);
 }
 
-/* Give the lease a connection, defer it, or fail it. Returns false if it must wait. `timed_out` is whether its previous
- * connect timed out. */
+/* Try to find a connection for a connection request (lease). Returns true if it was served, deferred or failed, and
+ * false if it must wait in the queue. `timed_out` is whether its previous connect timed out. */
 static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
 {
     for (;;) {
@@ -297,7 +303,9 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
             return true;
         }
         if (u->health && !fc_lease_admit_endpoint(lease, e))
-            continue; /* Another worker took the last half-open permit, so the next pick skips this endpoint. */
+            /* Another worker took the last trial request that this endpoint's half-open circuit breaker allows, so pick
+             * again. */
+            continue;
         if (e->idle && !lease->fresh) {
             fc_upconn *c = e->idle;
             idle_remove(c);
@@ -342,8 +350,8 @@ static void arm_waiting_timer(fc_upstream *u)
                   u->out_of_descriptors ? fc_loop_now_ms(u->loop) + DESCRIPTOR_RETRY_MS : timeout);
 }
 
-/* Queue the lease, or fail it if pending_max leases are waiting. That limit is ignored while descriptors are exhausted;
- * the limits on clients and streams then bound the queue. */
+/* Queue a connection request (lease), or fail it if pending_max are already waiting. While file descriptors are
+ * exhausted, pending_max is ignored, and only the limits on clients and streams bound the queue. */
 static void enqueue_lease(fc_upstream *u, fc_lease *lease)
 {
     if (u->waiting.len >= u->settings.pending_max && !u->out_of_descriptors) {

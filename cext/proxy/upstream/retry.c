@@ -69,7 +69,8 @@ bool exchange_retry_lost(fc_exchange *ex)
     bool stale = no_response && ex->state == EX_AWAIT &&
                  (fc_upconn_reused(c) || fc_h2_refused(&c->conn) || fc_h2_collateral(&c->conn));
     if (no_response && repeatable(ex)) {
-        /* If the client stalled until the upstream closed, the retry must not use up the budget of other clients. */
+        /* If the upstream closed the connection because this client was too slow, do not charge the retry to the retry
+         * budget that all clients share. */
         if (stale &&
             (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_upstream_may_retry(ex->route->upstream))) {
             send_again(ex, false, true, false);

@@ -59,7 +59,7 @@ bool fc_memtable_has_space(const fc_memtable *m, uint64_t operations, uint64_t r
 int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key, fc_slice value);
 /* Request huge pages for a memtable that will be filled quickly. This trades page fault latency for throughput. */
 void fc_memtable_use_huge_pages(fc_memtable *m);
-/* Prefetch the memory needed to insert `keys`. Only the writer may call this. */
+/* Prefetch the memory needed to insert `keys`. Only the memtable's writer thread may call this. */
 void fc_memtable_prefetch(const fc_memtable *m, const fc_slice *keys, size_t n);
 /* Add a range tombstone that deletes older entries in [begin, end). Only the memtable's writer thread may call this. */
 int fc_memtable_delete_range(fc_memtable *m, uint64_t seq, fc_slice begin, fc_slice end);

@@ -33,7 +33,8 @@ typedef struct fc_level {
 void fc_level_init(fc_level *l, fc_table *const *tables, size_t n);
 /* Return the index of the first table whose largest key is >= the user key `user`, or l->n if there is none. */
 size_t fc_level_find(const fc_level *l, fc_slice user);
-/* Look up a key in at most two tables. Returns FC_FOUND, FC_DELETED, FC_ABSENT or an error. */
+/* Look up a key in the level, which searches at most two of its tables. Returns FC_FOUND, FC_DELETED, FC_ABSENT or an
+ * error. */
 int fc_level_get(const fc_level *l, const fc_lookup *lookup, fc_found *out);
 /* Create an iterator over the level. Returns NULL if out of memory. */
 fc_iter *fc_level_iter(const fc_level *l, const fc_read_options *read_options);
@@ -50,8 +51,9 @@ typedef struct fc_source {
     const void *owner;
 } fc_source;
 
-/* Create a merge source. If out of memory, `points` is NULL, which consumers detect. Take the snapshot first, because
- * range tombstones added to a memtable after this call may be missed. */
+/* Wrap a memtable as an input for a merging iterator. If out of memory, the result's `points` iterator is NULL, and
+ * functions that receive it fail. Take the read snapshot before this call, because range tombstones added afterwards
+ * may be missed. */
 fc_source fc_source_memtable(const fc_memtable *m, const fc_read_options *read_options);
 fc_source fc_source_table(fc_table *t, const fc_read_options *read_options);
 fc_source fc_source_level(const fc_level *l, const fc_read_options *read_options);

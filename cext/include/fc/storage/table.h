@@ -52,7 +52,8 @@ typedef struct fc_table_options {
     /* Compression type. A block is compressed only if the library is installed and it shrinks by 1/8. */
     fc_codec codec;
     const fc_codecs *codecs; /* Compression libraries, or NULL. */
-    /* Hash key of the Bloom filter. If it differs from fc_lookup.hash_key, a lookup must hash its key again. */
+    /* Secret key of the Bloom filter's hash function. If it differs from fc_lookup.hash_key, lookups cannot reuse their
+     * precomputed hash. */
     fc_hash_key hash_key;
     uint64_t id;    /* Table ID, usually the file number. */
     uint32_t owner; /* Keyspace ID, for repair without a manifest. */
@@ -67,7 +68,8 @@ typedef struct fc_table_properties {
     uint32_t owner;
     uint64_t entries, keys; /* Number of entries and of distinct user keys. */
     uint64_t deletes, expiring, ranges;
-    uint64_t key_bytes, value_bytes; /* Uncompressed sizes, including tags. */
+    /* Total uncompressed sizes. Keys include their tag (sequence number and entry type). */
+    uint64_t key_bytes, value_bytes;
     uint64_t blocks, data_bytes, file_bytes;
     uint64_t first_seq, last_seq;       /* Sequence range, including range tombstones. 0 if empty. */
     uint64_t first_expiry, last_expiry; /* Earliest and latest expiry in Unix milliseconds. */

@@ -117,7 +117,7 @@ int fc_wal_open(fc_disk *disk, const fc_wal_options *options, fc_wal **out);
 /* Sync pending records, stop the threads, wake waiters and release the lock file. Readers and reports keep working;
  * other calls fail with FC_WAL_ECLOSED. Returns the sticky error, or 0. Idempotent. */
 int fc_wal_stop(fc_wal *w);
-/* Stop the log if necessary and free it. Returns the sticky error, or 0. */
+/* Stop the log if necessary and free it. Returns the error that permanently failed the log, or 0. */
 int fc_wal_close(fc_wal *w);
 
 enum {
@@ -126,7 +126,9 @@ enum {
      * durability, or until lazy_ms has passed. */
     FC_WAL_LAZY = 2,
     FC_WAL_CALLER_WRITES =
-        4, /* Like FC_WAL_LAZY, but does not wake the log thread. The caller must call fc_wal_write. */
+        /* Defer the sync as FC_WAL_LAZY does, and also do not wake the log thread. The caller must write the record by
+         * calling fc_wal_write. */
+    4,
     /* Ignore record_bytes_max, up to 512 MiB, and enlarge the segment if needed. No space is reserved for that, so the
      * log fails if the disk is full. */
     FC_WAL_OVERSIZE = 8,
@@ -176,11 +178,12 @@ typedef struct fc_wal_watch {
 
 #define FC_WAL_NOTHING UINT64_MAX
 
-/* Register an unarmed watch. The caller owns it and must keep it valid until fc_wal_watch_remove. */
+/* Register a watch for durability notifications. It is inactive until fc_wal_watch_for is called. The caller owns it
+ * and must keep it valid until fc_wal_watch_remove. */
 void fc_wal_watch_add(fc_wal *w, fc_wal_watch *watch);
 void fc_wal_watch_remove(fc_wal *w, fc_wal_watch *watch);
-/* Arm the watch for `pos`, unless it is armed for a lower position. Returns false without arming it if fc_wal_state
- * already has the result. */
+/* Request a notification on `watch` when the log is durable up to `pos`. An earlier request for a lower position takes
+ * precedence. Returns false if there is nothing to wait for, because fc_wal_state already has the result. */
 bool fc_wal_watch_for(fc_wal *w, fc_wal_watch *watch, fc_wal_pos pos);
 /* Arm the watch to fire when `pos` is written to the OS, which can be before it is synced. When the watch fires, any
  * position set with fc_wal_watch_for is cleared too. */

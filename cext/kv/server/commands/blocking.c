@@ -15,7 +15,9 @@
 
 #define ARGS_MAX 65536u /* Maximum size of a blocked command, which is logged again on every retry. */
 #define KEYS_MAX 64u    /* Maximum number of keys examined per command. */
-#define RETRIES_MAX 16u /* Clients retried after one write. More follow once these are served. */
+/* Maximum number of blocked clients whose commands are retried after one write. The rest are retried once these are
+ * served. */
+#define RETRIES_MAX 16u
 
 void kvs_reply_null_array(fc_resp_out *out) { fc_resp_put_null_array(out); }
 
@@ -217,8 +219,8 @@ void kvs_retry_blocked(server *s, const fc_command *command, const fc_slice *arg
     }
 }
 
-/* Retries the next blocked client on each key that still has data, because a non-empty key is not signalled as ready
- * again. */
+/* Retries the next blocked client on each key that still has data. Nothing else would wake that client, because a key
+ * that stays non-empty triggers no new notification. */
 static void retry_next_clients(client *c)
 {
     for (const membership *link = c->memberships[BLOCKING_KEYS].first; link && !only_reads(c); link = link->client_next)

@@ -11,7 +11,8 @@ typedef struct levels {
 
 /* Returns the consistency levels that apply to a client and key. If key.p is NULL, prefix rules are ignored. */
 levels kvs_levels_of(const client *c, fc_slice key);
-/* Returns the strictest of `l` and the levels of all keys of a command. */
+/* Returns the strictest read and write consistency levels among `l` and those that apply to each of the command's
+ * keys. */
 levels kvs_strictest_levels(const client *c, levels l, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Decides whether this replica has caught up enough to serve the client's session read. */
 exec_mode kvs_session_exec_mode(client *c, const shard *sh);

@@ -187,7 +187,7 @@ static void info(client *c, const fc_slice *args, uint32_t argc)
     static const struct {
         const char *name;
         void (*append)(server *s, info_buffer *t);
-        bool by_name; /* The section is long, so it is omitted by default. */
+        bool by_name; /* INFO includes this section only on request, because it is long. */
     } sections[] = {
         {"Server", append_server, false},
         {"Clients", append_clients, false},

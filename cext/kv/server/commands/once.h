@@ -1,4 +1,4 @@
-/* ONCE, and command inspection that also covers the command that it wraps. */
+/* The ONCE command, which wraps a write to make it idempotent, and helpers that inspect the wrapped command. */
 #ifndef FC_KV_SERVER_COMMANDS_ONCE_H
 #define FC_KV_SERVER_COMMANDS_ONCE_H
 
@@ -9,28 +9,31 @@ static inline bool may_be_costly(const fc_command *c)
 {
     return (c->flags & FC_COMMAND_COSTLY) || c == &kvs_once_command;
 }
-/* Like fc_command_keys, but also finds the keys of a command wrapped in ONCE. */
+/* Finds a command's keys as fc_command_keys does, and also looks inside ONCE, the wrapper that makes a command
+ * idempotent. */
 int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity);
 /* Returns whether the command has at most one key, always at position first_key. */
 static inline bool has_fixed_key(const fc_command *c)
 {
     return c->first_key == c->last_key && !c->count_at && !c->key_keyword && !c->keys_keyword && c != &kvs_once_command;
 }
-const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t argc); /* The error, or NULL if valid. */
+/* Validates the arguments of a ONCE command. Returns the error reply, or NULL if they are valid. */
+const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t argc);
 void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call);
 
 #define ONCE_INNER 3u /* the position of the wrapped command among the arguments */
 #define ONCE_PREFIX "fastcore:once:"
 #define ONCE_TOKEN_MAX 512u
 
-/* The SET command that stores a reply under its token. */
+/* The SET command that saves the reply of a ONCE request under its idempotency token. */
 typedef struct once_record {
     char key[sizeof ONCE_PREFIX + ONCE_TOKEN_MAX];
     fc_slice args[5];
 } once_record;
 
 void kvs_once_record_reply(once_record *record, const fc_slice *args, fc_slice reply);
-/* Replies with the result that an earlier ONCE request stored under the same token. Returns false if there is none. */
+/* Replies with the result that an earlier ONCE request saved under the same idempotency token. Returns false if there
+ * is none. */
 bool kvs_once_put_stored_reply(shard *sh, const fc_slice *args, uint64_t now_ms);
 
 static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)

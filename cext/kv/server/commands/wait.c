@@ -37,7 +37,7 @@ static uint32_t count_replicas_at(const shard *sh, uint64_t index)
     return count;
 }
 
-/* Returns the number of replicas that have caught up, in the group with the fewest. */
+/* Counts the replicas that have the client's writes in each Raft group, and returns the lowest count. */
 static uint32_t min_replicas_caught_up(const client *c)
 {
     uint32_t least = UINT32_MAX;
