@@ -3,7 +3,8 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define MAGIC 0x31636e6f636366ull /* Written last, to mark the memory as initialized. */
+/* Stored in the header as the last step of initialization, to mark the shared memory as ready. */
+#define MAGIC 0x31636e6f636366ull
 
 typedef struct head {
     uint64_t magic;

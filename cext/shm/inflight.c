@@ -3,7 +3,8 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define MAGIC 0x317468676c666366ull /* Written last, to mark the memory as initialized. */
+/* Stored in the header as the last step of initialization, to mark the shared memory as ready. */
+#define MAGIC 0x317468676c666366ull
 #define PID_BITS 24u
 #define PID_MASK ((1ull << PID_BITS) - 1)
 

@@ -4,7 +4,8 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define MAGIC 0x3172696d696c6366ull /* Written last, to mark the memory as initialized. */
+/* Stored in the header as the last step of initialization, to mark the shared memory as ready. */
+#define MAGIC 0x3172696d696c6366ull
 #define WAYS 8u
 /* Marks an entry as a claim, that is, an unfinished insertion. The state's other bits hold the claim's serial
  * number. */
@@ -14,7 +15,7 @@
 #define SPARE 2u
 
 struct fc_limiter_entry {
-    fc_pair pair; /* The fingerprint (0 if empty) and the state. */
+    fc_pair pair; /* The key's fingerprint (0 if the entry is empty) and its rate limit state. */
 };
 
 typedef struct head {
@@ -134,8 +135,8 @@ static inline fc_limiter_entry *find(const bucket_pair *w, uint64_t fingerprint,
     return FC_LIKELY(e != NULL) ? e : find_in(w->bucket[1], fingerprint, state, claims);
 }
 
-/* Convert the claim at `claimed` into an entry with `state`, unless another entry or an earlier claim has the same key.
- * Returns false if the caller must retry. */
+/* Finish inserting a key: turn the reserved entry `claimed` into a live one with `state`, unless a live entry or an
+ * earlier reservation has the same key. Returns false if the caller must retry. */
 static bool resolve_claim(const bucket_pair *w, uint64_t fingerprint, fc_limiter_entry *claimed, uint64_t claim,
                           uint64_t state)
 {
@@ -206,8 +207,8 @@ static outcome insert(fc_limiter *l, const bucket_pair *w, uint64_t fingerprint,
     return resolve_claim(w, fingerprint, e[chosen], claim, state) ? DONE : RETRY;
 }
 
-/* Resolve the claim of a dead or slow process. The serial number becomes the state: it reads as expired and, unlike a
- * constant, cannot equal an earlier key's state in this entry (invariant 3 in limiter.h). */
+/* Finish an insertion that a dead or slow process began. The claim's serial number is used as the initial state: it
+ * counts as expired, and it is unique, which avoids an ABA problem (invariant 3 in limiter.h). */
 static void help_resolve(const bucket_pair *w, uint64_t fingerprint, fc_limiter_entry *e, uint64_t claim)
 {
     resolve_claim(w, fingerprint, e, claim, claim & ~CLAIM);

@@ -16,9 +16,9 @@ typedef struct head {
     fc_pidlock lock;
     fc_metrics_limits limits;
     char pad0[FC_CACHE_LINE - 36];
-    uint32_t families, series; /* Numbers of published entries. */
+    uint32_t families, series; /* Numbers of fully registered metric families and series. */
     uint32_t indexed;          /* Number of series linked into their family's list and the hash index. */
-    uint32_t rows;             /* Number of rows ever claimed. Readers skip the rest. */
+    uint32_t rows;             /* Number of per-process value rows that have ever been used. Readers skip the others. */
     char pad1[FC_CACHE_LINE - 16];
 } head;
 
@@ -33,7 +33,8 @@ typedef struct family {
     uint8_t unit_len, type;
     fc_hist_layout layout;
     uint32_t scale;
-    uint32_t overflow;    /* Cell index of the overflow series. */
+    /* Index of the first value of the series that collects all label sets beyond the series limit. */
+    uint32_t overflow;
     uint32_t first, last; /* Linked list of series, as 1-based indexes. */
 } family;
 
@@ -125,8 +126,8 @@ uint32_t fc_metrics_series_count(const fc_metrics *m) { return __atomic_load_n(&
 
 static uint32_t cells_of(const family *f) { return f->type == FC_METRICS_HISTOGRAM ? fc_hist_cells(f->layout) : 1; }
 
-/* Compute the allocated cells and text bytes from the last entries. Separate counters could be inconsistent after a
- * crash. */
+/* Compute how many value cells and text bytes are in use, from the most recently registered family and series. Stored
+ * totals could become inconsistent if a process crashed. */
 static void get_usage(const fc_metrics *m, uint32_t *cells, uint32_t *text)
 {
     const head *h = head_of(m);

@@ -50,8 +50,8 @@ uint32_t fc_pidlock_acquire(fc_pidlock *lock, uint64_t wait_ns)
             if (deadline == 0)
                 deadline = now + wait_ns;
             else if (now >= deadline && owner)
-                /* A failed takeover can set `owner` to 0. Retry in that case, because returning 0 would report
-                 * success. */
+                /* The wait has timed out, so return the lock's owner. The condition excludes an `owner` of 0 (possible
+                 * after a failed takeover), because returning 0 means success. */
                 return owner;
         }
         sched_yield();

@@ -8,7 +8,8 @@
 
 #include "fc/shm/pidlock.h"
 
-#define MAGIC 0x316e676572636600ull /* Written last, to mark the memory as initialized. */
+/* Stored in the header as the last step of initialization, to mark the shared memory as ready. */
+#define MAGIC 0x316e676572636600ull
 #define MAX_ALIGN (2ull << 20)
 
 typedef struct entry {

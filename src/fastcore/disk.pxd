@@ -70,7 +70,7 @@ cdef class SimDisk(Disk):
     cdef fc_disk_sim_options options
     cdef uint64_t streams
 
-    cdef uint64_t stream(self) noexcept      # Returns a new, deterministic seed on each call.
+    cdef uint64_t stream(self) noexcept      # Return the next of a reproducible sequence of random seeds.
 
 
 cdef class File:

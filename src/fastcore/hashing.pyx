@@ -632,7 +632,7 @@ cdef class Jump(Placement):
         Placement.remove(self, node)
 
 
-# Bounded loads
+# Consistent hashing with bounded loads
 
 @cython.final
 cdef class BoundedLoad:

@@ -268,7 +268,7 @@ cdef class JobIndex:
             raise KeyError(id)
         return 0
 
-    # Jobs
+    # Operations on individual jobs
 
     def __len__(self):
         return fc_jobindex_count(self.index)
@@ -377,7 +377,7 @@ cdef class JobIndex:
         if error < 0:
             self.fail(error, id)
 
-    # Claiming
+    # Claiming jobs for workers
 
     def claim(self, queues, now, n=1, str order not None="fair"):
         """Remove and return up to `n` due Jobs, in execution order.
@@ -433,7 +433,7 @@ cdef class JobIndex:
                 earliest = run_at
         return None if earliest == FC_JOB_NEVER else earliest
 
-    # Queues
+    # Operations on whole queues
 
     def queues(self):
         """Return the names of all queues, including empty ones."""

@@ -79,7 +79,8 @@ typedef struct progress {
 typedef struct queued_message {
     fc_raft_message message;
     uint64_t after; /* Hold the message until the change with this sequence number is durable. */
-    bool unsynced;  /* Send the message once change `after` is in the page cache, without waiting for fsync. */
+    /* If set, the message is sent once the state change numbered `after` is written, without waiting for fsync. */
+    bool unsynced;
 } queued_message;
 
 typedef struct pending_save {

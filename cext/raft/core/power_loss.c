@@ -4,7 +4,9 @@
 
 enum { BOOT_NONE, BOOT_SYNCED }; /* Special values of boot_id. Higher values identify a machine boot. */
 
-#define CLEAN_AFTER_MS 10000u /* Clear the saved boot ID after this long without a new unsynced entry. */
+/* After this long without a new unsynced entry, record that the log is fully synced, so that a reboot needs no
+ * recovery. */
+#define CLEAN_AFTER_MS 10000u
 
 /* --- recovering member -------------------------------------------------------------------------------------------- */
 
@@ -36,7 +38,8 @@ bool raft_can_ack_unsynced(const fc_raft *r)
            (r->durable_seq >= r->boot_id_seq || FC_UNSAFE(FC_UNSAFE_RAFT_BOOT_ID_NOT_SAVED));
 }
 
-/* Saves are written in order, so once this change is durable, all earlier entries are too. */
+/* Record that the log has no unsynced entries. Writes are ordered, so when this record is durable, all earlier entries
+ * are too. */
 void fc_raft_mark_clean(fc_raft *r)
 {
     if (r->boot_id <= BOOT_SYNCED)
@@ -103,7 +106,8 @@ bool raft_check_loss_count(fc_raft *r, progress *p, const fc_raft_message *m)
     if (m->loss_count < p->loss_count)
         return false;
     uint64_t required = p->match_index > r->term_start_index ? p->match_index : r->term_start_index;
-    if (required > p->recovery_index) /* A second power loss during recovery must not lower the target. */
+    /* Only ever raise the log index that the follower must regain, even if it loses power again while recovering. */
+    if (required > p->recovery_index)
         p->recovery_index = required;
     p->loss_count = m->loss_count;
     p->match_index = p->durable_index = 0;

@@ -124,8 +124,7 @@ void raft_truncate_from(fc_raft *r, uint64_t first)
     raft_mark_dirty(r);
     if (r->unsaved_from > first)
         r->unsaved_from = first;
-    /* The entries that replace the truncated ones must be saved too, so no earlier save may count for those
-     * indexes. */
+    /* Lower the durable index: earlier disk writes covered the truncated entries, not the entries that replace them. */
     if (r->durable_index >= first)
         r->durable_index = first - 1;
     if (r->written_index >= first)
@@ -214,7 +213,8 @@ uint64_t raft_request_sync(fc_raft *r)
 {
     if (r->must_sync_seq == r->change_seq || r->durable_seq == r->change_seq)
         return r->change_seq;
-    if (r->issued_seq == r->change_seq) /* The latest save was issued without must_sync, so force another one. */
+    /* The latest change was already sent to storage without an fsync request, so force a new write that has one. */
+    if (r->issued_seq == r->change_seq)
         r->change_seq++;
     return r->must_sync_seq = r->change_seq;
 }
@@ -244,8 +244,8 @@ bool fc_raft_to_save(fc_raft *r, fc_raft_save *save)
     return true;
 }
 
-/* Merge saves that are written but not synced, so that they do not fill the array. The oldest stay separate, because
- * the next fsync may cover only them. */
+/* Merge the records of saves (disk writes) that only await an fsync, so that their array does not fill up. The oldest
+ * stay separate, because the next fsync may cover only them. */
 static void coalesce_written_saves(fc_raft *r)
 {
     for (uint32_t i = r->saves_len; i-- > 1 && r->saves_len > FC_RAFT_SAVES / 2;) {
@@ -372,8 +372,7 @@ void fc_raft_tick(fc_raft *r, uint64_t now_ms)
         return;
     }
     if (raft_quorum_progress(r, last_contact_of, r->time) + r->o.election_ms < r->time) {
-        raft_become_follower(r, r->current_term,
-                             0); /* CheckQuorum (thesis 6.2): another leader may have been elected. */
+        raft_become_follower(r, r->current_term, 0); /* A leader without a quorum steps down (Raft thesis 6.2). */
         return;
     }
     if (r->transfer_target && r->time >= r->transfer_deadline)
@@ -450,7 +449,7 @@ int fc_raft_step(fc_raft *r, uint64_t now_ms, const fc_raft_message *m)
             raft_handle_heartbeat_response(r, m);
         break;
     case FC_RAFT_INSTALL_SNAPSHOT:
-        break; /* The caller transfers snapshots. */
+        break; /* Snapshot transfer is handled outside the Raft core. */
     case FC_RAFT_TIMEOUT_NOW:
         raft_check_recovered(r, m);
         if (r->role != FC_RAFT_LEADER)

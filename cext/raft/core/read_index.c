@@ -27,8 +27,8 @@ int fc_raft_read_ready(const fc_raft *r, const fc_raft_read_request *request)
            r->commit_index >= request->index;
 }
 
-/* The lease is measured from the start of the heartbeat round, which precedes the follower's promise. It is shortened
- * by 10% to allow for clock drift. */
+/* Extend the leader's read lease by m->promise_ms, the time for which the follower will not vote for another node. The
+ * lease counts from when the heartbeat was sent, and is shortened by 10% to allow for clock drift. */
 void raft_extend_lease(progress *p, const fc_raft_message *m)
 {
     uint64_t until = (m->round >> ROUND_SHIFT) + m->promise_ms - m->promise_ms / 10;

@@ -86,8 +86,8 @@ static void leave_joint_consensus(fc_raft *r)
     leader_append(r, FC_RAFT_MEMBERSHIP, text, (size_t)n);
 }
 
-/* Return the highest index that a quorum has synced, extended over any directly following FC_RAFT_DATA_UNSYNCED entries
- * that a quorum has written. */
+/* Return the highest log index that a quorum has stored. Entries must be fsynced, except that FC_RAFT_DATA_UNSYNCED
+ * entries at the end need only be written. */
 static uint64_t quorum_index(const fc_raft *r)
 {
     uint64_t own = FC_UNSAFE(FC_UNSAFE_RAFT_LEADER_NOT_SAVED) ? raft_log_last_index(&r->log) : r->durable_index;
@@ -282,7 +282,8 @@ static void accept_append_entries(fc_raft *r, const fc_raft_message *m, uint64_t
 int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
 {
     uint64_t index = m->prev_log_index, last = m->prev_log_index + m->count;
-    /* Step 2: the log must have an entry at prev_log_index with prev_log_term. check_term has done step 1. */
+    /* AppendEntries receiver rule 2 (Raft paper, figure 2): the log must have an entry at prev_log_index with
+     * prev_log_term. */
     bool prev_matches = index <= raft_log_last_index(&r->log) && raft_log_term(&r->log, index) == m->prev_log_term;
     if (index >= r->log.snapshot_index && !prev_matches && !FC_UNSAFE(FC_UNSAFE_RAFT_PREV_LOG_UNCHECKED)) {
         reject_append_entries(r, m, find_conflict_hint(r, m));
@@ -297,7 +298,8 @@ int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
         return 0;
     }
     r->leader_verified = true;
-    /* Steps 3 and 4: delete the first conflicting entry and all that follow it, then append the new entries. */
+    /* AppendEntries receiver rules 3 and 4 (Raft paper, figure 2): delete the first conflicting entry and all that
+     * follow it, then append the new entries. */
     bool all_unsynced = m->count > 0;
     const char *p = m->entries.p, *end = p + m->entries.n;
     for (uint32_t i = 0; i < m->count; i++) {
@@ -323,7 +325,8 @@ int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
         raft_truncate_from(r, last + 1);
     if (last < r->commit_index)
         last = r->commit_index; /* The message is stale, but all committed entries are known to match. */
-    /* Step 5: commit up to min(leader_commit, index of the last new entry). */
+    /* AppendEntries receiver rule 5 (Raft paper, figure 2): commit up to min(leader_commit, index of the last new
+     * entry). */
     commit_to(r, m->leader_commit < last ? m->leader_commit : last);
     accept_append_entries(r, m, last, all_unsynced);
     return 0;

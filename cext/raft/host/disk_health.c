@@ -3,8 +3,8 @@
 
 #define TENURE 20u /* Minimum time as leader before a disk stall causes a transfer, in multiples of stall_ms. */
 
-/* Transfer leadership to a voter that has reached `min_match_index`, and so has a faster disk. If there is none, all
- * disks are slow and a transfer would only add delay. */
+/* Transfer leadership away from this node, whose disk is slow, to a voter that has stored the log up to
+ * `min_match_index`. If no voter has, all disks are slow and a transfer would not help. */
 static void try_transfer_leadership(group *g, uint64_t min_match_index)
 {
     uint64_t target = raft_group_transfer_target(g, min_match_index);

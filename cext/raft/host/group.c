@@ -10,7 +10,7 @@
 
 #define APPLY_MAX 4096u /* Entries applied per loop iteration, so that one group cannot starve the others. */
 #define APPLY_BYTES (1u << 20)
-#define ENTRY_EXTRA 16u /* Overhead in bytes that is counted for each entry. */
+#define ENTRY_EXTRA 16u /* Bytes added to each log entry's payload size to account for its metadata. */
 
 /* --- state machine callbacks -------------------------------------------------------------------------------------- */
 

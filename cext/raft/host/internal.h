@@ -36,7 +36,7 @@ typedef struct mark {
 } mark;
 
 typedef struct recovered_entry {
-    fc_raft_entry entry; /* Owns its payload. */
+    fc_raft_entry entry; /* The log entry. This struct owns the entry's payload. */
     fc_wal_pos begin;    /* WAL position of the record that contains the entry. */
 } recovered_entry;
 
@@ -65,7 +65,9 @@ enum { RECORD_SAVE = 1, RECORD_DELETE_GROUP = 2 };
 typedef struct save_head {
     uint64_t number; /* Group number. */
     fc_raft_state state;
-    uint64_t first, last; /* First index in this record, and last index of the save, which may span records. */
+    /* Log indexes of the first entry in this record and of the last entry in the whole write, which may span
+     * records. */
+    uint64_t first, last;
     uint32_t count;
 } save_head;
 
@@ -95,9 +97,10 @@ typedef struct journal {
     fc_io io;
     fc_task poll_task; /* Scheduled when an awaited WAL position has already been reached. */
     fc_wal_pos end;    /* End position of the last appended record. */
-    save *saves;       /* FIFO queue whose head is at saves_at. */
+    save *saves;       /* FIFO queue of pending WAL writes. The oldest is saves[saves_at]. */
     uint32_t saves_at, saves_len, saves_cap;
-    uint32_t written; /* Number of queued saves that need no further fc_raft_written call. */
+    /* Number of entries of `saves` that no longer need to be reported to the Raft core with fc_raft_written. */
+    uint32_t written;
     fc_grow record;
     fc_grow backlog; /* Records that did not fit in the WAL. New saves wait until this is empty. */
     bool held;
@@ -119,15 +122,15 @@ void raft_journal_tick(host *h);
 /* Truncate the WAL if a check is due. Call it after the scheduled groups have been processed. */
 void raft_journal_truncate(host *h);
 void raft_journal_stop(host *h);
-/* Detach a closing group from its pending saves. */
+/* Remove the references to a closing group from its pending WAL writes. */
 void raft_journal_detach(group *g);
-/* Return how long the oldest save has been waiting for fsync, in milliseconds. */
+/* Return how long the oldest pending WAL write has been waiting for fsync, in milliseconds. */
 uint64_t raft_journal_sync_wait_ms(const host *h);
 
 /* --- group.c ------------------------------------------------------------------------------------------------------ */
 
 typedef struct snapshot_in {        /* State of an incoming snapshot transfer. */
-    fc_raft_snapshot_meta snapshot; /* The index is 0 if no transfer is in progress. */
+    fc_raft_snapshot_meta snapshot; /* The snapshot being received. Its log index is 0 if no transfer is in progress. */
     uint64_t from;
     uint64_t received, acked; /* Bytes received, and bytes acknowledged by the state machine. */
     bool complete;
@@ -157,8 +160,9 @@ struct fc_raft_group {
 
     fc_raft_state saved; /* Persistent state last appended to the WAL. */
     uint64_t saved_last;
-    uint32_t saves; /* Number of saves that are not durable yet. */
-    mark *marks;    /* WAL positions in log order; the first covers the oldest entry still needed. */
+    uint32_t saves; /* Number of this group's WAL writes that are not durable yet. */
+    /* Maps log indexes to WAL positions, in log order. The first mark covers the oldest entry still needed. */
+    mark *marks;
     uint32_t marks_len, marks_cap;
 
     uint64_t snapshot_waiters[FC_RAFT_MEMBERS]; /* IDs of the members that are waiting for a snapshot. */

@@ -15,9 +15,10 @@
 #include "fc/base/varint.h"
 #include "internal.h"
 
-#define RECORD_BYTES (1u << 20) /* A larger save is split into several records. */
+#define RECORD_BYTES (1u << 20) /* Size at which a write of Raft entries is split into several WAL records. */
 #define TRUNCATE_INTERVAL_MS 1000u
-#define LOG_SEGMENTS 2u /* Obsolete WAL segments tolerated before groups are made to release old records. */
+/* Number of extra WAL segments allowed before Raft groups must snapshot or rewrite their logs to free old segments. */
+#define LOG_SEGMENTS 2u
 #define LOG_FACTOR 3u
 
 /* --- appending ---------------------------------------------------------------------------------------------------- */
@@ -242,8 +243,8 @@ static const save *first_must_sync(const journal *j)
     return NULL;
 }
 
-/* Request a wakeup when the WAL has synced the oldest save that needs an fsync, or has written the next save that does
- * not. */
+/* Ask the WAL to wake the event loop when the next pending save (a write of Raft state) completes: once synced if it
+ * needs an fsync, otherwise once written. */
 static void watch(host *h)
 {
     journal *j = &h->journal;

@@ -96,7 +96,9 @@ static void on_proof(link_t *l, const char *proof)
     const char *mismatch = check_cluster_id(l);
     if (mismatch) {
         if (!l->initiator)
-            send_proof(l); /* The initiator can then report the cluster ID mismatch instead of a wrong secret. */
+            /* Authenticate before refusing, so that the connecting node reports a cluster ID mismatch and not a wrong
+             * secret. */
+            send_proof(l);
         refuse(l, mismatch);
         return;
     }

@@ -49,7 +49,8 @@ static void on_retry(fc_timer *timer, void *ctx)
     }
 }
 
-/* An existing connection is not preferred if it is silent: a peer that loses power does not close its connections. */
+/* Return whether to keep the peer's existing connection instead of the new one, `l`. A silent connection is not kept,
+ * because a peer that loses power does not close its connections. */
 bool raft_peer_prefers_existing(const peer *p, const link_t *l)
 {
     return p->connected && l->initiator != connects_first(p) && now_of(p->h) < p->link->last_receive_ms + SILENT_MS;
@@ -187,8 +188,8 @@ void raft_peer_flush(peer *p)
         raft_link_close(l); /* A partial frame may have been queued, which would corrupt the stream. */
 }
 
-/* Send a keepalive if one is due, and continue any snapshot transfer. The keepalive interval is a constant, because the
- * peer's idle limit is three of its own election timeouts, which may be shorter than this node's. */
+/* Send a keepalive if one is due, and continue any snapshot transfer. The keepalive interval does not depend on this
+ * node's election timeout, because the peer may use a shorter one and disconnects after three of its own. */
 void raft_peer_tick(peer *p)
 {
     host *h = p->h;

@@ -181,7 +181,8 @@ int raft_image_reconcile(image *i, const fc_raft_snapshot_meta *snapshot)
     uint64_t last = s->snapshot_index + i->len;
     if (s->commit_index < snapshot->index)
         s->commit_index = snapshot->index;
-    if (s->commit_index > last) /* A crash lost the final records of the last save. */
+    /* A crash interrupted the last write, so its commit index is beyond the recovered entries. */
+    if (s->commit_index > last)
         s->commit_index = last;
     return 0;
 }
@@ -213,7 +214,8 @@ fc_raft_span fc_raft_journal_reconcile(fc_raft_journal *j, uint64_t number, uint
         return (fc_raft_span){0};
     if (!term && index >= i->first && index < i->first + i->len)
         term = i->entries[index - i->first].entry.term;
-    /* Earlier WAL records are missing. */
+    /* Whether the recovered entries start after both `index` and the saved snapshot, so that earlier entries are
+     * missing. */
     bool lacks_start = i->len && i->first > index && i->first > i->state.snapshot_index + 1;
     bool has_gap = lacks_start ? i->first > index + 1
                                : raft_image_reconcile(i, &(fc_raft_snapshot_meta){.index = index, .term = term}) < 0;

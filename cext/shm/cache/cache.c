@@ -2,7 +2,8 @@
 
 #define MAGIC 0x3165686361636600ull /* The bytes "\0fcache1" in little-endian order. */
 #define BLOCKS_MAX (1u << 30)
-#define BUCKET_BLOCKS 5 /* Blocks per 8-word index bucket, which limits the load factor to 5/8. */
+#define BUCKET_BLOCKS 5 /* The hash index has one 8-slot bucket per this many data blocks, so it is at most 5/8 full. \
+                         */
 
 static uint64_t align_to(uint64_t n, uint64_t to) { return (n + to - 1) & ~(to - 1); }
 
@@ -85,8 +86,8 @@ int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag)
         return FC_CACHE_ETAGS;
     uint32_t slot = slot_of(c, tag);
     uint64_t now = __atomic_load_n(&cache_tags_of(c)[slot].now, __ATOMIC_ACQUIRE);
-    /* The tag was invalidated after the stamp was taken. Store the older generation, so that the invalidation applies
-     * to the entry. */
+    /* If the tag was invalidated after `stamp` was created, record the stamp's older generation, so that the entry
+     * counts as invalidated too. */
     if (now > stamp->generation)
         now = stamp->generation;
     stamp->tags[stamp->len++] = (uint64_t)slot << CACHE_TAG_BITS | (now & CACHE_TAG_MASK);
@@ -104,8 +105,8 @@ void fc_cache_invalidate(fc_cache *c, fc_slice tag, bool soft)
 {
     cache_tag *t = &cache_tags_of(c)[slot_of(c, tag)];
     uint64_t *latest = &cache_head_of(c)->generation;
-    /* Older versions counted generations per tag slot. In shared memory inherited from one through a SIGUSR2 upgrade, a
-     * slot may therefore be ahead of `latest`. */
+    /* Raise the cache-wide generation `latest` to this tag slot's. The slot can be ahead after a live upgrade from an
+     * older fastcore version, which counted generations per slot. */
     atomic_max(latest, __atomic_load_n(&t->now, __ATOMIC_ACQUIRE));
     uint64_t generation = __atomic_add_fetch(latest, 1, __ATOMIC_ACQ_REL);
     atomic_max(&t->now, generation);

@@ -8,8 +8,8 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define CACHE_WAYS 8          /* Index words per bucket (one cache line). */
-#define CACHE_FREE_TAGS 16    /* Tags of an entry that do not count against item_max. */
+#define CACHE_WAYS 8          /* Slots per hash index bucket, which fill one cache line. */
+#define CACHE_FREE_TAGS 16    /* Number of tags per entry that do not count towards the size limit, item_max. */
 #define CACHE_STRIPES 64      /* Number of per-CPU hit and miss counters. */
 #define CACHE_DEAD UINT32_MAX /* Owner value of an abandoned lock or insertion that needs cleanup. */
 
@@ -85,7 +85,8 @@ typedef struct cache_entry {
     uint64_t hash;
     uint64_t fresh_until, keep_until;
     uint64_t stored;
-    uint64_t claimed; /* Expiry time of the refresh claim (fc_cache_claim). */
+    /* Time until which one caller has the exclusive right to refresh this entry (see fc_cache_claim). */
+    uint64_t claimed;
     uint32_t value_len, flags;
     uint32_t meta_len;
     uint16_t key_len;

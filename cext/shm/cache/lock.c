@@ -37,7 +37,8 @@ int cache_lock(fc_cache *c, uint32_t shard_index)
                 return 0;
             continue;
         }
-        /* A lock that holds the caller's own ID was left by a dead thread with the same ID. */
+        /* Check occasionally whether the lock's owner has died. If the owner has this thread's ID, it was a dead thread
+         * whose ID was reused. */
         bool check_owner = word == timed_out_word || (spins >= SPINS && spins % LIVENESS_INTERVAL == 0);
         if (owner == self || (check_owner && !fc_pid_alive(owner))) {
             if (try_lock(s, &word, self))

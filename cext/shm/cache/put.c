@@ -3,7 +3,8 @@
 
 #include "put.h"
 
-/* Return the insertion's record, or NULL if it was released or belongs to the parent of this process. */
+/* Return the shard's record of the insertion `put`. Returns NULL if the record was released, or if this process only
+ * inherited `put` through fork. */
 static cache_record *record_of(const fc_cache_put *put, cache_shard *s)
 {
     cache_record *r = &s->records[put->record];

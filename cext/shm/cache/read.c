@@ -46,8 +46,8 @@ fc_cache_state cache_state(const fc_cache *c, const cache_shard *s, uint32_t blo
     return state_of(c, s, block, e, now);
 }
 
-/* Return whether the index word and the block version are unchanged. If not, a mismatch may be due to a concurrent
- * replacement, and the lookup must retry instead of reporting a miss. */
+/* Return whether the hash index slot still holds `word` and the entry still has `version`. If not, a writer changed the
+ * entry during the lookup, which must then retry instead of reporting a miss. */
 static bool unchanged(const cache_word *from, uint64_t word, const cache_meta *meta, uint64_t version)
 {
     return cache_word_get(from) == word && __atomic_load_n(&meta->version, __ATOMIC_ACQUIRE) == version;
@@ -61,7 +61,8 @@ static match_result match_entry(const fc_cache *c, const cache_shard *s, const c
         return NO_MATCH;
     cache_meta *meta = &cache_meta_of(c, s)[b];
     uint64_t version = __atomic_load_n(&meta->version, __ATOMIC_ACQUIRE);
-    if (!(version & 1)) /* The entry is hidden or being removed. */
+    /* An even version means that the entry is not readable: it was invalidated or is being removed. */
+    if (!(version & 1))
         return unchanged(from, word, meta, version) ? NO_MATCH : RETRY;
     const cache_word *words = (const cache_word *)(void *)cache_block(c, s, b);
     union {

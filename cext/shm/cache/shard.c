@@ -97,7 +97,8 @@ void cache_remove(fc_cache *c, cache_shard *s, uint32_t b)
  * that entry. Otherwise choose the tenant that uses the most blocks. */
 static cache_queue *choose_queue(const fc_cache *c, cache_shard *s, uint64_t now)
 {
-    /* The largest queue of a regular tenant ([0]) and of a guest tenant ([1]). */
+    /* The largest eviction queue among regular tenants ([0]) and among guests, whose IDs start at FC_CACHE_GUESTS
+     * ([1]). */
     cache_queue *largest[2] = {&s->queues[0], &s->queues[FC_CACHE_GUESTS]};
     uint32_t guest_blocks = 0;
     for (uint32_t tenant = 0; tenant <= s->last_tenant; tenant++) {
@@ -116,9 +117,9 @@ static cache_queue *choose_queue(const fc_cache *c, cache_shard *s, uint64_t now
     return largest[guest_blocks > largest[0]->blocks];
 }
 
-/* Evicts one entry with SIEVE: the first from the hand onwards that has expired, or was not hit since the hand last
- * passed it. FC_CACHE_SWEEP bounds the time under the lock when every entry has been hit. Returns false if the shard
- * has no entries. */
+/* Evict one entry with the SIEVE algorithm: resume the scan at the queue's `hand`, and remove the first entry that has
+ * expired or was not read since the previous scan. FC_CACHE_SWEEP limits the scan, which holds the lock. Returns false
+ * if the shard is empty. */
 static bool evict(fc_cache *c, cache_shard *s, uint64_t now)
 {
     cache_meta *meta = cache_meta_of(c, s);
@@ -185,8 +186,8 @@ uint32_t cache_lookup(const fc_cache *c, const cache_shard *s, uint64_t hash, fc
     return 0;
 }
 
-/* Return the index word of an entry, hidden or not, that has the same key as the entry at `first`. Returns NULL if
- * there is none. */
+/* Return the hash index slot of an entry, even an invalidated one, with the same key as the entry that starts at block
+ * `first`. Returns NULL if there is none. */
 static cache_word *find_same_key(const fc_cache *c, const cache_shard *s, uint32_t first)
 {
     const cache_entry *e = cache_entry_of(c, s, first);

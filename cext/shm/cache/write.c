@@ -140,7 +140,8 @@ int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t kee
     fc_cache_state state = e ? cache_state(c, s, b, e, now) : FC_CACHE_MISS;
     int found = state == FC_CACHE_FRESH || state == FC_CACHE_STALE;
     if (found) {
-        /* Each tag and expiry time is valid on its own, so readers may safely see a partial update. */
+        /* Update the entry in place. A concurrent reader may see a mix of old and new tags and expiry times, which is
+         * harmless. */
         if (stamp != NULL && stamp->len == e->tags) {
             cache_cursor to = {b, sizeof(cache_entry)};
             cache_copy_in(c, s, &to, stamp->tags, 8 * stamp->len);

@@ -4,8 +4,9 @@
 
 #include "internal.h"
 
-#define MAGIC 0x31736c6e68636366ull /* Written last, to mark the memory as initialized. */
-#define FRAME_MAX (1ull << 30)      /* Record sizes must fit in 32 bits. */
+/* Stored in the header as the last step of initialization, to mark the shared memory as ready. */
+#define MAGIC 0x31736c6e68636366ull
+#define FRAME_MAX (1ull << 30) /* Record sizes must fit in 32 bits. */
 
 static bool is_power_of_two(uint64_t n) { return n && (n & (n - 1)) == 0; }
 static uint64_t page_align(uint64_t n) { return (n + CHANNELS_PAGE - 1) & ~(uint64_t)(CHANNELS_PAGE - 1); }

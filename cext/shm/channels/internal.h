@@ -25,7 +25,7 @@ typedef struct fc_channels_slot {
     uint32_t version_epoch;
     uint64_t version;
     uint64_t history_until_ms : 48; /* When the latest publication in the history expires. */
-    uint64_t tenant : 16;           /* Cache tenant of the publisher of the latest publication in the history. */
+    uint64_t tenant : 16;           /* Identifies the latest publisher to this channel's history, for fair eviction. */
 } channels_slot;
 
 /* Redo record for an update to a slot and the ring, valid while `is_set` is non-zero. Applying it is idempotent, so the
@@ -63,7 +63,8 @@ _Static_assert(sizeof(fc_channels_record) == 32, "the record header must match t
 static inline uint8_t *channels_touched(const fc_channels *c) { return (uint8_t *)(c->head + 1); }
 
 /* --- readers.c --- */
-/* Notify each reader in the bitmap, unless it has a pending notification with an equal or shorter delay. */
+/* Tell each reader in the bitmap `readers` to read new messages within `max_delay_ms`. Readers already notified with an
+ * equal or shorter delay are skipped. */
 void channels_wake(const fc_channels *c, uint64_t readers, uint32_t max_delay_ms);
 /* Remove the subscriptions of dead readers. */
 void channels_reap_readers(const fc_channels *c);

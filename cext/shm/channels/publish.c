@@ -13,7 +13,8 @@ typedef struct entry_key {
     uint32_t epoch, zero;
 } entry_key;
 
-/* Returns the cache tenant of the publisher. Tenant 0 is reserved for the server itself. */
+/* Return the tenant ID under which the history cache accounts for this publisher's memory. ID 0 is reserved for the
+ * server. */
 static uint16_t tenant_of(const fc_channels *c, const fc_publication *p)
 {
     if (p->publisher.n == 0)

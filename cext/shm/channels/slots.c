@@ -2,11 +2,12 @@
 #include "internal.h"
 
 #define WAYS 8u /* Slots per bucket. */
-/* A channel normally goes to the emptier of two buckets. With one bucket of 16, inserts fail at 40% load. With two of
- * 8, they can still fail at 63%, so two more buckets take the overflow and keep the table usable up to 75%. */
+/* A new channel goes to the emptier of two 8-slot hash buckets. Both can be full when the table is 63% full (40% with a
+ * single 16-slot bucket), so two overflow buckets keep the table usable up to 75%. */
 #define CHOICES 2u
 #define BUCKETS (2u * CHOICES)
-/* A new subscription cannot evict a channel with history if only this many candidates for eviction remain. */
+/* A subscription may evict a channel that has history only if more than this many slots in its hash buckets are
+ * evictable. */
 #define HISTORY_RESERVE (BUCKETS * WAYS / 4u)
 
 static void apply_intent(const fc_channels *c)
@@ -81,9 +82,8 @@ static channels_slot *find_free(const fc_channels *c, const uint64_t id[2], uint
     return free;
 }
 
-/* Find the tenant (publisher) that owns the most of `slots`, and return its least recently used slot. As in the cache,
- * anonymous publishers first count as one tenant. The slots are a random sample of the table, so no table-wide counts
- * are needed. */
+/* Choose a channel to evict from `slots`, a random sample of the table: the least recently used one of the tenant
+ * (publisher) that owns the most. Anonymous publishers are first compared as a single tenant. */
 static channels_slot *oldest_of_largest_tenant(channels_slot *const *slots, uint32_t count)
 {
     uint8_t held[FC_CACHE_TENANTS] = {0};
@@ -104,8 +104,8 @@ static channels_slot *oldest_of_largest_tenant(channels_slot *const *slots, uint
     return victim;
 }
 
-/* Returns a slot without subscribers, preferably the least recently used one without unexpired history. Returns NULL if
- * the only candidates are `reserve` or fewer slots with history. */
+/* Choose a slot to evict among those without subscribers, preferably the least recently used one without history.
+ * Returns NULL if all candidates have history and there are at most `reserve` of them. */
 static channels_slot *find_victim(const fc_channels *c, const uint64_t id[2], uint64_t now_ms, uint32_t reserve)
 {
     channels_slot *empty = NULL, *with_history[BUCKETS * WAYS];

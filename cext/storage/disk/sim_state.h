@@ -24,7 +24,8 @@ typedef struct sim_change {
 typedef struct sim_inode {
     struct sim_inode *next;
     uint32_t refs; /* Reference count: directory entries, pending changes, open files and children. */
-    bool is_dir;   /* Children refer to their directory through sim_name.dir, so they follow a rename. */
+    /* Whether this is a directory. Its entries point to this inode (sim_name.dir), so renaming it also moves them. */
+    bool is_dir;
     sim_bytes cache, durable;
     sim_change *first, **last; /* Unsynced changes, oldest first. */
 } sim_inode;

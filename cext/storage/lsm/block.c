@@ -225,9 +225,10 @@ block_status block_seek(block_cursor *c, fc_slice user, uint64_t tag)
     return status;
 }
 
-/* `same` is the length of the prefix that the previous (smaller) entry shares with the target. An entry that shares
- * more than that with its predecessor is also smaller. One that shares less is larger, unless it is a restart point.
- * Only otherwise must the suffix be compared. */
+/* Search the block without reconstructing its prefix-compressed keys. `same` is the prefix length that the previous
+ * entry shares with the target key. An entry that shares more than `same` bytes with its predecessor sorts before the
+ * target. One that shares fewer sorts after it, unless it is a restart point. Only the remaining entries need a
+ * comparison. */
 block_status block_get(block_cursor *c, fc_slice user, uint64_t tag)
 {
     uint32_t at;

@@ -10,7 +10,8 @@
 #define USES_MAX 3u
 #define LINE 64u
 #define PREFETCH_MAX 4352u /* Maximum bytes to prefetch: a 4 KiB block plus the entry that overflows it. */
-#define BLOCK_GUESS 4096u  /* Block size assumed when sizing the ghost table. */
+/* Block size assumed when sizing the table of recently evicted blocks (S3-FIFO's ghost queue). */
+#define BLOCK_GUESS 4096u
 
 enum { SMALL, MAIN, NOWHERE };
 

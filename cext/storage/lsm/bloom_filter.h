@@ -19,7 +19,8 @@ static inline size_t filter_bytes(uint64_t keys, uint32_t bits)
 
 static inline unsigned filter_probes(uint32_t bits)
 {
-    /* Use 0.6 probes per bit instead of the usual ln 2, because the filter's cache lines fill unevenly. */
+    /* The number of hash probes is 0.6 times the bits per key. That is below the usual factor ln 2, because the
+     * filter's cache lines fill unevenly. */
     unsigned probes = bits * 6 / 10;
     return probes < 1 ? 1 : probes > FILTER_PROBES_MAX ? FILTER_PROBES_MAX : probes;
 }

@@ -4,7 +4,8 @@
 #include <limits.h>
 #include <string.h>
 
-#define ZSTD_LEVEL 1 /* Level 3 takes twice the compaction CPU time to save a few percent. */
+/* Zstandard level. Level 3 would double compaction CPU time and shrink tables by only a few percent. */
+#define ZSTD_LEVEL 1
 
 /* C has no conversion from an object pointer to a function pointer; POSIX promises that the bits are the same. */
 static bool load_symbol(void *library, const char *name, void *function)

@@ -38,8 +38,8 @@ int fc_level_get(const fc_level *l, const fc_lookup *lookup, fc_found *out)
     return status;
 }
 
-/* Adjacent tables may share a boundary key, so more than one may need checking. The result is cacheable only within a
- * table's key range, not in gaps or at boundaries. */
+/* Look up the range tombstones of this level that cover `key`. Adjacent tables may share a boundary key, so several may
+ * be checked. The result can be reused for nearby keys only inside one table's key range. */
 void fc_level_cover(const fc_level *l, fc_slice key, uint64_t snapshot, fc_range_cover *out)
 {
     *out = (fc_range_cover){.from_open = true, .until_open = true, .known = true};
@@ -54,7 +54,7 @@ void fc_level_cover(const fc_level *l, fc_slice key, uint64_t snapshot, fc_range
     out->known = !out->until_open && fc_key_compare(key, out->until) < 0;
 }
 
-/* Level iterator */
+/* Iterator over all tables of one level */
 
 typedef struct level_iter {
     fc_iter it;
@@ -130,7 +130,8 @@ static void level_seek(fc_iter *it, fc_slice user, uint64_t tag)
         return;
     fc_iter_seek(li->inner, user, tag);
     update_current(li);
-    /* This table may have the key only as the end of a range tombstone. Its entries are then in the next table. */
+    /* A table's key range may end at the target key only because a range tombstone ends there. The key's entries are
+     * then in the next table. */
     while (!li->it.valid && li->it.error == 0 && li->i + 1 < li->l->n &&
            fc_key_compare(smallest(li->l, li->i + 1), user) <= 0 && switch_table(li, li->i + 1)) {
         fc_iter_seek(li->inner, user, tag);

@@ -9,7 +9,7 @@
 struct fc_manifest {
     fc_file *file;
     uint64_t number, bytes;
-    uint64_t batch; /* Start offset of the current batch. */
+    uint64_t batch; /* File offset of the first record that the next sync will cover. */
     int error;
     bytes buffer;
 };
@@ -155,7 +155,8 @@ static int read_whole_file(fc_disk *disk, const char *name, uint64_t limit, byte
     return error == FC_DISK_SHORT ? report_corruption(r, FC_MANIFEST_ECORRUPT, 0, "unexpected end of file") : error;
 }
 
-/* Return whether a valid record of a later batch follows the invalid record at `bad`. */
+/* Return whether the invalid record at offset `bad` is followed by a valid record from a later sync. If so, the damage
+ * is corruption and not a torn write. */
 static bool later_batch(fc_slice file, uint64_t number, uint64_t bad)
 {
     manifest_head head;

@@ -8,7 +8,8 @@
 #define BYTES_PER_SLOT 128u
 /* Headroom for an insertion that splits a block on every skip list level. */
 #define SLACK 8192u
-/* Range tombstone sets have distinct power-of-two sizes, and 2^34 ranges do not fit in 32 GiB. */
+/* Maximum number of range tombstone sets. Their sizes are distinct powers of two, so more sets would not fit in a 32
+ * GiB memtable. */
 #define RANGE_SETS_MAX 34u
 
 static uint64_t rounded(uint64_t n) { return (n + UNIT - 1) & ~(uint64_t)(UNIT - 1); }
@@ -101,8 +102,8 @@ static fc_slice head_key(const uint64_t *head)
     return (fc_slice){(const char *)head - rounded(n), n};
 }
 
-/* Find a key's head word, which refers to its newest version, in the hash index. If the key is absent, returns NULL and
- * sets *at to the free slot. */
+/* Look up `key` in the hash index and return its head word, the 64-bit field that refers to its newest version. If the
+ * key is absent, return NULL and set *at to a free index slot. */
 static uint64_t *find_head(const fc_memtable *m, fc_slice key, uint64_t hash, uint64_t *at)
 {
     uint64_t i = hash & m->slot_mask, upper = hash >> 32;
@@ -224,8 +225,8 @@ void fc_memtable_prefetch(const fc_memtable *m, const fc_slice *keys, size_t n)
     fc_skiplist_prefetch(&m->list, keys, n);
 }
 
-/* Return the size of the new tombstone set after it absorbs each trailing set that is no larger than itself. *kept is
- * the number of remaining sets. */
+/* Range tombstones are kept in sets that merge like the digits of a binary counter. Return the size of the set that
+ * adding one tombstone creates, and set *kept to the number of old sets left unmerged. */
 static size_t merged_set_size(const mem_ranges *old, size_t *kept)
 {
     size_t n = 1;

@@ -48,7 +48,8 @@ static inline const mem_version *mem_at(const fc_memtable *m, uint32_t ref)
     return (const mem_version *)(const void *)(m->arena + (uint64_t)ref * 8);
 }
 
-/* Return the newest version in the chain `ref` whose tag is <= `tag`, or 0. */
+/* Starting at the version `ref` of a key, return the newest version whose tag (sequence number and type) is <= `tag`,
+ * or 0. */
 static inline uint32_t mem_version_at(const fc_memtable *m, uint32_t ref, uint64_t tag)
 {
     while (ref) {

@@ -6,8 +6,8 @@
 /* Number of overwritten, deleted or too new entries to step over before a seek is cheaper. */
 #define STEPS_MAX 16u
 
-/* View state. Iteration resumes at the first entry >= (at, at_tag), or in reverse at the last entry before it. Tag 0
- * sorts after all versions of a key, and UINT64_MAX before them. */
+/* An iterator over the entries that one snapshot sees. It resumes at the first entry >= (at, at_tag), or in reverse at
+ * the last entry before that. Tag 0 sorts after all versions of a key, and UINT64_MAX before them. */
 typedef struct view {
     fc_view v;
     /* The merging iterator or, for a single source without range tombstones, that source's own iterator. */

@@ -47,9 +47,11 @@ bool table_get_properties(fc_slice in, fc_table_properties *p, fc_hash_key *hash
  * bytes after each separator's common prefix, for a cache-friendly search. */
 typedef struct table_index {
     uint32_t n;
-    size_t common;                    /* Length of the prefix shared by all separators. */
-    uint64_t *words, *tags, *offsets; /* `offsets` has n + 1 block offsets. */
-    uint32_t *key_ends;               /* Separator i is keys[key_ends[i - 1], key_ends[i]). */
+    size_t common; /* Length of the prefix that all index keys share. */
+    /* Per block: 8 bytes of its index key, that key's tag, and its file offset. `offsets` has an extra entry for the
+     * end. */
+    uint64_t *words, *tags, *offsets;
+    uint32_t *key_ends; /* Separator i is keys[key_ends[i - 1], key_ends[i]). */
     bytes keys;
 } table_index;
 
@@ -69,7 +71,7 @@ struct fc_table {
     fc_damage damage;
 };
 
-/* table_index.c */
+/* Block index functions, defined in table_index.c */
 
 /* Decode the index block. Returns false if it is corrupt or allocation fails; in the latter case *alloc_ok is false. */
 bool table_index_open(table_index *x, fc_slice in, uint64_t blocks, uint64_t data_bytes, bool *alloc_ok);
@@ -82,7 +84,7 @@ static inline fc_slice table_separator(const table_index *x, uint32_t i)
     return (fc_slice){x->keys.p + from, x->key_ends[i] - from};
 }
 
-/* table_read.c */
+/* Functions defined in table_read.c */
 
 /* Record the table's first corruption and return FC_TABLE_ECORRUPT. */
 int table_report_corruption(fc_table *t, uint64_t offset, const char *what);

@@ -69,7 +69,8 @@ void table_index_close(table_index *x)
     bytes_free(&x->keys);
 }
 
-/* Count the separator keys whose 8-byte search word is less than `word`, with a branchless binary search. */
+/* Return how many of x->words (8 bytes of each index key, as an integer) are less than `word`. The binary search is
+ * branchless. */
 static uint32_t lower_bound(const table_index *x, uint64_t word)
 {
     uint32_t from = 0;

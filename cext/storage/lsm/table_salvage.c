@@ -22,7 +22,7 @@ struct fc_table_salvage {
     table_index index;
     fc_slice ranges;
     uint32_t next;    /* Next block number, if the index is intact. */
-    uint64_t at;      /* Next file offset, if the index is lost. */
+    uint64_t at;      /* File offset of the next block to scan. Used when the table's index is unreadable. */
     uint64_t largest; /* Largest block size seen. */
     bytes last;       /* Last emitted key. */
     uint64_t last_tag;

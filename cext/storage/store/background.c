@@ -9,7 +9,8 @@
 
 #define RETRY_NS FC_NS_PER_S               /* Retry delay after running out of disk space or memory. */
 #define EXPIRY_CHECK_NS (10 * FC_NS_PER_S) /* Interval between checks for expired data. */
-#define COMPACT_NICE 5                     /* Give the application and flushes priority over compaction. */
+/* Nice value of the compaction thread, so that the application and flushes get the CPU first. */
+#define COMPACT_NICE 5
 
 /* --- errors ----------------------------------------------------------------------------------------------------- */
 
@@ -66,7 +67,7 @@ bool store_alive(fc_store *s) { return s->lock_file && fc_file_size(s->lock_file
 
 void store_schedule_compaction(fc_store *s) { pthread_cond_signal(&s->compact_work); }
 
-/* Threads */
+/* Flush and compaction threads */
 
 /* Wait for flush work, or for the retry delay after a failed flush. */
 static void await_flush(fc_store *s)

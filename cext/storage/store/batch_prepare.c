@@ -90,7 +90,8 @@ static int add_usage(store_batch_usage *usage, const fc_batch_item *item)
 
 bool store_replay_skips(const store_keyspace *ks, uint64_t seq) { return ks == NULL || seq <= ks->recovered_seq; }
 
-/* A single-keyspace batch without unbounded ranges already has its totals and need not be decoded. */
+/* Compute the memtable space that the batch needs in each keyspace. Decoding is skipped if the batch uses one keyspace
+ * and has no unbounded range deletion, because it already records its size. */
 int store_prepare_batch(fc_store *s, const fc_batch *b, uint64_t seq)
 {
     fc_batch_item item;

@@ -5,7 +5,7 @@
 #include "fc/base/unsafe.h"
 #include "store_internal.h"
 
-/* Choosing a memtable */
+/* Choosing the next memtable to flush */
 
 /* Return the keyspace whose immutable memtable pins the oldest WAL data. REQUIRES: s->lock is held. */
 static store_keyspace *next_keyspace(const fc_store *s)

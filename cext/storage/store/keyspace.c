@@ -133,7 +133,8 @@ int fc_store_keyspace(fc_store *s, fc_slice name, const fc_store_keyspace_option
         if (error == 0 && options)
             error = set_options(s, ks, options);
         else if (error != FC_STORE_ECLOSED)
-            error = 0; /* Lookups still work on a read-only store. */
+            /* Ignore the error that made the store read-only, because looking up a keyspace writes nothing. */
+            error = 0;
     } else if (error == 0) {
         error = !create ? FC_STORE_ENOKEYSPACE : full ? FC_STORE_ESIZE : create_keyspace(s, name, options, id);
     }

@@ -124,7 +124,8 @@ static int open_log(fc_store *s, fc_damage *damage)
     }
     if (error < 0)
         return error == FC_WAL_ELOCKED ? FC_STORE_ELOCKED : error == FC_WAL_EFORMAT ? FC_STORE_EFORMAT : error;
-    /* Only a new store or a checkpoint has no WAL. A nonzero log_begin records in the next manifest that one exists. */
+    /* log_begin is 0 only for a new store or a checkpoint, which had no WAL. Make it nonzero, so that the next manifest
+     * records that a WAL must exist. */
     if (s->log_begin == 0)
         s->log_begin = 1;
     return store_check_log_range(s, damage);

@@ -101,7 +101,7 @@ const char *fc_store_strerror(int error)
     default:
         if (error <= -10700)
             return fc_manifest_strerror(error);
-        if (error <= -10200) /* Table errors and FC_EWOULDREAD. */
+        if (error <= -10200) /* This range holds the FC_TABLE_* error codes and FC_EWOULDREAD. */
             return fc_table_strerror(error);
         return fc_wal_strerror(error); /* fc_wal_strerror also handles errno values. */
     }

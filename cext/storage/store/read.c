@@ -9,8 +9,8 @@ uint64_t store_now_ms(fc_store *s)
     return s->options.now_ms ? s->options.now_ms(s->options.now_ctx) : fc_wall_ns() / FC_NS_PER_MS;
 }
 
-/* Read the version and sequence number under one lock. A later version may have compacted away entries visible at this
- * sequence number. */
+/* Begin a read. The keyspace's version (its set of tables) and the sequence number are taken under one lock, because
+ * compaction could otherwise drop entries that this read must see. */
 int fc_read_begin(fc_store *s, uint32_t keyspace, const fc_snapshot *snapshot, fc_read *out)
 {
     pthread_mutex_lock(&s->lock);

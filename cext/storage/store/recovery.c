@@ -332,7 +332,7 @@ int store_replay_log(fc_store *s, fc_damage *damage)
     return error;
 }
 
-/* Obsolete files */
+/* Deleting obsolete files */
 
 static bool is_log_file(const char *name)
 {

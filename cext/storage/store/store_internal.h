@@ -5,10 +5,7 @@
  *   2. manifest_lock serializes version edits and is held during manifest syncs.
  *   3. writers protects WAL appends, active memtables and last_seq. It is held during disk I/O only as a last resort,
  *   to check a precondition whose block does not stay cached.
- *   4. lock protects versions, snapshots and background state. It is held briefly.
- *
- * Field comments name their locks in brackets. If there are several, writing requires all and reading requires any
- * one. */
+ *   4. lock protects versions, snapshots and background state. It is held briefly. */
 #ifndef FC_STORAGE_STORE_STORE_INTERNAL_H
 #define FC_STORAGE_STORE_STORE_INTERNAL_H
 
@@ -36,33 +33,36 @@ enum {
     STORE_NUMBER_LOG_BEGIN = 3, /* WAL position before which all data is flushed. */
     /* Next keyspace ID. IDs are never reused, because the WAL may refer to dropped keyspaces. */
     STORE_NUMBER_NEXT_KEYSPACE = 4,
-    /* This value plus a keyspace ID identifies that keyspace's last flushed sequence number. */
+    /* Base of the per-keyspace properties: property STORE_NUMBER_FLUSHED + id holds the last flushed sequence number of
+     * keyspace `id`. */
     STORE_NUMBER_FLUSHED = 1 << 16,
     STORE_BYTES_HASH_KEY = 1,
 };
 
-/* Versions and their components */
+/* Versions (a keyspace's set of memtables and tables) and their components */
 
 typedef struct store_table {
     uint32_t refs;
-    bool obsolete; /* [lock] Delete the file when the last reference is released. */
+    bool obsolete; /* Delete the file when the last reference is released. Guarded by the store's `lock`. */
     fc_table *table;
     fc_table_meta meta; /* Slices point into `table`. */
 } store_table;
 
 typedef struct store_mem {
     uint32_t refs;
-    bool immutable; /* [lock] The memtable accepts no more writes. */
+    bool immutable; /* The memtable accepts no more writes. Guarded by the store's `lock`. */
     fc_memtable *table;
-    fc_wal_pos log_from; /* WAL position before the first entry. */
-    fc_wal_pos log_to;   /* [writers, until immutable] WAL position of the last entry. */
-    uint64_t last_seq;   /* [writers, until immutable] Last sequence number; 0 if empty. */
+    fc_wal_pos log_from; /* WAL position just before this memtable's first entry. */
+    /* WAL position of the last entry. Guarded by the store's `writers` mutex until the memtable is immutable. */
+    fc_wal_pos log_to;
+    /* Last sequence number; 0 if empty. Guarded by the store's `writers` mutex until the memtable is immutable. */
+    uint64_t last_seq;
 } store_mem;
 
 /* An immutable set of a keyspace's memtables and tables, like RocksDB's SuperVersion. */
 typedef struct store_version {
     uint32_t refs;
-    struct store_version *next; /* [lock] Link in fc_store.garbage. */
+    struct store_version *next; /* Link in fc_store.garbage. Guarded by the store's `lock`. */
     struct store_keyspace *keyspace;
     store_mem **mems; /* Memtables, newest first. */
     size_t mems_n;
@@ -80,23 +80,34 @@ typedef struct store_key {
 typedef struct store_keyspace {
     uint32_t refs;
     uint32_t id;
-    bool dropped; /* [manifest_lock, writers, lock] The keyspace has been deleted. */
-    bool stalled; /* [lock] Writes are stalled at the memtable limit. */
+    /* The keyspace has been deleted. Writing needs the store's `manifest_lock`, `writers` and `lock` mutexes; reading
+     * needs any one. */
+    bool dropped;
+    bool stalled; /* Writes are stalled at the memtable limit. Guarded by the store's `lock`. */
     store_key name;
-    fc_store_keyspace_options options;  /* [manifest_lock, writers, lock] Current options. */
-    store_mem *active;                  /* [writers] Mutable memtable; NULL until the next write. */
-    store_version *version;             /* [lock] Current set of memtables and tables. */
-    uint32_t mems;                      /* [lock; atomic] Memtable count of the current version. */
-    uint64_t flushed_seq;               /* [lock] Last sequence number flushed to tables. */
-    uint64_t recovered_seq;             /* Value of flushed_seq when the store was opened. */
-    store_key cursors[FC_STORE_LEVELS]; /* [manifest_lock, lock] Key at which each level's compaction resumes. */
-    uint64_t debt;                      /* [atomic] Estimated pending compaction bytes. */
-    bool needs_compaction_check;        /* [lock] The compaction picker must examine this version. */
-    /* [lock] Value of the snapshot release counter (fc_store.releases) at the last compaction check. */
+    /* Current options. Writing needs the store's `manifest_lock`, `writers` and `lock` mutexes; reading needs any
+     * one. */
+    fc_store_keyspace_options options;
+    /* Mutable memtable; NULL until the next write. Guarded by the store's `writers` mutex. */
+    store_mem *active;
+    store_version *version; /* Current set of memtables and tables. Guarded by the store's `lock`. */
+    /* Memtable count of the current version. Guarded by the store's `lock`, but may be read atomically. */
+    uint32_t mems;
+    uint64_t flushed_seq;   /* Last sequence number flushed to tables. Guarded by the store's `lock`. */
+    uint64_t recovered_seq; /* Value of flushed_seq when the store was opened. */
+    /* Key at which each level's compaction resumes. Writing needs the store's `manifest_lock` and `lock` mutexes;
+     * reading needs any one. */
+    store_key cursors[FC_STORE_LEVELS];
+    uint64_t debt; /* Estimated pending compaction bytes. Accessed atomically. */
+    /* The compaction picker must examine this version. Guarded by the store's `lock`. */
+    bool needs_compaction_check;
+    /* Value of the snapshot release counter (fc_store.releases) at the last compaction check. Guarded by the store's
+     * `lock`. */
     uint64_t releases;
-    uint64_t next_check_ms; /* [lock] Time of the next check for expired data. */
-    uint32_t level0;        /* [atomic] Number of level 0 tables. */
-    uint64_t flushes, flushed_bytes, compactions, read_bytes, written_bytes, moved; /* [atomic] Statistics. */
+    uint64_t next_check_ms; /* Time of the next check for expired data. Guarded by the store's `lock`. */
+    uint32_t level0;        /* Number of level 0 tables. Accessed atomically. */
+    /* Statistics. Accessed atomically. */
+    uint64_t flushes, flushed_bytes, compactions, read_bytes, written_bytes, moved;
 } store_keyspace;
 
 struct fc_snapshot {
@@ -156,46 +167,59 @@ struct fc_store {
 
     pthread_mutex_t checkpointing, manifest_lock, writers, lock;
 
-    /* [manifest_lock] The open manifest. If the disk was full at open, it is NULL and manifest_full is set. */
+    /* The open manifest. If the disk was full at open, it is NULL and manifest_full is set. Guarded by the store's
+     * `manifest_lock`. */
     fc_manifest *manifest;
-    uint64_t manifest_number;        /* [manifest_lock] The manifest that CURRENT refers to. */
-    bool manifest_full;              /* [manifest_lock] An edit hit ENOSPC, so the manifest must be rotated. */
-    uint64_t manifest_initial_bytes; /* [manifest_lock] Size of the manifest when it was created. */
-    uint64_t manifest_bytes;         /* [atomic] Current manifest size. */
-    uint32_t next_keyspace;          /* [manifest_lock] ID of the next keyspace to be created. */
-    uint64_t next_file;              /* [atomic] Next file number. */
+    uint64_t manifest_number; /* The manifest that CURRENT refers to. Guarded by the store's `manifest_lock`. */
+    /* An edit hit ENOSPC, so the manifest must be rotated. Guarded by the store's `manifest_lock`. */
+    bool manifest_full;
+    /* Size of the manifest when it was created. Guarded by the store's `manifest_lock`. */
+    uint64_t manifest_initial_bytes;
+    uint64_t manifest_bytes; /* Current manifest size. Accessed atomically. */
+    /* ID of the next keyspace to be created. Guarded by the store's `manifest_lock`. */
+    uint32_t next_keyspace;
+    uint64_t next_file; /* Next file number. Accessed atomically. */
 
-    store_keyspace **keyspaces; /* [writers, lock] Sorted by ID. */
+    /* Sorted by ID. Writing needs the store's `writers` and `lock` mutexes; reading needs any one. */
+    store_keyspace **keyspaces;
     size_t keyspaces_n, keyspaces_cap;
 
-    uint64_t last_seq;         /* [writers] Last assigned sequence number. */
-    uint64_t visible;          /* [atomic, release] Last sequence number visible to readers. */
-    fc_wal_pos log_end;        /* [writers; atomic] WAL position of the last append. */
-    fc_wal_pos next_log_check; /* [writers] WAL position of the next size check. */
-    store_batch_usage *usages; /* [writers] Per-keyspace totals of the current batch. */
+    uint64_t last_seq; /* Last assigned sequence number. Guarded by the store's `writers` mutex. */
+    uint64_t visible;  /* Last sequence number visible to readers. Written atomically with release ordering. */
+    /* WAL position of the last append. Guarded by the store's `writers` mutex, but may be read atomically. */
+    fc_wal_pos log_end;
+    fc_wal_pos next_log_check; /* WAL position of the next size check. Guarded by the store's `writers` mutex. */
+    store_batch_usage *usages; /* Per-keyspace totals of the current batch. Guarded by the store's `writers` mutex. */
     size_t usages_n, usages_cap;
 
-    fc_snapshot *oldest, *newest; /* [lock] List of live snapshots. */
-    size_t snapshots_n;           /* [lock] Number of live snapshots. */
-    bool snapshot_pins_garbage;   /* [lock] A snapshot prevents compaction from dropping garbage. */
-    uint64_t releases;            /* [lock] Count of snapshot releases that unblocked compaction. */
-    store_version *garbage;       /* [lock] Unreferenced versions waiting to be freed. */
-    fc_wal_pos log_begin;         /* [lock] WAL replay position recorded in the manifest. */
-    /* [lock] During a checkpoint, memtables from this position on are not flushed. Otherwise 0. */
+    fc_snapshot *oldest, *newest; /* List of live snapshots. Guarded by the store's `lock`. */
+    size_t snapshots_n;           /* Number of live snapshots. Guarded by the store's `lock`. */
+    /* A snapshot prevents compaction from dropping garbage. Guarded by the store's `lock`. */
+    bool snapshot_pins_garbage;
+    /* Count of snapshot releases that unblocked compaction. Guarded by the store's `lock`. */
+    uint64_t releases;
+    store_version *garbage; /* Unreferenced versions waiting to be freed. Guarded by the store's `lock`. */
+    fc_wal_pos log_begin;   /* WAL replay position recorded in the manifest. Guarded by the store's `lock`. */
+    /* During a checkpoint, memtables from this position on are not flushed. Otherwise 0. Guarded by the store's
+     * `lock`. */
     fc_wal_pos flush_barrier;
-    size_t stalls;           /* [lock] Number of stalled keyspaces. */
-    fc_wal_pos log_full;     /* [atomic] WAL position at which the buffer filled up, or 0. */
-    int error;               /* [lock; atomic] The error that made the store read-only, or 0. */
-    bool closed;             /* [writers, lock] The store is stopping or has stopped. */
-    bool stopped;            /* [lock] The threads have exited and the lock file is released. */
-    bool flush_backoff;      /* [lock] The last flush failed and will be retried. */
-    int flush_error;         /* [lock] Last transient flush error. */
-    uint64_t failed_flushes; /* [lock] Number of transient flush errors. */
-    fc_damage damage;        /* [lock] First corruption detected. */
-    bool damaged;            /* [lock] `damage` has been set. */
+    size_t stalls;       /* Number of stalled keyspaces. Guarded by the store's `lock`. */
+    fc_wal_pos log_full; /* WAL position at which the buffer filled up, or 0. Accessed atomically. */
+    /* The error that made the store read-only, or 0. Guarded by the store's `lock`, but may be read atomically. */
+    int error;
+    /* The store is stopping or has stopped. Writing needs the store's `writers` and `lock` mutexes; reading needs any
+     * one. */
+    bool closed;
+    bool stopped;            /* The threads have exited and the lock file is released. Guarded by the store's `lock`. */
+    bool flush_backoff;      /* The last flush failed and will be retried. Guarded by the store's `lock`. */
+    int flush_error;         /* Last transient flush error. Guarded by the store's `lock`. */
+    uint64_t failed_flushes; /* Number of transient flush errors. Guarded by the store's `lock`. */
+    fc_damage damage;        /* First corruption detected. Guarded by the store's `lock`. */
+    bool damaged;            /* `damage` has been set. Guarded by the store's `lock`. */
 
-    pthread_cond_t flush_work, compact_work; /* [lock] Wake the background threads. */
-    pthread_cond_t progress;                 /* [lock] Signaled on flush, compaction, failure and stop. */
+    pthread_cond_t flush_work, compact_work; /* Wake the background threads. Guarded by the store's `lock`. */
+    /* Signaled on flush, compaction, failure and stop. Guarded by the store's `lock`. */
+    pthread_cond_t progress;
     pthread_t flush_thread, compact_thread;
     bool threads;
     store_flush flush; /* The running flush. Only the flush thread uses it. */
@@ -203,11 +227,12 @@ struct fc_store {
     store_job job;
     size_t job_keyspace;                   /* Round-robin index of the keyspace to compact. */
     bool job_was_manual;                   /* The last compaction was manual. */
-    store_manual_compaction *manual_queue; /* [lock] FIFO queue of manual compactions. */
-    bool compact_backoff;                  /* [lock] The last compaction hit a transient error. */
-    uint64_t step_rng;                     /* RNG state for fc_store_step. */
+    store_manual_compaction *manual_queue; /* FIFO queue of manual compactions. Guarded by the store's `lock`. */
+    /* The last compaction hit a transient error. Guarded by the store's `lock`. */
+    bool compact_backoff;
+    uint64_t step_rng; /* RNG state for fc_store_step. */
 
-    uint64_t writes, operations, written_bytes, gets, delayed_ns, busy; /* [atomic] Statistics. */
+    uint64_t writes, operations, written_bytes, gets, delayed_ns, busy; /* Statistics. Accessed atomically. */
 };
 
 /* --- options.c -------------------------------------------------------------------------------------------------- */
@@ -220,7 +245,7 @@ bool store_keyspace_options_valid(const fc_store_keyspace_options *o);
 fc_slice store_options_put(char out[STORE_OPTIONS_BYTES], const fc_store_keyspace_options *o);
 bool store_options_get(fc_slice in, fc_store_keyspace_options *o);
 
-/* write_batch.c */
+/* Batch decoding, defined in write_batch.c */
 
 /* Decode an operation like fc_batch_next, but keep the expiry prefix in the value. */
 int store_batch_next(fc_slice batch, size_t *at, fc_batch_item *item);
@@ -243,7 +268,7 @@ typedef bool (*store_has_keyspace_fn)(void *ctx, uint32_t id);
  * `has` reports whether a keyspace exists in the manifest. */
 bool store_catalog_is_ahead(fc_disk *disk, uint64_t next_keyspace, store_has_keyspace_fn has, void *ctx);
 
-/* filenames.c */
+/* File name and directory helpers, defined in filenames.c */
 
 typedef struct store_names {
     char (*names)[FC_DISK_NAME_MAX + 1];
@@ -289,7 +314,7 @@ typedef struct store_change {
     store_mem *add_mem, *remove_mem;
     const store_level_table *add, *remove;
     size_t add_n, remove_n;
-    bool has_cursor; /* Set the compaction cursor of cursor_level to `cursor`. */
+    bool has_cursor; /* If set, the next compaction of level `cursor_level` resumes at the key `cursor`. */
     unsigned cursor_level;
     fc_slice cursor;
 } store_change;
@@ -317,7 +342,7 @@ int store_keyspace_add(fc_store *s, store_keyspace *ks);
 /* Unregister a keyspace and pass its reference to the caller. Locking is as for store_keyspace_add. */
 void store_keyspace_remove(fc_store *s, store_keyspace *ks);
 
-/* version_install.c */
+/* Manifest updates, defined in version_install.c */
 
 uint64_t store_new_number(fc_store *s);
 /* Log a change to the manifest and apply it, like LevelDB's LogAndApply. After FC_STORE_ENOKEYSPACE or -ENOSPC the
@@ -337,7 +362,7 @@ void store_edit_keyspace(fc_edit *e, const store_keyspace *ks);
  * flushed. REQUIRES: s->lock is held. */
 fc_wal_pos store_log_needed(fc_store *s, const store_mem *without);
 
-/* batch_prepare.c (s->writers must be held) */
+/* Functions defined in batch_prepare.c. The caller must hold the s->writers mutex. */
 
 /* Compute the memtable space that the batch needs in each keyspace, and store it in s->usages. `seq` is the batch's
  * first sequence number. */
@@ -354,7 +379,7 @@ int store_replay(fc_store *s, fc_slice operations, uint32_t n, uint64_t first_se
 /* Make the active memtable immutable and schedule its flush. REQUIRES: s->writers is held. */
 void store_switch_memtable(fc_store *s, store_keyspace *ks);
 
-/* write_throttle.c */
+/* Write throttling, defined in write_throttle.c */
 
 typedef struct store_pressure {
     double memory;                             /* Fraction of memtable capacity in use. */
@@ -368,7 +393,7 @@ uint64_t store_normal_debt(const fc_store_keyspace_options *o);
 /* Return the throttling delay in nanoseconds for a write of `bytes` bytes. */
 uint64_t store_write_delay(uint64_t bytes, const store_pressure *p);
 
-/* recovery.c */
+/* Recovery on open, defined in recovery.c */
 
 /* Load the keyspaces from the manifest and open their tables. */
 int store_read_manifest(fc_store *s, fc_damage *damage);

@@ -5,7 +5,7 @@
 
 #include "store_internal.h"
 
-/* Memtables use huge pages during recovery from this many WAL bytes to replay per keyspace. */
+/* Recovery uses huge pages for memtables if it must replay at least this many WAL bytes per keyspace. */
 #define HUGE_PAGE_THRESHOLD (16u << 20)
 
 /* --- tables ----------------------------------------------------------------------------------------------------- */

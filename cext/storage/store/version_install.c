@@ -33,8 +33,8 @@ static void edit_cursor(fc_edit *e, uint32_t keyspace, unsigned level, fc_slice 
 
 fc_wal_pos store_log_needed(fc_store *s, const store_mem *without)
 {
-    /* Writers publish a memtable before appending to the WAL, so without memtables the whole WAL is flushed. Stop at
-     * the durable position, because later positions may be reused after a crash. */
+    /* Start from the end of the WAL: every unflushed record belongs to a memtable, and the loop below accounts for
+     * those. Never pass the durable position, because later positions may be reused after a crash. */
     fc_wal_pos durable = fc_wal_durable(s->log), needed = LOAD(&s->log_end);
     needed = durable < needed ? durable : needed;
     for (size_t i = 0; i < s->keyspaces_n; i++) {

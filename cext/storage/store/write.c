@@ -4,12 +4,12 @@
 #include "fc/ds/skiplist.h"
 #include "store_internal.h"
 
-/* Attempts to load a precondition's key into the cache without the writers lock. After that it is read under the lock,
- * because an uncacheable block would be retried forever. */
+/* How often a conditional write releases the `writers` mutex to load a key from disk into the cache. After that it
+ * reads with the mutex held, because a block that never stays cached would cause endless retries. */
 #define EXPECT_TRIES 3u
 #define PREFETCH_THRESHOLD (4u << 20) /* Smaller memtables fit in the CPU cache and need no prefetching. */
 
-/* Memtable space */
+/* Switching memtables and reserving space in them */
 
 void store_switch_memtable(fc_store *s, store_keyspace *ks)
 {
@@ -124,7 +124,8 @@ static int apply_range(fc_store *s, store_mem *m, store_keyspace *ks, uint64_t s
     return fc_memtable_delete_range(m->table, seq, item->key, end);
 }
 
-/* Prefetch memtable nodes for the upcoming operations in the next operation's keyspace. */
+/* Prefetch into the CPU cache the memtable nodes that the operations from offset `at` will need. Only the first
+ * operation's keyspace is covered. */
 static void prefetch(fc_store *s, fc_slice operations, size_t at)
 {
     fc_slice keys[FC_SKIPLIST_PREFETCH_MAX];

@@ -31,7 +31,8 @@ static char *put_slice(char *p, fc_slice s)
     return p + s.n;
 }
 
-/* Validate a key. The largest possible key is rejected, because an unbounded range deletion could not end after it. */
+/* Validate a key. The largest possible key is reserved, because a range deletion needs an exclusive end key that sorts
+ * after every stored key. */
 static bool is_valid_key(fc_slice key)
 {
     if (FC_LIKELY(key.n < FC_KEY_MAX))

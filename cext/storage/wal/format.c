@@ -98,7 +98,8 @@ bool wal_peek(const char *p, uint32_t salt, uint64_t begin, wal_head *head)
     return head->type != 0 && head->batch <= begin && check == check_of(p, salt, begin);
 }
 
-/* Every user record must leave space for an end marker in its segment. */
+/* Return whether a valid record starts at `p`. A data record is invalid if it leaves no space for the segment's end
+ * marker. */
 bool wal_check(const char *p, wal_extent e, uint64_t offset, wal_head *head)
 {
     uint64_t begin = e.base + offset, remaining = e.size - offset;

@@ -154,7 +154,7 @@ void wal_request_sync(fc_wal *w, fc_wal_pos pos)
 {
     if (pos > w->wanted)
         w->wanted = pos;
-    /* FC_WAL_CALLER_WRITES appends do not wake the log thread, so wake it here. */
+    /* Wake the log thread if it may have deferred work. Appends with FC_WAL_CALLER_WRITES do not wake it themselves. */
     if (w->holds || w->unsynced || (w->active->n > 0 && w->active->lazy))
         pthread_cond_signal(&w->work);
 }
@@ -241,7 +241,8 @@ static int sync_batch(fc_wal *w, const wal_buffer *b, const wal_extent *unsynced
         error = sync_segment(w, *unsynced);
     for (size_t i = 0; i < b->pieces_len && error == 0; i++)
         error = sync_segment(w, b->pieces[i].e);
-    /* Record a new segment before acknowledging its data, so that its loss is detectable. */
+    /* Record the new segment in the state file before acknowledging its data, so that recovery notices if the segment
+     * is missing. */
     if (error == 0 && b->pieces_len > 1)
         error = wal_record_state(w, 0, b->end);
     return error;
@@ -291,7 +292,8 @@ static void begin_overlap(fc_wal *w, fc_wal_pos written)
     pthread_mutex_unlock(&w->lock);
 }
 
-/* Return whether the sync can be deferred. All unsynced records must be lazy and in one segment. */
+/* Return whether the fsync can be deferred: all unsynced records must have the FC_WAL_LAZY flag and lie in one
+ * segment. */
 static bool may_be_lazy(const fc_wal *w, const wal_buffer *b)
 {
     return b->n > 0 && b->lazy && b->pieces_len == 1 && w->wanted <= w->durable && !w->closing &&
@@ -379,8 +381,8 @@ static void wait_for_work(fc_wal *w)
         pthread_cond_wait(&w->work, &w->lock);
 }
 
-/* Delay the next commit until the writers just acknowledged append again; otherwise they would narrowly miss it and
- * wait for two syncs. Progress is measured in bytes, because one record may serve many writers. */
+/* Briefly delay the next commit, so that the writers served by the previous one (`acked_bytes` in total) can append
+ * again and share one fsync. Bytes are counted instead of records, because one record may serve many writers. */
 static void linger(fc_wal *w, size_t acked_bytes, uint64_t sync_ns)
 {
     uint64_t limit = w->options.linger_ms * FC_NS_PER_MS;

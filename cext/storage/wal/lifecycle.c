@@ -176,7 +176,7 @@ const char *fc_wal_strerror(int error)
     }
 }
 
-/* Opening */
+/* Opening the log */
 
 static void close_files(fc_wal *w)
 {
@@ -289,7 +289,7 @@ int fc_wal_open(fc_disk *disk, const fc_wal_options *options, fc_wal **out)
     return error;
 }
 
-/* Closing */
+/* Closing the log */
 
 int fc_wal_stop(fc_wal *w)
 {

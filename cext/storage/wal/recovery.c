@@ -122,10 +122,11 @@ typedef struct log_end {
     size_t segment;
     uint64_t offset, position;
     uint64_t tail;  /* End offset of the last valid record later in this segment, or `offset` if none. */
-    uint64_t batch; /* Start position of the last batch before the end. */
+    uint64_t batch; /* WAL position at which the last group commit in the valid log starts. */
 } log_end;
 
-/* Scan past the end of the valid log. A record of a later batch proves corruption; others are part of a torn tail. */
+/* Scan past the first invalid record. A valid record from a later group commit proves corruption; any other is left
+ * from a write that a crash interrupted. */
 static int scan_tail(fc_wal *w, const wal_segment *s, const char *p, uint64_t offset, log_end *b)
 {
     bool same = s->e.base == w->segments[b->segment].e.base;
@@ -163,7 +164,8 @@ static int find_end(fc_wal *w, bytes *buffer, log_end *b)
             if (good && head.type == WAL_END && i + 1 < w->segments_len)
                 break;
             if (!good ||
-                head.type == WAL_END) { /* An end marker without a next segment belongs to an incomplete batch. */
+                /* An end-of-segment marker without a following segment means that a crash interrupted the write. */
+                head.type == WAL_END) {
                 *b = (log_end){i, offset, s->e.base + offset, offset, batch};
                 broken = true;
                 if (!good)

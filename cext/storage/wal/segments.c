@@ -95,8 +95,9 @@ int wal_segment_claim(fc_wal *w, bool urgent)
     return 0;
 }
 
-/* Choose the file for a new segment. Wait for a spare that is being allocated, since allocating two would slow both. On
- * a full disk, fall back to a newly finished spare or the ballast. */
+/* Choose a preallocated file for a new segment. If one is being allocated, wait for it, because a second allocation
+ * would slow both. On a full disk, use a file that has just become ready, or else the ballast file (reserved disk
+ * space). */
 static int find_spare(fc_wal *w, const char **name)
 {
     pthread_mutex_lock(&w->lock);
@@ -148,7 +149,7 @@ static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
     error = open_file(w, spare, FC_FILE_WRITE, out);
     if (error < 0)
         return error;
-    if (e.size > w->options.segment_bytes) /* The segment holds an FC_WAL_OVERSIZE record. */
+    if (e.size > w->options.segment_bytes) /* The segment was enlarged to hold an oversized record (FC_WAL_OVERSIZE). */
         error = fc_file_allocate(*out, e.size);
     if (error == 0)
         error = fc_file_write(*out, header, sizeof header, 0);

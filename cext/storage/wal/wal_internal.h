@@ -57,15 +57,17 @@ struct fc_wal {
     wal_buffer *active; /* Receives appends. The log thread owns the other buffer during a commit. */
     bool writing;       /* wal_commit is in progress. */
     bool syncing;       /* wal_commit is syncing, so fc_wal_write may write concurrently. */
-    /* fc_wal_write has been used, so writes may overlap syncs and `batch` never exceeds `durable`. */
+    /* Set once fc_wal_write has been used. Writes may then run during an fsync, so the position `batch` must not pass
+     * `durable`. */
     bool overlaps;
-    fc_wal_pos write_wanted; /* The last position that fc_wal_write left to the log thread. */
-    size_t awaited;          /* Buffer size that ends the group commit delay, or 0. */
-    uint32_t holds;          /* Nesting depth of fc_wal_hold. */
-    fc_wal_pos wanted;       /* Highest position that a caller has waited for. */
-    uint64_t next;           /* Start position of the next record. */
-    wal_extent e;            /* Segment that contains `next`. */
-    uint64_t batch;          /* Start position of the current batch. */
+    fc_wal_pos write_wanted; /* Position up to which fc_wal_write has asked the log thread to write. */
+    /* The delayed group commit starts once this many bytes are buffered. 0 if no commit is being delayed. */
+    size_t awaited;
+    uint32_t holds;    /* Number of fc_wal_hold calls that are currently deferring commits. */
+    fc_wal_pos wanted; /* Highest position that a caller has waited for. */
+    uint64_t next;     /* Start position of the next record. */
+    wal_extent e;      /* Segment that contains `next`. */
+    uint64_t batch;    /* WAL position at which the current group commit starts. */
     /* Positions up to which the log is synced and written. They are read atomically, without the lock. */
     uint64_t durable, written;
     /* Set while the positions [durable, written) await a sync. They lie in the segment unsynced_e. */
@@ -82,7 +84,8 @@ struct fc_wal {
     wal_allocating allocating; /* File that the maintenance thread is allocating. */
     bool ballast;              /* The file WAL_BALLAST, which reserves disk space for urgent appends, exists. */
     bool full;                 /* The last segment allocation failed with -ENOSPC. */
-    bool urgent_only;          /* The ballast is in use, so only urgent appends are accepted. */
+    /* The disk is full and its reserved space is in use, so only appends marked urgent are accepted. */
+    bool urgent_only;
 
     fc_wal_report report;
 };
@@ -90,7 +93,7 @@ struct fc_wal {
 #define WAL_NEXT "next.tmp"
 #define WAL_LOCK "wal.lock"
 
-/* group_commit.c */
+/* Functions defined in group_commit.c */
 
 void *wal_log_thread(void *wal);
 void *wal_maintenance_thread(void *wal);
@@ -105,7 +108,7 @@ void wal_fail(fc_wal *w, int error);
 /* Wake waiting threads and signal the watches that are due. REQUIRES: w->lock is held. */
 void wal_progress(fc_wal *w);
 
-/* segments.c (called without w->lock, unless noted) */
+/* Functions defined in segments.c. Call them without holding w->lock, unless noted. */
 
 /* Get a segment's open file, creating the segment if needed. The log owns the file. */
 int wal_segment_get(fc_wal *w, wal_extent e, fc_file **out);
@@ -117,13 +120,14 @@ int wal_segment_add(fc_wal *w, wal_extent e);
 int wal_segment_claim(fc_wal *w, bool urgent);
 /* Close the files of full, durable segments. REQUIRES: w->lock is held. */
 void wal_close_full_segments(fc_wal *w);
-/* Release an obsolete segment, or allocate the ballast or a spare. Returns 1, 0 if idle, or an error. Only sync and
- * state file errors fail the log. */
+/* Do one maintenance step: release an obsolete segment, or preallocate a spare segment or the ballast file (reserved
+ * disk space). Returns 1 if it did work, 0 if idle, or an error. Only sync and state file errors are fatal to the
+ * log. */
 int wal_maintain(fc_wal *w);
 /* Return whether segment maintenance is pending. REQUIRES: w->lock is held. */
 bool wal_needs_maintenance(const fc_wal *w);
 
-/* recovery.c */
+/* Functions defined in recovery.c */
 
 /* Find the segments and the end of the log, and truncate a torn tail. Creates the first segment of a new log. */
 int wal_recover(fc_wal *w);

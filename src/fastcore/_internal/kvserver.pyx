@@ -646,8 +646,8 @@ cdef class Node:
         cdef fc_wal_report r
         cdef int i
         fc_kvserver_log_report(self.use(), &r)
-        # Report each bucket as 17/16 of its lower bound, in seconds. A bucket's width is at least 1/16 of its lower
-        # bound, so that value lies within the bucket.
+        # Represent each histogram bucket by a duration inside it: 17/16 of its lower bound, converted from microseconds
+        # to seconds. Every bucket is at least that wide.
         return {fc_hist_floor(FC_WAL_SYNC_US, i) * 17 / 16e6: r.sync_us[FC_HIST_FIRST + i]
                 for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if r.sync_us[FC_HIST_FIRST + i] > 0}
 

@@ -21,7 +21,7 @@ cdef extern from "Python.h":
 
 
 cdef enum:
-    CHUNK_BYTES = 16384   # DATA_STACK_CHUNK_SIZE in CPython's pystate.c
+    CHUNK_BYTES = 16384   # Size of a chunk of CPython's frame stack (DATA_STACK_CHUNK_SIZE in pystate.c).
 
 cdef PyObjectArenaAllocator original
 cdef void *free_list = NULL    # Linked through the first word of each chunk.

@@ -141,8 +141,8 @@ cdef class SingleFlight:
         cdef Flight new_flight = Flight(), flight = None
         while True:
             flight = self.in_flight.setdefault(key, new_flight)
-            # Replace stale flights. A finished one remains only if a key comparison raised, and one inherited through
-            # fork never finishes in this process.
+            # Use the registered call only if it is ours or is running in this process. Any other is stale and gets
+            # replaced: it was inherited through fork, or a failing key comparison prevented its removal.
             if flight is new_flight or (flight.state == RUNNING and flight.process == new_flight.process):
                 break
             self.in_flight[key] = new_flight

@@ -13,7 +13,8 @@ cdef enum:
 cdef inline int64_t seek(Cache self, object key) except -1:
     """Return the entry index for `key`, or 0 if it is missing or expired."""
     cdef double now = 0
-    # The native clock runs no Python code, so it can be read after the lookup and only on a hit.
+    # The built-in C clock cannot run Python code that modifies the cache, so reading it can wait until the lookup has
+    # found an item.
     cdef bint late = self.t.timed and self.clock.native
     cdef Py_hash_t hash
     cdef int64_t i

@@ -341,7 +341,7 @@ cdef class Iterator(Exclusive):
     cdef int view_at             # Whether the C iterator is at the first or the last of `items` (a VIEW_* value).
     cdef bint ended              # The C iterator has reached the end of the range.
     cdef Py_ssize_t chunk
-    cdef char *key               # Copy of the last collected key.
+    cdef char *key               # Copy of the last key that the iterator read.
     cdef size_t key_n, key_capacity
 
     cdef int open(self, bint fill_cache) except -1

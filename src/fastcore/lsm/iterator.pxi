@@ -138,7 +138,7 @@ cdef class Iterator(Exclusive):
         job.work.kind = STEP
         job.work.scan = self.scan
         job.work.forward = forward
-        self.view_at = VIEW_UNKNOWN   # The position is unknown if the job raises.
+        self.view_at = VIEW_UNKNOWN   # Mark the C iterator's position as unknown, in case the read below raises.
         return self.reader.scheduler.run_for(job, self)
 
     cdef int save_key(self) except -1:

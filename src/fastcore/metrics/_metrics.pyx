@@ -29,7 +29,7 @@ Attributes:
 """
 
 LATENCY = Layout(2, 0, 26)  # Histogram buckets for latencies in microseconds, from 1 us to 67 s.
-SIZE = Layout(1, 6, 32)  # In bytes, from 64 B to 4 GB.
+SIZE = Layout(1, 6, 32)  # Histogram buckets for sizes in bytes, from 64 B to 4 GB.
 
 Sample = namedtuple("Sample", ["labels", "value"])
 Sample.__doc__ = "One series: a dict of labels and its value, which is an int or a HistogramValue."

@@ -118,8 +118,8 @@ cdef class Authenticator:
         self.owned.auth.wake = _wake_authenticator
 
     def __dealloc__(self):
-        # The event loop points to the struct while a wake-up callback is scheduled. It is then leaked, which is
-        # harmless because the process is exiting.
+        # Free the C struct only if no scheduled callback points to it. Otherwise leak it; that happens only at process
+        # exit.
         if self.owned is not NULL and not self.owned.auth.posted:
             fc_auth_close(&self.owned.auth)
             free(self.owned)

@@ -17,7 +17,8 @@ from fastcore.shm import RegionError
 __all__ = ["Span", "SpanQueue"]
 
 SECTION = "gateway.spans"
-SLOTS = 8192  # 5 MB; holds one second of spans at 8,000 sampled requests per second.
+# Capacity of the span queue. It takes 5 MB and holds one second of spans at 8,000 sampled requests per second.
+SLOTS = 8192
 
 
 class Span(NamedTuple):

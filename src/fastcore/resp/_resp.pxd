@@ -125,7 +125,7 @@ cdef struct Input:
     PyObject *held
 
 
-# An aggregate that is being read.
+# A RESP aggregate, such as an array or a map, whose elements are still being parsed.
 cdef struct Frame:
     PyObject *container
     PyObject *key        # Map key whose value has not been parsed yet.

@@ -476,7 +476,8 @@ cdef int clear(PyObject *object_) noexcept:
     cdef SkipList self = <SkipList>object_
     cdef fc_skiplist old = self.list
     cdef fc_skiplist empty
-    # If allocating the empty list fails, the cycle remains until the next collection.
+    # Break reference cycles by swapping in an empty list. If that allocation fails, the next garbage collection tries
+    # again.
     if old.size and fc_skiplist_open(&empty, 0, old.max) == 0:
         self.list = empty
         self.changes += 1

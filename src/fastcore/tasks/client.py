@@ -101,7 +101,8 @@ class Client(Commands):
                 brokers = describe(sorted(self.addresses, key=str))
                 raise UnavailableError(f"no response from the task queue at {brokers}: {reason}")
             if tried_all:
-                time.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311 (jitter)
+                # (retry jitter needs no secure randomness)
+                time.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311
                 pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
 
     def _fail_over(self, connection: Connection) -> None:

@@ -120,7 +120,8 @@ class Encoder:
             except ValuePathError as error:
                 raise error.inside(key) from None
         if not is_object and all(type(key) is str and key != TAG for key, _ in pairs):
-            # Keys of str subclasses have become plain strings, so a JSON object works unless two of them now collide.
+            # Encoding turned str subclass keys into plain strings. Use a JSON object only if the keys are still
+            # distinct.
             is_object = len(dict(pairs)) == len(pairs)
         return dict(pairs) if is_object else self._tag("dict", pairs)
 

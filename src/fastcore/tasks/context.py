@@ -98,7 +98,7 @@ class Context:
             loop = asyncio.get_running_loop()
         except RuntimeError:
             self._send_progress(self._app, int(percent), desc)
-        else:  # The event loop must not block on the broker.
+        else:  # In an async task, send from a thread, so that the call to the broker does not block the event loop.
             loop.run_in_executor(None, self._send_progress, self._app, int(percent), desc)
 
     def _send_progress(self, app: "App", percent: int, desc: str | None) -> None:

@@ -106,7 +106,8 @@ class Handle(Generic[R]):
         if status.state == "success":
             result: R = self._task.signature.decode_result(status.result)
             return result
-        if status.waits_for:  # A dependency has failed. Its error is more specific than that of its batch.
+        # If a job that this one depends on has failed, raise that job's error, which names the root cause.
+        if status.waits_for:
             for handle in self._dependencies:
                 if (earlier := handle._status()).state in ("dead", "cancelled"):
                     raise _failure_error(handle.id, earlier)

@@ -63,7 +63,8 @@ class Draft(Generic[R]):
             dependencies: Handles of the jobs that must succeed first.
         """
         jobs: list[Job] = []
-        # Track all steps, so that the last handle can report an earlier failure.
+        # If the last step's status is tracked, track every step, so that the chain's handle can report an earlier
+        # step's failure.
         track = self.steps[-1].task.job_options.wire_track
         for step in self.steps:
             job = _build_step(step, previous, None if jobs else at)

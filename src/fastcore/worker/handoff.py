@@ -12,7 +12,7 @@ from fastcore.shm import Region
 
 __all__ = ["Handoff"]
 
-CURRENT, SERVING, MASTER = range(3)  # Indexes of the section's 32-bit words.
+CURRENT, SERVING, MASTER = range(3)  # Indexes of the three 32-bit fields in the shared memory section.
 
 
 class Handoff:

@@ -6,15 +6,17 @@
 
 /* A request from fc_store_compact. Only the compaction thread dequeues it or accesses `level` and `at`. */
 typedef struct store_manual_compaction {
-    struct store_manual_compaction *next; /* [lock] Queue link. */
-    uint32_t refs;                        /* [lock] References held by the queue and the caller. */
+    struct store_manual_compaction *next; /* Queue link. Guarded by the store's `lock`. */
+    /* References held by the queue and the caller. Guarded by the store's `lock`. */
+    uint32_t refs;
     store_keyspace *keyspace;
     store_key begin, end; /* Key range. An empty `end` is unbounded. */
     unsigned level;       /* Next level to compact. */
     store_key at;         /* Key at which to resume in `level`. */
-    /* [lock] `abandoned` is set when the caller stops waiting, and `done` when the request completes. */
+    /* `abandoned` is set when the caller stops waiting, and `done` when the request completes. Guarded by the store's
+     * `lock`. */
     bool abandoned, done;
-    int error; /* [lock] Result, once `done` is set. */
+    int error; /* Result, once `done` is set. Guarded by the store's `lock`. */
 } store_manual_compaction;
 
 typedef enum job_stage { JOB_IDLE, JOB_MERGE, JOB_SYNC_DIR, JOB_INSTALL } job_stage;

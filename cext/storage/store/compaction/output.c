@@ -3,8 +3,8 @@
 #include "fc/base/array.h"
 #include "internal.h"
 
-/* An output of at least this size ends at the next grandparent table boundary. This keeps a later compaction from
- * rewriting an extra table for a few keys. */
+/* Once an output table is 3/4 full, end it at the next table boundary in the level below. Otherwise a later compaction
+ * would rewrite one more table of that level for only a few keys. */
 #define NEARLY_FULL(bytes) ((bytes) / 4 * 3)
 
 static int open_output(fc_compaction *c)
@@ -98,8 +98,8 @@ static bool anything_before(const fc_compaction *c, fc_slice key)
     return c->writer != NULL;
 }
 
-/* Advance over the grandparent tables that start at or before `key` (all if NULL), splitting outputs at their
- * boundaries as needed. */
+/* Advance over the grandparent tables (those one level below the output level) that start at or before `key`, or over
+ * all if it is NULL. Output tables are split at their boundaries as needed. */
 static int advance_grandparents(fc_compaction *c, const fc_slice *key)
 {
     const fc_pick_level *next = c->options.below;

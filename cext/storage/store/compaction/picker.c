@@ -66,7 +66,7 @@ static bool is_bottommost(const fc_pick_level *levels, const fc_pick_options *o,
     return true;
 }
 
-/* Level targets */
+/* Target size of each level */
 
 void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *o, uint64_t *targets,
                            unsigned *base_level)
@@ -81,7 +81,7 @@ void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *o
     }
     targets[0] = 0;
     targets[last] = size > o->level_bytes ? size : o->level_bytes;
-    /* Hysteresis: a level in use is retired only at half the threshold, to avoid flapping. */
+    /* To avoid flapping, a level stays in use until its target size falls to half of the size at which it was added. */
     while (base > 1) {
         uint64_t least = o->level_bytes / (levels[base - 1].n ? 2 * BASE_LEVEL_DIVISOR : BASE_LEVEL_DIVISOR);
         size /= o->level_factor;
@@ -92,7 +92,8 @@ void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *o
     *base_level = used < base ? used : base;
 }
 
-/* Each level's excess is assumed to merge with a proportional part of the next level. */
+/* Estimate the bytes that compaction must still rewrite. The bytes by which a level exceeds its target are assumed to
+ * merge with a proportional part of the next level. */
 uint64_t fc_compaction_debt(const fc_pick_level *levels, const fc_pick_options *o)
 {
     uint64_t targets[FC_LEVELS_MAX];
@@ -113,7 +114,7 @@ uint64_t fc_compaction_debt(const fc_pick_level *levels, const fc_pick_options *
     return (uint64_t)debt;
 }
 
-/* Garbage estimates */
+/* Estimates of how much obsolete data a compaction would remove */
 
 /* Estimate the droppable entries: tombstones, plus overwritten versions if the table is bottommost. */
 static uint64_t count_garbage(const fc_pick_table *t, const fc_pick_options *o, bool bottom)
@@ -140,14 +141,15 @@ static fc_pick_reason garbage_reason(const fc_pick_table *t, const fc_pick_optio
 {
     const fc_table_meta *m = t->meta;
     uint64_t dropped = count_garbage(t, o, bottom), expired_entries = count_expired(t, o);
-    /* A bottommost range tombstone was kept only for a snapshot, and may cover any amount of data. */
+    /* A range tombstone with no deeper data survives only while a snapshot needs it. Once none does, compact the table,
+     * because the tombstone may cover a lot of data. */
     bool ranges = bottom && m->ranges && m->last_seq <= o->oldest_snapshot;
     if (ranges || (dropped && dropped * GARBAGE_DIVISOR >= m->entries))
         return FC_PICK_DELETIONS;
     return expired_entries && expired_entries * GARBAGE_DIVISOR >= m->entries ? FC_PICK_EXPIRED : FC_PICK_NOTHING;
 }
 
-/* Pick results */
+/* Building and freeing fc_pick, the description of a chosen compaction */
 
 void fc_pick_free(fc_pick *p)
 {
@@ -192,7 +194,7 @@ static int finish(const fc_pick_level *levels, const fc_pick_options *o, fc_pick
     return 0;
 }
 
-/* Levels 1 and deeper */
+/* Choosing compactions for levels 1 and deeper */
 
 /* Input tables [from, to) and the overlapping tables [lower, lower_to) in the next level. */
 typedef struct span {
@@ -371,7 +373,7 @@ int fc_compaction_pick(const fc_pick_level *levels, const fc_pick_options *o, fc
     return pick_by_garbage(levels, o, out);
 }
 
-/* Return whether the table has any garbage, which is enough for a manual compaction. */
+/* Return whether compacting the table would drop any entry. A manual compaction rewrites every such table. */
 static bool has_garbage(const fc_pick_table *t, const fc_pick_options *o)
 {
     bool expired_entries = t->meta->expiring && t->meta->first_expiry <= o->now_ms;

@@ -6,7 +6,7 @@
 
 #define EXPIRY_CHECK_MS 10000u /* Interval between checks for expired data. */
 
-/* Picker input */
+/* Collecting the input for the compaction picker */
 
 static fc_pick_table *pick_levels(const store_version *v, fc_pick_level *levels)
 {

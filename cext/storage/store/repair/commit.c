@@ -43,7 +43,8 @@ static void choose_name(fc_store_repair *r, repair_name *m)
         snprintf(m->to, sizeof m->to, REPAIR_LOST "/%s.%u", m->from, i);
 }
 
-/* Link replaced files into lost/. Without hard link support, remove_old renames them later. */
+/* Hard-link the replaced files into the lost/ directory. If hard links are unsupported, remove_old moves the files
+ * there later. */
 static int link_moved(fc_store_repair *r)
 {
     if (r->moved_n == 0)

@@ -130,7 +130,8 @@ static int apply_bytes(inventory *v, const fc_edit_item *item)
     return v->others.error;
 }
 
-/* A trivial move removes and adds a table in either order, so tables are matched by both level and number. */
+/* Apply a manifest item that adds or removes a table. Tables are matched by both level and number, because a move
+ * between levels may list the addition before the removal. */
 static int apply_table(inventory *v, inventory_keyspace *ks, const fc_edit_item *item)
 {
     size_t i = find_table(ks, item->level, item->table.number);
@@ -189,7 +190,7 @@ void inventory_free(inventory *v)
     *v = (inventory){0};
 }
 
-/* Encoding */
+/* Encoding the inventory as a manifest edit */
 
 static void put_keyspace(fc_edit *e, const inventory_keyspace *ks)
 {

@@ -174,7 +174,8 @@ static int read_manifest(fc_store_repair *r)
     int error = fc_manifest_read(r->disk, inventory_item, &r->inventory, &m);
     uint64_t newest = r->files.manifests_n ? r->files.manifests[r->files.manifests_n - 1] : 0;
     bool current_lost = error == -ENOENT || (error < 0 && strcmp(m.damage.name, "CURRENT") == 0);
-    /* Without CURRENT, use the newest manifest. Its state is correct even if CURRENT never referred to it. */
+    /* If the CURRENT file, which names the active manifest, is lost, use the newest manifest. That one is valid even if
+     * a crash kept it from becoming active. */
     if (current_lost && r->files.manifests_n) {
         inventory_clear(&r->inventory);
         error = fc_manifest_read_number(r->disk, newest, inventory_item, &r->inventory, &m);

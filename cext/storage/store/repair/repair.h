@@ -83,7 +83,7 @@ struct fc_store_repair {
     fc_store_repair_report report;
 };
 
-/* repair.c */
+/* Helpers for all repair stages, defined in repair.c */
 
 /* Find or add a keyspace's repair state. Returns NULL if out of memory. */
 repair_keyspace *repair_keyspace_of(fc_store_repair *r, uint32_t id);

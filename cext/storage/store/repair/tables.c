@@ -31,7 +31,7 @@ static int next_item(fc_store_repair *r)
     return 1;
 }
 
-/* Intact tables */
+/* Handling tables that passed verification */
 
 static int keep_table(fc_store_repair *r)
 {

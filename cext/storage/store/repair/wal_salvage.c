@@ -5,7 +5,7 @@
 
 #include "repair.h"
 
-/* Scanning */
+/* Scanning the WAL for damage */
 
 static void report_loss(fc_store_repair *r, const char *name, uint64_t offset, const char *what)
 {
@@ -49,7 +49,7 @@ int repair_step_log(fc_store_repair *r)
     return r->no_memory ? -ENOMEM : status;
 }
 
-/* Replay */
+/* Replaying the WAL into tables */
 
 static int flush(fc_store_repair *r, repair_keyspace *k)
 {
@@ -101,7 +101,7 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
     bool range = item->type == FC_KEY_RANGE_DELETE;
     fc_slice end = item->value;
     int error = update_largest(k, item->key);
-    if (error == 0 && range && end.n == 0) /* Resolve an unbounded range deletion. */
+    if (error == 0 && range && end.n == 0) /* The range deletion has no end key, so compute one. */
         end = (fc_slice){k->largest.p, k->largest.n < FC_KEY_MAX ? k->largest.n + 1 : k->largest.n};
     for (int attempt = 0; error == 0 && attempt < 2; attempt++) {
         if (k->mem == NULL) {
@@ -122,8 +122,8 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
     return error < 0 ? error : FC_MEMTABLE_EFULL;
 }
 
-/* Return whether to replay an operation. If the WAL overlaps a corrupt table, all of the keyspace's operations are
- * replayed, so that compacted-away values do not return without their tombstones. */
+/* Return whether to replay the WAL operation `seq`. If the WAL has data of a corrupt table, all of the keyspace's
+ * operations are replayed, because replaying old writes without the later deletions would bring deleted keys back. */
 static bool should_replay(const fc_store_repair *r, const repair_keyspace *k, uint64_t flushed, uint64_t seq)
 {
     return r->report.manifest_lost || (k->damaged && r->first_seq <= k->damaged_seq) ||

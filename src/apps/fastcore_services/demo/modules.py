@@ -18,7 +18,8 @@ ENTRIES = {
     "@codemirror/commands": "",
     "@codemirror/state": "",
     "@codemirror/view": "",
-    "centrifuge": "dist/centrifuge.js",  # The browser build. The ES module depends on a CommonJS module.
+    # Use the browser bundle, because the package's ES module imports CommonJS code that browsers cannot load.
+    "centrifuge": "dist/centrifuge.js",
     "y-codemirror.next": "",
     "y-websocket": "",
     "yjs": "",
@@ -130,4 +131,5 @@ def import_map(directory: Path | None) -> tuple[dict[str, dict[str, str]], list[
 
 if __name__ == "__main__":
     text = json.dumps(read(Path(sys.argv[1]))._asdict(), indent=2, sort_keys=True)
-    Path(__file__).with_suffix(".json").write_text(text + "\n")  # Not durable: a source file, under version control.
+    # Not durable: this file is under version control, so it needs no fsync.
+    Path(__file__).with_suffix(".json").write_text(text + "\n")

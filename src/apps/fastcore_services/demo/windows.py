@@ -13,7 +13,7 @@ from datasketches import frequent_items_error_type, frequent_strings_sketch, hll
 
 DISTINCT_BITS = 12  # HyperLogLog precision: 4 KB per pane, with a standard error of 1.6%.
 KEYS_BITS = 10  # Counts are exact for up to 768 distinct keys per window. Beyond that, rare keys are dropped.
-RANKS = 200  # The KLL parameter k, which gives a rank error of 1.3%.
+RANKS = 200  # Size parameter k of the KLL quantile sketch. 200 gives a rank error of 1.3%.
 
 
 class Summary:

@@ -20,4 +20,5 @@ class GatewayApp(ServiceApp[Any]):
         )
 
     def _settings_changed(self) -> None:
-        self._app = None  # The control token or the allowed host names may have changed.
+        # Rebuild the control plane app on next use, because its token or allowed hosts may have changed.
+        self._app = None

@@ -136,7 +136,7 @@ class NodeMetrics:
                 closed,
             )
         for key, counter in self._counters.items():
-            # CONFIG RESETSTAT resets the server's counters.
+            # A counter that has decreased was reset by CONFIG RESETSTAT, so count from 0.
             before = self._published[key] if self._published[key] <= stats[key] else 0
             counter.inc(stats[key] - before)
             self._published[key] = stats[key]

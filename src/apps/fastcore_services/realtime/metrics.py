@@ -153,7 +153,7 @@ class RealtimeMetrics:
         for gauge, value in zip(self._shared_gauges, values, strict=True):
             gauge.set(value if is_reporter else 0)
         for counter, total in zip(self._shared_counters, (written, stats.evictions), strict=True):
-            # Another worker may have reported part of the total.
+            # All workers share this counter, so add only the part of `total` that it does not include yet.
             counter.inc(max(0, total - counter.value) if is_reporter else 0)
 
 

@@ -21,7 +21,8 @@ from fastcore.tasks._internal.values import ValuePathError, to_json
 SHAPE_DEPTH_MAX = 4
 
 _UNIONS = (typing.Union, types.UnionType)
-_PROMOTIONS: dict[Any, Any] = {float: (float, int), complex: (complex, float, int)}  # PEP 484's numeric tower
+# As in PEP 484, an int is accepted for a float, and both are accepted for a complex.
+_PROMOTIONS: dict[Any, Any] = {float: (float, int), complex: (complex, float, int)}
 _CONTAINER_MODULES = ("builtins", "collections", "collections.abc")
 
 

@@ -160,7 +160,8 @@ class Signature:
             try:
                 slot.check(value)
             except ValuePathError:
-                if had_tags:  # A tagged value already has its original type and must not be converted.
+                # A value that was encoded with a type tag is decoded to its original type, so do not convert it.
+                if had_tags:
                     raise
             else:
                 return value

@@ -181,7 +181,7 @@ class Child:
                 self._app.set_schedules()
                 return
             except UnavailableError:
-                continue  # The client has already backed off for its whole timeout.
+                continue  # Retry without sleeping, because the failed call has already waited for its full timeout.
             except (RejectedError, ValueError) as error:
                 log.error("cannot install a schedule: %s", error)
                 return

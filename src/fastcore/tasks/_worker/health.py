@@ -118,8 +118,8 @@ def serve(supervisor: Supervisor, host: str, port: int, tls: Callable[[], Server
             reactor = Reactor()
             reactor.start()
             server = WSGIServer(reactor, _application(Health(supervisor)), environ={}, connections_max=CONNECTIONS_MAX)
-            # Do not borrow spare file descriptors for connections: starting a child process needs them and cannot
-            # reclaim them.
+            # With borrow=False, health connections cannot use the process's spare file descriptors, which are needed to
+            # start child processes.
             server.listen(listener, tls(), admin=True, borrow=False)
         except Exception as error:
             started.set_exception(error)

@@ -93,7 +93,7 @@ class Reporter:
             try:
                 reply = self._client.call("REPORT", text)
             except UnavailableError:
-                continue  # The client has already backed off for its whole timeout.
+                continue  # Retry without sleeping, because the failed call has already waited for its full timeout.
             except RejectedError as rejected:
                 log.error("the broker rejected a report of job results: %s", rejected)
                 time.sleep(RETRY_DELAY)

@@ -15,7 +15,8 @@ from fastcore.tasks._worker.supervisor import Supervisor
 if TYPE_CHECKING:
     from fastcore.tls import ServerContext
 
-SUPERVISOR_FILES = 32  # Reserved descriptors, including those for one extra child during a replacement.
+# File descriptors reserved for the supervisor, including those for one extra child while a child is being replaced.
+SUPERVISOR_FILES = 32
 FILES_PER_CHILD = 8
 
 log = logging.getLogger("fastcore.tasks.worker")

@@ -134,8 +134,8 @@ class Supervisor:
 
     def _handle_events(self) -> None:
         is_busy = any(child.is_busy for child in self.children)
-        # Read the clock before the children's output, so that a stall in this process cannot flush a log line
-        # half-read.
+        # Take the time before reading the children's output. Otherwise a pause of this process could make a partly read
+        # log line look old enough to flush.
         now = time.monotonic()
         for key, _ in self._selector.select(BUSY_TICK if is_busy else IDLE_TICK):
             child, handler = key.data

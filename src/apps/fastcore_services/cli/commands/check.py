@@ -49,8 +49,8 @@ def run(arguments: argparse.Namespace) -> int:
     if loaded.settings is None and arguments.service is None:
         candidates = _better_matches(loaded, file)
         valid = [name for name, other in candidates.items() if other.settings is not None]
-        # A broken gateway file must not pass as another service's, so detection needs a top-level key that the gateway
-        # does not have, and no sign that the file is meant for the gateway.
+        # Assume a gateway config, so that a broken one is not validated as another service's. Another service is chosen
+        # only if the file has a top-level key that the gateway lacks and nothing else suggests the gateway.
         is_for_gateway = not arguments.config or "gateway" in Path(file).name.lower()
         if len(valid) == 1 and _unknown_keys(loaded) and not is_for_gateway:
             [service] = valid

@@ -168,7 +168,9 @@ def _write_unless_modified(path: Path, text: bytes) -> None:
     """
     original = path.with_suffix(ORIGINAL_SUFFIX)
     if not _is_modified(path):
-        durable.remove(original)  # After a crash between the two writes, the file must not appear modified.
+        # Delete the reference copy first. Otherwise a crash between the two writes would make `path` look edited by the
+        # user.
+        durable.remove(original)
         durable.write(path, text, 0o666)
         durable.write(original, text, 0o666)
     elif COMMENT_LINE.sub(b"", original.read_bytes()) != COMMENT_LINE.sub(b"", text):

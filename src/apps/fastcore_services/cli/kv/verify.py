@@ -41,7 +41,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 def run(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv verify` and return its exit status."""
     control = ControlClient(arguments)
-    control.cluster()  # Fails with a clear message for a standalone node.
+    control.cluster()  # Called only for its error: it fails with a clear message if the node is not part of a cluster.
     results, missing = collect_checksums(control.request, arguments.timeout)
     mismatches = [Mismatch(number, *result) for number, result in results.items() if len(set(result[1].values())) > 1]
     if arguments.json:

@@ -105,7 +105,8 @@ def split_url(url: str) -> SplitResult:
     """Parse a URL that may contain secrets. Raises ValueError, without quoting it."""
     try:
         parts = urlsplit(url)
-        parts.port  # noqa: B018 (validates the port)
+        # (reading it raises ValueError for an invalid port)
+        parts.port  # noqa: B018
     except ValueError:
         raise ValueError("the URL's host or port is invalid; a password in it must be percent-encoded") from None
     # Log masking treats spaces, control characters and quotes as the end of a URL, so it would reveal any secret that

@@ -157,7 +157,8 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
         if path is None:
             if name == f"{prefix}CONFIG":  # This variable names the config file and is not a setting.
                 continue
-            # Not an error: Kubernetes sets <SERVICE>_PORT and the like for a service called fastcore-gateway.
+            # An unknown environment variable is not an error, because Kubernetes sets variables such as
+            # FASTCORE_GATEWAY_PORT for a service named fastcore-gateway.
             known = {other.removeprefix(prefix): other for other in names}
             close = difflib.get_close_matches(name.removeprefix(prefix), known, 1)
             loaded.warnings.append(

@@ -81,7 +81,8 @@ def dump(settings: BaseModel, **options: Any) -> dict[str, Any]:
 class _MaskedRecord(logging.LogRecord):
     def __init__(self, *args: Any, **kwargs: Any):
         super().__init__(*args, **kwargs)
-        if self.exc_info:  # A formatter uses this text instead of formatting the exception itself.
+        # Precompute the masked traceback text, which log formatters use instead of formatting the exception again.
+        if self.exc_info:
             self.exc_text = mask_text("".join(traceback.format_exception(*self.exc_info))).rstrip()
 
     def getMessage(self) -> str:

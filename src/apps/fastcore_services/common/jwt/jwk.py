@@ -17,7 +17,7 @@ ALGORITHMS = (
     "EdDSA",
 )
 
-RSA_BITS_MIN = 2048  # RFC 7518, section 3.3
+RSA_BITS_MIN = 2048  # Minimum RSA key size, as RFC 7518, section 3.3, requires.
 SET_KEYS_MAX = 64
 KEYS_TRIED_MAX = 4  # Limits the signature checks for a token without a `kid`.
 
@@ -57,7 +57,8 @@ class KeySet:
             raise CredentialError("unknown_key")
         matching = [key for key in named if key.alg == alg]
         if not matching:
-            # Report "algorithm" unless the token names a `kid` that no key has.
+            # No key fits the token. The reason is "unknown_key" if its key ID (`kid`) is unknown, and otherwise an
+            # algorithm mismatch.
             raise CredentialError("algorithm" if kid is None or kid in self._by_kid else "unknown_key")
         if len(matching) > KEYS_TRIED_MAX:
             raise CredentialError("unknown_key", "too many keys match a token without a kid")

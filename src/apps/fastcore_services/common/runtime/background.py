@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("fastcore")
 
-RESTART_DELAY = 1.0  # seconds
+RESTART_DELAY = 1.0  # Seconds before a failed background loop is restarted.
 STABLE_SECONDS = 10.0  # A restarted loop that has run for this long has recovered.
 CRASH_LOOP_FAILURES = 3
 _INTENDED = (gevent.GreenletExit, SystemExit, KeyboardInterrupt)

@@ -11,7 +11,8 @@ log = logging.getLogger("fastcore")
 
 POLL_SECONDS = 0.5
 FULL_BELOW = 1 << 20  # The disk counts as full with fewer free bytes than this.
-RECOVERED_FROM = 4 << 20  # Higher than FULL_BELOW, so that a nearly full disk does not flood the log.
+# Free bytes at which the disk stops counting as full. The gap to FULL_BELOW keeps the state from flapping.
+RECOVERED_FROM = 4 << 20
 
 
 def log_disk_space(directory: str, is_store_full: Callable[[], bool] = lambda: False) -> None:

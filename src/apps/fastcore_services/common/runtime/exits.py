@@ -5,7 +5,7 @@ FAILED = 1  # The operation failed.
 USAGE = 2  # Invalid arguments, as in argparse.
 UNAVAILABLE = 69  # EX_UNAVAILABLE: an address is in use, or a child process failed to start
 NO_INPUT = 66  # EX_NOINPUT: a file is missing or unreadable as text
-NO_PERMISSION = 77  # EX_NOPERM
+NO_PERMISSION = 77  # EX_NOPERM: permission was denied
 CONFIG = 78  # EX_CONFIG: the settings are invalid
 
 EXIT_STATUSES = """\

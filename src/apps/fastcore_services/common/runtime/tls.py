@@ -84,7 +84,8 @@ class TlsWatcher:
         settings = self.settings
         try:
             arguments = in_thread(self._read, settings)
-            if settings is not self.settings:  # `follow` ran meanwhile, and loads the newer settings itself.
+            # A concurrent call of `follow` replaced the settings, and will load the new ones itself.
+            if settings is not self.settings:
                 return True
             self.context.replace(**arguments)
             self.loaded(settings, arguments)

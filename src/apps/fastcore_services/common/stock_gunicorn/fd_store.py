@@ -26,7 +26,7 @@ from typing import NamedTuple, Self
 from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
 from fastcore_services.common.runtime.process_directory import hold_directory, is_alive, start_ticks
 
-DESCRIPTORS_MAX = 253  # SCM_MAX_FD in the kernel
+DESCRIPTORS_MAX = 253  # The most file descriptors that Linux passes in one socket message (SCM_MAX_FD).
 POLL_SECONDS = 0.05
 LOCK_SECONDS = 120.0  # Timeout for the fd store's lock, so that a stuck worker cannot block the others forever.
 HEADER = struct.Struct("=qQ")  # the sender's process ID and the length of the message

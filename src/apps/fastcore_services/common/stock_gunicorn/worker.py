@@ -110,7 +110,7 @@ class StockWorker(FastcoreWorker):
         listeners = {str(bound_address(listener)): listener for listener in self.sockets}
         listeners |= {address: socket.socket(fileno=fd) for address, fd in self._state.listeners.items()}
         self.sockets: list[socket.socket] = [listeners.pop(address) for address in plan.options["bind"]]
-        # These listeners come from a changed --bind option in a reload that was refused.
+        # Close the remaining listeners. The master opened them for a new --bind value, but that reload was refused.
         for unserved in listeners.values():
             with unserved:
                 inode = os.fstat(unserved.fileno()).st_ino
@@ -180,7 +180,7 @@ class StockWorker(FastcoreWorker):
                 if reloads < state.reloads:  # A later reload has already replaced this worker.
                     return False
                 if state.failed:
-                    obstacle = ""  # Another worker has logged the error.
+                    obstacle = ""  # Log nothing, because the worker that failed to start has already logged the reason.
                 elif not state.plan and time.monotonic() < restore_deadline and self._may_have_predecessor():
                     obstacle = "the fd store is empty; waiting for a running worker to restore it"
                 else:
@@ -246,7 +246,7 @@ class StockWorker(FastcoreWorker):
         if state.region is not None:
             try:
                 existing = Region.attach(state.region)
-            except RegionError as error:  # An upgrade has changed the layout.
+            except RegionError as error:  # The shared memory was created by a fastcore version with a different layout.
                 log.warning("starting with empty shared memory: %s", error)
                 os.close(state.region)
         self.use_region(existing)
@@ -256,7 +256,8 @@ class StockWorker(FastcoreWorker):
         while not self._stopping.wait(STORE_POLL_SECONDS):
             if is_alive(self._store_pid) and self.handoff.current() == self.generation:
                 continue
-            if self._refresh_state().reloads > self._reloads:  # The TERM of a reload was lost during the fork.
+            # A reload happened while this worker was being forked, so the worker missed its SIGTERM.
+            if self._refresh_state().reloads > self._reloads:
                 self.alive = False
                 self._stopping.set()
 

@@ -288,7 +288,7 @@ class AuthService:
         elif state.provider.introspection is not None:
             gevent.spawn(
                 self._verify_and_complete, (state, key, presented)
-            )  # `auth.max_pending` limits these greenlets.
+            )  # The `auth.max_pending` setting limits how many of these greenlets run at once.
         elif state.provider.jwt is not None and self._thread is not None:
             self._thread.submit((state, key, presented))
         else:

@@ -91,7 +91,8 @@ class Revocations:
                 is_stored = self._add_to_index(mark, seconds) and self._table.add(mark, _ISSUED.pack(now), ttl=seconds)
             else:
                 now, seconds = max(now, _ISSUED.unpack(earlier.value)[0]), max(seconds, earlier.ttl or 0.0)
-                # `touch` goes first because a `set` that cannot get the lock removes the earlier entry.
+                # Call `touch` before `set` to test that the table's lock is available. A `set` that fails to lock would
+                # delete the existing revocation.
                 is_stored = (
                     self._add_to_index(mark, seconds)
                     and self._table.touch(mark, seconds)

@@ -8,7 +8,7 @@ from pydantic import BeforeValidator, Field
 from fastcore_services.common.config.base import Finding, Section
 from fastcore_services.common.config.units import Size, Whole
 
-WINDOW_MAX = (1 << 31) - 1  # RFC 9113, section 6.9.1
+WINDOW_MAX = (1 << 31) - 1  # The largest HTTP/2 flow control window (RFC 9113, section 6.9.1).
 
 
 class Http2(Section):

@@ -24,7 +24,8 @@ _RESERVED_HEADERS = re.compile(
     r"(?i)connection|content-length|transfer-encoding|te|trailer|upgrade|keep-alive|proxy-connection|via|host|expect|"
     r"x-request-id|max-forwards"
 )
-#: The gateway writes these unless a route sets or removes them. Any other transform would duplicate them.
+# Forwarding headers that the gateway adds itself. A route may only set or remove them, because other transforms would
+# create duplicates.
 _FORWARDING = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto")
 _NAMED = ("param", "query", "header", "cookie", "claim")
 _PLACEHOLDERS = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")

@@ -22,7 +22,8 @@ HEAD_BYTES = 64 << 10  # Space for the response headers in a cache entry.
 SHARDS = 16
 ITEM_MAX_BYTES = 1 << 30
 
-#: Route settings that do not affect what is stored. The response transforms among them are applied to each hit.
+# Route settings that are left out of the route's cache identity, because they do not affect the stored response.
+# Response transforms run on every cache hit.
 NOT_IN_ROUTE_ID = frozenset(
     {"name", "priority", "mirror", "timeouts", "limits", "rate_limits", "importance", "access_log", "retries"}
     | {"retry_any_method", "response_headers", "security_headers", "compress", "cors"}
@@ -95,7 +96,7 @@ def purge(proxy: Proxy, selector: dict[str, str], soft: bool) -> None:
     """
     assert proxy.cache is not None
     for kind, text in selector.items():
-        # Such a value would match no entry, but the purge would report success.
+        # Reject stray whitespace, because the purge would match no cache entry and still report success.
         if text != text.strip() or any(c in text for c in "\r\n"):
             raise ValueError(f"{kind} must not contain line breaks or begin or end with whitespace: {text!r}")
         proxy.purge_cache(kind, text if kind == "tag" else _with_ascii_host(text), soft=soft)

@@ -111,7 +111,8 @@ class JsonEditor:
 
     def _contains_json(self, body: bytes) -> bool:
         """Return whether a body that is not one valid document has JSON in it, as NDJSON, JSONP or an HTML view do."""
-        text = body.replace(b"\0", b"")  # This turns the ASCII characters of UTF-16 and UTF-32 into UTF-8.
+        # Remove NUL bytes, so that ASCII characters are also recognized in a UTF-16 or UTF-32 body.
+        text = body.replace(b"\0", b"")
         return bool(self._named_member.search(text) or (CONTAINER_START.match(text) and ANY_MEMBER.search(text)))
 
 

@@ -19,7 +19,7 @@ import re
 
 cdef extern from "Python.h":
     void *PyUnicode_AsUCS4(object text, void *buffer, Py_ssize_t length, int copy_null) except NULL
-    # These two only read constant tables.
+    # These two macros only read constant tables, so they are safe without the GIL.
     uint32_t Py_UNICODE_TOLOWER(uint32_t character) nogil
     uint32_t Py_UNICODE_TOUPPER(uint32_t character) nogil
 
@@ -36,12 +36,13 @@ cdef extern from "fc/base/arena.h" nogil:
 cdef enum:
     DEPTH_MAX = 512
     NOT_AN_INDEX = -1
-    AFTER_LAST = -2  # The JSON Pointer token `-`.
+    AFTER_LAST = -2  # The JSON Pointer token `-`, which means the position after an array's last element.
 
 cdef enum:  # Values of Node.kind.
     SCALAR, NULL_VALUE, ARRAY, OBJECT
 
-cdef enum:  # Flags of Node.projected.
+# Flags of Node.projected: the node is an ancestor of a selected value (ON_PATH) or is itself selected (WHOLE).
+cdef enum:
     ON_PATH = 1
     WHOLE = 2
 
@@ -71,7 +72,9 @@ cdef struct Node:
 cdef struct Token:
     const Name *name
     int64_t index
-    const Node *spellings  # An object whose names are those that pointers use here. NULL allows any spelling.
+    # An object listing the member names that the configured JSON Pointers use at this position, in their exact case.
+    # NULL allows any case.
+    const Node *spellings
 
 
 cdef struct Operation:
@@ -276,7 +279,8 @@ cdef class Tree:
         """Apply the tokens of `operation` from `position` on to `node`."""
         cdef const Token *token = &operation.tokens[position]
         cdef Node *element = node.first
-        if operation.action == PROJECT and node.kind != SCALAR:  # null stands for an absent object.
+        # A projection keeps the objects, arrays and nulls along a selected path. A null counts as an absent object.
+        if operation.action == PROJECT and node.kind != SCALAR:
             node.projected |= ON_PATH
         if node.kind == ARRAY and token.index == NOT_AN_INDEX:
             while element != NULL:

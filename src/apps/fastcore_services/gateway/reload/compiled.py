@@ -112,7 +112,7 @@ def _check_revocations(path: str, history: str | None) -> None:
 def verify_revocations_move(old: Gateway, new: Gateway) -> None:
     """Raise InvalidSettingsError if a reload moves the revocation file, or sets one that is not writable."""
     if (path := new.auth.revocations) and path != old.auth.revocations:
-        # The old workers would go on saving revocations in the old file.
+        # A reload must not move the file, because the old workers would keep writing revocations to the old path.
         if old.auth.revocations and os.path.realpath(old.auth.revocations) != os.path.realpath(path):
             raise InvalidSettingsError(
                 f"auth.revocations: a reload cannot move the file; stop the gateway, copy {old.auth.revocations} "

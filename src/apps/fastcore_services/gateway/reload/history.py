@@ -74,7 +74,7 @@ class Entry:
 
 class _AnyReleaseUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> type[Compiled]:
-        return Compiled  # It is the only class in the file, but releases keep it in different modules.
+        return Compiled  # The pickle contains only this class, but other fastcore versions define it in other modules.
 
 
 class History:

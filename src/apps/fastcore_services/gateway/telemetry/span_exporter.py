@@ -127,7 +127,8 @@ def main() -> None:
                 return
         if len(batch) == BATCH_SIZE:
             continue
-        if input_closed:  # Other workers may still add spans, so the queue need not ever be empty.
+        # The parent worker is stopping. Do not wait for an empty queue, because other workers may keep adding spans.
+        if input_closed:
             return
         if select.select([sys.stdin], [], [], settings["interval"])[0]:
             input_closed = not os.read(0, 1)

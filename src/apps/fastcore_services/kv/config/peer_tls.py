@@ -32,7 +32,8 @@ class PeerTlsWatcher(TlsWatcher):
 
     def __init__(self, settings: PeerTls, region: Region):
         self._peer_name = settings.name
-        self.outgoing = ClientContext()  # `loaded` configures it before the constructor returns.
+        # The `loaded` callback configures this TLS context before the constructor returns.
+        self.outgoing = ClientContext()
         super().__init__(settings, region, "peer_tls")
 
     def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:

@@ -373,8 +373,8 @@ def _replace(diagnosis: Diagnosis) -> Plan:
     ]
     if diagnosis.has_leaderless:
         description.append("Its leaderless keys are kept, and merged with those of the cluster that it joins.")
-    # Discard the tombstone horizons. The node may join a different cluster, and that cluster's leaderless keys would
-    # count as deleted if they are older than the horizons.
+    # Discard the tombstone horizons (the times up to which deletion markers were purged). The node may join another
+    # cluster, whose older leaderless keys would otherwise count as deleted.
     sources = [diagnosis] * diagnosis.has_leaderless
     return Plan(
         description,

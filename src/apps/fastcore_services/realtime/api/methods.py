@@ -65,7 +65,9 @@ class Methods:
         replies.
         """
         try:
-            body.decode()  # Payloads are forwarded unparsed in text frames, and clients disconnect on invalid UTF-8.
+            # Validate the UTF-8. Payloads are forwarded unparsed in WebSocket text frames, and clients disconnect on
+            # invalid text.
+            body.decode()
             if name == "batch":
                 return self._execute(name, body)
             return b'{"result":%s}' % self._execute(name, body)

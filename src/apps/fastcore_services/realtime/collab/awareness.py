@@ -74,8 +74,8 @@ def read_editor_entries(update: bytes) -> list[Entry]:
     for entry in _scan_entries(update, ENTRIES_MAX):
         check_json(entry.state)
     entries = read_entries(update)
-    # Entries whose clock is too large are dropped, not treated as errors. A Yjs client that sees itself removed replies
-    # with the next clock value, so an attacker could otherwise get it disconnected by removing it at CLOCK_MAX.
+    # Drop entries with a clock above CLOCK_MAX instead of raising an error. Otherwise an attacker could get a client
+    # disconnected: if told that it was removed at CLOCK_MAX, a Yjs client replies with CLOCK_MAX + 1.
     return list({entry.client_id: entry for entry in entries if entry.clock <= CLOCK_MAX}.values())
 
 

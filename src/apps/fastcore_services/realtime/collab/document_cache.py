@@ -42,8 +42,8 @@ PENDING_MAX = 10_000  # Maximum number of updates per document that may wait for
 # Updates that only delete content may grow a document to this multiple of its size limit, because compaction then frees
 # space.
 DELETION_HEADROOM = 2
-# A document is compacted once its snapshot is at most this many times larger than its update log. Compaction time grows
-# with the snapshot, so short logs are not worth it.
+# A document is compacted once its update log reaches 1/8 of its snapshot's size. Compaction time grows with the
+# snapshot, so shorter logs are not worth it.
 SNAPSHOT_TO_LOG_RATIO = 8
 # Concurrency limits for parsing, as {size in bytes: number of rooms}. For example, only 2 rooms at a time may parse
 # more than 1 MiB.

@@ -118,7 +118,8 @@ class Editor:
         rooms = self._rooms
         self._inbox_bytes += size
         rooms.inbox_bytes += size
-        # Pause at half of the worker's limit, to reserve the rest for large messages that are already in transit.
+        # Once the worker's queued input reaches half of its limit, each editor may queue only RESERVED_BYTES. The other
+        # half is for large messages that are already arriving.
         capacity = rooms.inbox_max if rooms.inbox_bytes < rooms.input_max // 2 else RESERVED_BYTES
         if self._inbox_bytes >= capacity:
             self.client.pause()
@@ -210,7 +211,8 @@ class Editor:
         self.disconnect(codes.SLOW)
 
     def disconnect(self, close_reason: CloseReason) -> None:
-        if not self.client.closing:  # If the editor has exited, closing would discard its unread updates.
+        # Do not close a connection that is already closing, because that would discard its unread updates.
+        if not self.client.closing:
             self.client.close(close_reason.code, close_reason.reason)
 
     def closed(self, code: int) -> None:

@@ -92,7 +92,7 @@ class Room:
             except TimeoutError as error:
                 log.warning(
                     "room %r: cannot publish an awareness update: %s", self.name, error
-                )  # Editors resend their state within 15 s.
+                )  # Losing the update is harmless, because editors resend their awareness state within 15 s.
 
     def _on_message(self, message: bytes) -> None:
         """Apply an awareness message that any worker, including this one, has published to the room."""

@@ -34,7 +34,8 @@ TABLES = (
     """CREATE TABLE updates (
         room INTEGER NOT NULL, number INTEGER NOT NULL, data BLOB NOT NULL, PRIMARY KEY (room, number)
     ) WITHOUT ROWID""",
-    # Updates that are stored but may not have been relayed. If their worker is killed, the next one relays them.
+    # Updates that are stored but may not have been sent to the other editors. If the worker process is killed, its
+    # replacement sends them.
     """CREATE TABLE untold (
         id INTEGER PRIMARY KEY AUTOINCREMENT,
         worker INTEGER NOT NULL,  -- its process
@@ -108,7 +109,8 @@ class Store:
         check_directory(Path(directory))
         durable.make_directory(directory)
         path = Path(directory) / FILE
-        if not path.exists():  # Closing a descriptor of an open database would release its locks.
+        # Do not open an existing database file here: closing it would release SQLite's POSIX locks in this process.
+        if not path.exists():
             # Create the file with mode 0600. SQLite copies this mode to its -wal and -shm files.
             durable.create(path, b"")
         self._limits, self._worker = limits, os.getpid()

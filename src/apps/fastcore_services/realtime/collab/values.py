@@ -50,7 +50,9 @@ def skip_value(reader: Reader) -> None:
             if all(reader.byte() > 127 for _ in range(_INTEGER_BYTES_MAX)):
                 raise MalformedError(f"an integer must not be longer than {_INTEGER_BYTES_MAX} bytes in a Yjs update")
         elif tag == _BINARY:
-            if key == "__proto__":  # Clients would take the object for a Uint8Array, and throw when they encode it.
+            # In JavaScript, this key sets the prototype. It could make the object pose as a Uint8Array, which Yjs
+            # clients then fail to encode.
+            if key == "__proto__":
                 raise MalformedError("the prototype of an object (its __proto__ key) must not be binary data")
             reader.block()
         elif tag in (_ARRAY, _OBJECT):

@@ -291,7 +291,8 @@ class Session:
         for subscription in self.subscriptions.values():
             if subscription.slot == slot and subscription.is_positioned:
                 self.client.unsubscribe(slot)
-        self.submit(self._resubscribe_after_gap, slot)  # Also covers a subscription that is still being created.
+        # Queue the resubscription even if no subscription matched above, because one may still be being created.
+        self.submit(self._resubscribe_after_gap, slot)
 
     def _resubscribe_after_gap(self, slot: int) -> None:
         for subscription in list(self.subscriptions.values()):

@@ -117,7 +117,8 @@ def add_subscription(
         if by_stream and cursor.missed is not None:
             result.recovered = True
             result.publications = [Raw(entry) for entry in cursor.missed]
-            result.offset = request.offset  # The client advances its offset with each recovered publication.
+            # Reply with the client's old offset, because the client increments it for each recovered publication.
+            result.offset = request.offset
         if request.recover and recoverable:
             node.metrics.recoveries[str(result.recovered).lower()].inc()
         if request.recover and recoverable and not result.recovered and request.flag & REJECT_UNRECOVERED:

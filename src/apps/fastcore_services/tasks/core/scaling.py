@@ -13,18 +13,20 @@ from collections.abc import Iterable
 FAST_MS, SLOW_MS = 10_000, 60_000
 """Time constants of two arrival rate averages. The lower rate is used, so that a burst counts as backlog."""
 SERVICE_WINDOW_JOBS = 50  # Number of jobs over which the service time is averaged.
-STALL_MS = 1_000  # After this long without a completion, running jobs count towards the service time.
+# If no job finishes for this long, the estimate of job run time also includes the jobs that are still running.
+STALL_MS = 1_000
 DEADLINE_FRACTION = (
-    0.7  # Fraction of the target wait within which to start the backlog. The rest allows workers to boot.
+    0.7  # Scale to start all queued jobs within this fraction of the target wait. The rest is worker boot time.
 )
 STANDING_BACKLOG_FRACTION = (
     0.2  # Fraction of the target wait that is kept as a standing backlog, so that workers stay busy.
 )
 DRAIN_SECONDS = 5.0  # Minimum time to drain a backlog. Reacting faster than workers boot would oscillate.
-# ln 20. With this many times (service time / target wait) spare worker slots, 5% of jobs miss the target wait.
+# Spare worker slots = this factor * (job run time / target wait). With ln(20), about 3, only 1 job in 20 waits longer
+# than the target.
 HEADROOM_LATE = 3.0
-# With this many times sqrt(busy slots) spare worker slots, only 5% of jobs have to wait (Halfin and Whitt's square-root
-# staffing rule).
+# Spare worker slots = this factor * sqrt(busy slots). With that headroom, only 5% of jobs have to wait (Halfin and
+# Whitt's square-root staffing rule).
 HEADROOM_QUEUED = 1.75
 WORKER_TOLERANCE = 0.1  # A shortfall of up to this fraction of a worker does not start another worker.
 

@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("fastcore.tasks")
 
-BEAT_TIMEOUT_MIN = 3.0  # Minimum worker timeout in seconds. A blocking FETCH takes 2 seconds.
+# Minimum heartbeat timeout in seconds. It must exceed the 2 seconds for which a worker can block in FETCH.
+BEAT_TIMEOUT_MIN = 3.0
 BEAT_TIMEOUT_MAX = TIME_MAX // 1000
 HANDLERS = {**faktory_commands.HANDLERS, **extension_commands.HANDLERS}
 # Commands that can be batched, in execution order.

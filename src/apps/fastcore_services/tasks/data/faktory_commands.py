@@ -154,7 +154,7 @@ def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
     except StoreUnavailableError:
         if (
             client.supports_extensions
-        ):  # Our SDK can fail over to another broker. A Faktory client may exit on an error.
+        ):  # Report the outage only to fastcore's SDK, which can switch brokers. A Faktory client might exit.
             raise
     reply: dict[str, Any] = {"state": worker.state} if worker.state else {}
     if cancelled and client.supports_extensions:

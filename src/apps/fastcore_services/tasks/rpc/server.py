@@ -57,7 +57,8 @@ class Server:
         self._queue = QueueService(self._broker)
         token = settings.control_token.get_secret_value() if settings.control_token else ""
         control = settings.control or Address(address.host or "127.0.0.1", CONTROL_PORT)
-        if not token and control.is_loopback:  # The broker accepts its password if it has no control_token.
+        # Without a control_token, the broker's control API accepts the broker password as the token.
+        if not token and control.is_loopback:
             token = address.password
         services = {"Queue": self._queue, "Admin": AdminService(ControlClient(control, token, settings.control_tls))}
         options = {**OPTIONS, "grpc.max_receive_message_length": settings.message_bytes}

@@ -70,7 +70,8 @@ class WorkStream:
             "beat_timeout": BEAT_TIMEOUT_SECONDS,
         }
         self._command_connection = ReconnectingConnection(endpoint, lambda: hello)
-        # On reconnection, the broker requeues leased jobs missing from `holds`, whose fetch replies were lost.
+        # On each reconnect, list the jobs that this stream holds. The broker requeues its other leased jobs, because
+        # their fetch replies were lost.
         self._fetch_connection = ReconnectingConnection(endpoint, lambda: {**hello, "holds": sorted(self._held)})
         self._inbox = Inbox()
         self._confirmed = 0

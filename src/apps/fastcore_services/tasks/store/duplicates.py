@@ -40,8 +40,8 @@ def make_receipt(options: Custom, succeeded: bool, now: int) -> Receipt | None:
     keep_for = max(blocks_for, options.enqueue_token_ttl if options.enqueue_token else 0)
     if not keep_for:
         return None
-    # Without `dedupe_for`, store 0 instead of `now`, so that even a broker with a slow clock lets the id be reused at
-    # once.
+    # The second field is the time until which the job ID cannot be reused. Without `dedupe_for` it is 0, not `now`, so
+    # that a broker whose clock is behind also allows reuse at once.
     return Receipt(options.enqueue_token or "", now + blocks_for * 1000 if blocks_for else 0, now + keep_for * 1000)
 
 

@@ -237,7 +237,8 @@ class Membership:
                     self._send(source, Ack(self.node, number, self._select_updates(sender)))
             case PingRequest(_, number, to=to, host=host, port=port):
                 if len(self._relays) < RELAYS_MAX:
-                    # The nack must arrive before the requester's probe interval ends.
+                    # Time out early, so that the member that requested this probe gets our negative reply within its
+                    # probe interval.
                     until = self._time + 0.6 * (self.options.interval - self.options.timeout)
                     self._number += 1
                     self._relays[self._number] = _Relay(source, number, until)
@@ -274,7 +275,8 @@ class Membership:
         self._table.merge(replace(me, incarnation=update.incarnation + 1))
         if update.state in (SUSPECT, DEAD):
             self._adjust_health(+1)  # Being suspected suggests that this member responds slowly.
-            # Spread the refutation now, because the suspicion may time out soon.
+            # Tell other members at once that this node is alive, before their suspicion times out and they declare it
+            # dead.
             for node in self._sample_members(self.options.helpers):
                 self._ping(node)
 

@@ -27,7 +27,8 @@ def rebalance(
     """
     low = {node: floor(share + 1e-6) for node, share in shares.items()}
     high = {node: ceil(share - 1e-6) for node, share in shares.items()}
-    # Move from overloaded to underloaded nodes first, because each such move helps both.
+    # First move items from nodes above their fair share to nodes below it, which helps both. Then fix the remaining
+    # overloaded nodes, and finally the underloaded ones.
     for upper, lower in ((high, low), (high, high), (low, low)):
         while path := _find_path(assignment, upper, lower, is_allowed, rank):
             for item, source, target in path:

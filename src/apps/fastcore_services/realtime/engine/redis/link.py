@@ -274,7 +274,8 @@ class Link:
         if kind in (b"message", b"smessage"):
             self._listener.on_message(key, rest)
         elif kind in CONFIRMATIONS:
-            # This confirms the oldest pending command, unless Redis sent it because the channel's slot has migrated.
+            # A subscribe or unsubscribe confirmation normally answers the oldest pending command. Redis also sends one
+            # unrequested when the channel's cluster slot migrates.
             _, command = self._pending[0] if self._pending else (None, ())
             if command[1:] == (key,) and command[0].lower().encode() == kind:
                 self._handle_reply(rest)

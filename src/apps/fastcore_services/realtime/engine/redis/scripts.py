@@ -85,11 +85,13 @@ def _script(text: str) -> Script:
     return Script(text, hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest())
 
 
-# KEYS: meta, history, idempotency key. ARGV: PUBLISH or SPUBLISH; the channel; the message before and after its offset;
-# the numbers of leading and trailing bytes that the history omits; the history's size (0: the message has no offset)
-# and TTL in milliseconds; the batching delay; the epoch to begin if there is none; the version ('': none) as 20 digits,
-# which a Lua number could not hold, and its epoch; the idempotency key's TTL in seconds (0: no key); 1 to detect
-# rollbacks. Returns the offset and epoch, or '0 ' for a message without an offset.
+# Publishes a message and appends it to the channel's history. KEYS are the metadata hash, the history stream and the
+# idempotency key. ARGV: (1) PUBLISH or SPUBLISH; (2) the channel; (3, 4) the message text before and after its offset;
+# (5, 6) how many leading and trailing bytes the history omits; (7) the history size, or 0 for a message without an
+# offset; (8) the history TTL in milliseconds; (9) the batching delay; (10) the epoch to start if there is none; (11)
+# the version as 20 digits (too large for a Lua number), or ''; (12) the version's epoch; (13) the idempotency key's TTL
+# in seconds, or 0 for no key; (14) 1 to detect that Redis lost writes. Returns the offset and epoch, or '0 ' for a
+# message without an offset.
 PUBLISH = _script(
     _EPOCHS
     + """
@@ -123,9 +125,10 @@ return position
 """
 )
 
-# KEYS: meta, history. ARGV: the epoch to start if there is none ('': do not start one); the history's TTL in
-# milliseconds; XRANGE or XREVRANGE, from, to; the maximum number of publications; the bytes after which to stop; 1 to
-# detect rollbacks. Returns the channel's offset and epoch, the publications, and the offset of the last of them.
+# Reads a page of a channel's history. KEYS are the metadata hash and the history stream. ARGV: (1) the epoch to start
+# if there is none, or '' not to start one; (2) the history TTL in milliseconds; (3) XRANGE or XREVRANGE; (4, 5) the
+# range; (6) the maximum number of publications; (7) the byte limit; (8) 1 to detect that Redis lost writes. Returns the
+# channel's offset and epoch, the publications, and the last publication's offset.
 READ = _script(
     _EPOCHS
     + """
@@ -202,7 +205,8 @@ return {redis.call('HLEN', KEYS[1]), redis.call('HLEN', KEYS[3]), removed}
 """
 )
 
-# KEYS: present, until. Returns a flat list of client IDs and their ClientInfo, and the IDs that have expired.
+# KEYS[1] is the hash of present clients, and KEYS[2] the sorted set of their expiry times. Returns a flat list of
+# client IDs and their ClientInfo, and the IDs that have expired.
 GET_PRESENCE = _script(
     """
 return {redis.call('HGETALL', KEYS[1]), redis.call('ZRANGEBYSCORE', KEYS[2], '-inf', now)}

@@ -34,7 +34,9 @@ SWEEP_SECONDS = 15.0  # Interval between sweeps. A topic without clients in two 
 OPENED_MAX = 4096  # This many new topics trigger an early sweep, so that unused channel names cannot accumulate.
 RENEW_SECONDS = 600.0  # Minimum interval between TTL renewals for the Redis metadata of a channel without publications.
 RESUBSCRIBE_BATCH = 16  # Channels that are resubscribed at a time. Their replays must fit into Redis's output buffer.
-REPLAY_MAX = 300  # Maximum publications replayed per channel after a reconnect. With more, clients must recover.
+# Maximum missed publications replayed per channel after reconnecting to Redis. If more were missed, clients must
+# recover them from the history.
+REPLAY_MAX = 300
 REPLAY_BYTES_MAX = 1 << 20
 OFFSET_MAX = 1 << 62
 
@@ -245,7 +247,7 @@ class Topics:
             max_bytes: Stop reading once the publications reach this size.
         """
         keys = [self.key(channel, ":meta"), self.key(channel, ":history")]
-        if isinstance(first, int):  # Validate the offset, because it comes from a client and may be out of range.
+        if isinstance(first, int):  # Clamp the offset, because it comes from a client and may be out of range.
             first = min(max(first, 0), OFFSET_MAX)
         epoch = new_epoch() if start_epoch else ""
         return scripts.READ.call(

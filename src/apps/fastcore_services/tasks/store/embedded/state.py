@@ -86,8 +86,8 @@ class MemoryState:
             if lease.unconfirmed or (not clean_shutdown and lease.claimed > newest - UNCONFIRMED_MS):
                 self.mark_unconfirmed(lease, now)
         if clean_shutdown:
-            # If the disk is too full even for this deletion, no lease can be written either, so the marker stays
-            # accurate.
+            # Delete the clean-shutdown marker. If the disk is too full for that, no new lease can be written either, so
+            # the marker remains true.
             with contextlib.suppress(RejectedError):
                 db.delete(db.meta, CLOSED)
         leases, add = self.leases, self.waiting.add
@@ -159,7 +159,7 @@ class MemoryState:
     def _set_unconfirmed(self, lease: Lease, unconfirmed: bool) -> None:
         if lease.unconfirmed != unconfirmed:
             lease.unconfirmed = unconfirmed
-            # A full disk is tolerable, because the stored flag matters only after a restart.
+            # Ignore a full disk: the on-disk copy of `unconfirmed` is only read after a restart.
             with contextlib.suppress(RejectedError):
                 self.db.put(self.db.leases, lease.jid.encode(), encode(lease))
 

@@ -69,7 +69,8 @@ class Transaction:
         if (existing := self._holder_of_id(job)) is not None:
             return duplicates.resolve_id_conflict(job, existing, job.jid in memory.leases)
         holder = self._unique_holder(job) if job.unique else ""
-        if holder == job.jid:  # The same job has already ended, and holds its key because of `unique_until: end`.
+        # A finished job with the same ID still holds the uniqueness key, because of `unique_until: end`.
+        if holder == job.jid:
             return duplicates.resolve_id_conflict(job, None)
         if holder:
             return RejectedError("NOTUNIQUE", f"the unique key is held by job {holder}")
@@ -367,8 +368,8 @@ class Transaction:
             memory.db.write(self._batch, urgent=not self._pushed or bool(self._ended_leases))
         for lease in self._ended_leases.values():
             memory.remove_lease(lease, now)
-        # Remove rate- or concurrency-limited jobs before ready ones. Removing a ready job promotes a limited job, which
-        # fails if this transaction has just deleted that job from disk.
+        # Remove jobs that are blocked by a rate or concurrency limit before ready jobs. Removing a ready job unblocks
+        # another one, which would fail if this transaction had just deleted that one from disk.
         for job in sorted(self._removed, key=lambda job: job.jid in memory.waiting.ready):
             memory.waiting.discard(job, now)
         for job in self._added.values():

@@ -89,7 +89,7 @@ class Change(Struct):
         merged into one transaction only if every row that both use is shared. `ConflictError` reports the same
         identifiers.
         """
-        # This runs for every request and most sections are empty, so plain loops are cheaper than generators.
+        # This runs for every request and most of the lists are empty, so plain loops are cheaper than generators.
         own = {"term"} if self.terms else set()
         # Include pushed jobs: the database reports a rejected push only by job ID, so two pushes with one ID must not
         # share a statement.

@@ -113,7 +113,8 @@ class Claims:
         return claimed
 
     def _mark_uncertain(self, delivered: set[int]) -> None:
-        # Dropping later entries is safe: in a long outage, only the first claims can have reached the database.
+        # Remember a claim query whose result was lost. Those beyond UNCERTAIN_MAX can be forgotten, because in a long
+        # outage only the first queries can have reached the database.
         if len(self._uncertain) < UNCERTAIN_MAX:
             self._uncertain[self._number] = UncertainClaim(delivered)
 

@@ -79,7 +79,8 @@ class Committer:
                 callbacks |= {f"id {jid}" for jid in callbacks}
                 if len(groups) + len(callbacks & conflict.names) < len(conflict.names):
                     raise
-                finishing |= groups  # The last member of these batches may be ending, so retry with their callbacks.
+                # This transaction may complete these job batches, so retry it with their callback jobs included.
+                finishing |= groups
         self._after_commit(extended, outcome)
         return outcome
 

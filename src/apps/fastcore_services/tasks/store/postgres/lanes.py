@@ -103,7 +103,7 @@ class Lanes:
         """
         lane = self._find(queue, priority)
         if lane is None:
-            with self._create_lock:  # Only one of the concurrent callers creates the lane.
+            with self._create_lock:  # The lock keeps concurrent callers from creating the same lane twice.
                 lane = self._find(queue, priority) or self._create(queue, priority, beyond_limit)
         return lane
 

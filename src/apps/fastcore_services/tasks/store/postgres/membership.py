@@ -54,11 +54,11 @@ class Membership:
         """Measure how far the database's clock is ahead of this host's, and adjust the stored offset (`ahead`)."""
         boot_time, before = _boot_time(), _system_time()
         [(db_time,)] = self._db.run("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")
-        # The true offset lies within this range. A slow query only widens it, so latency is not mistaken for a clock
-        # change.
+        # Compute bounds for the offset between the database's clock and ours. A slow query only widens them, so latency
+        # is not mistaken for a clock change.
         minimum, maximum = db_time - _system_time(), db_time - before
         if not minimum - CLOCK_TOLERANCE_MS <= self._skew <= maximum + CLOCK_TOLERANCE_MS:
-            # Session expiry times may have been written with the wrong offset.
+            # Extend the worker sessions, because their expiry times may be based on the outdated clock offset.
             self._db.run("SELECT fastcore.extend_sessions(%s)", (db_time,))
             change, self._skew = minimum - self._skew, minimum
             self.ahead += change

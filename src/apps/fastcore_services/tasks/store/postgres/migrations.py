@@ -8,7 +8,7 @@ import psycopg
 from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
-SERVER_MIN = 140_000  # PostgreSQL 14
+SERVER_MIN = 140_000  # The oldest supported server version, PostgreSQL 14.
 LOCK = 0x66632D74  # An arbitrary advisory lock key.
 
 log = logging.getLogger("fastcore.tasks")

@@ -292,7 +292,8 @@ class Transaction:
             self.change.counts.append({"bid": bid, "ended": ended, "done": done})
             if ended > done:
                 self.ended.append(bid)
-            if position:  # A job that has not been inserted yet has no position.
+            # Results are stored by the job's position in its batch. A job that is not in the database yet has none.
+            if position:
                 self.change.results.append({"bid": bid, "member": position, "result": (result or b"null").decode()})
 
 
