@@ -23,7 +23,8 @@ class RoomLocks:
     """
 
     def __init__(self, directory: str):
-        self._file = os.open(Path(directory) / FILE, os.O_RDWR | os.O_CREAT, 0o600)  # Not durable: a lock file needs no fsync.
+        # Not durable: a lock file needs no fsync.
+        self._file = os.open(Path(directory) / FILE, os.O_RDWR | os.O_CREAT, 0o600)
 
     def close(self) -> None:
         os.close(self._file)
