@@ -85,8 +85,8 @@ def _open_missing_standard_streams() -> None:
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            # Not durable: /dev/null needs no fsync. It replaces the closed standard stream, because open() returns the
-            # lowest free descriptor.
+            # Not durable: the null device needs no fsync. It replaces the closed standard stream, because open()
+            # returns the lowest free descriptor.
             stream = os.fdopen(os.open(os.devnull, os.O_RDWR), mode, errors="backslashreplace", closefd=False)
             os.set_inheritable(stream.fileno(), True)
             setattr(sys, name, stream)
