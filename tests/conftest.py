@@ -1,11 +1,15 @@
 """Settings and safeguards for the whole suite. docs/testing.md describes the tiers and the directory layout."""
 
 import gc
+import logging
 import os
 import signal
+import sys
+import threading
 from collections.abc import Generator, Iterator
 
 import pytest
+from gevent.hub import Hub
 from hypothesis import HealthCheck, settings
 
 from tests.support import processes
@@ -74,3 +78,13 @@ def no_process_outlives_its_module() -> Iterator[None]:
     for pid in running:
         processes.kill_tree(pid)
     assert not running, f"the module left processes running: {running}"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def restore_logging() -> Iterator[None]:
+    """Undo the process-wide logging set-up of commands that a module has run inside the pytest process."""
+    hooks, level = (sys.excepthook, threading.excepthook, Hub.print_exception), logging.root.level
+    yield
+    sys.excepthook, threading.excepthook, Hub.print_exception = hooks
+    logging.root.setLevel(level)
+    logging.captureWarnings(False)

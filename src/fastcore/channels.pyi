@@ -66,7 +66,10 @@ class Channels:
     def history(self) -> SharedCache | None: ...
     @property
     def reader_id(self) -> int | None:
-        """This process's reader index (0 to 63), or None if no `fastcore.fanout.Fanout` is attached."""
+        """This process's index (0 to 63) among the readers of the shared ring buffer.
+
+        None if no `fastcore.fanout.Fanout` is attached.
+        """
     @property
     def reader_count(self) -> int:
         """The number of processes that currently read from the ring buffer."""

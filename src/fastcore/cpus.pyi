@@ -6,7 +6,12 @@ from typing import NamedTuple
 __all__ = ["Cpus", "available_cpus"]
 
 class Cpus(NamedTuple):
-    """`affinity` counts the CPUs in the affinity mask. `usable` is lower if a cgroup's CPU quota allows fewer."""
+    """The number of CPUs available to this process.
+
+    Attributes:
+        usable: The lower of `affinity` and the cgroup's CPU quota.
+        affinity: The number of CPUs in the affinity mask.
+    """
 
     usable: int
     affinity: int

@@ -95,7 +95,7 @@ class Fanout:
     @property
     def channels(self) -> Channels: ...
     def close(self) -> None:
-        """Stop reading the channels.
+        """Stop delivering channel messages in this process, and free the fan-out.
 
         Raises:
             RuntimeError: Clients are still connected, or this was called from a fan-out callback.
@@ -109,9 +109,9 @@ class Fanout:
     def unlisten(self, slot: int) -> None:
         """Remove the callback that `listen` registered for the channel in `slot`, if any."""
     def subscribers(self, slot: int) -> list[Any]:
-        """Return the sessions of this process's clients that subscribe to the channel in `slot`."""
+        """Return the sessions of this process's subscribers to a channel. `slot` is the channel's `Position.slot`."""
     def count(self, slot: int) -> int:
-        """Return the number of this process's clients that subscribe to the channel in `slot`."""
+        """Return the number of this process's subscribers to a channel. `slot` is the channel's `Position.slot`."""
     def stats(self) -> dict[str, int]:
         """Return the fan-out's statistics.
 
@@ -162,9 +162,17 @@ class Client:
             ConnectionError: The client has disconnected.
         """
     def follow(self, slot: int, ring: int, offset: int = 0) -> None:
-        """Start delivering the channel in `slot` from ring position `ring`, skipping publications up to `offset`."""
+        """Start delivering the messages of a subscribed channel to this client.
+
+        Args:
+            slot: The channel's `Position.slot`, as returned by `subscribe`.
+            ring: The position in the shared ring buffer at which delivery starts, usually `Position.ring`.
+            offset: Publications up to this stream offset are skipped.
+        """
     def unsubscribe(self, slot: int) -> bool:
-        """Unsubscribe from the channel in `slot`. Returns False if the client was not subscribed."""
+        """Unsubscribe from the channel whose `Position.slot` is `slot`. Returns False if the client was not
+        subscribed.
+        """
     def close(self, code: int = 1000, reason: str = "") -> None:
         """Start the closing handshake; `session.closed` is called when it ends. `reason` is truncated to 123 bytes."""
     def pause(self) -> None:
@@ -175,7 +183,10 @@ class Client:
         """Record an application-level pong. Returns False if no ping was outstanding."""
     @property
     def closing(self) -> bool:
-        """Whether the connection has ended or is ending. With `reads_to_end`, messages may still be delivered."""
+        """Whether the connection is closed or closing.
+
+        If the `reads_to_end` option is set, messages already received from the client may still be delivered.
+        """
     @property
     def lagging(self) -> bool:
         """Whether the client has yet to catch up on publications, usually because its socket was full."""
@@ -184,4 +195,6 @@ class Client:
         """The number of bytes in the client's output queue that the socket has not accepted yet."""
     @property
     def lag_bytes(self) -> int:
-        """The bytes published to all channels after this client's ring position, or 0 if it is not lagging."""
+        """How far this client is behind in the ring buffer that all channels share, in bytes. 0 if it is not
+        lagging.
+        """

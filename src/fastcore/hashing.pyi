@@ -214,7 +214,7 @@ class BoundedLoad:
         """The maximum ratio of a node's load to its fair share."""
     @property
     def total(self) -> int:
-        """The total load of the placement's current nodes."""
+        """The sum of the loads of all current nodes. A node's load is its number of unreleased `acquire` calls."""
     def lookup(self, key: str | Buffer) -> _Node:
         """Return the node that `acquire(key)` would choose, without changing its load."""
     def acquire(self, key: str | Buffer) -> _Node:
@@ -231,4 +231,4 @@ class BoundedLoad:
     def load(self, node: _Node) -> int:
         """Return the current load of `node`. Raises KeyError if the node is unknown."""
     def loads(self) -> dict[_Node, int]:
-        """Return a dict that maps each node of the placement to its current load."""
+        """Return a dict that maps each node to its load, which is its number of unreleased `acquire` calls."""

@@ -161,9 +161,12 @@ class JobIndex:
     def paused(self, queue: str) -> bool:
         """Return whether the queue is paused."""
     def set_weight(self, queue: str, weight: SupportsIndex) -> None:
-        """Set the queue's weight for fair claims, from 1 (the default) to 1000. Creates the queue if necessary."""
+        """Set the queue's relative share of the jobs that `claim(order="fair")` returns, from 1 (the default) to 1000.
+
+        Creates the queue if necessary.
+        """
     def weight(self, queue: str) -> int:
-        """Return the queue's weight for fair claims. The default is 1."""
+        """Return the queue's relative share of the jobs that `claim(order="fair")` returns. The default is 1."""
     def drop(self, queue: str) -> int:
         """Delete a queue with its settings and jobs in O(1), and return the number of jobs deleted.
 

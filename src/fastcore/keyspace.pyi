@@ -40,7 +40,7 @@ class Keyspace:
     """
     @property
     def index(self) -> int:
-        """The log index of the last write command."""
+        """The replication log index of the last write command that was executed. See the `index` argument of `run`."""
     def __new__(cls, *, seed: bytes | None = None, max_bytes: int = 0) -> Keyspace: ...
     def run(
         self,
@@ -71,7 +71,10 @@ class Keyspace:
             LookupError: The command is unknown.
         """
     def version(self, key: _Word, /, *, now: int | None = None) -> int:
-        """Return the index of the last command that changed `key`, or 0 if the key does not exist at time `now`."""
+        """Return the key's version: the replication log index of the last command that changed it (see `run`).
+
+        Returns 0 if the key does not exist at `now`, in Unix milliseconds.
+        """
     def sweep(self, now: int | None = None, *, seconds: float = 0.001) -> int:
         """Free expired keys for at most about `seconds`, and return how many were freed.
 

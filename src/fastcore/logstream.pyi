@@ -45,13 +45,19 @@ def install(*, helper: bool = False, supervised: bool = False, burst_wait: float
     """
 
 def reserve_capacity() -> None:
-    """Never fill a pipe or socket completely, because a process that cannot call `install` also writes to it."""
+    """Make log writes leave free space in the kernel buffer of an output pipe or socket.
+
+    Use this if the output is shared with a process that cannot call `install`, and that would block on a full buffer.
+    """
 
 def use_json(enabled: bool) -> None:
     """Select JSON or console text for the lines that C code writes, such as the report of dropped lines."""
 
 def drain() -> None:
-    """Wait for buffered lines as an exit does. Call it before exec."""
+    """Flush stdout and stderr, and wait until the buffered log lines are written. Call it before exec.
+
+    Waits for up to five seconds, or one second if the output is stalled.
+    """
 
 def publish_drops(metrics: Metrics) -> None:
     """Add the lines dropped since the last call to `fastcore_log_lines_dropped_total` in `metrics`.

@@ -168,7 +168,7 @@ class Member:
             ValueError: The message is malformed. Close the connection that it came from.
         """
     def flush(self) -> None:
-        """Generate the messages for all proposals and reads since the last call."""
+        """Generate the outgoing Raft messages for all proposals and reads since the last call. See `messages`."""
     def messages(self) -> list[tuple[int, bytes | Snapshot]]:
         """Remove and return the messages that are ready to send, as (recipient ID, bytes or `Snapshot`) pairs."""
     def propose(self, data: Buffer) -> int:
@@ -221,9 +221,12 @@ class Member:
     def status(self) -> Status:
         """Return this member's role, term, leader and log indexes."""
     def to_save(self) -> Save | None:
-        """Return the next `Save` to persist, or None if nothing changed or too many saves are in progress."""
+        """Return the next state and log change to write to disk, as a `Save`. Call `saved` once it is durable.
+
+        Returns None if nothing has changed, or if too many earlier saves are still in progress.
+        """
     def saved(self, number: int) -> None:
-        """Report that all saves up to `number` are synced to disk, releasing the messages that depend on them."""
+        """Report that every `Save` up to `number` is on disk, so that the messages that depend on them can be sent."""
     def entries(self, first: int, last: int) -> list[Entry]:
         """Return the log entries from index `first` to `last`, inclusive.
 
@@ -243,7 +246,10 @@ class Member:
             IndexError: `index` is outside the log.
         """
     def needs_snapshot(self, index: int, term: int) -> bool:
-        """Return whether to install a snapshot: it is newer than the commit index, and the log lacks its last entry."""
+        """Return whether this member must install a received snapshot that ends at `index` and `term`.
+
+        That is the case if the snapshot is newer than the commit index and its last entry is not in the local log.
+        """
     def restore(self, index: int, term: int, members: Mapping[int, int]) -> None:
         """Reset the log to start after an installed snapshot with the given metadata.
 

@@ -97,7 +97,7 @@ class Protocol:
     def eof_received(self) -> bool | None:
         """Handle the end of input. Return True to keep the connection open for writing; otherwise it is closed."""
     def drained(self) -> None:
-        """Resume writing. Called when a full output queue has fallen to its low watermark."""
+        """Called when a full output queue has fallen to its low watermark. Override it to resume writing."""
     def deadline_passed(self) -> bool | None:
         """Handle the expiry of `Connection.set_deadline`. Return True to keep the connection; otherwise it is reset."""
     def connection_lost(self, exc: BaseException | None) -> None:
@@ -195,7 +195,13 @@ class Server:
         """Stop accepting, and close each connection after its queued output is sent."""
 
 def connection_limit(*, proxied: bool = False) -> int:
-    """Return how many clients fit into the limit on open files. `proxied` clients also need upstream connections."""
+    """Return the maximum number of client connections that the limit on open files allows.
+
+    If `proxied` is true, descriptors are also set aside for the clients' upstream connections.
+    """
 
 def descriptor_share() -> int:
-    """Return 1/16 of the limit on open files, at most 1,024. Client connections leave four such shares free."""
+    """Return the unit in which file descriptors are reserved: 1/16 of the limit on open files, at most 1,024.
+
+    Client connections leave four such units free for storage, logs, admin ports, peers and upstreams.
+    """

@@ -213,11 +213,12 @@ class SharedCache:
         stamp: Buffer | None = None,
         now: float | None = None,
     ) -> bool:
-        """Reset the `ttl` and `stale` periods of a fresh or stale entry.
+        """Give an entry a new lifetime without changing its value, even if it is already stale.
 
         Args:
-            stamp: A stamp of the entry's tags in their original order, taken before revalidating the data. It clears
-                earlier soft invalidations.
+            ttl, stale: See `set`.
+            stamp: The result of `stamp(tags)` for the entry's tags in their original order, obtained before
+                revalidating the data. It undoes earlier calls of `invalidate_tag(soft=True)` for this entry.
 
         Returns:
             False if the entry is missing or the shard's lock timed out.
@@ -261,9 +262,12 @@ class SharedCache:
     def clear(self) -> None:
         """Invalidate all entries in O(1) without blocking. Later writes reuse their memory."""
     def expire(self, *, now: float | None = None) -> int:
-        """Free expired and invalidated entries and dead processes' unfinished writes. Return the entries freed.
+        """Free expired and invalidated entries and the unfinished writes of dead processes.
 
         Eviction does this lazily, so calling it is only necessary for exact statistics.
+
+        Returns:
+            The number of entries freed.
         """
     def release(self, pid: int) -> None:
         """Free the locks and unfinished writes of the dead process `pid`, for example in gunicorn's child_exit.
@@ -282,7 +286,11 @@ class Writer:
     @property
     def cache(self) -> SharedCache: ...
     def write(self, data: Buffer) -> bool:
-        """Append `data`. Return False if the write was aborted for lack of space, `item_max` or a lock timeout."""
+        """Append `data` to the value, and return whether it was accepted.
+
+        False means that the whole value was discarded: the cache had no space, the value exceeded `item_max`, or a lock
+        timed out.
+        """
     def commit(self) -> bool:
         """Make the value visible, replacing any existing value, and return whether it was stored."""
     def abort(self) -> None:

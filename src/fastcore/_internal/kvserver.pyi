@@ -165,14 +165,15 @@ class Node:
     def listen_peers(self, socket: _socket.socket) -> None:
         """Accept connections from other nodes on a listening socket until `stop`."""
     def set_cluster_id(self, cluster_id: str) -> None:
-        """Connect only to nodes with the same ID: 32 hexadecimal digits, or "" (the default) for no cluster.
+        """Set the cluster ID. The node connects only to nodes that have the same cluster ID.
 
-        A change closes all connections to other nodes.
+        The ID has 32 hexadecimal digits, or is "" (the default) for no cluster. A change closes all connections to
+        other nodes.
         """
     def set_wrong_cluster(self, wrong: bool) -> None:
-        """While this is set, clients' commands on keys are refused with CLUSTERDOWN."""
+        """Set whether this node belongs to the wrong cluster. While it does, commands on keys fail with CLUSTERDOWN."""
     def is_connected(self, id: int) -> bool:
-        """Return whether this node has a connection to the other node."""
+        """Return whether this node has a connection to the node with ID `id`."""
     def set_peer(self, id: int, address: str, port: int) -> None:
         """Set or update the IP address and port of another node."""
     def drop_peer(self, id: int) -> None:
@@ -189,9 +190,12 @@ class Node:
             FileExistsError: The group is already open.
         """
     def skip_entry(self, number: int, index: int, term: int) -> None:
-        """Ignore an entry of a group's log. Every replica must do so, before it opens the group."""
+        """Mark the entry with this index and term in the Raft log of group `number`, so that it is not applied.
+
+        Every replica must mark the same entry before it opens the group.
+        """
     def exclude_member(self, number: int, id: int) -> None:
-        """Make an open group ignore a member, as if it were down."""
+        """Make the local replica of Raft group `number` ignore the member `id`, as if that node were down."""
     def drop_group(self, number: int) -> None:
         """Delete this node's replica of a group. The node must no longer be a voter."""
     @property
@@ -205,9 +209,9 @@ class Node:
         Only the 32 nodes with the lowest IDs are used.
         """
     def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
-        """Set how leaderless prefixes are served. Each policy is (prefix, r, w, refusal).
+        """Set the quorums of the leaderless key prefixes. Each policy is (prefix, read quorum, write quorum, refusal).
 
-        If `refusal` is not empty, commands on keys with the prefix fail with CLUSTERDOWN and that text.
+        If the text `refusal` is not empty, commands on keys with the prefix fail with CLUSTERDOWN and that text.
         """
     def groups(self) -> list[Group]:
         """Return a dict for each open group.
@@ -244,10 +248,12 @@ class Node:
     def watch_metadata(self, changed: Callable[[], object]) -> None:
         """Call `changed()` whenever `metadata` may have changed."""
     def drain(self) -> None:
-        """Stop accepting clients, and transfer this node's leaderships."""
+        """Stop accepting clients, and hand the leadership of this node's Raft groups to other nodes."""
     @property
     def drained(self) -> bool:
-        """Whether no write is waiting for the disk, and all leaderships that can be transferred have been."""
+        """Whether draining is complete: no write is waiting for the disk, and no leadership transfer remains to be
+        done.
+        """
     def stop(self) -> None:
         """Close all connections and the log, or write a snapshot in memory mode. Blocks; raises OSError on failure."""
     @property
@@ -270,7 +276,7 @@ def crdt_merge(first: bytes, first_horizon: int, second: bytes, second_horizon: 
     """
 
 def crdt_is_permanent(state: bytes) -> bool:
-    """Return whether a state has a value that never expires. Raises ValueError if it is malformed."""
+    """Return whether the encoded CRDT `state` has a value that never expires. Raises ValueError if it is malformed."""
 
 def create_log(path: str | PathLike[str], position: int) -> int:
     """Create an empty write-ahead log in a directory that has none, and return the position at which it ends.
@@ -310,14 +316,18 @@ class LogScan:
 class RaftJournal:
     """The Raft logs of a cluster node's groups, rebuilt from the records of its write-ahead log."""
     def add(self, type: int, payload: bytes) -> None:
-        """Add the next record. Raises OSError, with ENOTSUP if it has another format."""
+        """Add the next record of the write-ahead log. Raises OSError, with ENOTSUP if the record's format is
+        unsupported.
+        """
     def has_group(self, group: int) -> bool:
-        """Return whether the log mentions a group."""
+        """Return whether the records added so far contain any data for the Raft group `group`."""
     def entries(self, group: int, index: int, term: int) -> tuple[bool, list[tuple[int, int, bytes]]]:
-        """Return the entries of a group that follow a snapshot, including any that are not known to be committed.
+        """Return a Raft group's log entries after the snapshot at `index` and `term`, including possibly uncommitted
+        ones.
 
         Returns:
-            Whether entries are missing after the snapshot, and the index, term and payload of each entry with commands.
+            A tuple (has_gap, entries). `has_gap` is true if entries are missing after the snapshot. `entries` lists
+            (index, term, payload) for each entry that contains commands.
         """
 
 @final
@@ -339,7 +349,7 @@ class Replay:
     def status(self) -> dict[str, int]:
         """Return the numbers of `applied` write commands, of `keys`, and of `watch_failures` in transactions."""
     def metadata(self) -> bytes | None:
-        """Return the cluster metadata that group 0 holds, or None."""
+        """Return the encoded cluster metadata, which is stored in Raft group 0, or None if there is none."""
     def save(self, path: str | PathLike[str], position: int, voter: int = 0) -> None:
         """Write a snapshot at a log position into the directory `path`. Raises OSError.
 

@@ -44,7 +44,7 @@ class RateLimitResult:
         """The burst size: the maximum number of units allowed at once."""
     @property
     def remaining(self) -> int:
-        """The number of units that are still available now."""
+        """The quota that is still available to the key, in the same units as a request's `cost`."""
     @property
     def retry_after(self) -> float:
         """Seconds until the request would be allowed: 0.0 if it was, inf if its cost exceeds `limit`."""
@@ -69,7 +69,7 @@ class Gcra:
     def quota(self) -> Quota: ...
     @property
     def span_ns(self) -> int:
-        """The nanoseconds needed to refill the whole burst. The state is never further ahead of the current time."""
+        """The nanoseconds that a fully exhausted quota needs to refill to its burst size."""
     def decide(self, tat_ns: int, now_ns: int, cost: int = 1) -> tuple[int, RateLimitResult]:
         """Decide on a request and return `(new_tat_ns, result)`.
 
@@ -228,7 +228,9 @@ class RateLimits:
     def hit(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
         """Charge `cost` units to `key` in all limits or in none. The returned results are truthy if allowed."""
     def peek(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
-        """Return the RateLimitResults for a request without charging it."""
+        """Check whether each limit would allow `cost` units for `key`, without using any quota. Returns
+        RateLimitResults.
+        """
     def test(self, key: _Key, cost: int = 1, now: float | None = None) -> bool:
         """Return whether `hit` would be allowed, without charging the key."""
     def reset(self, key: _Key, now: float | None = None) -> bool:

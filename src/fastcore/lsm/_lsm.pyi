@@ -43,7 +43,7 @@ class LockedError(StoreError):
     """The store is already open in this or another process."""
 
 class FormatError(StoreError):
-    """The directory has another format, or a later version of fastcore wrote it."""
+    """The directory does not contain a fastcore store, or a later version of fastcore wrote it."""
 
 class MissingError(StoreError):
     """The store or backup does not exist."""
@@ -456,7 +456,7 @@ class Store(Writer):
         Calls can be nested. A caller that waits for durability does not have to wait for `release()`.
         """
     def release(self) -> None:
-        """End the matching `hold()`. Log syncs resume when no hold remains."""
+        """Undo one call of `hold()`, which defers write-ahead log syncs. Syncs resume once every hold is released."""
     def sync(self, timeout: float | None = None) -> None:
         """Block until all previous writes are durable. Raises TimeoutError after `timeout` seconds, if given."""
     def checkpoint(self, path: str | bytes | PathLike[str] | PathLike[bytes]) -> None:
@@ -484,7 +484,10 @@ class Store(Writer):
             progress: Called several times a second with the bytes checked so far and the total.
         """
     def step(self) -> bool:
-        """Run one unit of background work, or return False if none is pending. Requires `threaded=False`."""
+        """Run one step of memtable flushing or compaction, and return False if none is pending.
+
+        Requires a store that was opened with `threaded=False`.
+        """
     def stats(self) -> StoreStats:
         """Return a StoreStats with counters for the store, its log, its block cache and each keyspace."""
     @property

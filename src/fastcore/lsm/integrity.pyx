@@ -152,7 +152,7 @@ cdef object error_of(int error, object display_path):
     if error == FC_TABLE_ECODEC:
         return lsm.StoreError(errno.ENOTSUP, text, display_path)
     if error == -errno.ENOSPC:
-        return lsm.DiskFullError(errno.ENOSPC, 
+        return lsm.DiskFullError(errno.ENOSPC,
             f"{text}: repair needs about as much free space as the damaged tables occupy", display_path)
     return lsm.StoreError(-error if -200 < error < 0 else errno.EIO, text, display_path)
 

@@ -210,7 +210,7 @@ cdef class Store(Writer):
         if error == -errno.EINVAL:
             raise ValueError("keyspace options are out of range or inconsistent (see fc/storage/store.h)")
         if error == FC_STORE_ENOKEYSPACE:
-            raise KeyspaceError(errno.ENOENT, 
+            raise KeyspaceError(errno.ENOENT,
                 f"keyspace {name!r} does not exist; available keyspaces are {', '.join(self.keyspaces())}",
                 core.display_path)
         if error < 0:
@@ -412,7 +412,7 @@ cdef object checkpoint_to_path(Core core, str path):
         if os.path.lexists(path):
             return ExistsError(errno.EEXIST, "the checkpoint path already exists", path)
         if os.stat(parent).st_dev != os.stat(core.display_path).st_dev:
-            return StoreError(errno.EXDEV, 
+            return StoreError(errno.EXDEV,
                 "a checkpoint cannot be on another filesystem, because it uses hard links; choose a path on "
                 "the store's filesystem, or use backup()", path)
         error = make_checkpoint(core, directory.encode())

@@ -87,10 +87,12 @@ class Metrics:
         """The maximum number of live processes that can record values."""
     @property
     def series_count(self) -> int:
-        """The number of series defined, excluding overflow series."""
+        """The number of time series defined, excluding the catch-all series that are used once a series limit is
+        reached.
+        """
     @property
     def slot(self) -> int | None:
-        """The index of this process's worker slot, or None if it has not claimed one."""
+        """The index of this process's own set of metric values in shared memory, or None if it has not claimed one."""
     def counter(self, name: str, help: str = "", /, **labels: str) -> Counter:
         """Get or create the Counter with this name and labels. The `_total` suffix of `name` is optional."""
     def gauge(self, name: str, help: str = "", /, **labels: str) -> Gauge:
@@ -107,19 +109,26 @@ class Metrics:
                 one bucket per power of two; finer buckets only improve `quantile`.
         """
     def claim(self) -> int:
-        """Claim a worker slot for this process, if it has none, and return its index.
+        """Reserve this process's worker slot (its own set of metric values), if it has none, and return the slot's
+        index.
 
         Raises:
             RuntimeError: All slots are in use.
         """
     def release(self, pid: int) -> None:
-        """Free the worker slot of the dead process `pid`. Call after reaping it, as in gunicorn's child_exit."""
+        """Free the shared memory slot that holds the metric values of the dead process `pid`.
+
+        Call this after reaping the process, for example in gunicorn's child_exit hook.
+        """
     def is_leader(self) -> bool:
-        """Return whether this process has the lowest slot of all live ones. Use it to run a task in one worker."""
+        """Return whether this process is the leader: the live process with the lowest `slot` index in the registry.
+
+        Use it to run a periodic task in only one worker.
+        """
     def collect(self) -> list[Family]:
         """Return a snapshot of all metrics, summed over workers, in definition order.
 
-        Unused overflow series are omitted.
+        The catch-all series for labels beyond the series limit are omitted while they are unused.
         """
     def openmetrics(self) -> bytes:
         """Render all metrics as OpenMetrics 1.0 text, whose content type is OPENMETRICS."""
@@ -159,7 +168,7 @@ class Gauge(Instrument):
         """Set this process's contribution to the gauge, an int."""
     @property
     def value(self) -> int:
-        """The sum over live processes."""
+        """The gauge's current value, summed over all live processes."""
 
 @final
 class Histogram(Instrument):
@@ -191,7 +200,8 @@ class HistogramValue:
     def quantile(self, q: float) -> float:
         """Estimate the quantile `q` (0 to 1), or return 0 if the histogram is empty.
 
-        Within the layout's range, the estimate is never too low and has a relative error of at most 2**-sub.
+        Within the range of the histogram's Layout, the estimate is never too low, and its relative error is at most `2
+        ** -Layout.sub`.
         """
     def since(self, earlier: HistogramValue) -> HistogramValue:
         """Return the observations recorded since `earlier`, an older snapshot of the same series."""

@@ -62,10 +62,10 @@ class CachePolicy:
 
 @dataclass(frozen=True)
 class Part:
-    """One part of a value template.
+    """One part of the template for a header or query parameter value: literal text, or a value from the request.
 
     Attributes:
-        kind: A key of VALUE_PARTS.
+        kind: The source of the value, as a key of VALUE_PARTS.
         text: The literal text, or the name of the header, cookie, parameter or claim to look up.
     """
 
@@ -128,7 +128,7 @@ class Endpoint:
     label: str = ""
     host: str = ""
     def name(self) -> str:
-        """Return the label, or the formatted address if there is none."""
+        """Return the endpoint's name for logs and metrics: its `label` if set, and otherwise its address."""
     def host_name(self) -> str:
         """Return the Host header value for this endpoint."""
 
@@ -226,7 +226,9 @@ class Authenticator:
         pending: int = 1024,
     ) -> None: ...
     def take(self) -> tuple[int, bytes, bytes] | None:
-        """Return the next credential to verify as (provider ID, key, credential), or None if the queue is empty."""
+        """Return the next credential to verify as (provider ID, auth cache key, credential), or None if none is
+        queued.
+        """
     def complete(self, key: bytes, result: bytes) -> bool:
         """Deliver an auth result to the requests that wait for `key`. They resume in the next loop iteration.
 
@@ -371,16 +373,16 @@ class HookCall:
     def respond(self, head: bytes, body: bytes = b"") -> None:
         """Respond to the request instead of forwarding it. `head` excludes the final empty line."""
     def fail(self) -> None:
-        """Report that the hook failed."""
+        """Report that the hook failed. The request then fails too, unless the route sets `fail_open`."""
     @property
     def function(self) -> int:
         """The hook's ID, as given in RouteHooks."""
     @property
     def cancelled(self) -> bool:
-        """Whether the request has ended, so that the result would be discarded."""
+        """Whether the client's request has already ended, so that the hook's result would be discarded."""
     @property
     def response(self) -> bool:
-        """True for a response, False for a request."""
+        """Whether the message that waits for the hook is a response (True) or a request (False)."""
     @property
     def head(self) -> bytes:
         """The start line and headers of the message."""
@@ -409,7 +411,7 @@ class Hooks:
         """Return the next HookCall, or None if the queue is empty."""
     @property
     def waiting(self) -> int:
-        """The number of calls that are queued or running."""
+        """The number of hook calls that are queued or running."""
 
 @dataclass(frozen=True)
 class Http2:
@@ -471,7 +473,7 @@ class Upstream:
         the budget. `breaker` and `checker_pid` are present if those features are enabled.
         """
     def touch(self) -> None:
-        """Keep the shared health entries from expiring. Call this at least every 30 seconds."""
+        """Keep this upstream's health state in shared memory from expiring. Call this at least every 30 seconds."""
     def acquire_check_lease(self) -> bool:
         """Acquire or renew the lease for running active health checks, and return whether this worker holds it."""
     def release_check_lease(self) -> None:
@@ -483,8 +485,9 @@ class Upstream:
             The resulting state, "healthy" or "unhealthy", or None if there is no such endpoint.
         """
     def adaptive(self) -> dict[str, int] | None:
-        """Return this process's adaptive `limit`, `in_flight` and `shed` counts, or None if there is no adaptive
-        limit.
+        """Return the state of this process's adaptive concurrency limit, or None if the upstream has none.
+
+        The dict has the current `limit`, the requests `in_flight`, and the number of requests rejected so far (`shed`).
         """
     @property
     def waiting(self) -> int:
@@ -633,10 +636,10 @@ class Proxy:
             RuntimeError: A limit is distributed, and `use_quotas` has not been called.
         """
     def sweep(self) -> None:
-        """Free the route tables that are no longer in use.
+        """Free the old route tables that no request uses any more.
 
-        Call this periodically, but never from an engine callback: a table's last request ends while code of its
-        upstream is still on the stack.
+        Call this periodically, but never in a callback from the C proxy engine, which may still be using an upstream
+        that would be freed.
         """
     def listen(self, sock: socket.socket, tls: Context | None = None) -> None:
         """Accept connections on `sock`, over TLS if `tls` is given. The caller owns the socket and must keep it
@@ -651,7 +654,9 @@ class Proxy:
     def log_stats(self) -> dict[str, int] | None:
         """Return the counts of accepted and dropped lines and the last write's errno, or None if no log is open."""
     def drain(self) -> None:
-        """Stop accepting, add `Connection: close` to responses, and close idle connections after `drain_idle`."""
+        """Begin a graceful shutdown: stop accepting connections, add `Connection: close` to responses, and close idle
+        connections after `drain_idle` seconds.
+        """
     def stop(self) -> None:
         """Close every connection now."""
     @property

@@ -76,21 +76,20 @@ class Limit:
     on_redis_error: str = "local"
 
     def scope(self) -> str:
-        """Return a string that identifies the limit's state.
+        """Return a string, built from the limit's name and settings, that identifies its usage counters.
 
         It omits the value of `max_concurrent`, so requests in flight stay counted when that value changes.
         """
     def quota_and_lease(self) -> tuple[Quota, int]:
-        """Return the quota to enforce and the duration of a lease in nanoseconds.
+        """Return the quota to enforce in Redis, and the lease: the nanoseconds for which a machine may hold unused
+        units.
 
-        GCRA admits at most burst + rate * t units in any time t. Leased units may be used up to `lease` later, so the
-        burst is reduced by the units that accrue in that time, but at most by half. If a lease would cover less than
-        one unit or 5 ms, its duration is 0 and every request goes to Redis.
+        The rate limit (GCRA) must admit at most burst + rate * t units in any time t. Because a machine can use its
+        units late, the burst is reduced by the units that accrue during one lease, but at most by half. If a lease
+        would cover less than one unit or 5 ms, its duration is 0 and every request goes to Redis.
         """
     def shared_name(self) -> str:
-        """Return the limit's name in Redis. It includes a hash of `scope()`, so a changed limit starts with no
-        usage.
-        """
+        """Return the limit's name in Redis. It includes a hash of the settings, so changing them resets the usage."""
     def policy(self) -> str:
         """Return this limit's item in the RateLimit-Policy header."""
 
@@ -120,19 +119,28 @@ class QuotaRequest:
     waiting: int
 
     def grant(self, units: int, until: int, debt: int) -> bool:
-        """Grant `units` until the time `until` (`time.monotonic_ns`), and record the key's current `debt`.
+        """Allow this machine to use `units` of the key's quota, which were obtained from Redis.
+
+        Args:
+            until: The `time.monotonic_ns` value at which unused units expire.
+            debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
 
         Returns:
-            False if the allowance table is full.
+            False if the table of granted units is full.
         """
     def refuse(self, until: int, debt: int) -> None:
-        """Reject the key's requests until the time `until` (`time.monotonic_ns`), and record its current `debt`."""
+        """Reject the key's requests on this machine, because its quota in Redis is exhausted.
+
+        Args:
+            until: The `time.monotonic_ns` value at which the rejection ends.
+            debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
+        """
 
 @final
 class Batch:
-    """HTTP requests that were dequeued together.
+    """A batch of HTTP requests that wait for quota from a distributed rate limit, returned by `QuotaQueue.take`.
 
-    `requests` has one QuotaRequest per key and cost. Call `done` after resolving them.
+    `requests` has one QuotaRequest per key and cost. Call `grant` or `refuse` on each, and then `done`.
     """
 
     requests: list[QuotaRequest]
@@ -162,20 +170,30 @@ class QuotaQueue:
         capacity: int = ...,
     ) -> None: ...
     def take(self) -> Batch:
-        """Dequeue all waiting requests and return them as a Batch, which may be empty."""
+        """Dequeue all HTTP requests that wait for rate limit quota from Redis, as a Batch that may be empty."""
     def mark_unreachable(self, epoch: int) -> bool:
-        """Mark Redis as unreachable for all processes. Return False if `epoch` has already ended."""
+        """Mark Redis as unreachable for all processes, and return whether this changed the state.
+
+        `epoch` is the value of `self.epoch` before the failed Redis call. If that has changed since, nothing happens.
+        """
     def mark_reachable(self, epoch: int) -> bool:
-        """Mark Redis as reachable for all processes, unless `epoch` has already ended."""
+        """Mark Redis as reachable for all processes, and return whether this changed the state.
+
+        `epoch` is the value of `self.epoch` before the successful Redis call. If that has changed since, nothing
+        happens.
+        """
     @property
     def unreachable(self) -> bool:
         """Whether any process has marked Redis as unreachable. Each limit's `on_redis_error` then applies."""
     @property
     def epoch(self) -> int:
-        """A counter that changes whenever `unreachable` does. Requests from another epoch must not be granted."""
+        """A counter that increases whenever Redis is marked as reachable or unreachable.
+
+        Quota that was requested from Redis under an earlier value must not be granted.
+        """
     @property
     def waiting(self) -> int:
-        """The number of requests that are queued or in an unfinished batch."""
+        """The number of HTTP requests that wait for quota, either in the queue or in a Batch that is not yet done."""
 
 @final
 class Limits:
@@ -203,9 +221,11 @@ class Limits:
         prefix: str = "",
     ) -> None: ...
     def shared_key(self, name: str, values: Mapping[str, str]) -> tuple[bytes, bytes, int] | None:
-        """Return (name, key, span), as in QuotaRequest, for resetting a key in Redis; None for a local limit.
+        """Return the data that is needed to reset a rate limit key in Redis. Arguments and errors are those of `reset`.
 
-        The arguments and errors are those of `reset`.
+        Returns:
+            (the limit's name in Redis, the encoded key, nanoseconds to replenish the whole burst), or None if the limit
+            is not distributed.
         """
     def reset(self, name: str, values: Mapping[str, str]) -> bool:
         """Reset the usage of one rate limit key on this machine, and return whether it had any.
@@ -220,11 +240,15 @@ class Limits:
         """
     @property
     def capacity(self) -> int:
-        """The maximum number of live keys in the shared table."""
+        """The maximum number of rate limit keys that the shared table can track at once."""
     def table(self) -> dict[str, int]:
-        """Return the shared table's capacity, live keys and requests in flight, and this process's `full` count."""
+        """Return usage statistics of the shared limit tables.
+
+        `capacity` and `live` are the maximum and current numbers of tracked keys. `in_flight` counts held concurrency
+        permits. `full` counts this process's requests that found no free table entry.
+        """
     @property
     def full(self) -> int:
-        """The number of requests in this process that found the table full."""
+        """The number of requests in this process whose key could not be tracked because a limit table was full."""
     def reclaim(self) -> int:
         """Release the concurrency permits held by dead processes, and return their number."""

@@ -112,4 +112,7 @@ class Router:
         """
     @property
     def stats(self) -> dict[str, int]:
-        """The table's sizes, and `visits_worst`: the most nodes, rules and regexes that one match can visit."""
+        """A dict of the route table's sizes, such as `rules`, `nodes` and `bytes`.
+
+        `visits_worst` is the largest number of nodes, rules and regexes that matching one request can visit.
+        """

@@ -100,7 +100,8 @@ class WSGIServer:
                 connections.
         """
     def drain(self, drained: Callable[[], object] | None = None) -> None:
-        """Stop accepting, add `Connection: close` to responses, and close idle connections after `drain_idle`.
+        """Begin a graceful shutdown: stop accepting connections, add `Connection: close` to responses, and close idle
+        connections after `drain_idle` seconds.
 
         Args:
             drained: Called once, when the last connection has closed.

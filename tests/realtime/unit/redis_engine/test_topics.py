@@ -22,7 +22,7 @@ KEY = b"fastcore{:news}"
 class Ring:
     """A fake ring buffer that records calls. By default, every channel has one client."""
 
-    place = 3
+    reader_id = 3
 
     def __init__(self) -> None:
         self.calls: list[tuple[Any, ...]] = []
@@ -31,7 +31,7 @@ class Ring:
     def publish(self, name: str, text: bytes, *, offset: int, epoch: int, delay: int) -> None:
         self.calls.append((name, text, offset, epoch))
 
-    def move(self, name: str, offset: int, epoch: int) -> None:
+    def set_position(self, name: str, offset: int, epoch: int) -> None:
         self.calls.append((name, offset, epoch))
 
     def position(self, name: str) -> Any:

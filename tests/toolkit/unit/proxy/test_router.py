@@ -430,5 +430,5 @@ def test_router_can_only_be_created_by_a_builder_and_works_after_the_builder_is_
     del builder
     gc.collect()
     assert router.match("GET", "h", "/x").params == {"name": b"x"}
-    with pytest.raises(ValueError, match="the key has 3 bytes"):
+    with pytest.raises(ValueError, match="the hash key must be 16 bytes, not 3"):
         RouterBuilder(key=b"abc")

@@ -14,16 +14,16 @@ class Intake:
     """Enqueues simple jobs into one keyspace and one index. Callers must pass valid UTF-8."""
     def __init__(self, jobs: Keyspace, ready: JobIndex) -> None: ...
     def push(self, texts: list[bytes], now: int) -> tuple[dict[str, int], list[int]] | None:
-        """Enqueue one job per JSON text.
+        """Enqueue the simple jobs in `texts` (one JSON object each), and leave the others to the general Python parser.
 
         Returns:
-            The number of jobs added per queue, and the indexes of the texts that need the slow path. None if nothing
-            was enqueued and all texts need the slow path.
+            The number of jobs added per queue, and the indexes in `texts` of the jobs that the caller must still
+            handle. None if the caller must handle all of them.
         """
     def push_array(self, text: bytes, now: int, max_jobs: int) -> tuple[dict[str, int], list[tuple[int, bytes]]] | None:
-        """Enqueue a JSON array of jobs.
+        """Enqueue the simple jobs in a JSON array, and leave the others to the caller's general Python parser.
 
         Returns:
-            The number of jobs added per queue, and (index, JSON) for each job that needs the slow path. None if nothing
+            The number of jobs added per queue, and (array index, JSON) for each job left to the caller. None if nothing
             was enqueued, because the array is malformed, exceeds `max_jobs` or has an id that may be in use.
         """
