@@ -43,7 +43,10 @@ def test_parse_returns_values_and_source_positions() -> None:
         ("a: 1\n---\nb: 2\n", ["f.yaml:2:1: the file must contain only one document"]),
         ("? [1]\n: 2\n", ["f.yaml:1:3: a key must be a plain string"]),
         ("a: *nope\n", ["f.yaml:1:4: a: this alias names no anchor above; quote a value that starts with *"]),
-        ("a: &a [*a]\n", ["f.yaml:1:8: a[0]: *a contains itself"]),
+        (
+            "a: &a [*a]\n",
+            ["f.yaml:1:8: a[0]: *a contains itself; a YAML alias must not appear inside the value that it refers to"],
+        ),
         ("a: {b: [1, }\n", ["f.yaml:1:12: invalid YAML: expected the node content, but found '}'"]),
         ("a: \x07\n", ["f.yaml:1:1: invalid YAML: unacceptable character #x0007: special characters are not allowed"]),
     ],

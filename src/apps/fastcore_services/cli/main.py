@@ -74,7 +74,7 @@ def parser(args: Sequence[str] = ()) -> argparse.ArgumentParser:
 
 
 def _is_caused_by_partial_build(error: ImportError) -> bool:
-    # Every service needs the reactor, and a toolkit-only build does not have it.
+    # The C extension fastcore.reactor is missing only from toolkit-only builds, which cannot run any service.
     return (error.name or "").startswith("fastcore") and not importlib.util.find_spec("fastcore.reactor")
 
 
@@ -104,11 +104,15 @@ def _configure_logging() -> None:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command and return its exit status. Without `argv`, this is the entry point of the process."""
+    """Run the `fastcore` command with the arguments `argv`, and return its exit status.
+
+    If `argv` is None, use `sys.argv` and also set up the process: PID 1 handling, standard streams and signals.
+    """
     if argv is None:
         run_under_init()
         _open_missing_standard_streams()
-        discard_signal(signal.SIGUSR1)  # Log rotation must not kill a command that is starting or has no log file.
+        # Log rotation tools send SIGUSR1, which would kill the process until a handler for it is installed.
+        discard_signal(signal.SIGUSR1)
     args = sys.argv[1:] if argv is None else argv
     try:
         arguments = parser(args).parse_args(args)

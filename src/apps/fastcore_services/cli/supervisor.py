@@ -32,8 +32,10 @@ class Child:
     environment: Mapping[str, str] = field(default_factory=dict)
     """Variables that are added to the supervisor's own environment."""
     readyz: Address | None = None
-    """HTTP address to poll until GET /readyz returns a status other than 503. An open port proves little, because
-    gunicorn listens before its workers have started."""
+    """The HTTP address of the child's readiness probe. The child is ready once GET /readyz returns any status but 503.
+
+    Checking for an open port is not enough, because gunicorn listens before its workers have started.
+    """
     pass_fds: Sequence[int] = ()
     """File descriptors that the child inherits."""
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)

@@ -49,8 +49,9 @@ def run(arguments: argparse.Namespace) -> int:
     if loaded.settings is None and arguments.service is None:
         candidates = _better_matches(loaded, file)
         valid = [name for name, other in candidates.items() if other.settings is not None]
-        # Assume a gateway config, so that a broken one is not validated as another service's. Another service is chosen
-        # only if the file has a top-level key that the gateway lacks and nothing else suggests the gateway.
+        # Without --service, the file is treated as a gateway config, so that a broken gateway config does not pass as
+        # another service's. Switch only if the file is valid for exactly one other service, has a top-level key that
+        # the gateway lacks, and was given with -c under a name without "gateway".
         is_for_gateway = not arguments.config or "gateway" in Path(file).name.lower()
         if len(valid) == 1 and _unknown_keys(loaded) and not is_for_gateway:
             [service] = valid
@@ -79,7 +80,7 @@ def _load(service: str, file: str) -> Loaded[Any]:
 
 
 def _unknown_keys(loaded: Loaded[Any]) -> int:
-    """Count the top-level keys that the service does not have."""
+    """Count the config file's top-level keys that the service's settings model does not define."""
     return len(loaded.data.keys() - loaded.model.model_fields.keys())
 
 

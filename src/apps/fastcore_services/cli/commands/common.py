@@ -45,7 +45,7 @@ def flags(arguments: argparse.Namespace) -> Mapping[Path, tuple[str, Any]]:
 
 
 def refuse_database_directory(path: PathLike[str]) -> None:
-    """Raise CommandError if `path`, into which a command is about to write settings, is the directory of a database."""
+    """Raise CommandError if the directory `path` holds a database, so that no config files are written into it."""
     found = directories.identify(path)
     if found is not None and found is not directories.Format.UNRELATED:
         raise CommandError(f"{path}: this directory contains {found.value}; use another directory", CONFIG)

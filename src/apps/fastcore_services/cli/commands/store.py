@@ -103,7 +103,7 @@ def _open(arguments: argparse.Namespace) -> "Store":
 
     if not Path(arguments.dir).is_dir():
         raise CommandError(f"{arguments.dir}: there is no such directory", USAGE)
-    # Small log segments and no reserved space keep an inspection from using up the disk.
+    # Opening a store allocates disk space. Minimize that with small log segments and no ballast (reserve) file.
     return Store(arguments.dir, create_if_missing=False, segment_bytes=1 << 20, ballast=False)
 
 
@@ -177,8 +177,8 @@ def _print_check(directory: str, report: "CheckReport") -> None:
 def _advise_kv_repair(directory: str) -> str:
     """Return advice to run `fastcore kv repair` if `directory` is the store of a key-value node, and otherwise "".
 
-    That store holds the node's leaderless (CRDT) keys. After `fastcore store repair`, the other nodes would treat the
-    keys that the store has lost as deleted.
+    `fastcore store repair` is unsafe for such a store, which holds replicated CRDT keys: the other nodes would
+    interpret every key that the repair drops as a deletion.
     """
     for store in Path(directory).absolute(), Path(directory).resolve():
         if store.name == "available" and directories.identify(store.parent) is directories.Format.KV:

@@ -91,14 +91,15 @@ def run(arguments: argparse.Namespace) -> int:
             config = files.gateway(addresses.demo, addresses.realtime, tasks)
             children += _demo(addresses, files)
         gateway = _fastcore("gateway", "-c", config, *_forwarded_flags(arguments))
-        # With the user's own config, readiness can depend on upstreams that we do not start.
-        # The readiness probe does not support TLS.
+        # Do not wait for the gateway's /readyz with a user-supplied config, whose upstreams may not be running, or with
+        # control_tls, because the probe supports only plain HTTP.
         readyz = settings.control if with_demo and settings.control_tls is None else None
-        # The supervisor exports no metrics, so the gateway's metrics also count the log lines that the supervisor
-        # drops.
+        # HELPER_VARIABLE makes the gateway's metrics include the count of log lines that this parent process drops,
+        # because this process has no metrics endpoint.
         children.append(Child("the gateway", gateway, front, {logstream.HELPER_VARIABLE: "1"}, readyz=readyz))
         for child in children:
-            # The services inherit the directory lock, because they keep running if this process is killed with SIGKILL.
+            # Pass the lock on the --var directory to each service, so that the directory stays locked if the services
+            # outlive this process after a SIGKILL.
             child.pass_fds = [lock.fileno()]
         logstream.install()
         return supervisor.run(
@@ -156,7 +157,10 @@ def _forwarded_flags(arguments: argparse.Namespace) -> list[str]:
 
 
 def _free_address(preferred: Address, front: Sequence[Address]) -> Address:
-    """Return `preferred`, or a free port on the same host if it is in use or reserved for the gateway."""
+    """Return the address `preferred` if it is available, and otherwise the same host with a free port.
+
+    The gateway's addresses, `front`, count as taken.
+    """
     try:
         listeners.probe([*front, preferred])
     except CommandError:
@@ -169,7 +173,7 @@ def _free_address(preferred: Address, front: Sequence[Address]) -> Address:
 def is_private(settings: Gateway) -> bool:
     """Return whether the gateway listens only on loopback.
 
-    Only then is it safe to expose the enqueue route, because jobs run with the privileges of the workers.
+    Only then may it expose the unauthenticated /tasks/jobs route, which lets any client run jobs on the task workers.
     """
     return all(address.is_loopback for address in settings.listen)
 

@@ -12,7 +12,8 @@ from fastcore_services.common.config.damage import is_blank, with_end_marker
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
 
-ORIGINAL_SUFFIX = ".generated"  # Suffix of the copy that is kept of a generated file to detect edits.
+# Suffix of the unmodified copy of a generated config file. Comparing the two files reveals edits by the user.
+ORIGINAL_SUFFIX = ".generated"
 COMMENT_LINE = re.compile(rb"^ *#.*\n", re.MULTILINE)
 TASK_ROUTES = """\
   # Only enqueueing and job status are exposed here. The queue's admin API has its own address.
@@ -142,7 +143,7 @@ class Files:
         return str(path)
 
     def _ensure_secret(self, path: Path) -> None:
-        """Create a secret unless it exists, so that tokens stay valid across restarts."""
+        """Write a random secret to `path` unless the file exists. Reusing it keeps tokens valid across restarts."""
         try:
             durable.make_directory(self.directory, 0o777)
             durable.create(path, secrets.token_urlsafe(32).encode())

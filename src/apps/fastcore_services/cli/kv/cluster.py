@@ -61,8 +61,8 @@ def run(arguments: argparse.Namespace) -> int:
                 f"node {node.node}",
                 helper_command("fastcore_services.cli.main", "kv", "-c", str(file)),
                 node.addresses(),
-                # The supervisor exports no metrics, so the first node's metrics also count the log lines that the
-                # supervisor drops.
+                # Make the first node's metrics include the count of log lines that this parent process drops, because
+                # this process has no metrics endpoint.
                 {logstream.HELPER_VARIABLE: "1"} if node is nodes[0] else {},
             )
             for node, file in zip(nodes, files, strict=True)
@@ -75,7 +75,10 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def write_settings(directory: Path, count: int) -> list[Path]:
-    """Return the config files of the cluster in `directory`. If there is none, bootstrap one with `count` nodes."""
+    """Return the paths of the node config files in `directory`.
+
+    If the directory has no node config files yet, first create a new cluster of `count` nodes there.
+    """
     with preparing(directory, CONFIG_FILES, "node-*"):
         if not any(directory.glob(CONFIG_FILES)):
             create_cluster(_make_settings(directory, count))

@@ -22,7 +22,9 @@ from fastcore_services.kv.cluster.view import ClusterView
 from fastcore_services.kv.config import CONFIG_VARIABLE, checked
 
 TIMEOUT = 15.0
-"""The request timeout in seconds. It exceeds the node's own timeout for cluster commands."""
+"""The HTTP request timeout in seconds. It is longer than the node's internal timeout, so that the node's error arrives
+first.
+"""
 
 
 def add_node_flags(parser: argparse.ArgumentParser) -> None:
@@ -104,7 +106,8 @@ class ControlClient:
 def _tls_context(arguments: argparse.Namespace, server: Tls | None) -> ssl.SSLContext | None:
     """Return the client TLS context for --tls, --ca and --cert, or None for plain HTTP.
 
-    `server` is the node's `control_tls` setting. Its certificate is used if --ca or --cert is omitted.
+    `server` is the node's `control_tls` setting. Without --ca, only the node's certificates are trusted. Without
+    --cert, the node's certificate also serves as the client certificate if one is required.
     """
     if server is None and not (arguments.tls or arguments.ca or arguments.cert):
         return None

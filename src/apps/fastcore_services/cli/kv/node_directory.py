@@ -63,7 +63,8 @@ def _recover(directory: Path, configs: str, data: str) -> None:
                 durable.rename(file, config)
     elif staged:
         for file in directory.glob(f"{data}/{node_record.NAME}"):
-            if not file.with_name(node_record.SERVER_ID_FILE).exists():  # No node has ever run here.
+            # A data directory without a server ID has never been used, so its bootstrap can safely be undone.
+            if not file.with_name(node_record.SERVER_ID_FILE).exists():
                 durable.remove(file)
         for file in staged:
             durable.remove(file)
@@ -76,7 +77,7 @@ def write_settings(file: Path, settings: Mapping[str, Any]) -> None:
 
 
 def bootstrap_nodes(files: Sequence[Path]) -> str:
-    """Create a cluster from the nodes with these new settings files, and return its ID."""
+    """Initialize the data directories of a new cluster, given each node's config file. Return the cluster ID."""
     try:
         return bootstrap_local([settings for file in files if (settings := checked(str(file)).settings)])
     except InvalidSettingsError as error:
@@ -99,7 +100,7 @@ def create_cluster(nodes: Mapping[Path, Mapping[str, Any]]) -> str:
 
 
 def write_secret(file: Path, secret: str = "") -> Path:
-    """Write `secret` to `file`, or a random secret if it is empty, and return the file's absolute path.
+    """Write `secret` to `file` and return the file's absolute path. If `secret` is "", generate a random one.
 
     A new file is readable only by its owner.
     """

@@ -28,7 +28,7 @@ run it again. See docs/kv/repair.md."""
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the `repair` subcommand."""
     parser = command(subparsers, "repair", "Repair the data directory of a stopped node.", EXAMPLES)
-    # These two flags have no default, so that they do not overwrite values given before the word `repair`.
+    # --config and --data have no defaults, which would override the same flags in `fastcore kv --data DIR repair`.
     parser.add_argument("-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help="the node's settings")
     parser.add_argument("--data", metavar="DIR", default=argparse.SUPPRESS, help="its data directory (var/kv)")
     parser.add_argument("--dry-run", action="store_true", help="change nothing")

@@ -168,7 +168,10 @@ def _read_peer_secret(directory: Path) -> str:
 
 
 def _probe_seeds(addresses: list[Address], secret: str) -> tuple[int, str]:
-    """Return the number of live nodes, and the local IP address used to reach the first seed that responds."""
+    """Contact the existing nodes at `addresses` in turn, until a cluster member responds.
+
+    Return the number of live nodes that it reports, and the local IP address from which it was reached.
+    """
     errors = []
     for address in addresses:
         try:

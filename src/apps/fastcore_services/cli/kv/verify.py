@@ -15,8 +15,10 @@ from fastcore_services.kv.cluster.view import ClusterView
 
 POLL_SECONDS = 0.1
 RETRY_SECONDS = 3.0
-"""Initial delay before a checksum request is repeated, because a replica ignores requests while it writes a snapshot.
-The delay doubles after each attempt, so that large Raft groups can finish.
+"""Seconds before a checksum request is first retried.
+
+Retries are needed because a replica ignores the request while it writes a snapshot. The delay doubles each time, so
+that replicas with many keys have time to compute their checksums.
 """
 EXAMPLES = """\
   fastcore kv verify                     the cluster of the node on this machine
@@ -26,7 +28,7 @@ The replicas of a group compute a checksum of their keys at the same log index, 
 Exit status: 0 if all replicas match, 1 if some differ, 69 if some did not report in time."""
 
 Results = dict[int, tuple[int, dict[int, str]]]
-"""Maps a Raft group's number to the log index of its checksums and to each node's checksum."""
+"""The replicas' checksums, as {Raft group number: (log index at which they were computed, {node ID: checksum})}."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:

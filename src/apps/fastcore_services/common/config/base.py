@@ -92,20 +92,26 @@ def _plain_name(value: str) -> str:
 
 
 def check_url_syntax(url: str) -> None:
-    """Raise ValueError, without quoting `url`, if a character in it should have been percent-encoded.
+    """Raise ValueError if `url` has a character that must be percent-encoded, such as "/" or "@" in its password.
 
-    A parser would take part of such a password for the host, port or path, and show it in its error messages.
+    URL parsers split a password at an unencoded delimiter, treat part of it as the host, port or path, and then leak
+    that part in their error messages. The error raised here never includes the URL.
     """
-    rest = re.sub(r"(?<=[?&])(\w+=)[^&]*", r"\1", url.partition("://")[2])  # Query values may contain "@".
+    # Leave the query values out of the search for "@", because they may legally contain it.
+    rest = re.sub(r"(?<=[?&])(\w+=)[^&]*", r"\1", url.partition("://")[2])
     if re.search(r"\s|%(?![0-9a-fA-F]{2})|%00", url) or re.search(r"[/?#@].*@", rest):
         raise ValueError("spaces, and the characters % @ / ? # in a user name or password, must be percent-encoded")
 
 
 def split_url(url: str) -> SplitResult:
-    """Parse a URL that may contain secrets. Raises ValueError, without quoting it."""
+    """Split `url` into its components.
+
+    Raises:
+        ValueError: The URL is invalid. The message does not include the URL, which may contain a password.
+    """
     try:
         parts = urlsplit(url)
-        # (reading it raises ValueError for an invalid port)
+        # Reading the `port` attribute raises ValueError if the port is invalid.
         parts.port  # noqa: B018
     except ValueError:
         raise ValueError("the URL's host or port is invalid; a password in it must be percent-encoded") from None

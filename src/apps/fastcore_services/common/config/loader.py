@@ -148,7 +148,8 @@ def _put(data: dict[str, Any], path: Path, value: Any) -> None:
 
 def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, str]) -> None:
     names = {prefix + "_".join(map(str, path)).upper(): path for path in setting_paths(loaded.model)}
-    # The variable of a renamed setting still sets the old key, so that the validation error can name the new key.
+    # Also recognize the environment variables of renamed settings. They set the old key, so that validation fails with
+    # an error that gives the new name.
     former = {prefix + "_".join(map(str, path)).upper(): path for path in setting_paths(loaded.model, former=True)}
     for name, value in sorted(environ.items()):
         if not name.startswith(prefix):

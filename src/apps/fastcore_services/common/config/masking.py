@@ -12,7 +12,7 @@ from typing import Any
 
 from pydantic import BaseModel, WrapSerializer
 
-MASK = "**********"  # pydantic shows a SecretStr like this.
+MASK = "**********"  # The text that is shown in place of a secret. pydantic uses the same text for a SecretStr.
 SECRET_PARAMETERS = (
     *("token", "secret", "password", "passwd", "pwd", "apikey", "accesskey", "key"),
     *("signature", "sig", "credential", "credentials", "authorization", "auth", "jwt"),

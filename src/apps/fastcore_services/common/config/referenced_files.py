@@ -30,10 +30,10 @@ def syncing_reads() -> Iterator[None]:
 
 
 def sync_files(files: Iterable[str]) -> None:
-    """Sync files that are about to be applied, so that a power cut cannot bring back their previous versions.
+    """Fsync config files before the service uses them, so that a power cut cannot restore their previous versions.
 
-    Editors and deployment tools rarely do this. The directories and symbolic links that lead to a file are synced too.
-    Errors are ignored, because the files can be on read-only media.
+    Editors and deployment tools rarely call fsync. The directories and symbolic links that lead to a file are synced
+    too. Errors are ignored, because the files can be on read-only media.
     """
     pending, seen = list(map(Path, files)), set()
     while pending:
@@ -58,7 +58,12 @@ def read_prefix(file: str, size: int) -> bytes:
 
 
 def read(file: str, *, allow_empty: bool = False) -> bytes:
-    """Return the contents of a file. Raises ValueError if it is too long or empty, and OSError."""
+    """Return the contents of a file.
+
+    Raises:
+        ValueError: The file is longer than BYTES_MAX, or is blank and `allow_empty` is false.
+        OSError: The file cannot be read.
+    """
     data = read_prefix(file, BYTES_MAX + 1)
     if len(data) > BYTES_MAX:
         raise ValueError(f"{file}: the file must not be longer than {BYTES_MAX} bytes")
@@ -68,7 +73,7 @@ def read(file: str, *, allow_empty: bool = False) -> bytes:
 
 
 def find_problem(file: str) -> str | None:
-    """Return an error message if a file that a library is going to open later is unreadable or empty."""
+    """Return an error message if `file` is unreadable or empty, and otherwise None."""
     try:
         return f"{file}: {EMPTY_FILE}" if is_blank(read_prefix(file, BYTES_MAX)) else None
     except (OSError, ValueError) as error:

@@ -35,9 +35,10 @@ def read_settings(file: str) -> str:
 
 
 def read_token(loaded: Loaded[Any], file: str, setting: str = "control_token_file") -> SecretStr | None:
-    """Return the secret in `file`. If it is unusable, add a problem for `setting` to `loaded` and return None.
+    """Return the secret that is stored in `file`.
 
-    The file is read while the settings are loaded, so the workers need no access to it.
+    If the file is unreadable or invalid, append an error for the config key `setting` to `loaded.problems` and return
+    None. The file is read while the settings are loaded, so the workers need no access to it.
     """
     try:
         token = read_prefix(file, BYTES_MAX).decode().strip()

@@ -1,6 +1,7 @@
 """The TLS settings that all services share: `Tls` for every listener, `ClientTls` for outgoing connections.
 
-The files that they name are read and tried when the settings are loaded, so a service that starts can also serve.
+Certificate and key files are validated when the settings are loaded, so a bad file is reported at start-up instead of
+at the first handshake.
 """
 
 from collections.abc import Iterator
@@ -185,4 +186,7 @@ def check_control_tls(tls: Tls | None, control: Address) -> Iterator[Finding]:
 def check_client_tls(tls: ClientTls, path: Path) -> Iterator[Finding]:
     """Yield an error if the client TLS settings contradict each other. `path` is the section's key path."""
     if not tls.verify and (tls.ca_file is not None or tls.server_name is not None):
-        yield (*path, "verify"), "ca_file and server_name have no effect with verify: false"
+        yield (
+            (*path, "verify"),
+            ("ca_file and server_name have no effect with verify: false; remove them, or set verify: true"),
+        )

@@ -250,7 +250,11 @@ class _Reader:
             self.abort(event, path, "this alias names no anchor above; quote a value that starts with *")
         value = self.anchors[event.anchor]
         if any(entry.value is value for entry in self.stack):
-            self.abort(event, path, f"*{event.anchor} contains itself")
+            self.abort(
+                event,
+                path,
+                f"*{event.anchor} contains itself; a YAML alias must not appear inside the value that it refers to",
+            )
         self.count(event, count_values(value, self.bounds.values))
         self.put(event, value)
 

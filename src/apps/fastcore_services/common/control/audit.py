@@ -28,7 +28,7 @@ log = logging.getLogger("fastcore.audit")
 log.setLevel(logging.INFO)  # A higher `log_level` must not suppress audit entries.
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
-WAIT_SECONDS = 5.0  # How long a response waits for its entry to be synced.
+WAIT_SECONDS = 5.0  # How long an HTTP response waits for its audit log entry to be written and fsynced.
 
 
 def details(req: falcon.Request) -> dict[str, Any]:
@@ -53,7 +53,8 @@ class AuditTrail:
 
     def __init__(self, path: str, exclude: Collection[str] = ()):
         self._path, self._exclude = path, exclude
-        self._writing = gevent.lock.Semaphore()  # A hung disk must not occupy the whole thread pool.
+        # Allow only one write at a time, so that a hung disk cannot block every thread of the pool.
+        self._writing = gevent.lock.Semaphore()
         self._overdue = gevent.pool.Group()
 
     def process_response(self, req: falcon.Request, resp: falcon.Response, resource: object, succeeded: bool) -> None:
@@ -102,7 +103,8 @@ def _append(path: Path, line: bytes) -> None:
     if path.is_file() or not path.exists():
         durable.append_line(path, line)
         return
-    if len(line) >= select.PIPE_BUF:  # A partial write would corrupt the next entry.
+    # Pipe writes are atomic only up to PIPE_BUF bytes. A partially written line would corrupt the next log entry.
+    if len(line) >= select.PIPE_BUF:
         raise OSError("the audit log entry is too long for an atomic write")
     # Not durable: the path is a pipe or a device, which cannot be fsynced.
     fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)

@@ -33,7 +33,9 @@ def connect(
 
 
 def pinned_context(server: Tls) -> ssl.SSLContext:
-    """Return a context that trusts exactly the certificates in the server's own settings, whatever their names.
+    """Return a client TLS context that trusts only the certificates configured in `server` (certificate pinning).
+
+    The server's host name is not verified.
 
     Raises:
         OSError, ValueError: A certificate cannot be read.

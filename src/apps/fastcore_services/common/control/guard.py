@@ -112,7 +112,7 @@ def _require_password(req: falcon.Request, password: SecretStr | None) -> None:
 
 def _has_bearer_token(req: falcon.Request, token: str) -> bool:
     scheme, _, given = (req.auth or "").partition(" ")
-    # WSGI decoded the header as Latin-1, so these are the bytes that were sent.
+    # WSGI decodes headers as Latin-1, so encoding the token as Latin-1 restores the bytes that the client sent.
     return scheme.lower() == "bearer" and hmac.compare_digest(given.encode("latin-1").strip(), token.encode().strip())
 
 

@@ -32,7 +32,7 @@ class TimeSeries:
         self.times: deque[float] = deque(maxlen=length)
         self.rows: deque[array[float]] = deque(maxlen=length)
         self.labelled: dict[str, deque[array[float]]] = {}
-        """Rows by label. A new label has fewer rows, which align with the end of `times`."""
+        """The rows of each label, such as a queue name. A recently added label has rows only for the newest `times`."""
 
     def append(self, at: float, total: Sequence[float], labelled: Mapping[str, Sequence[float]]) -> None:
         """Append one sample, taken at Unix time `at`.
@@ -74,7 +74,7 @@ class Recorder(ABC, Generic[Sample]):
 
     @abstractmethod
     def _make_rows(self, previous: Sample, current: Sample, seconds: float) -> Rows:
-        """Return the rows for the interval between two samples."""
+        """Compute the chart values, overall and per label, from two metric samples that were taken `seconds` apart."""
 
     def start(self) -> None:
         """Start sampling in a background greenlet."""

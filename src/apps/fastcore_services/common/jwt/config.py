@@ -98,7 +98,7 @@ def static_keys(sources: KeySources) -> list[jwk.Key]:
 
 
 def check_sources(path: Path, sources: KeySources, environ: Mapping[str, str]) -> Iterator[Finding]:
-    """Read the key material, and yield the errors in the section at `path`."""
+    """Read the JWT verification keys in `sources` and yield any errors. `path` is the config section's key path."""
     if not sources.keys and sources.jwks is None and sources.jwks_file is None and sources.jwks_url is None:
         yield path, "a verification key is required: set keys, jwks, jwks_file or jwks_url"
     if sources.leeway > LEEWAY_MAX:

@@ -118,7 +118,7 @@ def from_public(public: Any, alg: str, kid: str | None = None) -> Key:
     from cryptography.hazmat.primitives import serialization
 
     if alg not in supported_algorithms(public):
-        raise ValueError(f"this key cannot be used with {alg}")
+        raise ValueError(f"this key cannot be used with {alg}; the algorithm must match the key's type and curve")
     identity = public.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     return _make_key(alg, kid, public, identity)
 
@@ -221,4 +221,4 @@ def _parse_public_key(raw: dict[str, Any]) -> Any:
             return ed25519.Ed25519PublicKey.from_public_bytes(data("x"))
         case "OKP", "Ed448":
             return ed448.Ed448PublicKey.from_public_bytes(data("x"))
-    raise ValueError("unsupported key type or curve")
+    raise ValueError("unsupported key type or curve; the key must be RSA, P-256, P-384, P-521, Ed25519 or Ed448")

@@ -89,7 +89,7 @@ class RemoteKeys:
     def _run(self) -> None:
         while True:
             self.fetch()
-            # Retry a failure early, because the current set may lack a key that new tokens use.
+            # After a failed fetch, retry sooner than usual, because new tokens may need a key that is not cached.
             gevent.sleep(self._interval if self.error else max(self._refresh, self._interval))
 
     def _fetch_once(self) -> None:

@@ -201,7 +201,11 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         log.info("reload complete; listening at %s", ", ".join(map(str, self.app.plan.addresses)))
 
     def _abandon_generation(self, pending: PendingReload) -> None:
-        """Let the old workers stop without waiting for this reload's workers to serve."""
+        """Release the old workers from waiting for the new workers of a cancelled reload.
+
+        A stopping worker waits until its replacements are serving. Those will never serve, so mark them as serving
+        anyway.
+        """
         if pending.new_workers:
             handoff = self.worker_class.handoff
             handoff.mark_serving(handoff.current())

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("fastcore")
 
 RESTART_DELAY = 1.0  # Seconds before a failed background loop is restarted.
-STABLE_SECONDS = 10.0  # A restarted loop that has run for this long has recovered.
+STABLE_SECONDS = 10.0  # A restarted background loop counts as recovered once it has run for this long without failing.
 CRASH_LOOP_FAILURES = 3
 _INTENDED = (gevent.GreenletExit, SystemExit, KeyboardInterrupt)
 
@@ -53,7 +53,7 @@ def run_restarting(loop: Callable[..., object], *args: Any) -> None:
             loop(*args)
         except _INTENDED:
             raise
-        except BaseException:  # gevent.Timeout is not an Exception.
+        except BaseException:  # Catch BaseException to include gevent.Timeout, which does not derive from Exception.
             log.exception("background task %s failed; restarting it in %g s", loop.__qualname__, RESTART_DELAY)
         else:
             return
@@ -80,9 +80,9 @@ def exit_if_failed(task: "asyncio.Task[Any]") -> None:
 
 
 def _exit_after_failure(name: str, error: BaseException) -> NoReturn:
-    """Log `error` and end the process, which its parent then replaces.
+    """Log that the background task `name` failed with `error`, and exit at once so that the process is restarted.
 
-    There is no orderly shutdown, because that may depend on the failed task. The stores are safe against crashes.
+    A graceful shutdown is skipped because it may depend on the failed task. The storage engines are crash-safe.
     """
     try:
         log.critical("critical background task %s failed; process %d exits", name, os.getpid(), exc_info=error)

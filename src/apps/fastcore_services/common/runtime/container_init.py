@@ -16,7 +16,7 @@ INIT_NAME = b"fastcore-init"
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 CONTROL_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGTTIN, signal.SIGTTOU)
 SUCCESSOR_SIGNAL = signal.SIGRTMIN  # Sent to the init process by the new master of a USR2 upgrade.
-CLEANUP_SECONDS = 2.0  # How long the remaining processes have to exit after the command.
+CLEANUP_SECONDS = 2.0  # How long the container's other processes get to exit after the main process has exited.
 
 
 def run_under_init() -> None:
@@ -29,7 +29,8 @@ def run_under_init() -> None:
         return
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # An inherited SIG_IGN would discard exit statuses.
-    # The two processes need separate groups. Otherwise Ctrl-C would arrive twice, which forces an immediate stop.
+    # Put the init process and its child in separate process groups. Otherwise the child would receive Ctrl-C twice,
+    # from the terminal and forwarded by init, and a second SIGINT forces an immediate stop.
     is_group_leader = os.getpgrp() == 1
     if command := os.fork():
         if not is_group_leader:
@@ -53,7 +54,10 @@ def discard_signal(number: int) -> None:
 
 
 def remove_stale_pid_file(path: str | None) -> None:
-    """Remove a pid file that names this process or its init process, and so was left by a previous container."""
+    """Delete the pid file at `path` if it contains the PID of this process or of the container's init process.
+
+    A restarted container reuses the same PIDs, so a leftover file would look as if the service were already running.
+    """
     if path:
         with contextlib.suppress(OSError, ValueError), open(path, "rb") as file:  # noqa: PTH123
             if (pid := int(file.read())) == os.getpid() or (pid == 1 and _has_our_init()):
@@ -61,7 +65,10 @@ def remove_stale_pid_file(path: str | None) -> None:
 
 
 def _supervise(command: int) -> int:
-    """Forward signals and reap children until `command` and its successors have exited. Return the exit status."""
+    """Forward signals to the process with PID `command`, and reap children until it exits. Return its exit status.
+
+    If a USR2 upgrade has replaced that process with a new gunicorn master, supervise the new master instead.
+    """
     successor = stop_signal = 0
     while True:
         received = signal.sigwaitinfo(signal.valid_signals())

@@ -65,7 +65,7 @@ class ServiceApplication(BaseApplication):  # type: ignore[misc]
         self.load_config()
 
     def run(self) -> None:
-        # Everything imported so far lives as long as the process. Without this, each new worker's first garbage
-        # collection would traverse those objects and thereby copy the pages that it shares with the master.
+        # Exclude all existing objects from garbage collection; they live as long as the process. Otherwise each
+        # worker's first collection would write to them, and so copy the memory pages that it shares with the master.
         gc.freeze()
         ServiceArbiter(self).run()

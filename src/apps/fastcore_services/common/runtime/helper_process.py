@@ -19,9 +19,10 @@ LOG_LEVEL_VARIABLE = "FASTCORE_HELPER_LOG_LEVEL"
 
 
 class HelperProcess(subprocess.Popen):  # type: ignore[type-arg]
-    """A child process that runs `module`. It must exit when its standard input closes, so that it dies with its worker.
+    """A Python subprocess that runs `module` on behalf of a worker.
 
-    `options` are those of `Popen`. If standard error is a pipe, the helper logs in JSON, for `forward_log`.
+    The module must exit when its standard input closes, so that it does not outlive the worker. `options` are passed to
+    `Popen`. If standard error is a pipe, the subprocess logs in JSON, which `forward_log` parses.
     """
 
     stdin: Any

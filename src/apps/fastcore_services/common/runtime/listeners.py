@@ -170,9 +170,9 @@ def bound_address(listener: socket.socket) -> Address:
 
 
 def assign_addresses(listeners: Iterable[socket.socket], addresses: Iterable[Address]) -> dict[socket.socket, Address]:
-    """Return the configured address that each listener serves. Stops the service if a listener serves none.
+    """Map each listening socket to its configured address. Exit the process if a socket matches no address.
 
-    Listeners and settings can disagree when the sockets come from systemd or from a master that is being upgraded.
+    Sockets and settings can disagree when the sockets come from systemd or from a master that is being upgraded.
     """
     unused = {bound_address(listener): listener for listener in listeners}
     assigned = {}

@@ -53,11 +53,13 @@ class Plan:
     helper_addresses: Sequence[Address] = ()
     """The addresses that the service's helper processes bind for themselves."""
     exclusive: bool = False
-    """The worker locks a data directory, so its successor can start only after it has stopped."""
+    """Whether the worker locks a data directory. If so, a reload must stop the old worker before the new one can
+    start.
+    """
     on_commit: Callable[[], None] = _ignore
     """Called when a reload to this plan has succeeded. May raise InvalidSettingsError."""
     on_refusal: Callable[[str], None] = _ignore
-    """Called with the reason when this plan stays active because a reload was refused."""
+    """Called on the active plan, with the error message, when a reload fails and is rolled back."""
 
     @property
     def addresses(self) -> list[Address]:

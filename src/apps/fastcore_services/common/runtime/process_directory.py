@@ -55,7 +55,8 @@ def create_process_directory(prefix: str, parent: Path | None = None, *, owner: 
             if leftover.lstat().st_uid == os.geteuid():
                 os.close(_lock(leftover, fcntl.LOCK_EX))
                 shutil.rmtree(leftover)
-    # The suffix is added last, so that no other process can find the directory before it is locked.
+    # Cleanup in other processes deletes unlocked directories that end in SUFFIX, so add the suffix only after locking.
+    #
     # Not durable: the directory is only used while its owner runs.
     created = Path(tempfile.mkdtemp(prefix=f"{prefix}{owner or os.getpid()}-", dir=parent))
     hold_directory(created)
@@ -82,7 +83,7 @@ def _lock(directory: Path, operation: int) -> int:
 
 def _temporary_directory() -> Path:
     with contextlib.suppress(FileNotFoundError):
-        # tempfile's last resort is the working directory, which may hold a service's data.
+        # Avoid the working directory, which tempfile uses as a last resort, because it may hold a service's data.
         if (directory := Path(tempfile.gettempdir())).resolve() != Path.cwd():
             return directory
     return memory_directory() or Path(tempfile.gettempdir())

@@ -10,7 +10,8 @@ BAR_DELAY_SECONDS = 0.1
 LINE_DELAY_SECONDS = 1.0
 UNITS = ("B", "KB", "MB", "GB", "TB")
 
-tqdm.monitor_interval = 0  # tqdm's monitor thread only adjusts `miniters`, which is fixed here.
+# Disable tqdm's monitor thread. It only tunes the redraw threshold `miniters`, which `Progress` sets to 0.
+tqdm.monitor_interval = 0
 
 
 def readable_bytes(n: float) -> str:

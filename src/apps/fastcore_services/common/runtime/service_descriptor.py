@@ -23,7 +23,10 @@ class Launch:
     """The settings that the command line overrides."""
     is_reload: bool = False
     directory: Path | None = None
-    """A private directory that lives as long as the master. None if the calling process is the master."""
+    """A temporary directory that exists until the gunicorn master exits.
+
+    It is set when a worker loads the settings (under unmodified gunicorn), and is None when the master loads them.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,7 @@
-"""Sizes the shared memory region of a service. This must run before gunicorn loads the worker class and creates it."""
+"""Sets the size of a service's shared memory region.
+
+Loading gunicorn's worker class creates the region, so the size must be set before that.
+"""
 
 import os
 

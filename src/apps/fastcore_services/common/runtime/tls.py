@@ -50,7 +50,7 @@ class TlsWatcher:
         self._greenlet.kill(block=False)
 
     def follow(self, settings: Tls) -> None:
-        """Use `settings` for new connections. If they cannot be used, log that and keep the current ones."""
+        """Apply new TLS `settings` to future connections. If loading them fails, log it and keep the old settings."""
         if settings != self.settings:
             before, self.settings = self.settings, settings
             if not self._reload():

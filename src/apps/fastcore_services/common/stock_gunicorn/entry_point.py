@@ -68,7 +68,8 @@ def _replace_main_loop() -> None:
         reloads = getattr(master, "_stats", {}).get("reloads")
         if reloads is None or not hasattr(master, "SIG_QUEUE"):
             _refuse(f"gunicorn {gunicorn.__version__} is not supported; install the version that fastcore requires")
-        # Right after the fork, the master's handlers are still installed. They queue signals that nothing would read.
+        # A signal that arrived just after the fork was queued by the handlers inherited from the master. Workers never
+        # read that queue, so check it here for a missed stop signal.
         while not master.SIG_QUEUE.empty():
             if master.SIG_QUEUE.get_nowait() in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
                 worker.alive = False

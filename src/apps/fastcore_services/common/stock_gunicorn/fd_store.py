@@ -120,7 +120,10 @@ def _send(connection: socket.socket, contents: StoreContents) -> None:
 
 
 def _receive(connection: socket.socket) -> tuple[int, StoreContents]:
-    """Return the sender's process ID and its contents. Raises ConnectionError if the peer closes early."""
+    """Receive one message, and return the sender's process ID and the data and file descriptors that it sent.
+
+    Raises ConnectionError if the peer disconnects before the message is complete.
+    """
     header, descriptors, _, _ = socket.recv_fds(connection, HEADER.size, DESCRIPTORS_MAX)
     try:
         for descriptor in descriptors:

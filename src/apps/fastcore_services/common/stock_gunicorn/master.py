@@ -48,7 +48,10 @@ def reload_master(master: Any) -> None:
 
 
 def _change_listeners(master: Any, new: Config) -> None:
-    """Bind the added addresses and close the removed ones, so that gunicorn finds `bind` unchanged. Modifies `new`."""
+    """Update the master's listening sockets to match the `bind` option of the reloaded config `new`.
+
+    gunicorn's own reload then sees no change in `bind`, and does not close every listener. `new` is modified.
+    """
     bind, wanted = new.bind, new.address
     if master.systemd or any(isinstance(address, int) for address in (*wanted, *master.cfg.address)):
         raise CommandError("changing bind needs a restart, because the sockets are inherited")

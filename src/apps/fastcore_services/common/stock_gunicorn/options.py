@@ -39,7 +39,7 @@ def load_settings(
         flags[service.connections_setting] = ("--worker-connections", cfg.worker_connections)
     loaded = service.load_settings(file, flags)
     if loaded.settings is not None and math.ceil(loaded.settings.timeouts.drain / 1000) > cfg.graceful_timeout:
-        # The master kills a worker after this time, so the service must plan its drain within it.
+        # gunicorn kills a stopping worker after --graceful-timeout, so cap the drain timeout at that value.
         flags[("timeouts", "drain")] = ("--graceful-timeout", f"{max(1, cfg.graceful_timeout * 1000)}ms")
         loaded = service.load_settings(file, flags)
     if loaded.settings is not None and loaded.settings.pid_file is not None:
@@ -71,10 +71,10 @@ def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Seq
             "--certfile and --keyfile are not supported; configure TLS in the service's settings"
         )
     if cfg.proxy_protocol not in (False, "off"):
-        raise InvalidSettingsError("--proxy-protocol is not supported")
+        raise InvalidSettingsError("--proxy-protocol is not supported; remove it from gunicorn's options")
     if cfg.max_requests:
         raise InvalidSettingsError(
             "--max-requests is not supported, because requests on the data plane are not counted"
         )
     if cfg.protocol != "http":
-        raise InvalidSettingsError(f"--protocol {cfg.protocol} is not supported")
+        raise InvalidSettingsError(f"--protocol {cfg.protocol} is not supported; use gunicorn's default, http")

@@ -37,13 +37,17 @@ class SharedState:
     directory: str = ""
     """A private directory that is removed when the master exits."""
     reloads: int = -1
-    """How many reloads the master had done when it forked the newest generation."""
+    """The gunicorn master's reload count at the time when it forked the newest workers."""
     plan: bytes = b""
-    """The running `Plan`. It stays pickled because a reload may bring new code."""
+    """The active `Plan`, pickled. It is unpickled only on demand, because a reload may change the code that it uses."""
     pending_plan: bytes = b""
-    """The `Plan` of the newest generation, until one of its workers has started or has failed to start."""
+    """The pickled `Plan` of a reload in progress. It is cleared once a new worker has started or has failed to
+    start.
+    """
     workers: list[int] = field(default_factory=list)
-    """The process IDs of the newest generation. After a refused reload, the previous workers belong to it."""
+    """The PIDs of the workers forked since the last reload or, if that reload failed, of the old workers still
+    serving.
+    """
     previous_workers: list[int] = field(default_factory=list)
     """The process IDs of the workers that keep serving if the pending reload is refused."""
     helper_addresses: Sequence[Address] = ()
@@ -57,7 +61,9 @@ class SharedState:
     listeners: dict[str, int] = field(default_factory=dict)
     """The descriptors of the listeners that gunicorn does not own, by address."""
     borrowed: set[str] = field(default_factory=set)
-    """The addresses in `listeners` that belong to a previous `--bind`."""
+    """The addresses in `listeners` that workers reopened after a failed reload removed them from gunicorn's
+    `--bind`.
+    """
 
     @classmethod
     def from_contents(cls, contents: StoreContents) -> Self:

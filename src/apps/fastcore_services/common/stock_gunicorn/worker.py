@@ -42,12 +42,18 @@ log = logging.getLogger("fastcore")
 STORE_POLL_SECONDS = 1.0
 MASTER_POLL_SECONDS = 0.25
 RELOAD_POLL_SECONDS = 0.05
-RESTORE_SECONDS = 10.0  # How long a new worker waits for a running one to refill a killed fd store.
-FORK_SECONDS = 5.0  # A reload forks the new workers and stops the old ones within this time.
+# How long a new worker waits for a running worker to restore the shared state after the helper process that held it
+# (the fd store) was killed.
+RESTORE_SECONDS = 10.0
+# The longest time that a gunicorn reload is assumed to take between forking new workers and signalling the old ones.
+FORK_SECONDS = 5.0
 
 
 class StockWorker(FastcoreWorker):
-    """A `FastcoreWorker` that gets its settings, shared memory and extra listeners from the fd store."""
+    """A `FastcoreWorker` for an unmodified gunicorn master.
+
+    It gets its settings, shared memory and extra listeners from the fd store, a helper process that outlives workers.
+    """
 
     _state: SharedState
     _store_pid: int
@@ -124,13 +130,13 @@ class StockWorker(FastcoreWorker):
 
     @contextlib.contextmanager
     def _edit_state(self) -> Iterator[SharedState]:
-        """Lock the fd store, and store the changes made to its state."""
+        """Lock and yield the state that all workers share, and save it when the `with` block ends without an error."""
         with StoreLock(self.ppid) as lock, contextlib.closing(SharedState.from_contents(lock.contents)) as state:
             yield state
             lock.replace(state.to_contents())
 
     def _announce_start(self) -> None:
-        """Commit the reload if this is the first of its workers to start."""
+        """Report that this worker has started. The first new worker of a reload also makes the new settings active."""
         if started := self._state.pending_plan:
             with self._edit_state() as state:
                 if state.pending_plan == started:
@@ -153,11 +159,11 @@ class StockWorker(FastcoreWorker):
                 state.roll_back(WORKER_FAILED)
 
     def _watch_master_listener(self, address: Address, inode: int) -> None:
-        """Stop this worker when the master closes its unused listener on `address`, which means that --bind has
-        changed.
+        """Stop this worker if gunicorn's --bind option changes again after a failed reload.
 
-        The master may then need the address that this worker serves, and exits if it cannot bind it within five
-        seconds.
+        The failed reload left the master listening on `address` (socket number `inode`), while this worker serves the
+        previous address. If that socket closes, --bind has changed and the master may need the previous address back.
+        The master exits unless it can bind within five seconds.
         """
         while not self._stopping.wait(MASTER_POLL_SECONDS):
             if not is_listening(address, inode):
@@ -202,7 +208,7 @@ class StockWorker(FastcoreWorker):
         return False
 
     def _may_have_predecessor(self) -> bool:
-        """Return whether an older worker may be serving. It would hold the addresses and the running settings."""
+        """Return whether an older worker of the same master may still be running, and so could restore lost state."""
         is_initial = self._reloads == 0 and self.age <= self.cfg.workers
         return not is_initial and any(started <= start_ticks(os.getpid()) for started in self._siblings().values())
 
@@ -236,7 +242,8 @@ class StockWorker(FastcoreWorker):
                 state.roll_back(str(error))
                 return
             log.critical("the %s service cannot start:\n%s", service.name, error)
-            # The other workers wait to be stopped. A second boot error would crash the master during its shutdown.
+            # Record the failure, so that the other workers idle instead of also exiting with a boot error. A second
+            # boot error would crash the master during its shutdown.
             state.failed = True
             lock.replace(state.to_contents())
             sys.exit(Arbiter.WORKER_BOOT_ERROR)
@@ -262,9 +269,10 @@ class StockWorker(FastcoreWorker):
                 self._stopping.set()
 
     def _refresh_state(self) -> SharedState:
-        """Return the current state, whose descriptors must not be used. Restore it if the fd store was killed.
+        """Return the workers' shared state from the fd store (a helper process), with its descriptors already closed.
 
-        Without the restored state, the next worker could not bind the addresses that this one holds.
+        If the fd store was killed, start a new one with this worker's copy of the state. Otherwise the next worker
+        would try to bind addresses that this worker still holds, and fail.
         """
         try:
             with StoreLock(self.ppid) as lock:
@@ -296,14 +304,15 @@ class StockWorker(FastcoreWorker):
                 return
             self.alive = True
             self._stopping.clear()
-            self._stop_signals = max(0, self._stop_signals - (self._reloads - reloads))  # Each reload sent one TERM.
+            # Discount the SIGTERM that each failed reload sent. Any remaining signal is a real request to stop.
+            self._stop_signals = max(0, self._stop_signals - (self._reloads - reloads))
             if self._stop_signals:
                 self.alive = False
             self.generation = self.handoff.current()
             self.handoff.mark_serving(self.generation)
 
     def _await_refusal(self) -> bool:
-        """Wait for the outcome of the reload that is replacing this worker. Return True if there was a refusal."""
+        """Wait for the outcome of a reload. Return True if it failed, in which case this old worker keeps serving."""
         successors = self._find_successors()
         while True:
             is_starting = any(is_alive(pid) and not self._is_new_master(pid) for pid in successors)
@@ -343,7 +352,7 @@ class StockWorker(FastcoreWorker):
         return False
 
     def _find_successors(self) -> list[int]:
-        """Return the workers that the master has just forked. A stock master does not announce a reload."""
+        """Return the PIDs of workers that the master has just forked, which indicate that a reload is in progress."""
         known = {*self._refresh_state().workers, *self._state.workers, self._store_pid}
         recently = (time.clock_gettime(time.CLOCK_BOOTTIME) - FORK_SECONDS) * os.sysconf("SC_CLK_TCK")
         since = max(recently, start_ticks(os.getpid()))
