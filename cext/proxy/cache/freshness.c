@@ -141,7 +141,9 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
         else if (fc_slice_is_nocase(name, "only-if-cached"))
             cc->only_if_cached = true;
         else if (contains(name, "private") || contains(name, "no-store") || contains(name, "no-cache"))
-            cc->is_private = true; /* As in nginx, a misspelled restriction still prevents sharing. */
+            /* Treat an unknown directive that contains one of these words as `private`, so that a typo cannot expose a
+             * private response to other users. nginx also refuses to cache it. */
+            cc->is_private = true;
     }
 }
 
@@ -221,8 +223,8 @@ static int64_t seconds_of(const char *day, const char *month, const char *year, 
     tm.tm_sec = number(clock + 6, 2);
     if (tm.tm_hour < 0 || tm.tm_hour > 23 || tm.tm_min < 0 || tm.tm_min > 59 || tm.tm_sec < 0 || tm.tm_sec > 60)
         return -1;
-    /* Applications send "01-Jan-70" to mean "expired". RFC 9110's 50-year rule would read it as 2070; nginx does not.
-     */
+    /* Read the two-digit years 70-99 as 19xx, as nginx does. Applications send "01-Jan-70" to mean "already expired",
+     * but the rule in RFC 9110 would make that the year 2070. */
     if (year_digits == 2)
         y += y < 70 ? 2000 : 1900;
     tm.tm_year = y - 1900;
@@ -263,7 +265,9 @@ static void add_vary(fc_response_info *f, fc_slice list)
         if (!member.n || varies_on(f, member))
             continue;
         if (fc_slice_is_nocase(member, "*") || has_separator(member) || f->vary_len == FC_VARY_MAX)
-            f->vary_any = true; /* Without the complete list of names, the response cannot be reused safely. */
+            /* The Vary list is "*", malformed or too long, so requests cannot be matched against it and the response
+             * must not be cached. */
+            f->vary_any = true;
         else
             f->vary[f->vary_len++] = member;
     }
@@ -320,8 +324,9 @@ void fc_response_info_parse(const fc_http1_head *head, const char *base, int64_t
             break;
         }
     }
-    /* A valid CDN-Cache-Control replaces Cache-Control and Expires (RFC 9213 2.2). A value of the wrong type
-     * invalidates it, unless it also restricts reuse, as in private="Set-Cookie". */
+    /* A valid CDN-Cache-Control header overrides Cache-Control and Expires (RFC 9213 2.2). If one of its directives has
+     * a value of the wrong type, the header is ignored. For safety, it still applies if it has no-store, no-cache or
+     * private, as in private="Set-Cookie". */
     bool restricts = targeted.no_store || targeted.is_private || targeted.no_cache;
     if (targeted.present && !malformed && (!targeted.invalid || restricts)) {
         f->cc = targeted;
@@ -365,7 +370,8 @@ void fc_request_info_parse(const fc_http1_head *head, const char *base, fc_reque
 
 /* --- storing ------------------------------------------------------------------------------------------------------ */
 
-/* Return whether the status is heuristically cacheable (RFC 9110 15.1). These statuses also satisfy must-understand. */
+/* Return whether responses with this status may be cached without explicit directives (RFC 9110 15.1). The same
+ * statuses count as understood for `Cache-Control: must-understand`. */
 static bool understood(unsigned status)
 {
     switch (status) {
@@ -387,8 +393,8 @@ static bool understood(unsigned status)
     }
 }
 
-/* Returns whether the status concerns one request only, and so is never stored, even with a lifetime (see also RFC
- * 6585). */
+/* Return whether the status describes one particular request rather than the resource, as 401 and 429 do. Such
+ * responses are never cached, even with max-age. */
 static bool is_request_specific(unsigned status)
 {
     return status < 200 || status == 206 || status == 304 || status == 401 || status == 407 || status == 412 ||

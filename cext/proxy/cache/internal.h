@@ -28,7 +28,8 @@
 #define CACHED_KEY_BYTES 16u
 #define CACHED_URL_MAX 8192u /* Longer URLs are not cached. */
 #define CACHED_DEPTH_MAX 32u /* Paths with more slashes are not cached. */
-/* How long an uncacheable response disables request collapsing (hit-for-pass). */
+/* After an uncacheable response, requests for the same key go directly to the upstream for this long, instead of
+ * waiting for each other (hit-for-pass). */
 #define CACHED_PASS_NS (10 * FC_NS_PER_S)
 #define CACHED_FIELDS_MAX 256
 
@@ -38,7 +39,9 @@ typedef struct cached_head {
     uint64_t stored_ns;    /* Monotonic time at which the response was stored. Its age was then `initial_age`. */
     int64_t last_modified; /* Unix time, or -1 if absent. */
     uint32_t initial_age, lifetime, while_revalidate, if_error;
-    uint32_t etag_at, etag_len, modified_at, modified_len; /* Validator spans in the head text; empty if absent. */
+    /* Offsets and lengths of the ETag and Last-Modified values in the stored headers. The length is 0 if the header is
+     * absent. */
+    uint32_t etag_at, etag_len, modified_at, modified_len;
     uint32_t text_len;
     uint16_t status;
     bool must_revalidate, no_cache;
@@ -60,8 +63,8 @@ typedef struct cached_context {
     fc_cache_item item; /* The entry that the lookup found. */
     cached_head head;   /* Metadata of `item`. */
     fc_buf *text;       /* Copy of the entry's cached_head, followed by its head text. */
-    /* Invalidation counters, read before contacting the upstream so that a purge during the fetch also affects this
-     * response. */
+    /* The cache's purge counters from before the upstream was contacted. They are stored with the response, so that a
+     * purge during the fetch invalidates it too. */
     uint64_t epoch, generation;
     fc_cache_put put;
     struct fc_exchange *exchange;
@@ -105,10 +108,11 @@ bool cached_primary_key(struct fc_exchange *ex);
 /* Sets ex->cache->key to the cache key for this request's values of the Vary headers. `names` lists those headers, one
  * per line. */
 void cached_variant_key(struct fc_exchange *ex, fc_slice names);
-/* Initialize the response's invalidation stamp, which lets purges reach it, with tags for its URL and path prefixes.
- * Returns false if the URL is malformed or exceeds a limit. */
+/* Initialize `stamp`, the list of tags by which a purge finds the cached response, with tags for the request's URL and
+ * path prefixes. Returns false if the URL is malformed or exceeds a limit. */
 bool cached_stamp(const struct fc_exchange *ex, fc_cache_stamp *stamp);
-/* Adds the tags in the response's Cache-Tag headers. Returns NULL, or the reason why that is not possible. */
+/* Add the values of the response's Cache-Tag headers to `stamp`, so that it can be purged by tag. Returns NULL on
+ * success, or the reason for failure: "tag-encoding" or "too-many-tags". */
 const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base,
                                   const fc_http1_head *head);
 

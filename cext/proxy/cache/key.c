@@ -1,8 +1,8 @@
-/* Cache keys and tags.
+/* Computes cache keys, and the tags by which a purge finds cached responses.
  *
- * A key decides which requests share a response, so it separates whatever an upstream might tell apart. A tag decides
- * what a purge reaches, so it joins all spellings of a URL, on all routes. Storing, purging and invalidation after
- * unsafe methods all take their tags from canonical_url. */
+ * Requests with the same key share a response, so keys must differ whenever the upstream might respond differently. A
+ * purge must remove every cached copy of a URL, so all spellings of that URL get the same tag, on all routes. Storing,
+ * purging and invalidation after unsafe methods all compute URL tags with canonical_url. */
 #include <strings.h>
 
 #include "fc/base/slice.h"
@@ -87,7 +87,8 @@ bool cached_primary_key(fc_exchange *ex)
      * request's target and Host. */
     fc_text_slice(&out, exchange_scheme(req));
     FC_TEXT_LIT(&out, " ");
-    /* The host is forwarded in lower case, but a transform can copy the client's spelling. */
+    /* Ignore the case of the host name, unless the route has transforms or hooks. Those can pass the original case to
+     * the upstream, where it may affect the response. */
     (transforms ? fc_text_slice : fc_text_lower)(&out, fc_http_slice(req, req->head.authority));
     FC_TEXT_LIT(&out, " ");
     fc_text_slice(&out, fc_http_slice(req, req->head.target));
@@ -97,8 +98,9 @@ bool cached_primary_key(fc_exchange *ex)
         put_origin_headers(&out, use->forwarded_base, use->forwarded);
     }
     if (exchange_peer_is_trusted(req)) {
-        /* Add the trusted proxy's forwarding headers, which define the public URL even if a transform removes them. If
-         * Connection lists headers to strip, also add the forwarding headers that reach the upstream. */
+        /* The request came through a trusted proxy, so add its Forwarded and X-Forwarded-* headers to the key: they
+         * identify the URL that the user requested. The Connection header can cause some of them to be stripped; in
+         * that case, also add the ones that the upstream will receive. */
         FC_TEXT_LIT(&out, "\r");
         put_origin_headers(&out, req->base, &req->head);
         if (req->head.connection_names && !transforms) {
@@ -191,8 +193,11 @@ typedef struct canonical {
     char text[CACHED_URL_MAX];
 } canonical;
 
-/* Append `s` percent-decoded. '+' is equivalent to "%2B" in a path and to "%20" in a query, so all three become a
- * space. */
+/* Append the URL component `s`, percent-decoded, to the URL form that is used for purging.
+ *
+ * A purge must match every spelling of a URL. '+' can also be spelled "%2B" in a path and "%20" in a query, so all
+ * three are written as a space. At worst, this purges a few extra URLs. It never makes URLs share a response, because
+ * cache keys use the undecoded URL. */
 static void put_decoded(fc_text *out, fc_slice s)
 {
     const char *end = out->p + fc_query_decode(s, out->p, (size_t)(out->end - out->p));
@@ -327,7 +332,8 @@ static void invalidate_tag(fc_cache *cache, fc_purge kind, fc_slice text, bool s
     fc_cache_invalidate(cache, make_tag(cache, kind, text, &buffer), soft);
 }
 
-/* Adds the tags of the URL and of each of its prefixes. */
+/* Add tags to `stamp` so that the response can be purged by its URL or by any path prefix that ends with '/'. Returns
+ * false if the URL is malformed or exceeds a limit. */
 static bool add_url_tags(const fc_exchange *ex, fc_cache_stamp *stamp, url_parts parts)
 {
     const fc_cache *cache = proxy_of(ex->req)->cache;
@@ -347,12 +353,13 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
     stamp->epoch = ex->cache->epoch;
     stamp->generation = ex->cache->generation;
     stamp->len = 0;
-    /* Behind another proxy, the public URL can differ from the one that the gateway received. A purge may name
-     * either. */
+    /* Behind another proxy, the URL that the user requested can differ from the one that the gateway received. Tag the
+     * response with both, so that purging either URL removes it. */
     url_parts requested = public_url(ex->req), received = received_url(ex->req);
     if (!add_url_tags(ex, stamp, requested))
         return false;
-    /* Also tag the URL without X-Forwarded-Prefix, which is the form that invalidation after an unsafe method uses. */
+    /* A successful POST, PUT or DELETE invalidates its URL without the X-Forwarded-Prefix, so tag the response with
+     * that form too. */
     if (requested.prefix.n) {
         requested.prefix.n = 0;
         if (!add_url_tags(ex, stamp, requested))

@@ -1,5 +1,5 @@
-/* Parses the upstream request head for the cache. Reading the final output of exchange_build_request and the request
- * hook means that the cache does not need to know what they change. */
+/* Parses the request that will be sent upstream, and adds conditional headers to it for revalidation. The cache reads
+ * this final request, so it does not need to know how transforms and hooks changed the client's original. */
 #include "internal.h"
 #include "proxy/exchange.h"
 
@@ -81,8 +81,9 @@ static void put_conditional(const fc_exchange *ex, fc_text *out)
     }
     if (use->head.etag_len)
         put_header(out, (fc_slice){"If-None-Match", 13}, stored + use->head.etag_at, use->head.etag_len);
-    /* Send If-Modified-Since only if the entry has a freshness lifetime. Otherwise another user's document at the same
-     * URL could yield a false 304 (see fc_may_store). */
+    /* Send If-Modified-Since only if the cached response has a freshness lifetime. A response without one may be
+     * user-specific, and a date cannot distinguish two users' documents, so a 304 could make us serve the wrong user's
+     * copy. */
     if (use->head.modified_len && use->head.lifetime)
         put_header(out, (fc_slice){"If-Modified-Since", 17}, stored + use->head.modified_at, use->head.modified_len);
     if (ex->route->host_mode != FC_HOST_UPSTREAM)
@@ -93,7 +94,8 @@ void cached_set_validators(fc_exchange *ex)
 {
     cached_context *use = ex->cache;
     fc_buf_unref(ex->head_out);
-    /* 1 KB covers the validators' names and the Host line that exchange_finalize_request may append. */
+    /* The extra 1 KB is for the header names If-None-Match and If-Modified-Since, and for a Host header that may be
+     * appended later. */
     size_t capacity =
         use->forwarded_len + use->forwarded->fields_len + use->head.etag_len + use->head.modified_len + 1024;
     if (use->validating && (ex->head_out = fc_buf_get(exchange_loop(ex)->bufs, capacity))) {

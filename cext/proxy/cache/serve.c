@@ -4,7 +4,8 @@
 #include "internal.h"
 #include "proxy/exchange.h"
 
-/* Initial and maximum polling intervals of a collapsed request. The interval doubles after each poll. */
+/* While another request is fetching the same response, a request polls the cache. The interval starts at WAIT_STEP_MS
+ * and doubles up to WAIT_STEP_MAX_MS. */
 #define WAIT_STEP_MS 2
 #define WAIT_STEP_MAX_MS 32
 #define PIECES_PER_ITERATION 16
@@ -317,8 +318,8 @@ static bool forwards_any(const cached_context *use, bool (*is_wanted)(fc_slice n
 }
 
 /* Set request.has_identity if the response may be user-specific: a hook changed the request headers, or the client sent
- * a header that looks like a credential. Headers added by transforms are ignored, because they usually carry the
- * gateway's own key. Cache hits on explicitly cacheable responses skip this check. */
+ * a header that looks like a credential. Credentials added by the route's transforms do not count, because they usually
+ * identify the gateway rather than a user. */
 static void detect_identity(fc_exchange *ex)
 {
     ex->cache->request.has_identity =
@@ -335,7 +336,8 @@ static bool may_differ_for_user(fc_exchange *ex)
     return fc_request_is_personal(&ex->cache->request, ex->route->cache);
 }
 
-/* Return whether the request is eligible for request collapsing. */
+/* Return whether this request may share one upstream fetch with concurrent requests for the same response (request
+ * collapsing). */
 static bool may_claim(const fc_exchange *ex)
 {
     const cached_context *use = ex->cache;
@@ -366,8 +368,8 @@ static enum lookup_result fetch(fc_exchange *ex, const char *why)
         return forward_to_origin(ex, why);
     }
     if (use->found &&
-        /* An entry without a lifetime must be validated for each request. Bypass the cache instead of serializing those
-         * requests. */
+        /* This entry is never fresh, so waiting for another request's revalidation would not save an upstream request.
+         * Bypass the cache instead. */
         !use->head.lifetime) {
         use->validating = false;
         use->bypass = true;
@@ -396,7 +398,8 @@ static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
     cached_context *use = ex->cache;
     const cached_head *h = &use->head;
     const fc_cache_policy *policy = ex->route->cache;
-    /* The worker that stored the entry may have read the clock later than this one. */
+    /* Clamp the time spent in the cache to zero, because another worker may have stored the entry after this worker
+     * last read the clock. */
     uint64_t resident_ns = now_ns(ex) > h->stored_ns ? now_ns(ex) - h->stored_ns : 0,
              age = h->initial_age + resident_ns / FC_NS_PER_S;
     use->age = age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;
@@ -433,7 +436,8 @@ static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
     use->validating = ex->req->head.method_id == FC_METHOD_GET && (h->etag_len || h->modified_len);
     bool fresh = info.lifetime > info.age && !info.invalidated && !info.no_cache;
     const char *why = fresh ? "request" : "stale"; /* The `fwd` reason for Cache-Status (RFC 9211 2.2). */
-    /* Forward directly if the entry is still fresh. Request collapsing works only for stale or missing entries. */
+    /* If the entry is fresh but must be revalidated anyway, contact the upstream directly. Concurrent requests can
+     * share a fetch only for stale or missing entries. */
     return state == FC_CACHE_FRESH ? forward_to_origin(ex, why) : fetch(ex, why);
 }
 
@@ -545,7 +549,8 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
         if (!build_forwarded(ex, match))
             return true;
         fc_request_info_parse(use->forwarded, use->forwarded_base, &use->request);
-        /* A transform may have turned a credential into another header. */
+        /* Also count the client's original Authorization and Cookie headers. A transform may have renamed them, but the
+         * response can still be user-specific. */
         use->request.authorized |= client.authorized;
         use->request.has_cookie |= client.has_cookie;
     }

@@ -60,8 +60,8 @@ static void fill_head(fc_exchange *ex, const fc_response_info *info, cached_head
     h->last_modified = info->last_modified;
     h->initial_age = fc_initial_age(info, wall_s(), delay_s);
     h->lifetime = fc_lifetime(info, policy);
-    /* The route's defaults for serving stale responses apply only if the response has a freshness lifetime. Without
-     * one, it may not be safe to share. */
+    /* Apply the route's default stale-while-revalidate and stale-if-error only if the response has a freshness
+     * lifetime. A response without one may be user-specific, so by default it is never served without revalidation. */
     h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate
                           : h->lifetime            ? policy->while_revalidate_s
                                                    : 0;
@@ -100,8 +100,8 @@ static bool set_vary(fc_exchange *ex, const fc_response_info *info, const fc_cac
     return fc_cache_set(cache, &n, false, exchange_loop(ex)->now_ns) == 1;
 }
 
-/* Replace this request's claim with a hit-for-pass marker, so that other requests do not wait for an uncacheable
- * response. */
+/* If this request was fetching on behalf of others, store a short-lived "uncacheable" marker (hit-for-pass) under its
+ * key. Other requests then go directly to the upstream instead of waiting. */
 static void mark_uncacheable(fc_exchange *ex)
 {
     cached_context *use = ex->cache;
@@ -113,7 +113,8 @@ static void mark_uncacheable(fc_exchange *ex)
                       .keep_until = now + CACHED_PASS_NS,
                       .stamp = &stamp};
     if (use->claimed) {
-        /* Ignore failure: the hit-for-pass marker holds no response, so it does not matter if a purge misses it. */
+        /* Ignore a failure to add the purge tags. This entry only marks the URL as uncacheable and holds no response,
+         * so it does not matter if a purge misses it. */
         cached_stamp(ex, &stamp);
         fc_cache_set(proxy_of(ex->req)->cache, &n, false, now);
     }
@@ -185,7 +186,8 @@ static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, 
     cached_context *use = ex->cache;
     fc_response_info info;
     fc_response_info_parse(head, base, wall_s(), &info);
-    uint64_t length = head->framing == FC_BODY_LENGTH ? head->content_length : 0; /* 0 if unknown. */
+    /* The body length, or 0 if the response has no Content-Length. */
+    uint64_t length = head->framing == FC_BODY_LENGTH ? head->content_length : 0;
     if (fc_may_store(&use->request, &info, ex->route->cache, &use->detail)) {
         fc_buf *text = make_metadata(ex, base, head, head_len, &info);
         use->detail = text ? begin(ex, base, head, &info, text, length) : "no-space";
@@ -357,7 +359,8 @@ static bool confirms_entry(const cached_context *use, const char *base, const fc
     return fc_confirms(&info, etag, use->head.last_modified);
 }
 
-/* Handles a 304 for our validators: responds with the renewed entry, or else repeats the request without them. */
+/* Handle the upstream's 304 response to a revalidation: refresh the cached response and serve it. If the cached
+ * response is no longer usable, repeat the upstream request without the cache's conditional headers. */
 static void serve_revalidated(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                               bool reusable)
 {

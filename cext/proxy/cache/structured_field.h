@@ -14,8 +14,9 @@ typedef struct sf_member {
     int64_t number; /* The value of an integer; 0 or 1 for a boolean. */
 } sf_member;
 
-/* Consumes one member, and the comma after it, from `text`. Parameters and values of other types are validated and
- * skipped. Returns false on a syntax error, which invalidates the whole field; empty text is an error too. */
+/* Parse the next dictionary member into `member`, and advance `text` past it and its comma. Only integer and boolean
+ * values are returned; other values and all parameters are validated and skipped. Returns false if `text` is empty or
+ * malformed, in which case the whole header is invalid. */
 bool proxy_sf_dictionary_next(fc_slice *text, sf_member *member);
 
 #endif

@@ -428,8 +428,8 @@ cdef class Proxy:
         fc_proxy_stop(self.handle)
         fc_logfile_close(self.handle.log)
         self.handle.log = NULL
-        # Connections that were just closed are freed at the end of the next loop iteration. They update these counters
-        # then, so the handle must not be freed before.
+        # Free the C proxy only if no connection or stream remains. Connections that were just closed still access it
+        # during the next loop iteration, so in that case it is leaked.
         if self.handle.server.stats.open == 0 and self.handle.server.stats.streams == 0:
             fc_proxy_close(self.handle)
             free(self.handle)
@@ -503,10 +503,16 @@ cdef class Proxy:
         base = region.address(HEALTH_SECTION, size, 64)
         self.region = region
         if fc_health_open(&self.health, base, size, HEALTH_CELLS) < 0:
-            raise RegionError(f"cannot open section {HEALTH_SECTION!r}: it has an incompatible layout or is locked")
+            raise RegionError(
+                f"cannot open section {HEALTH_SECTION!r} of shared memory, which holds upstream health: it has "
+                "an incompatible layout or is locked by another process"
+            )
 
     def use_hooks(self, Hooks hooks):
-        """Set the queue for hook calls. Call this after `use_metrics` and before `set_routes`."""
+        """Set the queue that passes requests and responses to Python hooks.
+
+        Call this after `use_metrics` and before `set_routes`.
+        """
         self.hooks = hooks
         self.handle.hooks = &hooks.owned.hooks
         if self.handle.metrics.row is not NULL:
@@ -678,7 +684,8 @@ cdef class Proxy:
 
     def open_log(self, path, buffer_bytes=1 << 20):
         """Write the access log to `path`; "-" is standard output. Raises OSError if it cannot be opened."""
-        # Write to the descriptor directly, because /dev/stdout cannot be opened if it is a socket.
+        # Pass "-" so that the C logger uses the existing stdout descriptor. Opening /dev/stdout fails if stdout is a
+        # socket.
         if path in ("-", "/dev/stdout"):
             path = os.devnull if sys.__stdout__ is None else "-"
         cdef bytes encoded = os.fsencode(path)
@@ -698,7 +705,9 @@ cdef class Proxy:
                 raise OSError(-rc, os.strerror(-rc))
 
     def close_log(self):
-        """Write the buffered lines and close the log. Waits up to five seconds, or one if the output is stalled."""
+        """Flush and close the access log. Waits up to five seconds for the flush, or one second if no write
+        succeeds.
+        """
         cdef fc_logfile *log = self.handle.log
         self.handle.log = NULL
         with nogil:

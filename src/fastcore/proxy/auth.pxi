@@ -60,7 +60,8 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
     memset(&v, 0, sizeof(v))
     if len(subject) + len(fields) + sizeof(v) > FC_AUTH_RESULT_MAX:
         raise ValueError(
-            f"subject and fields must total at most {FC_AUTH_RESULT_MAX - sizeof(v)} bytes, not "
+            "the authentication result is too large to cache: the user name (`subject`) and the headers for the "
+            f"upstream (`fields`) must total at most {FC_AUTH_RESULT_MAX - sizeof(v)} bytes, not "
             f"{len(subject) + len(fields)}"
         )
     if fields and (not fields.endswith(b"\r\n") or any(b < 32 or b == 127 for line in fields.removesuffix(b"\r\n").split(b"\r\n") for b in line)):
@@ -87,7 +88,7 @@ cdef void _wake_authenticator(fc_auth *auth) noexcept with gil:
 
 
 @cython.final
-@cython.no_gc_clear  # C code may hold pointers into the attributes.
+@cython.no_gc_clear  # The garbage collector must not clear the attributes, because C code may still point into them.
 cdef class Authenticator:
     """Looks up credentials in the shared auth caches, and queues unknown ones for verification.
 
@@ -142,7 +143,10 @@ cdef class Authenticator:
             False if no verification of `key` is in progress.
         """
         if PyBytes_GET_SIZE(key) != FC_AUTH_KEY_BYTES:
-            raise ValueError(f"key must have {FC_AUTH_KEY_BYTES} bytes, not {len(key)}")
+            raise ValueError(
+                f"the auth cache key must have {FC_AUTH_KEY_BYTES} bytes, not {len(key)}; pass the key that "
+                "take() returned"
+            )
         return fc_auth_complete(&self.owned.auth, <const unsigned char *>PyBytes_AS_STRING(key), PyBytes_AS_STRING(result),
                               PyBytes_GET_SIZE(result))
 
@@ -192,7 +196,10 @@ cdef class _Credentials:
         return s
 
     cdef int prepare(self, list specs) except -1:
-        """Allocate all arrays at their final size, because C code keeps pointers into them."""
+        """Allocate the C arrays for the auth settings of the routes in `specs`, and fill in the providers.
+
+        The arrays are never resized, because C code keeps pointers into them.
+        """
         cdef uint32_t i, route_count = sum(spec.auth is not None for spec in specs)
         self.references = []
         distinct = list(dict.fromkeys(c for spec in specs if spec.auth is not None for c in spec.auth.credentials))
@@ -205,7 +212,7 @@ cdef class _Credentials:
             raise MemoryError
         for i, credential in enumerate(distinct):
             if len(credential.fingerprint) != 16:
-                raise ValueError(f"fingerprint must have 16 bytes, not {len(credential.fingerprint)}")
+                raise ValueError(f"Credential.fingerprint must have 16 bytes, not {len(credential.fingerprint)}")
             self.providers[i].id = credential.id
             memcpy(self.providers[i].fingerprint, PyBytes_AS_STRING(credential.fingerprint), 16)
             self.providers[i].source = <fc_auth_source><int>SOURCES[credential.source]

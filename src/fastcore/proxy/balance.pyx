@@ -117,6 +117,9 @@ cdef class Balancer:
         return fc_balancer_active(self.balancer, target)
 
     def latency_ns(self, target, *, uint64_t now_ns=0):
-        """Return the peak EWMA latency of `target`, or 0.0 if it has never been measured."""
+        """Return the latency estimate of `target` in nanoseconds, or 0.0 if it has never been measured.
+
+        The estimate is a moving average that rises immediately on a slow response and then decays (peak EWMA).
+        """
         self.check(target)
         return fc_balancer_latency_ns(self.balancer, target, now_ns)

@@ -41,7 +41,7 @@ cdef dict PURGE_KINDS = {"url": FC_PURGE_URL, "prefix": FC_PURGE_PREFIX, "tag": 
 cdef int fill_policy(fc_cache_policy *p, object spec) except -1:
     cdef bytes route_id = spec.route_id
     if len(route_id) != sizeof(p.route_id):
-        raise ValueError(f"route_id must have 16 bytes, not {len(route_id)}")
+        raise ValueError(f"CachePolicy.route_id must have 16 bytes, not {len(route_id)}")
     memcpy(p.route_id, PyBytes_AS_STRING(route_id), sizeof(p.route_id))
     p.default_ttl_s = _count(int(spec.default_ttl), "default_ttl")
     p.heuristic_max_s = _count(int(spec.heuristic_max), "heuristic_max")

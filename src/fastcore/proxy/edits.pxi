@@ -114,14 +114,17 @@ cdef class _Policies:
         return 0
 
     cdef const fc_edits *edits(self, object spec, fc_edit_target target) except? NULL:
-        """Convert a sequence of Edit objects. Return NULL if it is empty."""
+        """Convert the header or query transforms in `spec` to a C fc_edits struct. Return NULL if there are none."""
         cdef fc_edits *edits
         cdef fc_edit *items
         cdef uint32_t i, k
         if not spec:
             return NULL
         if len(spec) > FC_EDITS_MAX:
-            raise ValueError(f"a route must have at most {FC_EDITS_MAX} transforms of one kind, not {len(spec)}")
+            raise ValueError(
+                f"a route must have at most {FC_EDITS_MAX} transforms each for request headers, response "
+                f"headers and the query, not {len(spec)}"
+            )
         edits = <fc_edits *>self.allocate(sizeof(fc_edits))
         items = <fc_edit *>self.allocate(len(spec) * sizeof(fc_edit))
         for i, edit in enumerate(spec):
@@ -189,7 +192,7 @@ cdef class _Policies:
         for i, name in enumerate(spec.types):
             types[i] = self.slice(name)
             if types[i].n == 0:
-                raise ValueError("media type must not be empty")
+                raise ValueError("a media type must not be empty in Compression.types; use a value such as 'text/html'")
         coding.types = types
         coding.types_len = len(spec.types)
         coding.min_bytes = spec.min_bytes

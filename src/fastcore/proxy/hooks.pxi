@@ -70,14 +70,18 @@ cdef class HookCall:
         self._complete(FC_HOOK_UNCHANGED, b"", b"")
 
     def change(self, bytes head, bytes body=b""):
-        """Forward the message with a new head and, if the body was buffered, a new body.
+        """Forward the request or response with new headers and, if its body was buffered, a new body.
 
-        `head` includes the final empty line. The call fails if its framing headers do not match the body.
+        `head` holds the start line, the headers and the final empty line. The hook counts as failed if Content-Length
+        or Transfer-Encoding does not match the body.
         """
         self._complete(FC_HOOK_CHANGED, head, body)
 
     def respond(self, bytes head, bytes body=b""):
-        """Respond to the request instead of forwarding it. `head` excludes the final empty line."""
+        """Respond to the client instead of forwarding the request.
+
+        `head` holds the status line and headers, without the final empty line.
+        """
         self._complete(FC_HOOK_RESPOND, head, body)
 
     def fail(self):
@@ -86,12 +90,15 @@ cdef class HookCall:
 
     cdef fc_hook_call *waiting(self) except NULL:
         if self.call is NULL:
-            raise RuntimeError("the hook call has already been completed")
+            raise RuntimeError(
+                "the hook call has already been completed; read its attributes before calling proceed, change, "
+                "respond or fail"
+            )
         return self.call
 
     @property
     def function(self):
-        """The hook's ID, as given in RouteHooks."""
+        """The ID of the hook function to run: the route's `RouteHooks.request` or `RouteHooks.response`."""
         return self.waiting().function
 
     @property
@@ -128,7 +135,8 @@ cdef class HookCall:
 
 
 @cython.final
-@cython.no_gc_clear  # C code holds a pointer to this object.
+# The garbage collector must not clear the attributes, because C code may still call back into this object.
+@cython.no_gc_clear
 cdef class Hooks:
     """The queue of requests and responses that are waiting for hooks.
 

@@ -63,7 +63,7 @@ cdef enum:
     HEAD_BYTES = 128     # Size of the limiter table's header, and also of one bucket.
     KEYS_PER_BUCKET = 4
 
-# Sources of a limit's key. Those marked True take a name, as in "header:X-Api-Key".
+# The request attributes by which a limit can group requests. Those marked True take a name, as in "header:X-Api-Key".
 SOURCES = {
     "ip": False, "user": False, "route": False, "host": False, "header": True, "query": True, "cookie": True,
 }
@@ -128,12 +128,14 @@ class Limit:
         return repr((self.name, self.by, self.ipv4_prefix, self.ipv6_prefix, quota) + ((self.lease,) if self.shared else ()))
 
     def quota_and_lease(self):
-        """Return the quota to enforce in Redis, and the lease: the nanoseconds for which a machine may hold unused
-        units.
+        """Return (quota to enforce, lease duration in nanoseconds).
 
-        The rate limit (GCRA) must admit at most burst + rate * t units in any time t. Because a machine can use its
-        units late, the burst is reduced by the units that accrue during one lease, but at most by half. If a lease
-        would cover less than one unit or 5 ms, its duration is 0 and every request goes to Redis.
+        For a distributed limit, each machine reserves quota from Redis in advance and may spend it until the lease
+        ends. Spending it late could exceed the configured burst, so the returned burst is reduced by the quota that
+        accrues during one lease, at most by half.
+
+        The lease is 0 if the limit is not distributed, or if a lease would be under 5 ms or leave too small a burst for
+        one request. A distributed limit then queries Redis for every request.
         """
         quota = Quota(self.rate, self.period, self.burst)
         rate, period_ns = quota.as_ratio()
@@ -176,9 +178,14 @@ cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint h
         base = region.address(f"limits.allowances.{FC_LIMITER_VERSION}", size, 0)
         error = fc_limiter_open(&held.allowances, base, size, capacity, &random, FC_LIMITER_FULL_OPEN)
     if error == FC_LIMITER_EBUSY:
-        raise TimeoutError("another live process holds the lock of the rate limit table")
+        raise TimeoutError(
+            "timed out opening the rate limits: another live process holds the lock of the rate limit table"
+        )
     if error:
-        raise RegionError(f"section {section!r} is not a rate limit table of {size} bytes")
+        raise RegionError(
+            f"shared memory section {section!r} is not a rate limit table of {size} bytes; its layout is "
+            "incompatible with this process"
+        )
     return 1 + has_shared
 
 
@@ -266,7 +273,8 @@ cdef class Batch:
 
 
 @cython.final
-@cython.no_gc_clear  # C code holds a pointer to this object.
+# The garbage collector must not clear the attributes, because C code may still call back into this object.
+@cython.no_gc_clear
 cdef class QuotaQueue:
     """The queue of a proxy's requests that wait for units of distributed rate limits.
 
@@ -371,7 +379,7 @@ cdef class QuotaQueue:
 
 
 @cython.final
-@cython.no_gc_clear  # C code may hold pointers into the attributes.
+@cython.no_gc_clear  # The garbage collector must not clear the attributes, because C code may still point into them.
 cdef class Limits:
     """A set of limits whose state is in a shared memory region. Create it in the serving process.
 
@@ -417,7 +425,10 @@ cdef class Limits:
         self.pinned += 1
         error = fc_inflight_open(&self.inflight, base, os.getpid())
         if error == FC_INFLIGHT_EBUSY:
-            raise TimeoutError("another live process holds the lock of the concurrency limit table")
+            raise TimeoutError(
+                "timed out opening the concurrency limits: another live process holds the lock of the "
+                "concurrency limit table"
+            )
         if error:
             raise RegionError("the concurrency limit table has an incompatible layout")
         return 0
@@ -440,14 +451,21 @@ cdef class Limits:
             )
         if len(spec.by) > FC_LIMIT_PARTS_MAX:
             raise ValueError(
-                f"{spec.name}: a key must have at most {FC_LIMIT_PARTS_MAX} parts, but `by` lists {len(spec.by)}"
+                f"{spec.name}: a limit's key must have at most {FC_LIMIT_PARTS_MAX} parts (such as ip or user), but "
+                f"`by` lists {len(spec.by)}"
             )
         if not (0 <= spec.ipv4_prefix <= 32 and 0 <= spec.ipv6_prefix <= 128):
-            raise ValueError(f"{spec.name}: a prefix must have 0 to 32 bits for IPv4 and 0 to 128 for IPv6")
+            raise ValueError(
+                f"{spec.name}: a prefix must have 0 to 32 bits for IPv4 and 0 to 128 for IPv6, but ipv4_prefix "
+                f"is {spec.ipv4_prefix} and ipv6_prefix is {spec.ipv6_prefix}"
+            )
         limit.name = self.slice(spec.name)
         limit.policy = self.slice(spec.policy())
         if limit.policy.n > FC_LIMIT_POLICY_MAX:
-            raise ValueError(f"{spec.name}: the RateLimit-Policy item must have at most {FC_LIMIT_POLICY_MAX} bytes")
+            raise ValueError(
+                f"{spec.name}: this limit's entry in the RateLimit-Policy header must have at most "
+                f"{FC_LIMIT_POLICY_MAX} bytes; shorten the limit's name"
+            )
         limit.key = &self.held.rates[0].key
         limit.scope = fc_hash(limit.key, PyBytes_AS_STRING(scope), PyBytes_GET_SIZE(scope))
         for i, source in enumerate(spec.by):

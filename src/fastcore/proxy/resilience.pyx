@@ -56,7 +56,13 @@ class Outlier:
 
 @dataclass(frozen=True)
 class RetryBudget:
-    """Limits retries to `percent` of the requests plus `per_second`. Up to `burst` unused retries accumulate."""
+    """A cap on retries, so that they cannot overload a failing upstream.
+
+    Attributes:
+        percent: Retries allowed, as a percentage of requests.
+        per_second: Additional retries allowed per second, regardless of traffic.
+        burst: Maximum number of unused retries that can be saved up.
+    """
 
     percent: int = 20
     per_second: int = 10
@@ -125,7 +131,7 @@ cdef int _fill_breaker(fc_breaker_settings *s, object breaker) except -1:
     s.trials = _number(breaker.half_open_requests, "half_open_requests", 1, 1023)
     s.trial_ms = _ms(breaker.half_open_timeout, "half_open_timeout")
     if s.percent and s.window_ms < 100:
-        raise ValueError(f"window must be at least 0.1 seconds, not {breaker.window!r}")
+        raise ValueError(f"the circuit breaker's window must be at least 0.1 seconds, not {breaker.window!r}")
     return 0
 
 
@@ -176,7 +182,11 @@ cdef str _breaker_name(uint64_t word, uint64_t now_ms):
 
 
 cdef dict target_view(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms):
-    """Return a target's `check`, `ejected_for` (seconds left) and `breaker` states, omitting disabled features."""
+    """Return an endpoint's health as a dict, omitting the keys of disabled features.
+
+    `check` is the health check result, `ejected_for` the seconds until its outlier ejection ends, and `breaker` the
+    circuit breaker state.
+    """
     view = {}
     if s.probe.unhealthy:
         view["check"] = probe_name(fc_probe_state_of(cell.probe))
@@ -188,7 +198,11 @@ cdef dict target_view(const fc_health_settings *s, const fc_health_cell *cell, u
 
 
 cdef dict upstream_view(const fc_upstream_health *h, uint64_t now_ms):
-    """Return this worker's counters for an upstream, plus `breaker` and `checker_pid` if those features are enabled."""
+    """Return this worker's circuit breaker and retry counters for an upstream, as a dict.
+
+    If those features are enabled, `breaker` is the breaker's state and `checker_pid` is the worker that runs the health
+    checks.
+    """
     view = {"opened": h.opened, "stopped": h.breaker_rejections, "denied": h.retries_denied}
     if fc_breaker_enabled(&h.settings.upstream_breaker):
         view["breaker"] = _breaker_name(h.cell.breaker, now_ms)

@@ -27,7 +27,7 @@ METHOD_IDS = {
     b"PATCH": FC_METHOD_PATCH,
     b"QUERY": FC_METHOD_QUERY,
 }
-# All visible ASCII characters. In a route's path, only characters that a client must escape are percent-encoded.
+# The characters that are not percent-encoded in a route's path: all of visible ASCII.
 VISIBLE = "".join(map(chr, range(0x21, 0x7F)))
 # Matches an encoded slash (%2F) that is neither next to another slash nor at the end of the path.
 _INNER_ENCODED_SLASH = re.compile(rb"(?i)(?<!/)(?<!%2f)%2f(?!/|%2f|$)")
@@ -62,7 +62,10 @@ cdef bytes encoded(object text):
 
 
 cdef object _compile_for_paths(pattern):
-    """Compile a pattern in which "." also matches a newline, so that "/admin/%0A" cannot escape "/admin/.*"."""
+    """Compile a path regex in which "." also matches a newline.
+
+    Otherwise a request for "/admin/%0A" would not match "/admin/.*", and could bypass that route's access rules.
+    """
     try:
         return regex_module.compile("(?s)" + pattern)
     except regex_module.RegexError:

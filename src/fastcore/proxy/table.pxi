@@ -6,7 +6,7 @@ cdef struct owned_table:
 
 
 @cython.final
-@cython.no_gc_clear  # C code may hold pointers into the attributes.
+@cython.no_gc_clear  # The garbage collector must not clear the attributes, because C code may still point into them.
 cdef class _Table:
     """Owns a C route table and everything it points to. The table holds a reference to this object while in use."""
 

@@ -143,10 +143,11 @@ cdef class Upstream:
         return self.handle.health is not NULL
 
     def health(self):
-        """Return the upstream's health state, or an empty dict if health is not tracked.
+        """Return the upstream's health state as a dict, which is empty if health is not tracked.
 
-        `opened`, `stopped` and `denied` count this worker's breaker openings, breaker rejections and retries denied by
-        the budget. `breaker` and `checker_pid` are present if those features are enabled.
+        The counters are per worker: `opened` (times that the circuit breaker opened), `stopped` (requests that it
+        rejected) and `denied` (retries over the retry budget). If those features are enabled, `breaker` is the
+        breaker's state and `checker_pid` is the worker that runs the health checks.
         """
         if self.handle.health is NULL:
             return {}

@@ -36,10 +36,12 @@ uint32_t fc_fd_extra_max(uint32_t clients);
  * idle pooled connections if necessary. */
 bool fc_fd_available(fc_loop *loop, fc_fd_use use);
 
-/* Like fc_fd_available, but never closes a pooled descriptor or counts a shortage. */
+/* Return whether a file descriptor can be opened for `use` right now. Unlike fc_fd_available, this neither closes idle
+ * connections to free one nor updates the loop's statistics. */
 bool fc_fd_is_free(fc_loop *loop, fc_fd_use use);
 
-/* Let fc_fd_available and fc_accept close the pool's idle descriptors instead of failing. */
+/* Register a pool of idle connections. When file descriptors run short, fc_fd_available and fc_accept close some of
+ * those connections instead of failing. */
 void fc_fd_pool_add(fc_loop *loop, fc_fd_pool *pool);
 /* Unregister a pool. May be called after the loop was freed. */
 void fc_fd_pool_remove(fc_fd_pool *pool);

@@ -30,13 +30,18 @@
 typedef struct fc_conn fc_conn;
 typedef struct fc_transport fc_transport;
 
-/* Operations of a transport. It must clear c->writable when the socket is full and c->readable when it is drained. */
+/* Operations of a transport, the layer (TLS or an HTTP/2 stream) through which a connection reads and writes. A
+ * transport must clear c->writable when the socket is full, and c->readable when no input is left. */
 typedef struct fc_transport_ops {
     /* Advance the handshake of an outgoing connection. Returns 0 when done, -EAGAIN or another -errno. */
     int (*connect)(fc_conn *c);
     bool (*pull)(fc_conn *c); /* Handle a socket event. Returns whether fc_conn_recv has anything to report. */
-    ssize_t (*recv)(fc_conn *c, void *p, size_t n); /* Like fc_conn_recv. Returns 0 only after a clean shutdown. */
-    int (*send)(fc_conn *c);                        /* Send the output queue, like fc_outq_send. */
+    /* Receive up to `n` bytes. Returns their number, 0 after a clean shutdown by the peer, -EAGAIN if there is no
+     * input, or another -errno. */
+    ssize_t (*recv)(fc_conn *c, void *p, size_t n);
+    /* Send the connection's queued output. Returns 0 if all of it was sent, -EAGAIN if some remains, or another
+     * -errno. */
+    int (*send)(fc_conn *c);
     int (*finish)(fc_conn *c); /* Signal the end of output. Returns 0, or -EAGAIN if the socket is full. */
     void (*free)(fc_conn *c);
     const char *(*error_text)(const fc_conn *c); /* Return a static description of the failure, or NULL. */
@@ -44,12 +49,17 @@ typedef struct fc_transport_ops {
     fc_slice (*protocol)(fc_conn *c);            /* Return the protocol negotiated by ALPN; empty if none. */
     /* Return whether the handshake is unfinished. Only for transports over a socket. */
     bool (*handshaking)(const fc_conn *c);
-    uint64_t (*progress)(fc_conn *c); /* Implement fc_conn_progress_ms. Only for transports without a socket. */
-    void (*attach)(fc_conn *c);       /* Rebind the transport to `c`. Only for transports over a socket. */
+    /* Return the event loop time, in milliseconds, at which the peer last accepted output. Write timeouts use it to
+     * distinguish a slow reader from a stalled one. Required only for transports without their own socket (HTTP/2
+     * streams). */
+    uint64_t (*progress)(fc_conn *c);
+    /* Move the transport to the connection `c`, which has taken over its socket. Not used for HTTP/2 streams. */
+    void (*attach)(fc_conn *c);
 } fc_transport_ops;
 
 struct fc_transport {
-    const fc_transport_ops *ops; /* Implementations append their own state. */
+    /* A concrete transport embeds this struct as its first member, followed by its own state. */
+    const fc_transport_ops *ops;
 };
 
 /* A factory that installs a secure transport on connections. */
@@ -61,13 +71,15 @@ struct fc_securer {
 };
 
 typedef struct fc_conn_ops {
-    void (*read)(fc_conn *c);            /* The connection is readable and not paused. */
-    void (*drain)(fc_conn *c);           /* The output queue fell to out_low after reaching out_high. */
-    void (*sent)(fc_conn *c);            /* The output queue became empty after a partial write. */
-    void (*connected)(fc_conn *c);       /* an outgoing connection is established */
-    void (*timeout)(fc_conn *c);         /* Called when the deadline set by fc_conn_deadline expires. */
-    void (*broken)(fc_conn *c, int err); /* Reset or failed write (`err` is -errno). The owner must close. */
-    void (*closed)(fc_conn *c);          /* The owner may now free the connection. */
+    void (*read)(fc_conn *c); /* The connection is readable and not paused. */
+    /* Called when a full output queue has shrunk to out_low bytes, so writing may resume. */
+    void (*drain)(fc_conn *c);
+    void (*sent)(fc_conn *c);      /* The output queue became empty after a partial write. */
+    void (*connected)(fc_conn *c); /* Called when an outgoing connection is established. */
+    void (*timeout)(fc_conn *c);   /* Called when the deadline set by fc_conn_deadline expires. */
+    /* Called after a connection reset or a failed write; `err` is -errno. The callback must close the connection. */
+    void (*broken)(fc_conn *c, int err);
+    void (*closed)(fc_conn *c); /* The owner may now free the connection. */
 } fc_conn_ops;
 
 struct fc_conn {
@@ -75,19 +87,20 @@ struct fc_conn {
     fc_loop *loop;
     const fc_conn_ops *ops;
     uint64_t deadline_ms; /* 0 if there is no deadline. */
-    /* When the peer last accepted output, and the kernel's byte count at the last check. fc_conn_progress_ms maintains
-     * both. */
+    /* State for detecting a stalled reader: the time at which the peer last accepted output, and the kernel's output
+     * byte count when fc_conn_progress_ms last checked. */
     uint64_t progress_ms, progress_mark;
-    uint64_t
-        received_ms; /* when a transport last received bytes, which may not be readable yet (part of a TLS record) */
+    uint64_t received_ms; /* When the transport last received any bytes, even an incomplete TLS record. */
     fc_timer timer;
     fc_task task; /* Runs a deferred ops->read or the final ops->closed. */
     uint32_t out_high, out_low;
     bool readable, writable;
     bool peer_closed; /* The kernel received a FIN; unread input may precede it. */
-    bool reset;       /* The kernel reported an error. A paused owner is notified by ops->broken. */
+    bool reset;       /* The kernel reported a socket error. If reading is paused, ops->broken reports it. */
     bool paused, connecting, over_high, write_blocked, aborting, dead;
-    bool graced;             /* the expired deadline has been postponed once, because the loop was stalled */
+    /* The deadline expired while the event loop was blocked, and has been extended once so that the peer is not timed
+     * out for our delay. */
+    bool graced;
     bool handshaking;        /* The transport's handshake is in progress on an outgoing connection. */
     bool finishing;          /* The FIN is delayed until the transport has sent its shutdown message. */
     fc_transport *transport; /* NULL for a plain socket. */
@@ -145,13 +158,14 @@ static inline const char *fc_conn_error_text(const fc_conn *c)
     return c->transport ? c->transport->ops->error_text(c) : NULL;
 }
 
-/* Return the loop time at which the peer last accepted output, or 0 if it never has. Makes system calls, so it is meant
- * for the moment at which a deadline expires. */
+/* Return the event loop time, in milliseconds, at which the peer last accepted output, or 0 if it never has. This makes
+ * system calls, so call it only when a timeout expires, to check whether the peer is still reading. */
 uint64_t fc_conn_progress_ms(fc_conn *c);
 /* Return the number of unsent bytes in the output queue and the kernel's send buffer. Makes a system call. */
 size_t fc_conn_backlog(const fc_conn *c);
 
-/* Set the deadline to an absolute loop time. 0 clears it. */
+/* Schedule ops->timeout for the time `at_ms` on the clock of fc_loop_now_ms, replacing any previous deadline. 0 cancels
+ * the timeout. */
 void fc_conn_deadline(fc_conn *c, uint64_t at_ms);
 
 #endif

@@ -47,7 +47,7 @@ typedef struct fc_client_policy {
      * Above it, a client is closed with FC_FANOUT_TRY_LATER: the sender of the oldest message if that is older than
      * write_ms, otherwise the sender of the newest. */
     uint64_t incomplete_max;
-    /* After a reset or a failed write, still deliver the messages that have arrived, and only then close. */
+    /* If set, messages already received from a client are still passed to ops->message after its connection fails. */
     bool reads_to_end;
 } fc_client_policy;
 
@@ -55,8 +55,8 @@ typedef struct fc_fanout_ops {
     /* Handle a complete FC_WS_TEXT or FC_WS_BINARY message, valid during the call. Use fc_client_pause for
      * back-pressure. */
     void (*message)(fc_client *c, int opcode, const char *p, size_t n);
-    /* Handle an overrun: the ring overwrote records before the client or this process read them. Unless it is closed,
-     * the client continues with new records. */
+    /* Called when client `c` has lost messages, because the shared ring buffer overwrote them before delivery. Unless
+     * the callback closes the client, delivery continues with new messages. */
     void (*overrun)(fc_client *c);
     /* Called when the channel in `slot` has skipped offsets or its history was reset (a new epoch). It runs before any
      * further delivery, so that clients that must not miss messages can be unsubscribed. Also called for
@@ -100,8 +100,10 @@ struct fc_client {
     fc_fanout *fanout;
     const fc_client_policy *policy;
     fc_subscription *subscriptions;
-    fc_client_link link; /* Link in the batch's recipient list or in the catch-up list. */
-    uint64_t due;        /* Bitmask of the current batch's records to send to this client. */
+    /* Link in the list of recipients of the current message batch, or in the list of clients that are catching up on
+     * older messages. */
+    fc_client_link link;
+    uint64_t due; /* Bitmask of the current batch's records to send to this client. */
     /* Position in the shared ring buffer from which delivery resumes if this client has fallen behind. */
     uint64_t cursor;
     uint64_t ping_at_ms;
@@ -138,7 +140,8 @@ int fc_client_open(fc_client *c, fc_fanout *f, int fd, const fc_client_options *
 /* Send a message to one client. `byte0` is the opcode with FC_WS_FIN. Returns 0, -ENOMEM, or -EPIPE if the client is
  * closing or has exceeded queue_max. */
 int fc_client_send(fc_client *c, uint8_t byte0, const char *p, size_t n);
-/* Send a Close frame and stop delivering the client's messages. ops->closed follows. */
+/* Send a WebSocket Close frame and ignore further messages from the client. ops->closed is called once the connection
+ * has closed. */
 void fc_client_close(fc_client *c, uint16_t code, fc_slice reason);
 void fc_client_pause(fc_client *c);
 void fc_client_resume(fc_client *c);
@@ -155,7 +158,7 @@ void fc_client_follow(fc_client *c, uint32_t slot, uint64_t ring, uint64_t offse
 bool fc_client_unsubscribe(fc_client *c, uint32_t slot);
 /* Call ops->channel_message for each new message on the channel. Returns 0 or an error code of fc/shm/channels.h. */
 int fc_fanout_listen(fc_fanout *f, fc_slice channel, fc_channels_position *where);
-/* Undo fc_fanout_listen. May be called from ops->channel_message. */
+/* Stop calling ops->channel_message for the channel in `slot`. May be called from that callback. */
 void fc_fanout_unlisten(fc_fanout *f, uint32_t slot);
 /* Call `fn` for each subscriber of the channel in `slot`. `fn` may unsubscribe or close that client. */
 void fc_fanout_each(fc_fanout *f, uint32_t slot, void (*fn)(fc_client *c, void *arg), void *arg);

@@ -39,7 +39,7 @@ typedef struct fc_h2_settings {
     uint32_t connection_window; /* Receive window of the connection, in bytes. */
     uint32_t head_bytes_max;
     uint32_t control_burst, control_rate; /* Budget for control frames: burst size and frames per second. */
-    uint32_t linger_ms; /* Write timeout for the rest of a message after the stream's owner has closed. */
+    uint32_t linger_ms; /* Write timeout for output that is still unsent when the application closes a stream. */
 } fc_h2_settings;
 
 fc_h2_settings fc_h2_settings_default(void);
@@ -54,8 +54,8 @@ typedef struct fc_h2_ops {
     void (*flush)(fc_h2 *h2);
     /* Called when the session has ended and its final frames are queued. The owner must flush and close. */
     void (*failed)(fc_h2 *h2, const char *why);
-    /* Optional. Called before a stream whose fc_conn has closed is reset, because the peer made no progress for
-     * linger_ms. */
+    /* Optional. Called just before a stream is reset because the application has closed it and the peer has accepted
+     * none of its remaining output for linger_ms. */
     void (*stalled)(fc_h2 *h2);
 } fc_h2_ops;
 
@@ -87,14 +87,15 @@ uint32_t fc_h2_streams(const fc_h2 *h2);
 bool fc_h2_can_open_stream(const fc_h2 *h2);
 /* Return the peer's SETTINGS_MAX_HEADER_LIST_SIZE, or UINT32_MAX if it has sent none. */
 uint32_t fc_h2_header_list_max(const fc_h2 *h2);
-/* Reserve a client session for its one open stream, until that stream closes. The session is reused afterwards only if
- * the stream received a complete response. */
+/* Dedicate a client session to its only open stream: no other stream may be opened until that one closes. The session
+ * is reused afterwards only if the stream received a complete response. */
 void fc_h2_reserve(fc_h2 *h2);
 /* Return whether a header block has been partly received. */
 bool fc_h2_in_header(const fc_h2 *h2);
 /* Return whether the session takes no new streams, usually because either side sent GOAWAY. */
 bool fc_h2_is_draining(const fc_h2 *h2);
-/* Send a graceful GOAWAY (RFC 9113 6.8): a shutdown notice or, if `last`, the final one that refuses later streams. */
+/* Send GOAWAY for a graceful shutdown (RFC 9113 6.8). If `last` is false, the frame only warns the peer to stop opening
+ * streams. If it is true, any further streams are refused. */
 void fc_h2_drain(fc_h2 *h2, bool last);
 /* Send GOAWAY with the NGHTTP2 error `code` immediately. Does not call ops->failed. */
 void fc_h2_terminate(fc_h2 *h2, uint32_t code);
@@ -113,8 +114,8 @@ fc_transport *fc_h2_transport(fc_h2_stream *stream, fc_conn *conn);
 /* Return whether `c` is a stream whose request the peer has not processed, so that any method may be retried (RFC 9113
  * 8.7): it got REFUSED_STREAM, was above the last stream id of a GOAWAY, or was never sent. */
 bool fc_h2_refused(const fc_conn *c);
-/* Return whether `c` is a stream that failed because its HTTP/2 connection was lost, and other requests, which may have
- * caused that, also used the connection. */
+/* Return whether stream `c` failed because an HTTP/2 connection that it shared with other requests was lost. In that
+ * case, one of the other requests may have caused the failure. */
 bool fc_h2_collateral(const fc_conn *c);
 /* Return whether the peer ended stream `c` in a way that may be the request's fault: with a RST_STREAM other than
  * REFUSED_STREAM, or with GOAWAY ENHANCE_YOUR_CALM. Reset codes are not distinguished further, because gRPC servers use

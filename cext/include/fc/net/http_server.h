@@ -61,8 +61,9 @@ typedef struct fc_http_ops {
     void (*body_end)(fc_http_req *req, const char *base, const fc_http1_head *trailers);
     /* Called when a full output queue has fallen to its low watermark. */
     void (*drain)(fc_http_req *req);
-    /* Drop all references to a failed request. If the response has not begun, the application may first send one with
-     * fc_http_send and fc_http_end(req, false). Otherwise the connection is closed. */
+    /* Called when a request fails; the application must not use `req` after returning. If no response has begun, the
+     * callback may send an error response with fc_http_send and fc_http_end(req, false). Otherwise the connection is
+     * closed. */
     void (*failed)(fc_http_req *req, fc_http_failure why);
 } fc_http_ops;
 
@@ -106,8 +107,8 @@ struct fc_http_server {
     /* Whether this is an admin server, as used for health checks. Such a server ignores connections_max, uses reserved
      * file descriptors (fc/net/accept.h), and closes an idle or stalled connection if necessary to admit a new one. */
     bool admin;
-    /* Admin servers only: use descriptors meant for ordinary clients while they are free, and release them on
-     * demand. */
+    /* Whether an admin server may exceed its reserved file descriptors by using those of ordinary clients. It closes
+     * such connections when the descriptors are needed. */
     bool borrows;
     fc_fd_pool fd_pool;
     /* The server is a proxy, so descriptors are reserved for upstream connections and fewer clients are accepted. */
@@ -116,8 +117,8 @@ struct fc_http_server {
     int accept_errno;
     /* Called when the last connection of a draining server has closed. */
     void (*drained)(fc_http_server *server);
-    /* Optional. Called when a client is cut off because it read nothing for write_timeout_ms, with or without a
-     * request. */
+    /* Optional. Called when a client is disconnected because it read nothing for write_timeout_ms, even if the
+     * application has already finished the request. */
     void (*stalled)(fc_http_server *server, const fc_addr *peer);
 };
 
@@ -134,7 +135,7 @@ struct fc_http_req {
     uint64_t bytes_out;  /* head and body bytes queued for the client */
     fc_chunked chunked;
     bool body_done;
-    bool continue_sent; /* an interim 100 has been sent */
+    bool continue_sent; /* A "100 Continue" response has been sent. */
     bool ended;
     bool no_body_timeout; /* Set for streaming requests, whose body may pause indefinitely. */
     /* The header array and the application's state (app_bytes) follow in memory. */
@@ -172,7 +173,7 @@ struct fc_http_conn {
     bool idle_extended;
     bool secure;          /* the client's bytes came over TLS */
     bool stream;          /* An HTTP/2 stream, which carries a single request. */
-    bool extra_stream;    /* The session already had an open stream when this one began. */
+    bool extra_stream;    /* This HTTP/2 stream was opened while another stream was active on the same connection. */
     bool borrowed;        /* An admin connection that uses a descriptor meant for ordinary clients. */
     bool in_header_block; /* An HTTP/2 header block has been partly received. */
     fc_h2 *h2;            /* Set in state FC_HTTP_SESSION. */

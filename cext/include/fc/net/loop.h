@@ -64,7 +64,8 @@ typedef struct fc_loop_stats {
     uint64_t fd_shortages;  /* Times that no descriptor was available for an upstream connection. */
 } fc_loop_stats;
 
-/* An owner of idle descriptors, which it gives up when they are needed elsewhere; see fc/net/accept.h. */
+/* A holder of idle connections, such as a keep-alive pool, that can close them when the process runs short of file
+ * descriptors. */
 typedef struct fc_fd_pool {
     struct fc_fd_pool *next, **link;
     bool (*close_one)(struct fc_fd_pool *pool); /* Close one idle descriptor. Returns false if there is none. */
@@ -84,8 +85,9 @@ struct fc_loop {
     pthread_mutex_t jobs_lock;
     fc_job *jobs, **jobs_end;
     fc_fd_pool *fd_pools;
-    uint32_t extra_leases;    /* Upstream connections in use beyond one per client; limited by fc_fd_extra_max. */
-    uint32_t extra_upstreams; /* Number of upstreams that have connections counted in extra_leases. */
+    uint32_t extra_leases; /* Upstream connections in use beyond one per client; limited by fc_fd_extra_max. */
+    /* Number of upstreams that currently use connections beyond the allowance of one per client. */
+    uint32_t extra_upstreams;
     fc_loop_stats stats;
 };
 

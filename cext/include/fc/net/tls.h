@@ -41,7 +41,8 @@ typedef struct fc_tls_options {
     /* Servers: secret from which session ticket keys are derived. Workers that share it resume each other's sessions.
      * NULL disables tickets. */
     const unsigned char *ticket_secret; /* Secret for TLS session tickets, FC_TLS_SECRET_BYTES long. */
-    uint32_t ticket_hours;              /* Key rotation period; 0 means 12. A key is accepted for two periods. */
+    /* Hours between rotations of the session ticket key; 0 means 12. Each key is accepted for two such periods. */
+    uint32_t ticket_hours;
 } fc_tls_options;
 
 typedef struct fc_tls_stats {
@@ -63,14 +64,16 @@ void fc_tls_unref(fc_tls *tls);
 typedef struct fc_tls_slot {
     fc_securer securer;
     fc_tls *tls;
-    const char *name;  /* Clients: server name to verify instead of each connection's own, or NULL. */
+    /* For outgoing connections: the host name that server certificates must match. If NULL, the name given for each
+     * connection is used. */
+    const char *name;
     fc_tls_stats past; /* Accumulated statistics of earlier TLS contexts that have been replaced. */
 } fc_tls_slot;
 
 void fc_tls_slot_init(fc_tls_slot *slot);
 /* Replace the active context, taking over the caller's reference. With NULL, new connections fail. */
 void fc_tls_slot_set(fc_tls_slot *slot, fc_tls *tls);
-/* Return the totals of the active context and all previous ones. */
+/* Return the handshake counts, summed over the slot's current TLS context and all contexts that it replaced. */
 fc_tls_stats fc_tls_slot_stats(const fc_tls_slot *slot);
 
 #endif
