@@ -343,7 +343,7 @@ cdef class Node:
         fc_kvserver_set_cluster_id(self.started(), raw)
 
     def set_wrong_cluster(self, bint wrong):
-        """Set whether this node belongs to the wrong cluster. While it does, commands on keys fail with CLUSTERDOWN."""
+        """Set whether this node's cluster ID conflicts with its peers'. If so, key commands fail with CLUSTERDOWN."""
         fc_kvserver_set_wrong_cluster(self.started(), wrong)
 
     def is_connected(self, uint64_t id):
@@ -399,7 +399,7 @@ cdef class Node:
         check(fc_kvserver_exclude_member(self.started(), number, id))
 
     def drop_group(self, uint32_t number):
-        """Delete this node's replica of a group. The node must no longer be a voter."""
+        """Delete this node's replica of Raft group `number`. The node must no longer be a voter in that group."""
         fc_kvserver_drop_group(self.started(), number)
 
     @property
@@ -485,11 +485,11 @@ cdef class Node:
         return found
 
     def change_members(self, uint32_t number, voters, learners=()):
-        """Start a configuration change. It is complete when `groups()` no longer reports `changing`.
+        """Start changing the members of Raft group `number`. `groups()` reports `changing` until the change is done.
 
         Raises:
             BlockingIOError: This node is not the group's leader, or another change is in progress.
-            ValueError: The configuration is invalid.
+            ValueError: The member list is invalid.
         """
         cdef fc_raft_members members
         if len(voters) + len(learners) > FC_KV_REPLICAS_MAX:
@@ -560,7 +560,10 @@ cdef class Node:
         return fc_kvserver_is_drained(self.started())
 
     def stop(self):
-        """Close all connections and the log, or write a snapshot in memory mode. Blocks; raises OSError on failure."""
+        """Close all connections and the write-ahead log. With write="memory", save a final snapshot.
+
+        Blocks until the data is on disk, and raises OSError if it cannot be written.
+        """
         cdef fc_kvserver *s = self.use()
         cdef int error
         if self.stopped:

@@ -86,14 +86,20 @@ cdef fc_slice checked_state(bytes state) except *:
     for kind in KINDS.values():
         if not state or fc_crdt_check(found, kind, UINT64_MAX) == 0:
             return found
-    raise ValueError("malformed CRDT encoding: the bytes are not the state of a leaderless key")
+    raise ValueError(
+        "malformed CRDT encoding: the stored value is corrupt; it must be a serialized register, sibling list, "
+        "set or counter"
+    )
 
 
 def crdt_merge(bytes first not None, uint64_t first_horizon, bytes second not None, uint64_t second_horizon):
-    """Merge two replicas' states of a leaderless key; see fc/kv/crdt.h. An empty state means that the key is absent.
+    """Merge two replicas' serialized CRDT values of one key, and return the result. b"" means that the key is absent.
+
+    Each `*_horizon` is the timestamp up to which that replica has purged its tombstones. Older data that the replica
+    lacks counts as deleted; see fc/kv/crdt.h.
 
     Raises:
-        ValueError: A state is malformed, or they have different kinds.
+        ValueError: A value is malformed, or the two have different CRDT types.
     """
     cdef fc_crdt_side a = fc_crdt_side(checked_state(first), first_horizon)
     cdef fc_crdt_side b = fc_crdt_side(checked_state(second), second_horizon)
@@ -101,7 +107,9 @@ def crdt_merge(bytes first not None, uint64_t first_horizon, bytes second not No
     cdef int error = fc_crdt_merge(a, b, &out)
     try:
         if error:
-            raise MemoryError if error == FC_CRDT_ENOMEM else ValueError("the CRDT states have different kinds")
+            raise MemoryError if error == FC_CRDT_ENOMEM else ValueError(
+                "cannot merge CRDT states of different kinds, such as a set and a counter"
+            )
         return PyBytes_FromStringAndSize(out.p, out.len)
     finally:
         free(out.p)
@@ -144,13 +152,13 @@ def create_log(path, uint64_t position):
 
 @cython.final
 cdef class LogScan:
-    """Reads the write-ahead log in a directory, also past damage. It writes nothing and takes no lock.
+    """Reads the write-ahead log in a directory, skipping damaged parts. It writes nothing and takes no lock.
 
     Attributes:
         damage: The file, the offset and a description of each damaged place.
         first: The position at which the oldest segment starts.
         end: The position after the last intact record.
-        beyond: A position that no segment reaches.
+        beyond: A log position past the end of all segment files.
         torn_bytes: The size of an incomplete last write.
 
     Raises:
@@ -232,9 +240,9 @@ cdef class RaftJournal:
 
 @cython.final
 cdef class Replay:
-    """Rebuilds the keys of one group, or of a standalone node (group 0), from a snapshot and log entries.
+    """Rebuilds the keys of one Raft group, or of a standalone node (group 0), from a snapshot and log entries.
 
-    An entry that crashes or hangs a server does the same here, so use it in a separate process.
+    Use this class in a child process: a log entry that crashes or hangs the server also crashes or hangs the replay.
     """
 
     cdef fc_kv_replay *replay
@@ -263,7 +271,7 @@ cdef class Replay:
         return fc_kv_replay_apply(self.replay, fc_slice(entry, len(entry))) == 0
 
     def status(self):
-        """Return the numbers of `applied` write commands, of `keys`, and of `watch_failures` in transactions."""
+        """Return a dict of counts: `applied` (write commands), `keys`, and `watch_failures` (aborted transactions)."""
         return fc_kv_replay_status_of(self.replay)
 
     def metadata(self):
@@ -272,10 +280,10 @@ cdef class Replay:
         return None if value.p == NULL else value.p[:value.n]
 
     def save(self, path, uint64_t position, uint64_t voter=0):
-        """Write a snapshot at a log position into the directory `path`. Raises OSError.
+        """Write the rebuilt keys into the directory `path` as a snapshot at log position `position`. Raises OSError.
 
         Args:
-            voter: The only member of the Raft group that will start from it. 0 means a standalone node.
+            voter: The node ID to record as the Raft group's only member, or 0 for a standalone node.
         """
         cdef Disk disk = open_disk(path, create=False)
         with disk:

@@ -121,7 +121,7 @@ cdef class SnapshotReader:
             free(parts)
 
     def verify(self):
-        """Verify the next block. Return False at the end of an intact file."""
+        """Check the next block of the snapshot for damage. Return True, or False at the end of an intact file."""
         cdef fc_kv_snapshot *c = self.use()
         cdef int more
         with nogil:

@@ -1,4 +1,4 @@
-"""Fast checks for task arguments that are plain JSON and need no type tags."""
+"""Fast checks of whether task arguments are plain JSON values, which can be serialized without type information."""
 
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.unicode cimport PyUnicode_1BYTE_KIND, PyUnicode_DATA, PyUnicode_KIND, PyUnicode_READ
@@ -14,7 +14,7 @@ TAG = tag_key
 
 
 def is_plain(value):
-    """Return whether JSON and MessagePack both restore `value` with the same types, and it contains no type tag."""
+    """Return whether `value` survives a JSON or MessagePack round trip and lacks the reserved dict key "$fastcore"."""
     return plain_value(value, 0)
 
 
@@ -36,12 +36,12 @@ def has_shape(value, shape):
 
 
 def have_shapes(values, tuple shapes not None):
-    """Return whether each of `values` has the shape at the same index. A value without a shape never matches."""
+    """Return whether `has_shape(values[i], shapes[i])` holds for all values. False if there are too few `shapes`."""
     return all_match(values, shapes, False)
 
 
 def have_plain_shapes(values, tuple shapes not None, Py_ssize_t min_count):
-    """Return whether there are at least `min_count` values, and both `have_shapes` and `are_plain` hold."""
+    """Return whether `values` has at least `min_count` items, all plain JSON and of the types given in `shapes`."""
     return len(values) >= min_count and all_match(values, shapes, True)
 
 

@@ -48,7 +48,8 @@ CATEGORIES = {
     sre.CATEGORY_NOT_WORD: ALL - WORDS,
 }
 
-# Constructs that the Pike VM cannot run. CPython's parse tree has no positions, so errors locate them with TOKEN.
+# Regex features that the matcher does not support, each with the start of its error message. CPython's parse tree has
+# no offsets, so the error position is found by scanning the pattern with TOKEN.
 UNSUPPORTED = {
     sre.GROUPREF: "backreferences are",
     sre.GROUPREF_EXISTS: "conditional groups are",
@@ -238,7 +239,9 @@ class _Compiler:
         for _ in range(low if high is not None else low - 1):
             self.tree(body, flags)
             if len(self.insts) == start:
-                return  # The body is empty. Without this check, `(?:){1000000000}` would hang here.
+                # The repeated expression produced no instructions, so stop. Otherwise compiling `(?:){1000000000}`
+                # would loop a billion times.
+                return
         if high is None:
             # Compile x* as (x+)?. If x can match the empty string, a plain loop would prefer another iteration over the
             # empty match. RE2 and Go have the same fix (golang/go#46123).
@@ -280,7 +283,7 @@ def _members(items: Any) -> Iterator[int]:
 
 
 def _literal_prefix(items: Any, flags: int) -> tuple[bytearray, bool]:
-    """Return the literal prefix of `items`, and whether `items` consists only of that prefix."""
+    """Return the fixed bytes that start every match of the parsed pattern `items`, and whether nothing follows them."""
     prefix = bytearray()
     for op, value in items:
         if op is sre.LITERAL and not flags & re.IGNORECASE:

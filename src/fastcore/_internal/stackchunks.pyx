@@ -24,7 +24,7 @@ cdef enum:
     CHUNK_BYTES = 16384   # Size of a chunk of CPython's frame stack (DATA_STACK_CHUNK_SIZE in pystate.c).
 
 cdef PyObjectArenaAllocator original
-cdef void *free_list = NULL    # Linked through the first word of each chunk.
+cdef void *free_list = NULL    # A linked list of free chunks. Each chunk starts with a pointer to the next one.
 cdef size_t free_count = 0, free_max = 0
 
 

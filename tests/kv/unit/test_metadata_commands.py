@@ -31,7 +31,10 @@ def small_cluster() -> Cluster:
 @pytest.mark.parametrize(
     ("command", "reason"),
     [
-        (Join(Node(3, "10.0.0.3", 6382, directory_id="new")), "node ID 3 belongs to another data directory"),
+        (
+            Join(Node(3, "10.0.0.3", 6382, directory_id="new")),
+            "node ID 3 is already registered by a node with another data directory",
+        ),
         (Drain(9), "there is no node 9"),
         (Remove(1), "node 1 is still assigned to 3 groups"),
         (Assign(6, {1: (1, 3)}), "based on epoch 6, but the current epoch is 7"),

@@ -44,7 +44,7 @@ class ApplyMonitor:
         log.error("the previous worker crashed or hung while applying %s; trying once more", entry)
 
     def record_interruption(self) -> None:
-        """Record that this worker is stopping on request, so that the next worker does not report a crash."""
+        """Record that this worker was told to stop, so that the next worker does not mistake its exit for a crash."""
         self._pid[0] = 0
 
     def watch_startup(self) -> None:

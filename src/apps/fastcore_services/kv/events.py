@@ -27,7 +27,10 @@ def forward_events() -> None:
 
 
 def flush_events() -> None:
-    """Log the queued events, and direct fatal errors to the current log file, which changes on rotation."""
+    """Write the C server's queued events to the Python log.
+
+    Also give the server the log file's current descriptor for fatal errors, because log rotation can change it.
+    """
     for handler in logging.getLogger().handlers:
         if isinstance(handler, logging.StreamHandler):
             with contextlib.suppress(AttributeError, OSError, ValueError):  # The stream is not an open file.

@@ -28,17 +28,20 @@ def reject_clients(listeners: Sequence[socket], tls: bool) -> None:
     If `tls` is true, connections are closed without an error reply.
     """
     gevent.sleep(GRACE_PERIOD)
-    rejecting = Pool(descriptor_share())  # Loading the keys needs file descriptors too.
+    # Limit the number of open client sockets, so that file descriptors remain for loading the data files.
+    rejecting = Pool(descriptor_share())
     while True:
         for listener in select.select(listeners, [], [])[0]:
             try:
                 rejecting.spawn(_reject, listener.accept()[0], b"" if tls else LOADING)
-            except OSError:  # File descriptors are exhausted until some rejected clients have been closed.
+            except OSError:
+                # The process has probably run out of file descriptors. Wait for some rejected connections to close.
                 gevent.sleep(REQUEST_TIMEOUT)
 
 
 def _reject(client: socket, reply: bytes) -> None:
     with client, contextlib.suppress(OSError):
-        wait_read(client.fileno(), REQUEST_TIMEOUT)  # select() cannot wait for a descriptor above 1023.
+        # Use wait_read instead of select(), which cannot handle file descriptors above 1023.
+        wait_read(client.fileno(), REQUEST_TIMEOUT)
         client.recv(1 << 16, MSG_DONTWAIT)
         client.send(reply, MSG_DONTWAIT)

@@ -92,7 +92,8 @@ class KvService:
         except OSError as error:
             advice = f". To recover what is left, run {repair}" if error.errno == errno.EILSEQ else ""
             log.critical("data: %s: %s%s", self.settings.data, error.strerror or error, advice)
-            sys.exit(Arbiter.WORKER_BOOT_ERROR)  # A new worker would fail in the same way.
+            # This exit status also stops the gunicorn master, because a new worker would hit the same error.
+            sys.exit(Arbiter.WORKER_BOOT_ERROR)
         finally:
             gevent.killall(startup_tasks)
             flush_events()
@@ -132,7 +133,7 @@ class KvService:
                 gevent.sleep(0.02)
 
     def drain(self) -> None:
-        """Stop accepting clients and transfer this node's leaderships."""
+        """Stop accepting clients, and hand the leadership of this node's Raft groups to other nodes."""
         self.draining = True
         if self.cluster is not None:
             self.cluster.announce_leave()

@@ -13,7 +13,10 @@ from fastcore_services.kv.service import KvApp
 
 
 def plan(launch: Launch) -> Plan:
-    """Load the settings and return the Plan for the node's worker. Raises InvalidSettingsError or FileError."""
+    """Load the settings, and return the gunicorn options and application loader with which to start the node.
+
+    Raises InvalidSettingsError or FileError if the settings are invalid or cannot be read.
+    """
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
     load = functools.partial(KvApp, settings, launch.file, launch.flags)

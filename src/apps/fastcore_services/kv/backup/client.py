@@ -53,7 +53,7 @@ class Connection:
             if not (data := self._socket.recv(1 << 18)):
                 raise ConnectionResetError("the node has closed the connection")
             self._reader.feed(data)
-        # A node that is still loading closes the connection next, so treat it as unreachable.
+        # A node that replies LOADING closes the connection right afterwards, so treat that node as unreachable.
         if isinstance(reply, ReplyError) and str(reply).startswith("LOADING"):
             raise ConnectionRefusedError("the node is still loading its data")
         return reply
@@ -86,7 +86,8 @@ class StoreClient:
     def _fetch_leaders(self, address: Address) -> list[tuple[int, int, Address]]:
         try:
             slots = self.connection(address).execute("CLUSTER", "SLOTS")
-            # The node may announce a different address from the one that reached it, so identify it by its ID.
+            # CLUSTER SLOTS may list this node under another address than the one we connected to. Fetch its ID to
+            # recognize it in that list, and keep using the address that works.
             node_id = self.connection(address).execute("CLUSTER", "MYID")
         except ReplyError:  # The server is a Redis with cluster mode disabled.
             slots = []
@@ -117,7 +118,7 @@ class StoreClient:
             connection.close()
 
     def leader(self, slot: int) -> Address:
-        """Return the address of the slot's leader, or of the seed node if the leader is unknown."""
+        """Return the address of the hash slot's leader or, if that is unknown, the address given to the constructor."""
         return next((address for first, last, address in self.leaders if first <= slot <= last), self._seed)
 
     def execute(self, slot: int, *command: str | bytes | int) -> Any:

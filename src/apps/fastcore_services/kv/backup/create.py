@@ -42,7 +42,7 @@ def create_backup(store: StoreClient, directory: Path, progress: Progress = lamb
 
 
 class _ProgressEstimator:
-    """Reports overall progress, extrapolating the total size from the groups seen so far."""
+    """Reports a backup's progress in bytes, estimating the total from the sizes of the snapshots seen so far."""
 
     def __init__(self, before: list[SnapshotFile], progress: Progress):
         self._done, self._progress = sum(group.bytes for group in before), progress

@@ -18,13 +18,15 @@ from fastcore_services.kv.backup.client import Address, Connection, StoreClient
 from fastcore_services.kv.backup.manifest import LeaderlessFile, digest
 
 PARTITIONS = 64
-"""The server's number of partitions per prefix. The key names of one partition are held in memory at a time."""
+"""The number of hash partitions into which the server divides the keys of each leaderless prefix. A backup lists one
+partition at a time, to limit its memory use.
+"""
 READ_BATCH = 16
 """Keys per pipelined read. It is small because each value may have several megabytes."""
 SADD_BATCH = 10_000
 """Maximum number of set members per SADD command."""
 WRITERS = 32
-"""Connections used by a restore. Each command waits for an fsync, which concurrent connections share."""
+"""The number of parallel connections in a restore. Every write waits for an fsync, and concurrent writes share one."""
 PROBE_SECONDS = 5.0
 """Timeout for each node when the nodes' `leaderless` settings are fetched for comparison."""
 READ_COMMANDS = {"register": ("GET", "PTTL"), "siblings": ("SIBLINGS",), "set": ("SMEMBERS",), "counter": ("GET",)}
@@ -61,7 +63,7 @@ def _decode_kinds(reply: list[list[bytes]]) -> dict[str, str]:
 
 
 def _list_keys(store: StoreClient, prefix: str) -> Iterator[dict[bytes, Address]]:
-    """Yield, for each partition, a mapping from its keys to a node that stores them."""
+    """Yield {key: address of a node that stores it} for the keys with `prefix`, one hash partition at a time."""
     nodes = store.nodes()
     for partition in range(PARTITIONS):
         for _ in store.retries(f"too few replicas of the keys with prefix {prefix!r} responded"):
@@ -140,7 +142,9 @@ def _restore_commands(kind: str, key: bytes, value: Any, ttl_ms: int = -1) -> It
         return [pack("INCRBY", key, value)]
     if kind == "set":
         return [pack("SADD", key, *value[start : start + SADD_BATCH]) for start in range(0, len(value), SADD_BATCH)]
-    if kind == "siblings":  # A SET without a causal context adds a sibling instead of replacing the others.
+    # The key has several concurrent values (siblings). On such a key, a plain SET adds a value instead of replacing the
+    # others, so send one SET per value.
+    if kind == "siblings":
         return [pack("SET", key, sibling) for sibling in value[1:]]
     if ttl_ms < 0:
         return [pack("SET", key, value)]

@@ -86,7 +86,9 @@ def read_manifest(directory: Path) -> Backup:
     """Return the manifest of a backup. Raises OSError if it is missing, damaged or in a newer format."""
     file = directory / MANIFEST
     if not file.exists():
-        raise FileNotFoundError(errno.ENOENT, "there is no backup here, or it is incomplete", str(directory))
+        raise FileNotFoundError(
+            errno.ENOENT, f"there is no backup here, or it is incomplete: {MANIFEST} is missing", str(directory)
+        )
     try:
         content = json.loads(file.read_text())
         is_intact = content.pop("checksum") == _checksum(content)
@@ -96,7 +98,9 @@ def read_manifest(directory: Path) -> Backup:
     if not is_intact:
         raise OSError(errno.EBADMSG, "the backup manifest is damaged", str(file))
     if backup.format != FORMAT:
-        raise OSError(errno.ENOTSUP, "the backup was made by a later version of fastcore", str(file))
+        raise OSError(
+            errno.ENOTSUP, "the backup was made by a later version of fastcore; upgrade to read it", str(file)
+        )
     return backup
 
 
@@ -108,7 +112,11 @@ def verify(directory: Path, progress: Progress = lambda done, total: None) -> Ba
             while snapshot.verify():
                 progress(done + snapshot.position, backup.bytes)
             if snapshot.position != group.bytes:
-                raise OSError(errno.EBADMSG, "the file size does not match the manifest", str(directory / group.file))
+                raise OSError(
+                    errno.EBADMSG,
+                    "the backup file is damaged: the file size does not match the manifest",
+                    str(directory / group.file),
+                )
         done += group.bytes
     for entry in backup.leaderless:
         if digest(directory / entry.file) != entry.checksum:

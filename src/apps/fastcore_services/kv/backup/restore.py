@@ -72,9 +72,10 @@ def _check_replies(store: StoreClient, address: Address, count: int) -> bool:
 
 
 def _retry(store: StoreClient, requests: bytes) -> None:
-    """Resend the commands one at a time to the current leaders.
+    """Resend a failed batch of restore commands one at a time, each to the current leader of its key.
 
-    This is idempotent, because the first command for each key overwrites or deletes it.
+    Repeating commands that already succeeded is safe, because the first command for each key overwrites or deletes that
+    key.
     """
     for command in RequestReader().feed(requests):
         store.execute(crc16_slot(command[1]), *command)

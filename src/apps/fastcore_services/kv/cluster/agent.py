@@ -48,7 +48,9 @@ log = logging.getLogger("fastcore.kv.cluster")
 IDLE_INTERVAL = 1.0
 """Seconds between ticks while the cluster is stable."""
 BUSY_INTERVAL = 0.2
-"""Seconds between ticks during a change. A replica moves in three steps, each of which takes several ticks."""
+"""Seconds between calls of `Agent.tick` while the cluster is changing. The interval is short because moving one replica
+takes many ticks.
+"""
 PENDING_MAX = 1000
 JOIN_SECONDS = 10.0
 """Seconds for which a joining node ignores further invitations after it has accepted one from a cluster."""
@@ -92,14 +94,15 @@ class Agent:
         self._leader_since: float | None = None
         self._leaders_balanced_at = float("-inf")
         self._pending: dict[int, _PendingRequest] = {}
-        # A random start prevents responses to requests from before a restart from matching new requests.
+        # Start the request IDs at a random value, so that a late response to a request from before a restart cannot
+        # match a new request.
         self._request_id = secrets.randbits(48)
         self._joining = self._confirming = False
         self._now = 0.0
         self._invited_at = self._join_sent_at = -inf
         if record.cluster:
-            # A node record from `bootstrap_directories` has cluster metadata but is not marked as joined.
-            # `_adopt_metadata` marks it.
+            # A data directory created by `fastcore kv init` already has cluster metadata, but `record.joined` is still
+            # false. Adopting the metadata sets that flag.
             self._adopt_metadata(record.cluster)
 
     # --- public interface ---
@@ -188,8 +191,9 @@ class Agent:
     def accept_invitation(self, cluster_id: str, directory_id: str) -> None:
         """Start joining the cluster `cluster_id`, unless this node already belongs to a cluster.
 
-        Only the data directories that took part in the bootstrap use the `node` setting as their Raft ID. Any other
-        directory may replace a lost one that has voted under that ID, so it takes a new ID and joins as a learner.
+        The node keeps its configured number as its Raft ID only if its data directory is one of the cluster's original
+        ones. Otherwise it may have lost its disk, along with the record of its Raft votes, and could vote twice in a
+        term. It then takes a new ID and joins as a learner.
 
         Args:
             directory_id: The ID of the data directory that the cluster has recorded for this node's ID, or "".
@@ -284,7 +288,9 @@ class Agent:
         self._broadcast_status(NodeStatus(plan=plan.settings, candidate=self.me) if plan else NodeStatus())
 
     def _broadcast_status(self, status: NodeStatus) -> None:
-        """Broadcast this node's status every second, and immediately if its epoch or leadership has changed."""
+        """Broadcast this node's status every second, and at once if its metadata version or Raft leader state
+        changed.
+        """
         self.status_table.update(self.me.id, status, self._now)
         at, previous = self._last_broadcast
         if self._now >= at + IDLE_INTERVAL or previous != (status.epoch, status.led_groups):
@@ -297,8 +303,8 @@ class Agent:
         known = cluster.nodes.get(self.me.id)
         if self._joining or (known and replace(known, draining=False) == self.me) or cluster.is_excluded(self.me.id):
             return
-        # A leader that runs an older fastcore version does not store the `leaderless` field, so the entry would never
-        # match. Rate-limit the Join command in that case, to avoid a busy loop.
+        # If the metadata leader runs an older fastcore version, it drops the `leaderless` field when it stores this
+        # node's entry. The entry then always looks outdated, so limit how often Join is resent to update it.
         is_dropped = known and replace(known, draining=False) == replace(self.me, leaderless=None)
         if is_dropped and self._now < self._join_sent_at + JOIN_SECONDS:
             return
@@ -310,7 +316,11 @@ class Agent:
         self.submit(Join(self.me), callback)
 
     def _confirm_metadata(self) -> None:
-        """Fetch the latest metadata epoch, which a new group leader needs before it may change members."""
+        """Ask the metadata leader for the latest version number of the cluster metadata.
+
+        A newly elected Raft leader must have that version before it changes its group's members. With stale metadata,
+        it could undo a change that the previous leader made.
+        """
         unconfirmed = self._replicas.unconfirmed
         if self._confirming or not unconfirmed:
             return
@@ -363,7 +373,7 @@ class Agent:
     # --- metadata updates ---
 
     def _receive_metadata(self, payload: bytes | None) -> None:
-        """Adopt encoded metadata from the local replica of group 0 or from a peer, unless it is outdated."""
+        """Decode the cluster metadata in `payload` and adopt it, unless this node already has a newer version."""
         if payload is None or payload == self._encoded_metadata:
             return
         cluster, latest = state.decode(payload), (self.unsaved or self.record).cluster
@@ -420,15 +430,17 @@ class Agent:
             case ChecksumRequest(groups):
                 self.checksums.request(groups)
             case Bootstrap():
-                with contextlib.suppress(BootstrapError):  # The sender makes the same checks and reports them.
+                # Ignore the error here: the requesting node runs the same bootstrap checks and reports failures to the
+                # operator.
+                with contextlib.suppress(BootstrapError):
                     self.bootstrap()
         return True
 
     def _send_missing_metadata(self, sender: int, status: NodeStatus) -> None:
-        """Send the metadata to a node that reports an older epoch.
+        """Send the cluster metadata to node `sender` if its `status` shows that it has an older version.
 
-        Normally only the metadata leader does this. Every node responds to one that has no metadata at all, because
-        that node may not be connected to the leader.
+        Normally only the metadata leader sends updates. If `sender` has no metadata at all, every node sends it,
+        because `sender` may not be connected to the leader yet.
         """
         if self.cluster is None or status.epoch >= self.cluster.epoch:
             return

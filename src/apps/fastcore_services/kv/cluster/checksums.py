@@ -26,7 +26,7 @@ ADVICE = (
 
 
 class Mismatch(Struct, frozen=True):
-    """Replicas of a group had different data at one log index."""
+    """A record that the replicas of a Raft group had different data checksums at the same log index."""
 
     group: int
     index: int
@@ -49,7 +49,7 @@ class Mismatch(Struct, frozen=True):
 def reported_checksums(
     number: int, members: Iterable[int], statuses: Mapping[int, NodeStatus]
 ) -> dict[int, tuple[int, str]]:
-    """Return the log index and the value of each member's latest checksum of a group."""
+    """Return {node ID: (log index, checksum)} with each member's latest data checksum of Raft group `number`."""
     replicas = {node: statuses[node].replicas.get(number) for node in members if node in statuses}
     return {node: (r.checksum_index, f"{r.checksum:016x}") for node, r in replicas.items() if r and r.checksum_index}
 

@@ -30,7 +30,7 @@ class Clocks:
         return {node: self._ahead[node] for node in statuses if self._ahead.get(node)}
 
     def estimate_offsets(self, statuses: Mapping[int, NodeStatus]) -> dict[int, float]:
-        """Return how many seconds the clock of each node in `statuses` is ahead of their median."""
+        """Return, for each node in `statuses`, the seconds by which its clock is ahead of the median of all clocks."""
         offsets = {node: self._ahead.get(node, 0) - status.ahead.get(self._me, 0) for node, status in statuses.items()}
         median = median_low(offsets.values()) if offsets else 0
         return {node: round(offset - median, 3) for node, offset in offsets.items()}

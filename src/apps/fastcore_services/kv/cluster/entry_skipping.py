@@ -16,8 +16,8 @@ from fastcore_services.kv.cluster.metadata.commands import SkipEntry
 from fastcore_services.kv.cluster.metadata.state import Cluster, EntryId
 
 EXCLUDED = (
-    "the other replicas skipped a log entry that this node may have applied. Stop it, run "
-    "`fastcore kv repair --replace` with its settings, and start it again"
+    "the other replicas skipped a log entry that this node may have applied. Stop this node, run `fastcore kv "
+    "repair --replace` with its settings, and start it again"
 )
 
 

@@ -16,11 +16,11 @@ class ForeignNode(Struct, frozen=True):
     address: str
     cluster_id: str
     members_up: int
-    """The number of nodes that are up in its cluster."""
+    """The number of live nodes in the other cluster."""
 
 
 class ForeignNodes:
-    """A bounded set of the foreign nodes that were seen recently."""
+    """A size-limited set of the nodes of other clusters that have recently contacted this node."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._seen: TTLCache[str, ForeignNode] = TTLCache(FOREIGN_MAX, RETENTION_SECONDS, clock)

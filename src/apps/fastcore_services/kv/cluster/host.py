@@ -26,7 +26,7 @@ class GroupState(TypedDict):
     keys: int
     bytes: int
     checksum_index: int
-    """The log index of the latest checksum. 0 means none."""
+    """The log index at which this replica last computed a checksum of its data, or 0 if it never has."""
     checksum: int
 
 
@@ -81,7 +81,11 @@ class Host(Protocol):
         """
 
     def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
-        """Set the policies of leaderless keys. Each is (prefix, read quorum, write quorum, refusal message or "")."""
+        """Set the quorums for each prefix of leaderless (quorum-replicated) keys.
+
+        Each policy is (prefix, read quorum, write quorum, error message). If the message is not empty, commands on keys
+        with that prefix fail with it.
+        """
 
     def stats(self) -> Mapping[str, int]:
         """Return the server's statistics, which include `leaderless_keys`."""
@@ -90,7 +94,10 @@ class Host(Protocol):
         """Return the state of each open group."""
 
     def change_members(self, number: int, voters: Collection[int], learners: Collection[int]) -> None:
-        """Start a configuration change. Raises BlockingIOError if this node is not the group's leader or is busy."""
+        """Start changing the members of Raft group `number` to `voters` and `learners`.
+
+        Raises BlockingIOError if this node is not the group's leader, or if another change is in progress.
+        """
 
     def transfer_leadership(self, number: int, to: int) -> None:
         """Start a leadership transfer. Raises BlockingIOError if this node is not the group's leader or is busy."""

@@ -37,7 +37,7 @@ class NodeStatus(Struct, frozen=True, tag=1, array_like=True):
     """
 
     epoch: int = 0
-    """The epoch of the sender's cluster metadata, or 0 if it has none."""
+    """The version number of the sender's cluster metadata, or 0 if it has none."""
     plan: str = ""
     """The sender's `peers`, `groups` and `replicas` settings as text. Set only while it waits for the bootstrap."""
     replicas: dict[int, ReplicaStatus] = {}
@@ -47,7 +47,7 @@ class NodeStatus(Struct, frozen=True, tag=1, array_like=True):
     unappliable: tuple[EntryId, ...] = ()
     """The log entries that the sender wants to skip once all replicas agree; see entry_skipping.py."""
     candidate: Node | None = None
-    """Before bootstrap: the node's entry for the first cluster metadata."""
+    """The sender's ID and addresses, for the new cluster's node list. Set only while it waits for the bootstrap."""
     time: float = 0.0
     """The sender's wall clock, in seconds since 1970."""
     ahead: dict[int, float] = {}
@@ -75,7 +75,7 @@ class CommandResponse(Struct, frozen=True, tag=4, array_like=True):
 
     number: int
     epoch: int
-    """A metadata epoch that was current at some point after the request arrived."""
+    """The cluster metadata's version number. It is at least as new as the version when the request arrived."""
     rejection: str = ""
 
 

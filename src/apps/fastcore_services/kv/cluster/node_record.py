@@ -15,7 +15,9 @@ NAME = "cluster.json"
 SERVER_ID_FILE = "node"
 """The C server writes its node ID to this file when it first opens the directory."""
 CLUSTER_NAME_PREFIX = b"0" * 24
-"""Identifies a cluster node's `node` file, which holds a zero-padded node ID. A standalone node's is random hex."""
+"""The start of the `node` file in a cluster node's data directory, where that file holds a zero-padded node ID. On a
+standalone node the file holds random hex digits, so this prefix distinguishes the two.
+"""
 STANDALONE = (
     "this directory belongs to a standalone node, but the settings are those of a cluster node. To move its keys, "
     "start it without `peers` and `join`, run `fastcore kv backup`, and run `fastcore kv restore` against a cluster "
@@ -39,7 +41,7 @@ class Record(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "h
     cluster_id: str = ""
     """The cluster's random ID, which peers verify on connecting. It may still change until the node has joined."""
     alias: int = 0
-    """The node's `node` setting, if that differs from its ID."""
+    """The node number from the configuration file, if the node has since taken a different ID. Otherwise 0."""
     unappliable: tuple[EntryId, ...] = ()
     """Log entries that the operator has asked to skip; see entry_skipping.py."""
     supersedes: tuple[str, ...] = ()
@@ -75,7 +77,10 @@ def load(directory: Path) -> Record | None:
             "and run `fastcore kv backup`; then bootstrap a cluster in empty directories and run `fastcore kv restore`",
         )
     if record.joined and not was_opened:
-        raise OSError(errno.EILSEQ, f"the file `{SERVER_ID_FILE}` is missing, so data has been lost")
+        raise OSError(
+            errno.EILSEQ,
+            f"the file `{SERVER_ID_FILE}` is missing, so data has been lost from this node's data directory",
+        )
     return record
 
 

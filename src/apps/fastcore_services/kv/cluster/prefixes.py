@@ -13,7 +13,7 @@ from fastcore_services.kv.cluster.metadata.state import Cluster, Leaderless, Nod
 
 
 class PrefixPolicy(NamedTuple):
-    """The read and write quorums with which this node serves a leaderless prefix, or why it refuses to."""
+    """This node's read and write quorums for the leaderless keys with `prefix`, or its reason for rejecting them."""
 
     prefix: str
     r: int = 0

@@ -10,12 +10,12 @@ RESPONSE_TIMEOUT = 0.6
 
 
 def probe_node(target: Address, secret: bytes) -> tuple[int, str]:
-    """Contact the node at `target`, and return its cluster's live node count and the local IP address used.
+    """Ping the gossip port at `target`, and return (live nodes in its cluster, local IP address used to reach it).
 
-    The number is 0 if that node has no cluster yet.
+    The count is 0 if the target node has no cluster yet.
 
     Raises:
-        OSError: There was no response. A node with another secret does not respond.
+        OSError: There was no response. A node with a different peer secret does not respond.
     """
     family, kind, protocol, _, address = socket.getaddrinfo(*target, type=socket.SOCK_DGRAM)[0]
     with socket.socket(family, kind, protocol) as sock:

@@ -21,11 +21,10 @@ class ReplicaManager:
         self._routed_cluster: Cluster | None = None
         self._confirmed: dict[int, tuple[int, int]] = {}
         self.unconfirmed: dict[int, int] = {}
-        """The term of each group that this node leads and whose members differ from the local metadata.
+        """Maps group number to Raft term for each group whose membership change is waiting for up-to-date metadata.
 
-        A new leader may have missed a metadata version that its predecessor applied, and must not undo that change. It
-        therefore changes members only with metadata that was current after its election. The caller must fetch the
-        latest epoch and pass it to `confirm`.
+        A newly elected leader may have older cluster metadata than the previous leader, and acting on it could undo a
+        membership change. The caller must therefore fetch the latest metadata version number and pass it to `confirm`.
         """
 
     def confirm(self, unconfirmed: Mapping[int, int], epoch: int) -> None:
@@ -118,6 +117,8 @@ class ReplicaManager:
         try:
             self._host.change_members(number, group.voters, group.learners)
         except BlockingIOError:
-            pass  # The group is busy. The next tick retries.
+            # Another membership change is in progress, or this node is no longer the leader. The next `reconcile` call
+            # checks again.
+            pass
         except ValueError as error:
             log.error("group %d: cannot change the Raft membership: %s", number, error)

@@ -11,7 +11,7 @@ STATUS_TTL = 5.0
 
 
 class StatusTable:
-    """The latest status of each node, and the group leaders that follow from them."""
+    """Stores each node's latest status message, and derives the leader of each Raft group from those messages."""
 
     def __init__(self) -> None:
         self._statuses: dict[int, tuple[NodeStatus, float]] = {}
@@ -20,7 +20,9 @@ class StatusTable:
     def update(self, node: int, status: NodeStatus, now: float) -> None:
         """Store a status message that arrived at time `now`."""
         self._statuses[node] = status, now
-        if status.epoch:  # A node without metadata may have lost its disk, so it does not count as a live member.
+        # Epoch 0 means that the sender has no cluster metadata. It may have lost its disk, so do not count it as a live
+        # member.
+        if status.epoch:
             self._last_seen[node] = now
 
     def statuses(self, now: float) -> Mapping[int, NodeStatus]:

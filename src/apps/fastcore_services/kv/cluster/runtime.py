@@ -34,7 +34,9 @@ from fastcore_services.kv.events import log_events
 log = logging.getLogger("fastcore.kv.cluster")
 
 RESPONSE_TIMEOUT = 10.0
-"""Seconds to wait for a cluster command. It exceeds the agent's own timeout."""
+"""Seconds to wait for the result of a cluster command. It is longer than the timeout of `Agent.submit`, so that the
+agent normally reports a timeout first.
+"""
 
 
 class ClusterRuntime:
@@ -79,7 +81,7 @@ class ClusterRuntime:
         self._greenlets: list[gevent.Greenlet[[], None]] = []
 
     def start(self) -> None:
-        """Open the recorded groups and set the slot map, then start the background greenlets."""
+        """Open this node's Raft groups, set the routing table for clients, and start the background greenlets."""
         self._apply_cluster_id()
         self.agent.tick(time.monotonic())
         self._apply_prefixes()
@@ -128,7 +130,9 @@ class ClusterRuntime:
                 raise PeersMissingError("the bootstrap did not finish in time; it is safe to try again")
             gevent.sleep(BUSY_INTERVAL)
             if not (agent.unsaved or agent.record).cluster_id:
-                with contextlib.suppress(PeersMissingError):  # Peers disconnect when they learn the new cluster ID.
+                # Peers that have already learned the new cluster ID disconnect until this node has it too, so missing
+                # peers are expected here.
+                with contextlib.suppress(PeersMissingError):
                     agent.bootstrap()
         return agent.record.cluster_id
 
@@ -160,12 +164,14 @@ class ClusterRuntime:
             agent.accept_invitation(datagram.cluster_id, message.directory_id)
             self._wake.set()
         elif datagram.cluster_id and not self._seeds:
-            # This node has no seed addresses, as is usual for a cluster's first node. Ping the member that contacted
-            # it, which then responds with an invitation to rejoin.
+            # A cluster member contacted this node, which has not joined and has no configured addresses through which
+            # to join. Ping that member, which then responds with an invitation to its cluster.
             self._gossip.send(source, Ping(agent.me.id, 0, [], 0))
 
     def _greet(self, datagram: Datagram, source: Address) -> None:
-        """Send the cluster ID to a non-member, and log an error if it belongs to another cluster."""
+        """Reply to gossip from outside this cluster with our cluster ID. Log an error if the sender is in another
+        one.
+        """
         agent, message = self.agent, datagram.message
         if agent.cluster is None or agent.is_removed:
             return

@@ -31,7 +31,10 @@ def load_identity(settings: Kv) -> Record:
     record = node_record.load(directory) or node_record.create(directory, settings.node)
     number = record.alias or record.node
     if settings.node not in (0, number):
-        raise OSError(errno.EINVAL, f"this is the directory of node {number}, not {settings.node}")
+        raise OSError(
+            errno.EINVAL,
+            f"this is the directory of node {number}, not {settings.node}; correct the `node` or `data` setting",
+        )
     return record
 
 
@@ -90,5 +93,6 @@ def create_runtime(settings: Kv, node: Node) -> ClusterRuntime:
         [(address.host, address.port) for address in seeds],
         read_usage,
         settings.timeouts.stall / 1000,
-        restart=lambda: os.kill(os.getpid(), signal.SIGTERM),  # gunicorn's master replaces the worker.
+        # To restart, this worker terminates itself, and gunicorn's master starts a new one.
+        restart=lambda: os.kill(os.getpid(), signal.SIGTERM),
     )

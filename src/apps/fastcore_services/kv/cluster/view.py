@@ -46,7 +46,7 @@ class NodeView(Struct, frozen=True):
     stalled: bool
     """Whether the node's disk or CPU is overloaded, so that it should not lead groups."""
     leaderless_keys: int = 0
-    """The number of leaderless keys on the node. They belong to no group, and some may have no other replica."""
+    """The number of leaderless (quorum-replicated) keys on the node. Some of them may exist only on this node."""
     clock_offset: float = 0.0
     """Seconds by which the node's clock is ahead of the cluster's median; negative if it is behind."""
 
@@ -69,7 +69,7 @@ class GroupView(Struct, frozen=True):
     checksums: dict[int, tuple[int, str]] = {}
     """The log index and the value of each node's latest checksum."""
     mismatch: Mismatch | None = None
-    """Set while replicas are known to differ."""
+    """The conflicting checksums if the group's replicas have different data, or None."""
     healthy: tuple[int, ...] = ()
     """The voters that are up and have caught up with the leader."""
 
@@ -83,7 +83,7 @@ class ClusterView(Struct, frozen=True):
     node: int
     """The ID of the node that produced this view."""
     leader: int
-    """The leader of group 0, which plans replica moves."""
+    """The ID of the node that leads the metadata Raft group and plans replica moves, or 0 if it is unknown."""
     pending_moves: int
     """The number of replicas that still have to move."""
     membership_error: str
@@ -91,7 +91,7 @@ class ClusterView(Struct, frozen=True):
     nodes: list[NodeView]
     groups: list[GroupView]
     cluster_id: str = ""
-    """Empty until the node has found or bootstrapped a cluster."""
+    """The cluster's ID. It is empty until the node has discovered or created a cluster."""
     foreign: list[ForeignNode] = []
     """Nodes of other clusters that this node has recently refused."""
     refused_prefixes: list[str] = []
@@ -103,7 +103,8 @@ def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) ->
     cluster, statuses = agent.cluster, agent.status_table.statuses(now)
     if cluster is None:
         return ClusterView(0, 0, agent.me.id, 0, 0, agent.membership_error(), [], [], agent.record.cluster_id)
-    # A closed connection shows that a node is down seconds before its last status message expires.
+    # Ignore the status of disconnected nodes. Otherwise a dead node would appear to be up until its last status message
+    # expires, several seconds later.
     statuses = {node: status for node, status in statuses.items() if agent.is_reachable(node)}
     leaders, offsets = agent.status_table.leaders(now), agent.clocks.estimate_offsets(statuses)
     groups = [
@@ -151,7 +152,8 @@ def _group(
         if node in statuses and number in statuses[node].replicas
     }
     commit_index = max((replica.commit_index for replica in replicas.values()), default=0)
-    # After a leadership transfer, the old leader reports its successor slightly before the successor does.
+    # Just after a leadership transfer, the new leader has not yet reported that it leads. In that case, use the leader
+    # that the other replicas name.
     successor = max((replica.leader for replica in replicas.values()), default=0)
 
     def is_healthy(node: int) -> bool:

@@ -26,7 +26,7 @@ CLUSTER_REQUEST_MAX = 32 << 20
 """The maximum request size in a cluster, where each log entry is replicated as a single message."""
 PEERS_MAX = 100
 SECRET_MIN = 16
-"""The minimum length of a peer secret in bytes. The secret is exposed to brute-force attacks over the network."""
+"""The minimum length of a peer secret in bytes. A shorter one could be guessed by brute force over the network."""
 SECRET_MAX = 511
 PEER_SECRETS = ("peer_secret", "peer_secret_alternate")
 
@@ -284,7 +284,10 @@ def _check_cluster(settings: Kv) -> Iterator[Finding]:
     if settings.peer_listen.path:
         yield ("peer_listen",), "must be a TCP address: other nodes cannot reach a unix socket"
     if any(collide(settings.peer_listen, other) for other in (*settings.listen, settings.control)):
-        yield ("peer_listen",), f"{settings.peer_listen} is also an address of listen or control"
+        yield (
+            ("peer_listen",),
+            (f"{settings.peer_listen} is also an address of listen or control; peer_listen must use a different port"),
+        )
     if settings.announce is not None and (settings.announce.path or settings.announce.is_any):
         yield ("announce",), f"must be a specific host and port to redirect clients to, not {settings.announce}"
     if settings.announce is None and all(address.path for address in settings.listen):

@@ -32,7 +32,7 @@ class PeerTlsWatcher(TlsWatcher):
 
     def __init__(self, settings: PeerTls, region: Region):
         self._peer_name = settings.name
-        # The `loaded` callback configures this TLS context before the constructor returns.
+        # Create the context unconfigured. The base class constructor calls `loaded`, which adds the certificates.
         self.outgoing = ClientContext()
         super().__init__(settings, region, "peer_tls")
 

@@ -100,7 +100,10 @@ class ClusterViews:
         return Endpoint(path, summary, handle, method="POST", schema=Changed, errors=CHANGE_ERRORS)
 
     def _check_empty(self, number: int) -> None:
-        """Require the node to be drained or failed. The metadata alone does not show whether it has leaderless keys."""
+        """Raise HTTP 409 unless node `number` is drained or failed, so that removing it does not discard live data.
+
+        Having no Raft replicas is not enough, because the node may still store leaderless keys.
+        """
         [state] = [node.state for node in self._view().nodes if node.id == number]
         if state not in ("drained", "failed"):
             advice = (

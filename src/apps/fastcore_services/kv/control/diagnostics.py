@@ -70,7 +70,8 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
         yield Diagnostic(
             f"This node is not a working cluster member: {cluster.membership_error}.", _advise_outsider(cluster), True
         )
-        return  # This node's view is stale, so advice based on it could harm the working nodes.
+        # Skip the other checks. A non-member has stale cluster state, so they could give the operator harmful advice.
+        return
     if not cluster.nodes:
         return
     yield from _check_leaders(cluster.groups)
@@ -83,7 +84,8 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
             degraded=True,
         )
     for refusal in cluster.refused_prefixes[:LISTED_MAX]:
-        # This diagnostic does not set `degraded`, so that a rolling change of the `leaderless` setting can proceed.
+        # Do not set `degraded`, which tells operators not to stop any node. The nodes' `leaderless` settings are
+        # expected to differ during a rolling restart, which must be able to continue.
         yield Diagnostic(
             f"This node refuses some keys, because {refusal}.",
             "Finish the rolling change, or correct this node's setting and restart it.",

@@ -23,7 +23,7 @@ from fastcore_services.kv.repair.directory import RepairError
 from fastcore_services.kv.repair.replay import Entry, Outcome, Source, describe_commands, replay
 
 ENTRY_RECORD = 1
-OTHER_FORMAT = "the directory has the format of another version of fastcore; use that version"
+OTHER_FORMAT = "the directory has the format of another version of fastcore; use that version to repair it"
 
 
 class Diagnosis:
@@ -125,7 +125,8 @@ class Diagnosis:
 
     def _find_sources(self) -> None:
         snapshots = {
-            int(match[1]): (self.path / match[0], int(match[2], 16))  # The names are sorted, so the newest wins.
+            # File names sort by log position, so each group's newest snapshot overwrites its older ones in this dict.
+            int(match[1]): (self.path / match[0], int(match[2], 16))
             for match in directory.names_matching(self.path, directory.SNAPSHOT)
         }
         for match in directory.names_matching(self.path, directory.SNAPSHOT_MARKER):
@@ -133,7 +134,10 @@ class Diagnosis:
                 self.damage.append(f"the snapshot {match[1]}-*.copy is missing")
         if not self.is_clustered:
             if snapshots.keys() - {0}:
-                raise RepairError(f"the directory has snapshots of a cluster, but no {node_record.NAME}")
+                raise RepairError(
+                    f"the directory has snapshots of a cluster, but no {node_record.NAME}, so the node cannot "
+                    "be identified and its data cannot be repaired"
+                )
             file, position = snapshots.get(0, (None, 0))
             self.sources[0] = Source(0, file, position, functools.partial(self._read_standalone_log, position))
             return
@@ -175,7 +179,7 @@ class Diagnosis:
                 self.unappliable[number, position, term] = text
 
     def _log_covers(self, source: Source, outcome: Outcome) -> bool:
-        """Return whether the log still holds every write of a damaged snapshot, which is then not needed."""
+        """Return whether the write-ahead log still has every write in the damaged snapshot, and so can replace it."""
         if self.log.first or any(position < source.position for position in self.damaged_positions):
             return False
         prefix = replay(truncated(Source(0, None, 0, self._read_whole_log), source.position), self.timeout)

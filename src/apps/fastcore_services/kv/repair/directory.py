@@ -90,7 +90,7 @@ def locked(path: Path, create: bool) -> Iterator[None]:
 
 @contextlib.contextmanager
 def staging(path: Path) -> Iterator[Path]:
-    """Provide an empty directory for new files, and remove it unless `commit` has been called."""
+    """Yield an empty staging directory for the repaired files. On exit, delete any that `commit` has not installed."""
     shutil.rmtree(path / STAGING, ignore_errors=True)
     (path / STAGING).mkdir(0o700)  # Not durable: the staging directory needs no fsync here, because `commit` syncs it.
     try:
@@ -100,7 +100,10 @@ def staging(path: Path) -> Iterator[Path]:
 
 
 def commit(path: Path, replaced: Iterable[str]) -> Path:
-    """Replace the files named in `replaced` with the staged ones, and return the backup directory."""
+    """Install the repaired files from the staging directory into the data directory `path`.
+
+    The old files named in `replaced` are moved to a new backup directory, whose path is returned.
+    """
     backup = next(name for number in itertools.count(1) if not (path / (name := f"{BACKUP}{number}")).exists())
     for file in (path / STAGING).rglob("*"):
         durable.sync(file)

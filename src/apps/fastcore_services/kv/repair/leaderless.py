@@ -19,11 +19,11 @@ from fastcore_services.kv.repair.directory import LEADERLESS, RepairError
 
 PARTITIONS = 64
 KEY_HEADER_BYTES = 3
-"""The size of a stored key's header, which holds its partition and Merkle tree leaf. The leaf depends on the peer
-secret, and the node corrects it on startup.
+"""The number of bytes before each key name in the store. They hold the key's partition and Merkle tree leaf. A repair
+can copy them unchanged, because the node corrects the leaf on startup.
 """
 EXPIRY_INDEX_FLAG = 0x80
-"""A flag in the partition byte that marks the index entry of a tombstone or an expiring value."""
+"""Set in the first byte of a stored key if the record belongs to the index of tombstones and expiring values."""
 SEGMENT_BYTES = 16 << 20
 
 
@@ -103,8 +103,8 @@ def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -
                 target.put(stored_keys[key], state, durability="memory")
                 if not crdt_is_permanent(state):
                     target.put(bytes([partition | EXPIRY_INDEX_FLAG]) + stored_keys[key][1:], b"", durability="memory")
-        # Write the partition's state record without flags or peers. This makes the node synchronize with all other
-        # nodes before it serves the partition.
+        # Save only the partition's tombstone horizon, and omit its synchronization progress. The node will then
+        # synchronize the partition with all other nodes before serving it.
         merged.put(record_key, _encode_varint(horizon) + b"\0")
 
 

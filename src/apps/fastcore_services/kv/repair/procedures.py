@@ -53,9 +53,9 @@ class Plan:
 
     description: list[str]
     replaced: list[str]
-    """The files that move to the backup."""
+    """The names of the existing files that the repair moves to the backup directory."""
     stage: Callable[[Path], None]
-    """Writes the new files into a directory."""
+    """A function that writes the repaired files into the staging directory that it is given."""
 
 
 def repair(path: Path, options: Options, report: Callable[[str], object]) -> bool:
@@ -119,7 +119,10 @@ def _open_survivor(path: Path, diagnosis: Diagnosis) -> Iterator[Diagnosis]:
             other = Diagnosis(path, diagnosis.timeout)
             if diagnosis.record and other.record:
                 if other.record.cluster_id != diagnosis.record.cluster_id:
-                    raise RepairError("both directories must have the same cluster ID")
+                    raise RepairError(
+                        "this directory is from a different cluster than the one being repaired; both "
+                        "directories must have the same cluster ID"
+                    )
             elif not (other.is_clustered and diagnosis.cluster and other.node_id in diagnosis.cluster.nodes):
                 raise RepairError("the directory does not belong to a node of this cluster")
         except RepairError as error:
@@ -135,7 +138,7 @@ def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Optio
             raise RepairError("--replace, --skip-entry and --force-new-cluster require a cluster node's directory")
         return _rebuild_standalone(diagnosis, options.truncate) if diagnosis.damage or diagnosis.unappliable else None
     if options.truncate:
-        raise RepairError("--truncate requires a standalone node's directory")
+        raise RepairError("--truncate requires a standalone node's directory, but this one belongs to a cluster node")
     if options.force_new_cluster:
         return _force_new_cluster(diagnosis, survivors, options)
     if options.replace:
@@ -163,9 +166,9 @@ def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Optio
     if any(group == META for group, _, _ in diagnosis.unappliable):
         shared = repair_command(diagnosis.path, "--force-new-cluster")
     raise RepairError(
-        "nothing was changed, because the right repair depends on the other replicas.\n"
-        f"If they have applied the entry and are running, run {repair_command(diagnosis.path, '--replace')}.\n"
-        f"If it fails on all of them, stop them and run {shared}; --skip-entry must be run on each."
+        "nothing was changed, because the right repair depends on the other replicas.\nIf they have applied the "
+        f"failing log entry and are running, run {repair_command(diagnosis.path, '--replace')}.\nIf the entry fails "
+        f"on all of them, stop them and run {shared}; --skip-entry must be run on each."
     )
 
 
@@ -188,7 +191,7 @@ def _describe_losses(diagnosis: Diagnosis) -> list[str]:
 
 
 def _leaderless_sources(diagnosis: Diagnosis, others: Sequence[Diagnosis] = ()) -> list[Diagnosis]:
-    """Return the directories from which to rebuild the store of leaderless keys, or none if it stays as it is."""
+    """Return the data directories whose leaderless keys must be merged into a new store, or [] if none is needed."""
     is_rebuilt = diagnosis.leaderless_damaged or any(other.has_leaderless for other in others)
     return [one for one in (diagnosis, *others) if is_rebuilt and one.has_leaderless]
 
@@ -213,7 +216,8 @@ def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
         losses.append(f"LOST: all writes after log position {outcome.position}.")
 
     def stage(staged: Path) -> None:
-        # The new log starts after every old position, so it cannot be mistaken for the complete history.
+        # Start the new write-ahead log beyond the end of the old one. If it started at 0, a later repair would assume
+        # that it holds every write and can replace a damaged snapshot.
         end = create_log(staged, (max(diagnosis.log.beyond, source.position) + 8) // 8 * 8)
         if replay(source, diagnosis.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
             raise RepairError(
@@ -343,7 +347,10 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
 
 
 def _voting_groups(diagnosis: Diagnosis) -> dict[int, Group]:
-    """Return the groups in which the node votes. An excluded node is still listed, but has deleted its replica."""
+    """Return the Raft groups in which this node is a voter, by group number.
+
+    Groups that have excluded the node are omitted: they still list it as a voter, but it has deleted its replica.
+    """
     groups, node = diagnosis.cluster.groups if diagnosis.cluster else {}, diagnosis.node_id
     return {number: group for number, group in groups.items() if node in group.voters and node not in group.excluded}
 
@@ -407,7 +414,7 @@ def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | 
             if in_log or index <= diagnosis.sources[number].position:
                 raise RepairError(
                     f"{name} cannot be skipped, because this replica can apply it. Start this node, and run "
-                    "`fastcore kv repair --replace` on those that fail"
+                    "`fastcore kv repair --replace` on the nodes that cannot apply the entry"
                 )
         requested.add(entry)
     if others := [":".join(map(str, entry)) for entry in diagnosis.unappliable if entry not in requested]:

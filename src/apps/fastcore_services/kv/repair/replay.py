@@ -18,7 +18,9 @@ Entry = tuple[int, int, bytes]
 """A log entry: (position, term, payload). The position is the Raft index in a cluster; a standalone node has term 0."""
 
 UNAPPLIABLE_MAX = 100
-"""The replay stops after this many failed entries, which suggest another cause such as too little memory."""
+"""The replay gives up after this many failed log entries. So many failures suggest a general problem, such as too
+little memory, rather than bad entries.
+"""
 MALFORMED = "it is malformed or has an unknown command"
 OLD_SCRIPTS = (
     "the log has the format of another version of fastcore, which logged scripts instead of their effects. Start that "
@@ -174,7 +176,7 @@ def _has_script(payload: bytes) -> bool:
 
 
 def _decode(payload: bytes) -> Iterator[list[bytes]]:
-    """Yield the commands of an entry in the format of cext/kv/server/batch.c, as far as it is well-formed."""
+    """Yield the arguments of each command in a log entry, stopping at truncated data. See cext/kv/server/batch.c."""
     offset = ENTRY_HEADER
 
     def read_number() -> int:
@@ -195,12 +197,15 @@ def _decode(payload: bytes) -> Iterator[list[bytes]]:
 
     with contextlib.suppress(IndexError):
         while offset < len(payload):
-            # This marker is followed by two 8-byte memory limits, which are skipped.
+            # An argument count of exactly FLAG_BIT marks a record with two 8-byte memory limits instead of a command.
+            # Skip it.
             if (count := read_number()) == FLAG_BIT:
                 offset += 16
             elif count:
                 yield [read_string() for _ in range(count & ~FLAG_BIT)]
-            else:  # A transaction starts with its watched keys and their versions, and its number of commands.
+            else:
+                # An argument count of 0 marks a transaction header. Skip its watched keys, their 8-byte versions, and
+                # its command count.
                 for _ in range(read_number()):
                     read_string(padding=8)
                 read_number()

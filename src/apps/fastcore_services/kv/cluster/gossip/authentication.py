@@ -24,7 +24,7 @@ class Greeting(Struct, tag=5, frozen=True, array_like=True):
     sender: int
     members_up: int
     directory_id: str
-    """The data directory that the cluster has on record for the recipient's node ID, if any."""
+    """The ID of the data directory that the cluster has registered for the recipient's node ID, or ""."""
     is_final: bool = False
     """Whether this greeting responds to another one, and therefore needs no response."""
 
@@ -33,7 +33,7 @@ class Datagram(Struct, frozen=True, array_like=True):
     """The authenticated contents of a gossip packet."""
 
     cluster_id: Annotated[str, Meta(pattern=r"^([0-9a-f]{32})?\Z")]
-    """Empty if the sender has no cluster."""
+    """The ID of the sender's cluster, or "" if it has none."""
     message: Message | Greeting
 
 

@@ -94,9 +94,11 @@ class Options(NamedTuple):
     updates: int = 24
     """Membership updates per message, from 4 to 64. Each takes about 40 bytes, and a message should fit in 1,400."""
     suspicion_multiplier: float = 4.0
-    """The timeout of a fully confirmed suspicion is this many intervals, multiplied by log10 of the cluster size."""
+    """Scales the minimum time before a suspected member is declared dead. That time is this value multiplied by
+    `interval` and by max(1, log10(cluster size)).
+    """
     suspicion_max_multiplier: float = 6.0
-    """The timeout of an unconfirmed suspicion is this many times longer. 1 gives plain SWIM."""
+    """The factor by which the time to declare a suspect dead grows if no other member confirms the suspicion."""
     health_max: int = 8
     """Upper limit of Lifeguard's local health multiplier, `Membership.health`. 0 disables it, as in plain SWIM."""
     step_max: float = 0.25
@@ -274,7 +276,8 @@ class Membership:
             return
         self._table.merge(replace(me, incarnation=update.incarnation + 1))
         if update.state in (SUSPECT, DEAD):
-            self._adjust_health(+1)  # Being suspected suggests that this member responds slowly.
+            # Others suspect this member, so it may be slow itself. Lengthen its own probe timeouts.
+            self._adjust_health(+1)
             # Tell other members at once that this node is alive, before their suspicion times out and they declare it
             # dead.
             for node in self._sample_members(self.options.helpers):
@@ -342,7 +345,10 @@ class Membership:
                 del self._silent_since[node]
 
     def _suspicion_timeout(self, update: MemberUpdate) -> float:
-        """Return Lifeguard's suspicion timeout, which shrinks logarithmically with the number of confirmations."""
+        """Return the seconds after which a suspected member is declared dead.
+
+        As in the Lifeguard paper, the time shrinks logarithmically as more members confirm the suspicion.
+        """
         others = sum(member.up for member in self._table) - 2
         minimum = self.options.suspicion_multiplier * max(1.0, log10(others + 2)) * self.options.interval
         expected = min(WITNESSES - 1, others)
@@ -354,7 +360,10 @@ class Membership:
         )
 
     def _ping_dead_members(self) -> None:
-        """Ping dead members and seeds. A member that was only partitioned then refutes its death."""
+        """Ping dead members and seed addresses, so that the cluster reunites after a network partition.
+
+        A member that is in fact running learns from the ping that it was declared dead, and announces that it is alive.
+        """
         dead = [member for member in self._table if member.state == DEAD]
         seeds = [seed for seed in self.seeds if seed != self._address(self.node)]
         targets = [(member.node, self._address(member.node)) for member in dead] + [(0, seed) for seed in seeds]
@@ -379,7 +388,10 @@ class Membership:
         return self._number
 
     def _select_updates(self, recipient: int = 0) -> list[MemberUpdate]:
-        """Select the updates to piggyback. The recipient's own state is included, so that it can refute a suspicion."""
+        """Select the membership updates to attach to a message for `recipient`.
+
+        They include our view of the recipient, so that it can announce that it is alive if we suspect it of being down.
+        """
         return self._table.select_updates(self.options.updates, (self.node, recipient))
 
     def _address(self, node: int) -> Address:

@@ -1,4 +1,4 @@
-"""Measures this node's CPU load and detects stalls. Gossip distributes both."""
+"""Measures this node's CPU load and detects disk or scheduling stalls, for reporting to other nodes by gossip."""
 
 from typing import NamedTuple
 

@@ -24,7 +24,7 @@ SECRET_MIN = 16
 LOOKUPS_MAX = 32
 """Maximum number of concurrent DNS lookups. Messages that need a further lookup are dropped."""
 DNS_TTL = 60.0
-"""Seconds for which a DNS result is cached. Container addresses change often."""
+"""Seconds for which a DNS result is cached. The time is short because container addresses change often."""
 
 
 def bind_socket(host: str, port: int) -> socket.socket:
@@ -140,5 +140,5 @@ class Gossip:
     def _send_packet(self, packet: bytes, to: Address) -> None:
         try:
             self._socket.sendto(packet, to)
-        except OSError:  # The protocol tolerates this like any other lost datagram.
+        except OSError:  # Only count the failed send: the gossip protocol tolerates lost datagrams.
             self.unsent += 1

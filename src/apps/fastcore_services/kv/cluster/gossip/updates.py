@@ -17,9 +17,11 @@ from fastcore_services.kv.cluster.metadata.state import NODES_MAX, Host, NodeId,
 
 ALIVE, SUSPECT, DEAD, LEFT = range(4)
 WITNESSES = 4
-"""Maximum number of members recorded for a suspicion: the first reporter and three confirmations."""
+"""Maximum number of members recorded as suspecting that a node is down: the first reporter and three others."""
 RETRANSMIT_MULTIPLIER = 4
-"""A new update has priority for this many transmissions, multiplied by log10 of the cluster size."""
+"""A new membership update is gossiped ahead of older ones until it has been sent RETRANSMIT_MULTIPLIER *
+ceil(log10(cluster size + 1)) times.
+"""
 
 Count = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
@@ -39,14 +41,14 @@ class Profile(Struct, frozen=True, array_like=True):
 
 
 class MemberUpdate(Struct, frozen=True, array_like=True):
-    """The state of one member at a given incarnation."""
+    """The gossiped state of one member. `incarnation` is a version number that only that member increments."""
 
     node: NodeId
     incarnation: Count
     state: Annotated[int, Meta(ge=ALIVE, le=LEFT)]
     profile: Profile
     witnesses: Annotated[tuple[int, ...], Meta(max_length=WITNESSES)] = ()
-    """For a suspect, the members whose probes of it have failed."""
+    """If the state is SUSPECT, the IDs of the members that probed this node and got no response."""
 
     @property
     def up(self) -> bool:

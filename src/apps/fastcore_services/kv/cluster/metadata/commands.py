@@ -63,7 +63,7 @@ class Assign(Struct, tag=True, frozen=True):
     """Set the nodes that should store each of the given groups."""
 
     epoch: int
-    """The metadata epoch that the assignment is based on."""
+    """The version of the cluster metadata from which `goals` was computed. The command is rejected if it is stale."""
     goals: dict[int, tuple[int, ...]]
 
 
@@ -72,7 +72,7 @@ class Move(Struct, tag=True, frozen=True):
 
     group: int
     version: int
-    """The group's current configuration version. The command is rejected if it differs."""
+    """The expected version of the group's membership. The command is rejected if the actual version differs."""
     voters: tuple[int, ...]
     learners: tuple[int, ...] = ()
 
@@ -84,7 +84,9 @@ class SkipEntry(Struct, tag=True, frozen=True):
     index: int
     term: int
     requested_by: tuple[int, ...]
-    """The nodes that asked to skip the entry. All other members must be marked as failed, and become excluded."""
+    """The nodes that asked to skip the entry. Any other member of the group must already be marked as failed. It is
+    then barred from the group, because it may have applied the entry.
+    """
 
 
 Command = Join | Drain | Resume | Fail | Remove | Replicate | Assign | Move | SkipEntry
@@ -143,13 +145,19 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
     if not known and len(cluster.nodes) >= NODES_MAX:
         raise CommandRejectedError(f"a cluster must have at most {NODES_MAX} nodes")
     if known and known.directory_id != node.directory_id:
-        raise CommandRejectedError(f"node ID {node.id} belongs to another data directory")
+        raise CommandRejectedError(
+            f"cannot join the cluster: node ID {node.id} is already registered by a node with another data "
+            "directory. Start this node with its original directory, or with an empty one to join under a new "
+            "ID"
+        )
     if cluster.is_excluded(node.id):
         raise CommandRejectedError(
-            f"node {node.id} may have applied a log entry that the other replicas skipped, so it cannot rejoin "
-            "with its current data"
+            f"node {node.id} may have applied a log entry that the other replicas skipped, so it cannot rejoin with "
+            "its current data; stop the node and run `fastcore kv repair --replace`"
         )
-    if known:  # Skip the address check: the node's new address may still be listed for another node that has moved.
+    # An existing member is updating its entry. Do not treat an address conflict as a node replacement, as is done
+    # below: the other node at that address may simply have moved too.
+    if known:
         return _with_node(cluster, replace(node, draining=known.draining))
     # If the new node has an existing node's number or address, assume that the old node lost its disk, and mark it as
     # failed and replaced. If the old node is still running, its next Join command clears both marks.
@@ -176,8 +184,8 @@ def _move(cluster: Cluster, move: Move) -> Cluster:
     group = _group(cluster, move.group)
     if move.version != group.version:
         raise CommandRejectedError(
-            f"group {move.group}: the move is based on version {move.version}, but the current version is "
-            f"{group.version}"
+            f"group {move.group}: the membership change is out of date: the move is based on version "
+            f"{move.version}, but the current version is {group.version}"
         )
     _check_members(cluster, move.voters, move.learners)
     if new := set(move.voters) - set(group.members):

@@ -22,11 +22,15 @@ from fastcore.hashing import crc16_slot
 SLOTS = 16384
 """The number of hash slots, as in Redis Cluster."""
 META = 0
-"""The number of the group that stores the metadata. It has no slots, but is placed like any other group."""
+"""The number of the Raft group that stores the cluster metadata. It owns no hash slots, but its replicas are assigned
+to nodes like those of any other group.
+"""
 GROUPS_MAX = 1024
 NODES_MAX = 1000
 REPLICAS_MAX = 7
-"""The maximum replication factor. A Raft group must also fit a learner and, during joint consensus, its old voters."""
+"""The maximum replication factor. It is below Raft's member limit, because moving a replica temporarily adds
+members.
+"""
 
 NodeId = Annotated[int, Meta(ge=1, le=(1 << 53) - 1)]
 """A node's ID in the cluster and in Raft. The maximum is the largest integer that is exact in all JSON parsers."""
@@ -67,9 +71,11 @@ class Node(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "hom
     draining: bool = False
     failed: bool = False
     alias: int = 0
-    """The node's `node` setting if that differs from `id`, as it does after a disk replacement. Otherwise 0."""
+    """The node's configured number, if it has since taken a different `id` after losing its disk. Otherwise 0."""
     replaced: bool = False
-    """Whether a new node has taken over this node's number or address. If so, it is removed once it has no replicas."""
+    """Whether a new node has taken over this node's configured number or address. A replaced node is removed from the
+    cluster once it has no replicas.
+    """
     leaderless: tuple[Leaderless, ...] | None = None
     """The node's `leaderless` setting; see prefixes.py. None if an older fastcore version wrote this entry."""
 
@@ -84,7 +90,7 @@ class Group(Struct, frozen=True, omit_defaults=True):
 
     voters: tuple[int, ...]
     goal: tuple[int, ...]
-    """The nodes that should store the group. The planner moves `voters` towards them."""
+    """The nodes that should store the group. Replicas are moved one at a time until `voters` matches this list."""
     slots: tuple[int, int] | None = None
     """The first and last hash slot."""
     learners: tuple[int, ...] = ()
@@ -93,7 +99,7 @@ class Group(Struct, frozen=True, omit_defaults=True):
     skipped: tuple[tuple[int, int], ...] = ()
     """The index and term of log entries that every replica ignores; see entry_skipping.py."""
     excluded: tuple[int, ...] = ()
-    """Failed nodes that were members when an entry was skipped, and may have applied it; see entry_skipping.py."""
+    """Nodes barred from the group because they were down when it skipped a log entry, which they may have applied."""
 
     @property
     def members(self) -> tuple[int, ...]:

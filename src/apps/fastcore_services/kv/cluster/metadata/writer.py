@@ -83,7 +83,9 @@ class MetadataWriter:
                 rejection = str(error)
             results.append((pending.callback, rejection))
         written, self._pending = self._pending, []
-        # If nothing changes, a linearizable read confirms that the commands were checked against the latest metadata.
+        # The commands were evaluated against the local copy of the metadata, which may be stale. Before reporting their
+        # results, verify that this copy is current: with a compare-and-set if the commands modified it, or otherwise by
+        # reading the stored value through Raft and comparing the two.
         command: tuple[bytes, ...] = (b"GET", KEY)
         expected = b"$%d\r\n%b\r\n" % (len(old), old)
         if cluster is not before:
@@ -92,7 +94,8 @@ class MetadataWriter:
         def done(reply: bytes) -> None:
             self._busy = False
             if reply != expected:
-                # Retry on the next tick, to give the newer metadata time to arrive.
+                # The request failed, or the local copy of the metadata was stale. Requeue the commands for the next
+                # `tick`, which gives the local copy time to catch up.
                 self._pending = written + self._pending
                 return
             for callback, rejection in results:

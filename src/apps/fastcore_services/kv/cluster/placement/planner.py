@@ -32,7 +32,7 @@ class Report(Struct, frozen=True):
     leader: int
     term: int
     version: int
-    """The latest `Group.version` whose configuration the group has committed."""
+    """The version number of the latest membership change that the Raft group has committed."""
     up: tuple[int, ...]
     """The leader and the members that have responded to it recently."""
     ready: tuple[int, ...] = ()
@@ -118,7 +118,8 @@ def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int],
     waiting, moving = [], 0
     for number, group in cluster.groups.items():
         report = reports.get(number)
-        # A group without a leader transfers no data, so it must not count towards the limit on concurrent moves.
+        # Without a report, the group has no known leader and cannot be moving a replica. Do not count it towards the
+        # limit on concurrent moves.
         if report is None:
             continue
         in_progress = bool(group.learners) or report.version < group.version
@@ -182,7 +183,8 @@ def _plan_transfers(
     for nodes in eligible.values():
         for node in nodes:
             shares[node] += 1 / len(nodes)
-    # Replace each ineligible leader with any eligible node. Rebalancing then evens out the result.
+    # Start from the current leaders, replacing any that must not lead with an arbitrary eligible voter. `rebalance`
+    # then evens out the number of groups that each node leads.
     leaders = {i: {reports[i].leader} if reports[i].leader in nodes else {min(nodes)} for i, nodes in eligible.items()}
     rebalance(leaders, shares, lambda hop: hop[2] in eligible[hop[0]], lambda hop: hop[0])
     changed = [(i, nodes.pop()) for i, nodes in sorted(leaders.items())]

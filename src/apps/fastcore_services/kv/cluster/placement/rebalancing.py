@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from math import ceil, floor
 
 Assignment = dict[int, set[int]]
-"""The nodes that have each item."""
+"""Maps each item (a Raft group number) to the IDs of the nodes to which it is assigned."""
 Hop = tuple[int, int, int]
 """One move: the item, the source node and the target node."""
 
