@@ -5,7 +5,8 @@ from fastcore.cache.singleflight cimport Flight, SingleFlight
 
 
 cdef struct Slot:  # Hash index slot: open addressing, linear probing, no tombstones.
-    uint32_t tag  # Upper bits of the mixed hash. The tag's top bits select the first slot to probe.
+    # Upper 32 bits of the key's hash after `tag_of` has randomized it. Its top bits select the first slot to probe.
+    uint32_t tag
     uint32_t entry  # Entry index, or 0 if the slot is empty.
 
 
@@ -13,18 +14,21 @@ cdef struct Entry:  # Sized and aligned to 64 bytes, so that an item occupies on
     Py_hash_t hash
     PyObject *key  # Owned reference, or NULL in a free entry.
     PyObject *value  # Owned reference.
-    double at  # Expiry time in timer units. Only TTLCache uses `at`, `sooner`, `later` and `heap_index`.
+    # Time at which the item expires, by the cache's timer. Only TTLCache uses `at`, `sooner`, `later` and `heap_index`.
+    double at
     uint32_t older, newer  # Links of the LRU list. `newer` also links free and removed entries.
     uint32_t before, after  # Links of the insertion-order list.
-    uint32_t sooner, later  # Links of the expiry list.
-    uint32_t heap_index  # Position in the expiry heap plus 1, or 0 if in the expiry list.
+    uint32_t sooner, later  # Indexes of the previous and next entry in the list that is sorted by expiry time.
+    # Position in `Table.heap` plus 1, or 0 if the entry's expiry is tracked in the sorted list (`sooner`, `later`).
+    uint32_t heap_index
 
 
 cdef struct Cursor:  # The range of entries that an active iterator has yet to visit.
     uint32_t at  # Next entry to visit, or 0 when exhausted.
     uint32_t last  # Last entry to visit.
     Cursor *next
-    Cursor **link  # The list pointer that points to this cursor, or NULL if unregistered.
+    # Address of the pointer to this cursor in the `Table.cursors` list, or NULL if the cursor is not in that list.
+    Cursor **link
 
 
 cdef struct Chain:  # A list of removed entries whose keys and values have not been released yet.
@@ -36,9 +40,12 @@ cdef struct Table:
     Entry *entries  # The first 64-byte-aligned address in `block`.
     void *block
     double *sizes  # Item sizes by entry index. Allocated only if the cache has a `getsizeof` function.
-    uint32_t *heap  # Expiry heap for entries with a per-item TTL or an out-of-order deadline.
+    # Min-heap of entry indexes by expiry time, for items that have their own TTL or expire before an item stored
+    # earlier.
+    uint32_t *heap
     Cursor *cursors
-    uint64_t version  # Incremented on insertion and removal, so that lookups detect changes made by `==`.
+    # Incremented on insertion and removal, so that a lookup can detect that a key's `__eq__` modified the table.
+    uint64_t version
     uint64_t limit  # Entry count implied by maxsize. Keeps the array from growing more than needed.
     double current  # Total size of all items.
     uint32_t mask, shift
@@ -55,7 +62,8 @@ cdef struct Table:
 
 cdef class Timer:
     cdef object timer  # The wrapped timer function.
-    # The timer's first value, from which later times are measured. None if its values convert to doubles exactly.
+    # The timer's first reading. Readings that a double cannot hold exactly, such as datetimes, are stored as offsets
+    # from it. None if the timer's readings are stored directly.
     cdef object origin
     cdef object frozen_value
     cdef double frozen

@@ -1,6 +1,7 @@
 # cython: binding=False, embedsignature=True, embedsignature.format=clinic
-# With binding=False, methods are plain C methods, for which the interpreter has a fast path. Cython's function objects
-# need two more vectorcalls, which took 9 to 12 ns of a 30 ns `get`. Signatures are embedded in the docstrings instead.
+# With binding=False, Cython compiles methods as plain C methods, which the interpreter calls faster than Cython's own
+# function objects. Those added 9 to 12 ns to a 30 ns `get`. Plain C methods have no signature metadata, so
+# `embedsignature` puts the signatures in the docstrings.
 
 """The implementation of `fastcore.cache`. Import these names from that package."""
 

@@ -242,7 +242,9 @@ cdef class Cache:
                 raise flight.error
 
     cdef object compute_and_store(self, Flight flight, object key, object fn, object ttl):
-        """Compute and cache the value. Waiters receive it even if storing it fails."""
+        """Call `fn` and cache its result under `key`. The other callers that wait on `flight` for this key receive the
+        result even if caching it fails.
+        """
         cdef int64_t i
         try:
             i = seek(self, key)   # Another caller may have stored the value since the first lookup.
@@ -259,7 +261,8 @@ cdef class Cache:
             if self.overrides & SETITEM and ttl is None:
                 try:
                     self[key] = value
-                except ValueError:   # Like cachetools.cached, treat this as "value too large".
+                except ValueError:
+                    # ValueError means that the value is too large to cache. Ignore it, as cachetools.cached does.
                     pass
             else:
                 self.put(key, value, ttl, LENIENT)
@@ -370,9 +373,11 @@ cdef class Cache:
         return 0
 
     cdef int release(self, Chain *chain, str reason, list into=None) except -1:
-        """Release the items of `chain` and call `on_evict` for each.
+        """Release the keys and values in `chain`, a list of removed entries, and call `on_evict` with `reason` for
+        each.
 
-        The first callback exception is raised after all callbacks have run. Later ones are reported as unraisable.
+        If `into` is given, the (key, value) pairs are appended to it. The first exception from `on_evict` is raised
+        after all calls have run. Later ones go to `sys.unraisablehook`.
         """
         cdef Table *t = &self.t
         cdef uint32_t i
@@ -488,7 +493,9 @@ cdef class Cache:
         cdef uint32_t i
         cdef Py_ssize_t n = 0
         cdef list flat
-        while True:   # Allocating the list can run the garbage collector, whose finalizers may modify the cache.
+        # Retry if the cache changed while the list was allocated. An allocation can trigger garbage collection, and a
+        # finalizer may modify the cache.
+        while True:
             version = t.version
             flat = PyList_New(2 * <Py_ssize_t>t.used)
             if version == t.version:

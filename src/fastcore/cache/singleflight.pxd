@@ -17,7 +17,7 @@ cdef class Flight:
 
 
 cdef class SingleFlight:
-    cdef dict in_flight  # Maps each key to its Flight.
+    cdef dict in_flight  # Maps each key to the computation that is running for it (a Flight object).
     cdef Flight join(self, object key, bint *first)
     cdef int finish(self, object key, Flight flight) except -1
     cdef int succeed(self, object key, Flight flight, object value) except -1

@@ -26,7 +26,7 @@ cdef extern from "pythread.h" nogil:
         PY_LOCK_INTR
     PyLockStatus PyThread_acquire_lock_timed(PyThread_type_lock lock, long long timeout, int interruptible) noexcept
 
-# Maps each blocked thread or greenlet to the Flight that it waits for. Used to detect deadlocks.
+# Maps each blocked thread or greenlet to the computation (Flight) that it waits for. Used to detect deadlocks.
 cdef dict waiting = {}
 
 
@@ -135,14 +135,17 @@ cdef class SingleFlight:
         self.in_flight = {}
 
     cdef Flight join(self, object key, bint *first):
-        """Find or create the Flight for `key`. `first[0]` is set if it was created, in which case the caller must run
-        the computation and then call `succeed` or `fail`.
+        """Return the running computation for `key`, or register a new one.
+
+        `first[0]` is set to whether it is new. If so, the caller must compute the value and then call `succeed` or
+        `fail`.
         """
         cdef Flight new_flight = Flight(), flight = None
         while True:
             flight = self.in_flight.setdefault(key, new_flight)
-            # Use the registered call only if it is ours or is running in this process. Any other is stale and gets
-            # replaced: it was inherited through fork, or a failing key comparison prevented its removal.
+            # Use the computation registered for this key if it is the new one or is still running in this process.
+            # Otherwise it is stale, so replace it: it was inherited through fork, or it finished but could not be
+            # unregistered because the key's `__eq__` raised.
             if flight is new_flight or (flight.state == RUNNING and flight.process == new_flight.process):
                 break
             self.in_flight[key] = new_flight
@@ -154,7 +157,8 @@ cdef class SingleFlight:
         waiters = flight.waiters
         flight.waiters = []
         try:
-            # During a key comparison, another thread may have replaced this flight. Keep the replacement.
+            # Unregister the finished computation. Another thread may already have registered a new one for the same
+            # key; if pop() removed that one, put it back.
             found = self.in_flight.pop(key, None)
             if found is not None and found is not flight and found.state == RUNNING:
                 self.in_flight.setdefault(key, found)
@@ -162,7 +166,9 @@ cdef class SingleFlight:
             for waiter in waiters:
                 try:
                     waiter.wake()
-                except Exception as error:   # This waiter's hub was destroyed. The others must still be woken.
+                except Exception as error:
+                    # Waking fails if the waiter's gevent hub was destroyed. Report the error and wake the remaining
+                    # waiters.
                     PyErr_SetObject(type(error), error)
                     PyErr_WriteUnraisable(waiter)
         return 0

@@ -5,16 +5,17 @@ cdef enum:                    # Flags for `store`.
     LENIENT = 2               # Ignore an oversized value instead of raising.
 
 cdef enum:
-    # Maximum number of expired items removed per insertion. Removing more than one outpaces insertions, and the limit
-    # bounds latency when many items expire together. Calls such as len() remove all expired items.
+    # Maximum number of expired items that one insertion removes. It is above 1 so that expired items are removed faster
+    # than new ones are added, and small so that an insertion stays fast when many items expire together. Calls such as
+    # len() remove all expired items.
     EXPIRE_STEP = 16
 
 
 cdef inline int64_t seek(Cache self, object key) except -1:
     """Return the entry index for `key`, or 0 if it is missing or expired."""
     cdef double now = 0
-    # The built-in C clock cannot run Python code that modifies the cache, so reading it can wait until the lookup has
-    # found an item.
+    # A user-supplied timer must be read before the lookup, because it could modify the cache and invalidate the result.
+    # The built-in clock cannot, so it is read afterwards (`late`), and only if the key was found.
     cdef bint late = self.t.timed and self.clock.native
     cdef Py_hash_t hash
     cdef int64_t i
@@ -64,7 +65,8 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         self.evict_via_overrides(key, hash, size)
     i = <uint32_t>find(t, <PyObject *>key, hash)
     reserve(t)
-    # No Python code may run from here until the table is consistent again.
+    # The code below modifies the table in several steps. It must not run Python code, such as finalizers or callbacks,
+    # which could see a half-updated table.
     if t.timed:
         if i != 0 and not now < t.entries[i].at:
             self.expirations += 1
@@ -121,8 +123,8 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         kept[0] = t.entries[i].value
         Py_INCREF(<object>kept[0])
     if old_value != NULL:
-        # Releasing the old value may run a finalizer that clears the cache. Prevent it from freeing the entry array,
-        # which `expired` and `evicted` still refer to.
+        # Releasing the old value may run a finalizer that clears the cache. A nonzero `held_chains` stops clear() from
+        # freeing the entry array, which still holds the removed entries listed in `expired` and `evicted`.
         t.held_chains += 1
         Py_XDECREF(old_key)
         Py_DECREF(<object>old_value)

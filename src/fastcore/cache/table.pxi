@@ -81,7 +81,8 @@ cdef enum:
     END = 0                    # The sentinel entry of all lists.
     FIRST = 1
     CAPACITY_MIN = 8
-    # Up to this many entries, the index has four slots per entry. A larger one would exceed the L2 cache.
+    # Up to this many entries, the hash index has four slots per entry, to reduce collisions. Larger tables use two,
+    # because their index would otherwise exceed the CPU's L2 cache.
     SPARSE_MAX = 4096
     SLOTS_MIN_BITS = 4
     RETRIES_MAX = 1000         # Maximum lookup restarts caused by an `==` that modifies the cache.
@@ -249,7 +250,10 @@ cdef void heap_remove(Table *t, uint32_t i) noexcept:
 
 
 cdef void schedule(Table *t, uint32_t i, double at, bint custom_ttl) noexcept:
-    """Schedule an unscheduled entry to expire at `at`. `custom_ttl` means that its TTL differs from the default."""
+    """Set entry `i` to expire at time `at`. The entry must not already be in the expiry list or heap.
+
+    `custom_ttl` is true if the item's TTL differs from the cache's default.
+    """
     cdef Entry *entries = t.entries
     cdef uint32_t last = entries[END].sooner
     entries[i].at = at
@@ -288,7 +292,9 @@ cdef inline uint32_t first_expired(Table *t, double now) noexcept:
 
 
 cdef void remove(Table *t, uint32_t i, Chain *chain) noexcept:
-    """Unlink entry `i` and append it to `chain`. The caller releases its key and value later."""
+    """Remove entry `i` from the table and append it to `chain`, the list of entries whose keys and values the caller
+    releases later.
+    """
     index_remove(t, i)
     lru_unlink(t.entries, i)
     order_unlink(t, i)
@@ -335,7 +341,11 @@ cdef uint64_t drop_expired(Table *t, double now, uint64_t max_count, Chain *chai
 
 
 cdef uint32_t add(Table *t, PyObject *key, Py_hash_t hash, PyObject *value, double size) noexcept:
-    """Insert a new key as the most recently used. Call `reserve` before and, in a TTLCache, `schedule` after."""
+    """Insert a new key as the most recently used, and return its entry index.
+
+    The caller must first allocate space with `reserve`. In a TTLCache, it must then set the expiry time with
+    `schedule`.
+    """
     cdef uint32_t i = t.free
     if i != 0:
         t.free = t.entries[i].newer
@@ -359,9 +369,10 @@ cdef uint32_t add(Table *t, PyObject *key, Py_hash_t hash, PyObject *value, doub
 
 
 cdef inline void reuse(Table *t, uint32_t i, PyObject *key, Py_hash_t hash, PyObject *value) noexcept:
-    """Reassign a live entry of an unsized table to a new key, at two thirds of the cost of `remove` plus `add`.
+    """Replace the item in entry `i` with a new key and value. This takes a third less time than `remove` plus `add`.
 
-    The caller takes over the old key and value references and, in a TTLCache, must call `schedule`.
+    The cache must not use `getsizeof`. The caller must release the old key and value and, in a TTLCache, set the new
+    expiry time with `schedule`.
     """
     index_remove(t, i)
     touch(t, i)
@@ -417,7 +428,7 @@ cdef int grow_index(Table *t, uint64_t entries) except -1:
 
 
 cdef int grow(Table *t) except -1:
-    """Double the entry array, up to the limit. On MemoryError the contents are unchanged."""
+    """Double the entry array, or grow it only as far as `maxsize` requires. On MemoryError the items are unchanged."""
     cdef uint64_t capacity = max(2 * <uint64_t>t.capacity, <uint64_t>CAPACITY_MIN)
     cdef void *moved
     cdef Entry *entries
@@ -460,7 +471,9 @@ cdef int grow_heap(Table *t) except -1:
 
 
 cdef inline int reserve(Table *t) except -1:
-    """Ensure that one `add` and one `schedule` succeed without allocating."""
+    """Allocate space for one more item, so that inserting it (`add`) and setting its expiry (`schedule`) cannot
+    fail.
+    """
     if t.free == 0 and t.filled >= t.capacity:
         grow(t)
     if t.timed and t.heap_used >= t.heap_capacity:
@@ -469,7 +482,7 @@ cdef inline int reserve(Table *t) except -1:
 
 
 cdef void free_arrays(Table *t) noexcept:
-    """Free all arrays. The table must be empty and no Chain may be held."""
+    """Free the table's arrays. The table must be empty, and all removed entries must have been released."""
     PyMem_RawFree(t.slots)
     PyMem_RawFree(t.block)
     PyMem_RawFree(t.sizes)
@@ -483,7 +496,10 @@ cdef void free_arrays(Table *t) noexcept:
 
 
 cdef void discard(Table *t, Chain *chain) noexcept:
-    """Release a chain's keys and values. Each entry is freed first, because finalizers may use the cache."""
+    """Release the keys and values of the removed entries in `chain`.
+
+    Each entry is put on the free list before its objects are released, because their finalizers may use the cache.
+    """
     cdef uint32_t i = chain.head
     cdef PyObject *key
     cdef PyObject *value
@@ -502,7 +518,9 @@ cdef void discard(Table *t, Chain *chain) noexcept:
 
 
 cdef int copy_deadlines(Table *to, const Table *source, const uint32_t *moved) except -1:
-    """Schedule the copied entries in deadline order, so that entries from the expiry list stay out of the heap."""
+    """Copy the expiry times from table `source` to table `to`. `moved` maps each entry index in `source` to its index
+    in `to`.
+    """
     cdef uint32_t i = source.entries[END].later, heap_index
     while to.heap_capacity < source.heap_used:
         grow_heap(to)

@@ -5,7 +5,8 @@ cdef object SYSTEM_MONOTONIC = time.monotonic
 cdef enum:
     EXACT_BITS = 53   # Integers up to 2**53 are exact as doubles.
 
-# The coarse clock lags by up to one tick, and by one or two more on a busy machine.
+# Seconds by which CLOCK_MONOTONIC_COARSE is assumed to lag the precise clock at most. It normally lags by up to one
+# kernel tick, and by one or two more on a busy machine.
 cdef double COARSE_LAG = 4 * coarse_tick()
 
 
@@ -16,8 +17,8 @@ cdef class Timer:
     Blocks may be nested. Other attributes are delegated to the wrapped function.
     """
 
-    # Readings that are exact as doubles are used directly. Others (nanoseconds since 1970, datetimes) are converted to
-    # offsets from the first reading, in their own unit or in microseconds.
+    # The cache stores times as doubles. Timer readings that a double cannot hold exactly are stored as offsets from the
+    # first reading: large ints (nanoseconds since 1970) in their own unit, and datetimes in microseconds.
 
     def __init__(self, timer):
         self.timer = timer
@@ -61,9 +62,10 @@ cdef class Timer:
         return found
 
     cdef bint passed(self, double deadline) noexcept:
-        """Return whether `deadline` has passed. Requires the native timer.
+        """Return whether `deadline` has passed. The cache's timer must be the default, `time.monotonic`.
 
-        The coarse clock is sufficient for most deadlines, and takes 5 ns instead of 25.
+        CLOCK_MONOTONIC_COARSE is checked first, because reading it takes 5 ns instead of 25. The precise clock is read
+        only if the deadline is near or past.
         """
         if self.nesting > 0:
             return not self.frozen < deadline
@@ -92,7 +94,8 @@ cdef class Timer:
         copy.plain = self.plain
         return copy
 
-    def __deepcopy__(self, memo):   # Without this, __getattr__ would return the wrapped timer's method.
+    # Defined explicitly, because __getattr__ would otherwise forward __deepcopy__ to the wrapped timer.
+    def __deepcopy__(self, memo):
         cdef Timer copy = self.__copy__()
         copy.timer = deepcopy(self.timer, memo)
         return copy

@@ -87,9 +87,10 @@ cdef class RateLimitResult:
 @cython.final
 cdef class RateLimiter:
     cdef fc_limiter table
-    cdef fc_gcra monotonic_gcra  # GCRA parameters for the monotonic clock, which never steps back.
-    cdef fc_gcra explicit_gcra  # GCRA parameters for caller-supplied times.
-    cdef fc_hash_key keys[4]  # One hash key per key type: str, bytes, int, tuple.
+    # Rate and burst parameters for calls that use the monotonic clock, which never steps back.
+    cdef fc_gcra monotonic_gcra
+    cdef fc_gcra explicit_gcra  # Rate and burst parameters for calls that pass their own `now`, which may step back.
+    cdef fc_hash_key keys[4]  # Random hash seeds, one for each type of rate limit key: str, bytes, int, tuple.
     cdef char *base
     cdef uint64_t size
     cdef Region region  # None if the table is in private memory.

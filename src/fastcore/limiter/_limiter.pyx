@@ -27,7 +27,9 @@ cdef extern from "<sys/mman.h>" nogil:
 CAPACITY = 65536
 
 cdef enum:
-    LIMITS_MAX = 16  # Maximum limits per request. Sizes a stack array; known uses need at most five.
+    # Maximum number of limiters in one RateLimits object. It is the size of a stack array; known uses need at most
+    # five.
+    LIMITS_MAX = 16
     INLINE = 512     # Tuple keys that encode to at most this many bytes need no allocation.
 
 cdef uint64_t USE_MONOTONIC = <uint64_t>-1
@@ -269,7 +271,9 @@ cdef object encode_part(object o, Part *part):
 
 
 @cython.final
-@cython.no_gc_clear  # __dealloc__ unpins the region, so the garbage collector must not clear that reference.
+# __dealloc__ must call `region.unpin()` to release the shared memory, so the garbage collector must not clear `region`
+# first.
+@cython.no_gc_clear
 cdef class RateLimiter:
     """A rate limiter that allows each key `rate` units per `period` seconds.
 

@@ -53,7 +53,8 @@ cdef class ConcurrencyLimiter:
     cdef uint32_t maximum
     cdef uint32_t pid  # The process that owns the held permits.
     cdef uint32_t count  # Number of permits held.
-    cdef uint32_t *held_permits  # Indexes of the held permits, or NULL without a region.
+    # Indexes of this object's permits in the shared memory table, or NULL for a process-local limiter.
+    cdef uint32_t *held_permits
     cdef uint32_t hint
     cdef uint64_t last_reclaim_ns  # Time of the last scan for permits of dead processes.
     cdef uint64_t reclaim_interval_ns

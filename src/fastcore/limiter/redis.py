@@ -84,7 +84,8 @@ _SHA = hashlib.sha1(_SCRIPT.encode(), usedforsecurity=False).hexdigest()
 
 _NS = 1_000_000_000
 _MAX_CLOCK_STEP_S = 60  # Largest backward step of the clock that is tolerated. Must match FC_GCRA_BACK_NS.
-# Keys expire by Redis's clock. This extra TTL keeps them alive when the caller supplies the time (tests, replays).
+# Extra TTL for Redis keys when the caller passes its own `now`, as tests do. Redis expires keys by its own clock, so it
+# could otherwise delete state that is still current by the caller's clock.
 _EXPLICIT_TIME_TTL_S = 3600
 _TIME_MAX_S = (1 << 62) // _NS
 
@@ -192,7 +193,8 @@ class _Limits:
             begin = self._timer()
             if begin < self._bypass_until:
                 return None
-            # The cooldown has ended. Extend it, so that other requests keep bypassing Redis while this one tries it.
+            # The cooldown after a Redis failure has ended, so this request tests whether Redis is back. Extend the
+            # cooldown so that concurrent requests keep using the fallback policy in the meantime.
             self._bypass_until = begin + self._cooldown
         try:
             reply: list[int] = self._eval(keys, arguments)

@@ -187,7 +187,8 @@ cdef class Core:
     cdef object clock            # User-supplied clock, or None.
     cdef uint64_t clock_ms       # Most recent reading of `clock`.
     cdef fc_batch scratch        # Reused for single writes; protected by the GIL.
-    cdef uint64_t pending_delay_ns        # Throttling delay that no writer has slept for yet.
+    # Write delay that the store requested to let compaction catch up, and that no writer has slept for yet.
+    cdef uint64_t pending_delay_ns
     cdef uint64_t resume_ns      # Monotonic time until which throttled writers sleep.
 
     cdef fc_store *use(self) except NULL
@@ -232,7 +233,8 @@ cdef class Job:
     cdef Work work
     cdef HubNotifier notifier
     cdef object keepalive        # Keeps the memory that `work` points to alive.
-    # The iterator or batch that the job uses. Set if the waiting greenlet was killed, so that the job releases it.
+    # The iterator or batch that the job uses. It is set only if the waiting greenlet was killed; the job then clears
+    # the object's `busy` flag on completion.
     cdef Exclusive resource
     cdef list waiters            # gevent Waiter objects.
     cdef bint done
@@ -248,7 +250,8 @@ cdef class HubNotifier:
     cdef object hub              # Weak reference to the gevent hub.
     cdef object io
     cdef set jobs                # Jobs in progress.
-    cdef Job stall_job                # Shared by all greenlets that wait for a write stall to end.
+    # The pool job that waits until the store accepts writes again. All greenlets blocked by a write stall share it.
+    cdef Job stall_job
 
     cdef int submit(self, Job job) except -1
     cdef int wait(self, object hub, Job job) except -1
@@ -331,8 +334,8 @@ cdef class Iterator(Exclusive):
     cdef bint reverse, include_key, include_value
     cdef Py_ssize_t remaining         # Entries remaining until the limit, or -1 for no limit.
     cdef size_t strip            # Length of the prefix to strip from keys.
-    # The current chunk, in ascending order. The cursor is between items[at - 1] and items[at], or at `anchor` if the
-    # chunk is empty.
+    # The prefetched entries, in ascending key order. The iterator's position is between items[at - 1] and items[at]. If
+    # the list is empty, `anchor` gives the position: the start or end of the range, or the key `target`.
     cdef list items
     cdef Py_ssize_t at
     cdef int anchor

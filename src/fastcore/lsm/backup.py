@@ -44,8 +44,9 @@ TABLES = "tables"
 # cross filesystems.
 CHECKPOINT = "backup.leaving"
 COPY_BYTES = 1 << 20
-# Bytes hashed from the end of a table, which holds its index and properties. Together with size and modification time,
-# they distinguish tables with the same number, which occur when a restored store diverges from the original.
+# Number of bytes at the end of a table file (its index and properties) that are hashed, with the file's size and
+# modification time, to name it in a backup. The table number alone is not unique, because a restored store and its
+# original can write different tables under the same number.
 TAIL_BYTES = 64 << 10
 
 StrPath = str | os.PathLike[str]
@@ -210,7 +211,8 @@ def _copy_checkpoint(source: Path, root: Path, progress: Progress | None) -> Bac
     counter = _ProgressCounter(total, progress)
     for table, target, _ in missing:
         _copy(table, target, counter)
-    # Sync even if nothing was copied: this backup may reuse tables that an interrupted one left unsynced.
+    # Sync the directory even if nothing was copied: this backup may reuse table files that an interrupted backup copied
+    # without syncing the directory.
     durable.sync(shared)
     number = max(_backup_numbers(root), default=0) + 1
     content = {
@@ -305,7 +307,11 @@ def _reserve(target: Path) -> Iterator[None]:
 
 
 def _move_up(staging: Path) -> None:
-    """Move a store's files to the parent directory, tables first and CURRENT last, so a partial store cannot open."""
+    """Move the restored files from `staging` to its parent directory.
+
+    The file CURRENT, which names the manifest, is moved last, so that an interrupted restore cannot be opened as a
+    store.
+    """
     for file in sorted(staging.iterdir(), key=lambda file: (file.name == "CURRENT", not _is_table(file.name))):
         if file.name == "CURRENT":
             durable.sync(staging.parent)

@@ -1,7 +1,8 @@
 # Range iterators. Entries are prefetched in chunks, because per-entry call overhead would otherwise dominate a scan.
 
 cdef enum:
-    # Entries in the first chunk, kept small for short scans. Each later chunk is four times larger.
+    # Number of entries that an iterator prefetches at first, kept small for short scans. Each later prefetch is four
+    # times larger, up to CHUNK_MAX.
     CHUNK_FIRST = 8
     CHUNK_MAX = 256
     CHUNK_BYTES = 65536
@@ -97,15 +98,17 @@ cdef class Iterator(Exclusive):
         return (<tuple>item)[0] if self.include_value else item
 
     cdef bytes begin(self, bint forward):
-        """Position the C iterator at the start of the next chunk, by stepping if possible and otherwise by seeking.
+        """Move the C iterator to the first entry to prefetch, by stepping if it is adjacent and otherwise by seeking.
 
-        Returns a key that the caller must skip if the seek lands on it, or None.
+        A seek can land on a key that must not be included, such as the last one already fetched. Returns that key,
+        which the caller must skip, or None.
         """
         cdef fc_view *v = self.view
         cdef bytes skip = None
         if self.items:
             if self.view_at == (VIEW_LAST if forward else VIEW_FIRST):
-                # If the previous move stopped at a block that was not cached, these calls resume that move.
+                # Step to the adjacent entry. If the previous step stopped early because it needed a disk read, this
+                # resumes that step.
                 if forward:
                     fc_view_next(v)
                 else:
@@ -130,8 +133,8 @@ cdef class Iterator(Exclusive):
         return skip
 
     cdef int step(self, bint forward) except -1:
-        """Finish moving the C iterator, without the GIL, after it stopped at an uncached block or after SKIP_MAX
-        entries.
+        """Finish a step of the C iterator that is too slow to run with the GIL held, because it needs a disk read or
+        has to skip more than SKIP_MAX deleted or obsolete entries.
         """
         cdef Job job = Job.__new__(Job)
         job.keepalive = self
@@ -163,8 +166,8 @@ cdef class Iterator(Exclusive):
         cdef size_t used = 0
         cdef Py_ssize_t n = 0, max_entries
         cdef int this_end = VIEW_LAST if forward else VIEW_FIRST
-        # If the items contain full keys, the chunk's first and last keys can be taken from them instead of being
-        # copied.
+        # The first and last keys fetched are needed to resume the scan. They must be copied separately unless the
+        # returned items include their keys with no prefix stripped.
         cdef bint has_full_keys = self.include_key and self.strip == 0
         if self.items:
             if self.view_at != this_end:
@@ -202,7 +205,8 @@ cdef class Iterator(Exclusive):
                 self.reader.core.fail(v.error)
             return 0
         self.ended = not v.valid and v.error == 0
-        # Return the collected entries first. The next fetch hits any error again and raises it.
+        # If the scan failed after reading some entries, return those entries now. Marking the position as unknown makes
+        # the next fetch seek, hit the same error and raise it.
         if v.valid or self.ended or v.error == FC_EWOULDREAD or v.error == FC_VIEW_ESKIPPED:
             self.view_at = this_end
         else:
@@ -221,7 +225,9 @@ cdef class Iterator(Exclusive):
         return n
 
     cdef Py_ssize_t fetch(self, bint forward) except -1:
-        """Fetch the next chunk in the given direction and return its number of entries."""
+        """Prefetch the next entries in the given direction into `items`, and return their number (0 at the end of the
+        range).
+        """
         self.reader.core.use()
         if self.scan == NULL:
             raise ClosedError(errno.EBADF, "the iterator is closed", self.reader.core.display_path)

@@ -89,7 +89,7 @@ cdef class Memtable:
 
     def __init__(self, max_bytes=64 << 20):
         if self.m != NULL:
-            raise RuntimeError("the memtable is already initialized")
+            raise RuntimeError("the memtable is already initialized; __init__ must not be called twice")
         if not FC_MEMTABLE_MIN_BYTES <= max_bytes <= FC_MEMTABLE_MAX_BYTES:
             raise ValueError(
                 f"max_bytes must be from {FC_MEMTABLE_MIN_BYTES} to {FC_MEMTABLE_MAX_BYTES}, not {max_bytes}"
@@ -106,7 +106,7 @@ cdef class Memtable:
 
     cdef fc_memtable *use(self) except NULL:
         if self.m == NULL:
-            raise ValueError("the memtable is not initialized")
+            raise ValueError("the memtable is not initialized; create it by calling Memtable()")
         return self.m
 
     cdef int add(self, fc_key_type type, bytes key, bytes value) except -1:
@@ -202,7 +202,7 @@ cdef class MemtableScan:
         cdef fc_view_options options
         cdef fc_source source
         if self.view != NULL:
-            raise RuntimeError("the iterator is already initialized")
+            raise RuntimeError("the iterator is already initialized; __init__ must not be called twice")
         self.lower, self.upper = bounds_of(start, stop, prefix, True, False)
         self.read_options.bounded_below = self.lower is not None
         if self.read_options.bounded_below:

@@ -29,7 +29,10 @@ NO_SNAPSHOT.core = UNOPENED_CORE
 
 
 cdef inline bint is_empty(bytes lower, bytes upper) noexcept:
-    """Return whether the range is empty. Check this first: the C store treats an upper bound of b"" as unbounded."""
+    """Return whether the key range [lower, upper) is empty.
+
+    Check this before passing a range to the C store, which would treat an upper bound of b"" as unbounded.
+    """
     return upper is not None and upper <= (b"" if lower is None else lower)
 
 

@@ -121,7 +121,7 @@ cdef class Store(Writer):
         cdef Core core = self.core
         cdef int error
         if core.s != NULL:
-            raise RuntimeError("the store is already open")
+            raise RuntimeError("the store is already open; __init__ must not be called twice")
         for name, value in (("segment_bytes", segment_bytes), ("buffer_bytes_max", buffer_bytes_max)):
             if value is not None and not 0 < value <= 1 << 30:
                 raise ValueError(f"{name} must be from 1 to 2**30, not {value}")
@@ -173,7 +173,9 @@ cdef class Store(Writer):
         self.scheduler.log.core.threaded = core.threaded
         self.scheduler.log.core.display_path = core.display_path
         hub = current_hub() if core.threaded else None
-        if hub is not None:  # Create the eventfds now, because no descriptor may be free at the first wait.
+        # Create the eventfds that wake waiting greenlets now. Creating them on first use would fail if the process had
+        # run out of file descriptors by then.
+        if hub is not None:
             self.scheduler.notifier_for(hub)
             self.scheduler.log.notifier_for(hub)
 
@@ -341,9 +343,11 @@ cdef class Store(Writer):
         if core.generation != generation:
             return
         if self.owns_disk:
-            core.disk.close()  # Closing is deferred until `stop` below releases the store's reference to the disk.
+            # This only marks the Disk for closing. It stays usable until `stop` below has shut the store down.
+            core.disk.close()
         error = run_blocking(core.threaded, lambda: stop(core))
-        # Drop the gevent notifiers, so that each one closes its eventfd once its last waiting greenlet returns.
+        # Drop the objects that wake greenlets after disk I/O. Each closes its eventfd when it is deallocated, which
+        # happens once no greenlet is waiting on it.
         self.scheduler.notifier = self.scheduler.notifiers = None
         self.scheduler.log.notifier = self.scheduler.log.notifiers = None
         if error < 0:
@@ -403,14 +407,17 @@ cdef int make_checkpoint(Core core, bytes directory):
 
 
 cdef object checkpoint_to_path(Core core, str path):
-    """Stage a checkpoint and move it to `path`. Returns 0, a C error code or an exception."""
+    """Create a checkpoint in a temporary directory and rename it to `path`. Returns 0, a C error code or an
+    exception.
+    """
     cdef str directory = f"{STAGING_PREFIX}{next(staging_ids)}"
     cdef str staging = os.path.join(os.path.abspath(core.display_path), directory)
     cdef str parent = os.path.dirname(path)
     cdef int error
     try:
         if os.path.lexists(path):
-            return ExistsError(errno.EEXIST, "the checkpoint path already exists", path)
+            return ExistsError(errno.EEXIST, 
+                "the checkpoint path already exists; choose a path that does not exist yet", path)
         if os.stat(parent).st_dev != os.stat(core.display_path).st_dev:
             return StoreError(errno.EXDEV,
                 "a checkpoint cannot be on another filesystem, because it uses hard links; choose a path on "

@@ -30,10 +30,13 @@ cdef extern from *:
     void sleep_ns(uint64_t ns) nogil
 
 cdef enum:
-    # Maximum I/O pool threads. Disks have deeper queues, but more threads would compete for CPU.
+    # Maximum number of threads in the I/O pool. A disk could serve more concurrent reads, but more threads would
+    # compete for CPU.
     READ_THREADS = 4
     SIGNAL_CHECK_NS = 50000000  # How often a blocked thread checks for signals such as Ctrl-C.
-    MIN_SLEEP_NS = 200000         # Write delays accumulate up to this value, because a sleep costs more than a write.
+    # A throttled writer sleeps only once its delays add up to this value, because a shorter sleep has more overhead
+    # than the write itself.
+    MIN_SLEEP_NS = 200000
     # If a throttled writer sleeps too long, up to this much is deducted from later delays. Event loops oversleep by
     # about 1 ms.
     CREDIT_NS = 2000000
@@ -41,7 +44,8 @@ cdef enum:
 cdef int again = errno.EAGAIN
 cdef int timed_out = errno.ETIMEDOUT
 
-# Fork generation: the number of forks between the process that loaded this module and the current one.
+# The number of forks between the process that loaded this module and the current one. Objects record it on creation, so
+# that they can detect being used in a forked child.
 cdef uint32_t generation = 0
 
 
@@ -71,13 +75,14 @@ cdef class Core:
 
     cdef fc_store *use_slow_path(self) except NULL:
         if self.s == NULL:
-            raise ValueError("the store has not been opened")
+            raise ValueError("the store has not been opened; open it by calling Store(location)")
         if self.generation != generation:
             raise ForkedError(errno.EPERM, "the store was opened before this process was forked; close it in the parent "
                               "process and then open it again", self.display_path)
         if self.closed:
             raise ClosedError(errno.EBADF, "the store is closed; open it again", self.display_path)
-        # Cache the time for the C threads. Calling Python from them could deadlock on a lock that this thread needs.
+        # Read the user-supplied clock here and cache the value for the store's background threads. If they called it
+        # themselves, they could deadlock by waiting for the GIL while holding a lock that this thread needs.
         if self.clock is not None:
             word_store(&self.clock_ms, <uint64_t>(self.clock() * 1000))
         return self.s
@@ -86,7 +91,8 @@ cdef class Core:
         cdef fc_damage damage
         if self.closed and error == -errno.EBADF:  # Another thread closed the store during a read.
             return ClosedError(errno.EBADF, "the store is closed; open it again", self.display_path)
-        if error == FC_TABLE_ECORRUPT:   # Iterators report corruption with the table-level code.
+        # Iterators return the table reader's error code for corruption. Convert it to the store's code.
+        if error == FC_TABLE_ECORRUPT:
             error = FC_STORE_ECORRUPT
         if error == FC_STORE_ECORRUPT and self.s != NULL and fc_store_damage(self.s, &damage):
             return damage_error(&damage, self.display_path)
@@ -320,7 +326,10 @@ cdef class Scheduler:
         return 0
 
     cdef int run_for(self, Job job, Exclusive resource) except -1:
-        """Run a job that uses `resource`. If the caller is killed, `resource` stays busy until the job completes."""
+        """Run a job that uses `resource`, an iterator or a write batch.
+
+        If the calling greenlet is killed, `resource` stays marked as busy until the pool thread has finished with it.
+        """
         try:
             return self.run(job)
         except BaseException:
@@ -384,7 +393,10 @@ cdef class Scheduler:
         return 0
 
     cdef int throttle(self) except -1:
-        """Sleep for the accumulated write delay. Delays add up across writers, which limits their combined rate."""
+        """Sleep for the delay that the store imposes on writes to let compaction catch up.
+
+        All writers add their delays to one shared resume time, which limits their combined write rate.
+        """
         cdef Core core = self.core
         cdef uint64_t now = fc_monotonic_ns(), delay_ns
         if core.resume_ns + CREDIT_NS < now:
@@ -404,7 +416,11 @@ cdef class Scheduler:
 
 
 cdef int await_written(Core core, fc_wal_pos pos) except? -1:
-    """Block until the log's background thread has written up to `pos`. It handles large records and new segments."""
+    """Block until the write-ahead log's background thread has written the log up to position `pos`.
+
+    This is needed for large records and for records that start a new segment file, which the calling thread does not
+    write itself.
+    """
     def wait():
         cdef int error
         with nogil:

@@ -1,7 +1,8 @@
 # The write methods shared by Store and Keyspace.
 
 cdef enum:
-    GIL_COPY_MAX = 8192     # Writes up to this size keep the GIL, because releasing it costs more than the copy.
+    # Writes of up to this many bytes run with the GIL held, because releasing it would cost more than copying the data.
+    GIL_COPY_MAX = 8192
 
 
 cdef tuple LEVEL_NAMES = ("memory", "written", "flushed")   # Indexed by Durability.
@@ -96,7 +97,9 @@ cdef class Writer(Reader):
                 else:
                     with nogil:
                         error = fc_store_write(s, b, flags | FC_WRITE_MEMORY_ONLY, result)
-                if error == FC_EWOULDREAD:   # Checking one of the batch's conditions requires a disk read.
+                # Checking a key's expected version (`WriteBatch.expect`) needs a disk read, so retry in a job that may
+                # block.
+                if error == FC_EWOULDREAD:
                     job = Job.__new__(Job)
                     job.keepalive = batch
                     job.work.kind = WRITE

@@ -114,7 +114,8 @@ cdef class Metrics:
     cdef bint pinned
     cdef object __weakref__
 
-    # Return this process's row of values, claiming a slot on first use after fork. Valid until the process exits.
+    # Return this process's own array of metric values in shared memory, reserving one on first use in each process. The
+    # pointer is valid until the process exits.
     cdef uint64_t *row(self) except NULL
     cdef int family(self, fc_metrics_type kind, str name, str help, str unit, uint32_t scale, fc_hist_layout layout) except -1
     cdef uint32_t series(self, int family, dict labels) except? 0
@@ -123,9 +124,10 @@ cdef class Metrics:
 
 cdef class Instrument:
     cdef readonly Metrics metrics
-    # Index of the series' first value in each process's row.
+    # Index of this time series' first value in each process's array of metric values (`Metrics.row`).
     cdef readonly uint32_t cell
-    # Whether values go to the family's overflow series because the series limit was reached.
+    # Whether the series limit was reached, so that values are recorded in the metric's catch-all `{overflow="true"}`
+    # series.
     cdef readonly bint overflowed
 
 

@@ -111,7 +111,9 @@ cdef dict parse_labels(fc_slice text):
 
 
 @cython.final
-@cython.no_gc_clear  # __dealloc__ unpins the region, so the garbage collector must not clear that reference.
+# __dealloc__ must call `region.unpin()` to release the shared memory, so the garbage collector must not clear `region`
+# first.
+@cython.no_gc_clear
 cdef class Metrics:
     """A metrics registry in shared memory. Each process records its own values, which are summed on reading.
 
@@ -139,7 +141,7 @@ cdef class Metrics:
         section: str = "metrics",
     ):
         if self.pinned:
-            raise RuntimeError("this Metrics object is already initialised")
+            raise RuntimeError("this Metrics object is already initialised; __init__ must not be called twice")
         cdef fc_metrics_limits limits = limits_for(
             SERIES_MAX if series_max is None else series_max, SLOTS_MAX if slots_max is None else slots_max
         )

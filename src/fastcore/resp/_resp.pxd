@@ -119,7 +119,8 @@ cdef extern from "fc/proto/resp.h" nogil:
 cdef struct Input:
     char *own
     size_t capacity
-    const char *data     # Points to `own` or to the contents of `held`.
+    # The input bytes: either the allocated buffer `own` or the contents of the bytes object `held`.
+    const char *data
     size_t pos
     size_t end
     PyObject *held
@@ -158,7 +159,7 @@ cdef class Reader:
 
     # Copy p[0..n) into the input buffer. This is the C-level equivalent of feed().
     cdef int push(self, const char *p, size_t n) except -1
-    # C-level equivalent of gets().
+    # Return the next parsed reply. This is the Cython equivalent of `Reader.gets()`.
     cdef object reply(self, bint decode)
 
     cdef int raise_protocol_error(self) except -1

@@ -48,7 +48,9 @@ cdef inline int take_token(Reader reader, fc_resp_token *t) noexcept:
 
 
 cdef inline void put_value(Reader reader, PyObject *value) noexcept:
-    """Add `value` to the innermost open aggregate, or make it the reply. Steals the reference."""
+    """Add `value` to the innermost array, set or map being parsed, or make it the whole reply if there is none. Steals
+    the reference.
+    """
     cdef Frame *frame
     cdef int status = 0
     if reader.depth == 0:
@@ -73,9 +75,10 @@ cdef inline void put_value(Reader reader, PyObject *value) noexcept:
 
 
 cdef inline size_t take_strings(Reader reader, fc_resp_token *t, size_t n) noexcept:
-    """Append the leading bulk string tokens to the open list and return their count.
+    """Append the consecutive bulk strings at the start of the `n` tokens in `t` to the list being built, and return
+    their count.
 
-    This is a fast path for the most common reply shape, an array of strings.
+    This is a fast path for the most common kind of reply, an array of strings.
     """
     cdef PyObject *values
     cdef PyObject *value
@@ -97,7 +100,8 @@ cdef int open_aggregate(Reader reader, fc_resp_token *t) noexcept:
     cdef PyObject *container
     cdef Frame *frames
     cdef uint8_t type = t.type
-    # Each element takes at least 3 bytes, so this bounds the number of elements in the buffered input.
+    # Preallocate only as many elements as the received input could contain (each takes at least 3 bytes), because the
+    # count that the peer announced cannot be trusted.
     cdef size_t max_buffered = (reader.input.end - reader.input.pos) // 3 + 1
     if type == FC_RESP_MAP or type == FC_RESP_ATTRIBUTE:
         container = PyDict_New()
@@ -183,7 +187,8 @@ cdef PyObject *end_blob(Reader reader) noexcept:
     cdef PyObject *value
     reader.blob = NULL
     if blob == NULL:
-        return new_ref(Py_None)  # The exception is already stored in reader.error.
+        # Allocating the string failed earlier, and `reader.error` holds the exception. Return None as a placeholder.
+        return new_ref(Py_None)
     if reader.blob_type == FC_RESP_BLOB_ERROR:
         value = make_error(reader, PyBytes_AS_STRING(<object>blob), reader.blob_used)
     elif reader.decode:
@@ -197,7 +202,10 @@ cdef PyObject *end_blob(Reader reader) noexcept:
 
 
 cdef PyObject *store_error(Reader reader) noexcept:
-    """Clear the current exception, storing it if it is the reply's first. Returns None as a placeholder value."""
+    """Clear the pending Python exception, and save it in `reader.error` unless this reply already has one.
+
+    Returns a new reference to None, which replaces the value that could not be built.
+    """
     cdef object error = take_exception()
     if reader.error is None:
         reader.error = error

@@ -153,7 +153,8 @@ cdef class Encoding:
         return self.check_count(n, written)
 
     cdef int check_count(self, Py_ssize_t announced, Py_ssize_t written) except -1:
-        if announced != written:  # A wrong element count would desynchronize the stream permanently.
+        # The element count is already in the output. If it is wrong, the client would misparse all later replies.
+        if announced != written:
             raise RuntimeError("a list, set or dict changed its size while it was encoded")
         return 0
 

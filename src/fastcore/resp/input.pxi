@@ -21,7 +21,11 @@ cdef void input_free(Input *input) noexcept:
 
 
 cdef int input_append(Input *input, const char *p, size_t n, size_t spare) except -1:
-    """Append p[0..n). An empty buffer larger than `spare` bytes is shrunk first, unless `spare` is 0."""
+    """Append `n` bytes from `p` to the input buffer.
+
+    `spare` is the capacity in bytes that an empty buffer may keep, or 0 for no limit. A larger empty buffer is shrunk
+    first.
+    """
     cdef size_t live = input.end - input.pos, capacity
     cdef char *fresh
     if live == 0:
@@ -32,8 +36,9 @@ cdef int input_append(Input *input, const char *p, size_t n, size_t spare) excep
             input.data = NULL
             input.capacity = 0
     if input.held != NULL or input.capacity - input.end < n:
-        # Compact in place only if at least as many bytes were parsed as remain. Otherwise reallocate with space for
-        # twice the remainder. Both cases keep the total copying cost linear.
+        # Make space for the new bytes. Move the unparsed bytes to the front of the buffer only if that frees at least
+        # as many bytes as it copies. Otherwise allocate a buffer of at least twice their size. Either way, the total
+        # copying stays linear in the input size.
         if input.held == NULL and input.pos >= live and input.capacity - live >= n:
             memmove(input.own, input.own + input.pos, live)
         else:

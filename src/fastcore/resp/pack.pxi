@@ -1,7 +1,9 @@
 # Command serialization, for clients.
 
 cdef enum:
-    ARGS_INLINE = 16  # Argument descriptors kept on the stack (40 bytes each).
+    # Commands with up to this many arguments are packed using a stack array (40 bytes per argument) instead of the
+    # heap.
+    ARGS_INLINE = 16
 
 
 cdef object invalid_type_error(value):
@@ -40,7 +42,8 @@ cdef int describe_buffer(fc_resp_arg *arg, value, list keepalive) except -1:
     PyObject_GetBuffer(value, &view, PyBUF_SIMPLE)
     arg.p = <const char *>view.buf
     arg.n = view.len
-    # The pointer stays valid: the caller holds the object, and no other code runs before the bytes are copied.
+    # `arg.p` stays valid after the view is released: the caller still references `value`, and no Python code can resize
+    # it before its bytes are copied.
     PyBuffer_Release(&view)
     return 0
 

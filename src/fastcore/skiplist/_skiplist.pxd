@@ -67,7 +67,7 @@ cdef extern from "fc/ds/skiplist.h" nogil:
 @cython.final
 cdef class KeyCodec:
     cdef int kind  # The key type, or 0 if not yet known.
-    cdef bint declared  # Whether the type was declared rather than inferred.
+    cdef bint declared  # Whether the key type was passed to the constructor, rather than inferred from the first key.
     cdef bint shape_declared
     cdef list shape  # The element types of tuple keys.
     cdef char[8] word  # Storage for an encoded number.
@@ -75,8 +75,8 @@ cdef class KeyCodec:
     cdef size_t used, capacity
     cdef bytes held  # Storage for an encoded str that contains surrogates.
 
-    # Encode `key`. `out` is valid until the next call, while `key` is alive. With `infer_type`, an unknown key type is
-    # set to that of `key`.
+    # Point `out` at the encoded bytes of `key`. They are valid until the next call, as long as `key` is alive. If
+    # `infer_type` is true and the list has no key type yet, the type of `key` becomes its key type.
     cdef int encode(self, object key, bint infer_type, fc_slice *out) except -1
     cdef object decode(self, fc_slice encoded)
     cdef int encode_kind(self, object key, int kind, fc_slice *out) except -1
@@ -103,7 +103,7 @@ cdef class SkipList:
     cdef object take(self, object key)
     # Remove and return the first or last (key, value), or raise KeyError.
     cdef tuple take_end(self, bint last)
-    # Return the nearest (key, value) that satisfies `op`, or None.
+    # Return the (key, value) nearest to `key` that satisfies the comparison `op` (such as <= or >), or None.
     cdef object near(self, object key, fc_skiplist_op op)
     cdef tuple peek(self, fc_skiplist_op op)
 
@@ -114,14 +114,15 @@ cdef class SharedSkipList:
     cdef KeyCodec codec
     cdef Region region
     cdef str name
-    # Equals the module's `forks` counter plus 1 while this object holds the write lock, so that a forked child does not
-    # count as the writer. 0 in a reader.
+    # 0 unless this object acquired the write lock. In that case it is the process's fork count (`forks`) plus 1. The
+    # count differs in a forked child, which therefore does not mistake itself for the writer.
     cdef unsigned int writing
     cdef char *buffer
     cdef size_t capacity
     cdef object __weakref__
 
-    # Return 1 if an item was found, else 0. `c.item` holds copies that are valid until the next call.
+    # Find the item nearest to `key` that satisfies the comparison `op`. Return 1 if there is one, else 0. `c.item`
+    # receives copies of its key and value, which are valid until the next call.
     cdef int read(self, fc_slice key, fc_skiplist_op op, fc_skiplist_cursor *c) except -1
     cdef int put(self, object key, const unsigned char[::1] value) except -1
     cdef int check_open(self) except -1

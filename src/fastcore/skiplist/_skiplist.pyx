@@ -58,7 +58,9 @@ cdef object missing = object()
 
 
 @cython.final
-@cython.no_gc_clear  # The custom tp_clear below empties the list but keeps the object usable.
+# Disable Cython's tp_clear. This module installs its own, which breaks reference cycles by emptying the list and leaves
+# the object usable.
+@cython.no_gc_clear
 @cython.trashcan(True)
 cdef class SkipList:
     """A mutable mapping sorted by key, with range, rank and nearest-key queries.
@@ -385,7 +387,8 @@ cdef class _Iterator:
     cdef SkipList list
     cdef fc_skiplist_cursor c
     cdef uint64_t changes
-    cdef object last   # The key to resume from, or `missing`.
+    # The last key returned, or initially the start of the range. It is the `missing` sentinel if there is neither.
+    cdef object last
     cdef bytes stop    # The encoded end of the range, or None.
     cdef bint started, inclusive, begin_inclusive, reverse
     cdef int yield_kind

@@ -1,7 +1,8 @@
 # The skip list in shared memory, with a single writer and multiple readers.
 
-# The lists whose write lock this process holds, as (region inode, section name). The shared lock only identifies
-# processes, not objects. Forked children do not inherit write access.
+# The skip lists whose write lock this process holds, as (region inode, section name). The lock in shared memory records
+# only a process ID, so this set is needed to stop two objects in one process from both becoming the writer. It is
+# cleared in a forked child.
 _held_write_locks = set()
 cdef unsigned int forks = 0
 
@@ -93,7 +94,10 @@ cdef class SharedSkipList:
             raise ValueError(f"timeout must be between 0 and 1e6 seconds, not {timeout}")
         list_id = os.fstat(self.region.fd).st_ino, self.name
         if list_id in _held_write_locks:
-            raise RuntimeError("the write lock is already held by another object in this process")
+            raise RuntimeError(
+                "the write lock is already held by another object in this process; call release_writer() on "
+                "that SharedSkipList first"
+            )
         cdef int error = fc_skiplist_lock(&self.list, <uint64_t>(timeout * 1e9))
         if error:
             fail(error, self.list.size)

@@ -135,7 +135,8 @@ cdef class Binary(Message):
 cdef class FrameParser:
     cdef fc_ws_reader reader
     cdef bint assemble, decode, busy
-    cdef bytes carry                # Incomplete UTF-8 character from the previous part.
+    # The first bytes of a UTF-8 character that was split between two received parts of a text message.
+    cdef bytes carry
 
     # Parse p[0..n) without modifying it and return the events.
     cdef list feed_bytes(self, const char *p, size_t n)

@@ -103,8 +103,8 @@ cdef class FrameParser:
                 except MemoryError:
                     fc_ws_fail(parser, FC_WS_NO_MEMORY, ev.at)
                     raise
-                # Skip an empty part in the middle of a frame, which occurs when decompression has produced no output
-                # yet.
+                # Emit an event for the payload, unless it is empty and neither starts a message nor ends a frame. Such
+                # empty payloads occur when the decompressor needs more input.
                 if payload is not None and (payload or ev.first or ev.frame_last):
                     ev.first |= self.assemble
                     events.append(message_event(&ev, payload))

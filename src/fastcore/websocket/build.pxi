@@ -19,7 +19,7 @@ os.register_at_fork(after_in_child=_discard_mask_keys)
 
 @cython.final
 cdef class Payload:
-    """The bytes of a str or a bytes-like object, held while this object lives."""
+    """A pointer to the bytes of a str (as UTF-8) or a bytes-like object. It keeps the source object alive."""
 
     cdef Py_buffer view
     cdef object text
@@ -351,7 +351,9 @@ cdef class Encoder:
 
 @cython.final
 cdef class Compressor:
-    """A deflater without context takeover, shared by all messages prepared with its parameters."""
+    """A deflate compressor that keeps no history between messages, so that all PreparedMessage objects with the same
+    compression parameters can share it.
+    """
 
     cdef fc_deflater *deflater
 
@@ -388,7 +390,8 @@ cdef class PreparedMessage:
 
     cdef readonly bytes payload
     cdef readonly int opcode
-    cdef dict frames            # Cached frames by window bits; 0 means uncompressed.
+    # Maps the compression window size (in bits) to the encoded frame. Key 0 holds the uncompressed frame.
+    cdef dict frames
     cdef size_t compress_min
     cdef int level, mem_level
 

@@ -122,7 +122,8 @@ cdef object handshake_error(fc_ws_handshake_error code):
     headers = []
     if code == FC_WS_NOT_GET:
         headers.append((b"Allow", b"GET"))
-    elif code == FC_WS_NO_UPGRADE or code == FC_WS_BAD_VERSION:  # Status 426 requires Upgrade (RFC 9110 15.5.22).
+    elif code == FC_WS_NO_UPGRADE or code == FC_WS_BAD_VERSION:
+        # These errors are answered with status 426, which requires an Upgrade header (RFC 9110 15.5.22).
         headers += [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"), (b"Sec-WebSocket-Version", b"13")]
     return HandshakeError(fc_ws_handshake_error_text(code).decode(), name=fc_ws_handshake_error_name(code).decode(),
                           status=fc_ws_handshake_error_status(code), headers=headers)
@@ -165,7 +166,11 @@ cdef class ProtocolNames:
 
 
 cdef list parse_headers(fc_ws_handshake *h, const fc_ws_handshake_options *options, object headers):
-    """Initialize `h` and pass it every header. The returned list keeps the bytes that `h` points into alive."""
+    """Initialize the handshake state `h` from `headers`.
+
+    `h` points into the bytes objects in the returned list, so the caller must keep that list for as long as it uses
+    `h`.
+    """
     cdef bytes name, value
     keepalive = []
     fc_ws_handshake_init(h, options)

@@ -42,7 +42,8 @@ __all__ = ["FastcoreWorker", "Service"]
 REGION_FD = "FASTCORE_REGION_FD"
 # Environment variable for the size of the shared region. Untouched pages use no memory.
 REGION_BYTES = "FASTCORE_REGION_BYTES"
-# Environment variable for the maximum number of processes that record metrics. A reload needs twice the worker count.
+# Environment variable for the maximum number of processes that record metrics. It must be at least twice the worker
+# count, because old and new workers overlap during a reload.
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
 #: Seconds for which a client may send no part of a request body, or read no part of a response. 0 means no limit.
 #: gunicorn's `timeout` is not used, because it is the worker's heartbeat.
@@ -50,7 +51,8 @@ BODY_TIMEOUT = "FASTCORE_BODY_TIMEOUT"
 WRITE_TIMEOUT = "FASTCORE_WRITE_TIMEOUT"
 CLIENT_TIMEOUT_SECONDS = 60.0  # Same as nginx's client_body_timeout and send_timeout.
 SERVICE_POLL = 0.02  # Seconds between calls of Service.drained().
-SUCCESSOR_POLL = 0.02  # Seconds between checks for a serving replacement worker.
+# During a reload, the seconds between an old worker's checks of whether a new worker is accepting connections.
+SUCCESSOR_POLL = 0.02
 
 
 class Service(Protocol):
@@ -135,7 +137,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     def __init__(self, age: int, ppid: int, sockets: Any, app: Any, timeout: float, cfg: Config, log: Any) -> None:
         super().__init__(age, ppid, sockets, app, timeout, cfg, log)
-        # Unlike setup(), this runs in the master before each fork and receives the current configuration.
+        # Detect configuration reloads here, because gunicorn calls this constructor in the master before each fork and
+        # passes it the current configuration.
         _begin_generation(cfg)
         self.generation = FastcoreWorker.handoff.current()
         self.prepare()
@@ -151,7 +154,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         # The TLS context for the listeners that serve the WSGI application. A service's `start` may set it.
         self.tls: ServerContext | None = None
         self._stopping = gevent.event.Event()
-        self._started = mmap.mmap(-1, 1)  # The master and the worker share this flag across the fork.
+        # One byte of shared memory that the worker sets once it accepts connections, and that the master can read.
+        self._started = mmap.mmap(-1, 1)
 
     @property
     def has_started(self) -> bool:
@@ -172,7 +176,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         logstream.install()
         if FastcoreWorker._stopped_while_booting:
             sys.exit(0)
-        # A signal writes to this pipe: the hub wakes up and handles it at once instead of at the next heartbeat.
+        # Python writes to gunicorn's wakeup pipe when a signal arrives. Watch the pipe, so that the event loop handles
+        # the signal immediately instead of at the worker's next heartbeat.
         self._signal_watcher = gevent.get_hub().loop.io(self.PIPE[0], 1)
         self._signal_watcher.start(self._on_signal)
 
@@ -229,8 +234,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.reactor.start()
         listeners: list[socket.socket] = list(self.sockets)
         self.service = getattr(self.wsgi, "fastcore_service", None)
-        # A plain WSGI application may use select(2), which fails for descriptors above 1023. So raise the open file
-        # limit only for a service, or if worker_connections is above its default.
+        # Raise the open file limit only if the application has a `fastcore_service` or worker_connections is above its
+        # default. An ordinary WSGI application may use select(2), which fails for descriptors above 1023.
         if self.service is not None or self.cfg.worker_connections > self.cfg.settings["worker_connections"].default:
             raise_file_limit()
         rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)
@@ -269,8 +274,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     def _await_successor(self, deadline: float) -> None:
         """During a reload, keep serving until a replacement worker is ready.
 
-        This uses at most half of the remaining time, so that requests can still finish. A second stop signal ends the
-        wait, because it means that the whole service is stopping.
+        The wait takes at most half of the time until the shutdown `deadline`, which leaves the rest for requests to
+        finish. A second stop signal ends the wait, because it means that the whole server is stopping.
         """
         if self.service is not None and self.service.exclusive:
             return
@@ -327,7 +332,8 @@ def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[
 
     def trusted(address: str) -> bool:
         ip = ipaddress.ip_address(address)
-        # On a dual-stack listener, gunicorn's own workers match an IPv4 peer by its IPv4-mapped address.
+        # Also check the IPv4-mapped form (::ffff:a.b.c.d) against forwarded_allow_ips, because gunicorn's own workers
+        # see IPv4 clients in that form on a dual-stack listener.
         mapped = ipaddress.ip_address(f"::ffff:{ip}") if ip.version == 4 else ip
         networks = cfg.forwarded_allow_networks()
         return "*" in cfg.forwarded_allow_ips or any(ip in network or mapped in network for network in networks)
@@ -457,16 +463,18 @@ def _restrict_to_owner(listener: socket.socket, log: Any) -> None:
 
 
 def _let_booting_workers_stop() -> None:
-    """Make each new worker record a stop signal that arrives before `init_signals`, which then exits.
+    """Install fork hooks so that a new worker does not lose a stop signal that arrives while it boots.
 
-    A new worker inherits the master's handlers, which only queue the signal for a loop that does not run in the worker.
-    The signal would be lost, and a reload or shutdown would wait for the graceful timeout.
+    Until `init_signals` runs, a worker has the master's signal handlers, which queue signals for a loop that runs only
+    in the master. A reload or shutdown would then wait for the graceful timeout. The hooks record the signal instead,
+    and `init_signals` exits the worker.
     """
     stop_signals = (signal.SIGTERM, signal.SIGQUIT, signal.SIGINT)
     saved_masks = []
 
     def block() -> None:
-        # Python discards the signals that a child receives before `fork` returns, unless they are blocked.
+        # Block the stop signals during the fork. Otherwise Python would discard any that the child receives before
+        # `fork` returns.
         if FastcoreWorker._next_fork_is_worker:
             FastcoreWorker._next_fork_is_worker = False
             saved_masks.append(signal.pthread_sigmask(signal.SIG_BLOCK, stop_signals))
@@ -476,8 +484,8 @@ def _let_booting_workers_stop() -> None:
             signal.pthread_sigmask(signal.SIG_SETMASK, saved_masks.pop())
 
     def record(number: int, frame: object) -> None:
-        # Only set a flag. Python would ignore a SystemExit raised here if the signal interrupted a finalizer or a weak
-        # reference's callback.
+        # Set a flag so that `init_signals` exits later. Calling sys.exit() here is unreliable: Python ignores the
+        # SystemExit if the signal interrupted a finalizer or a weak reference's callback.
         FastcoreWorker._stopped_while_booting = True
 
     def install_handlers() -> None:
@@ -505,9 +513,10 @@ def _inherited_region() -> Region | None:
 
 
 def _begin_generation(cfg: Config) -> None:
-    """Begin a worker generation if `cfg` is new, which it is at startup and after each reload.
+    """Record in shared memory that a new set of workers is starting, once per startup or configuration reload.
 
-    Runs in the master. It also wraps the user's child_exit and pre_exec hooks to manage the shared region.
+    Runs in the gunicorn master. It also wraps the child_exit hook to free a dead worker's shared memory resources, and
+    the pre_exec hook to pass the shared memory to a new master.
     """
     if getattr(cfg, "_fastcore_seen", False):
         return

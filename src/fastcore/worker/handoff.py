@@ -25,7 +25,10 @@ class Handoff:
         self._words = region.section("succession", 64).cast("I")
 
     def begin(self) -> int:
-        """Begin a new generation and return its number. The master calls this before forking its first worker."""
+        """Record that a startup or reload is creating a new generation of workers, and return that generation's number.
+
+        The gunicorn master calls this before it forks those workers.
+        """
         self._words[MASTER] = os.getpid()
         self._words[CURRENT] += 1
         return self._words[CURRENT]

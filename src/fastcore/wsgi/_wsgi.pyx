@@ -52,10 +52,12 @@ cdef class Listener:
     cdef fc_http_server http
     cdef WSGIServer server
     cdef dict template          # The initial environ, which is copied for each request.
-    cdef bint by_host           # Unix socket: SERVER_NAME and SERVER_PORT come from Host.
+    # Whether SERVER_NAME and SERVER_PORT are taken from the Host header. True for Unix sockets.
+    cdef bint by_host
     cdef bint running
     cdef object socket
-    cdef Context tls            # Kept alive for the C server.
+    # The TLS context, or None. This reference keeps it alive while the C server points to it.
+    cdef Context tls
 
     cdef void finished(self) noexcept:
         """Release the listener once the C server no longer points to it."""
@@ -107,7 +109,8 @@ cdef class WSGIServer:
     cdef dict secure_scheme_headers
     cdef set forwarder_headers
     cdef str header_map
-    # The last client address. Its text and trust are cached, because consecutive requests usually share it.
+    # The address of the most recent client. Its string form and whether it is a trusted proxy are cached below, because
+    # consecutive requests usually come from the same address.
     cdef fc_addr last_peer
     cdef str last_peer_text
     cdef bint last_peer_trusted
@@ -273,7 +276,8 @@ cdef class WSGIServer:
         return 0
 
 
-# Maximum request headers. Their descriptors must fit in one 64 KB buffer with the request struct.
+# Maximum number of headers per request. The C server stores every header's position, together with the request struct,
+# in one 64 KB buffer.
 cdef uint32_t FIELDS_MAX = 2000
 # Maximum bytes of the request line and headers, which must fit in one 64 KB buffer (fc/net/http_server.h).
 cdef uint32_t HEAD_MAX = 65000

@@ -19,7 +19,8 @@ cdef struct NameEntry:
     char *name
     PyObject *key
 
-cdef uint32_t NAME_SLOTS = 1024     # A power of two. Once the table is half full, further names are not cached.
+# Size of the hash table that caches header names; a power of two. Once it is half full, further names are not cached.
+cdef uint32_t NAME_SLOTS = 1024
 
 
 @cython.final
@@ -127,7 +128,8 @@ cdef int set_peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
     if not peer.is_ip:
         env["REMOTE_ADDR"] = ""
         server.last_peer_text = None
-        server.last_peer_trusted = True   # File permissions control access to a Unix socket.
+        # Treat a Unix socket client as a trusted proxy, because file permissions already control who can connect.
+        server.last_peer_trusted = True
         return 0
     if server.last_peer_text is None or memcmp(server.last_peer.ip, peer.ip, 16) != 0:
         server.last_peer_text = text[:fc_addr_text(peer, text)].decode("ascii")
@@ -147,7 +149,10 @@ cdef int merge_repeated_header(dict env, key, str value, int kind) except -1:
 
 
 cdef bint accepts_underscore(WSGIServer server, str upper) except -1:
-    """Return whether to accept a header name with an underscore, which could spoof the hyphenated header."""
+    """Return whether to accept the upper-case header name `upper`, which contains an underscore.
+
+    X_FOO and X-FOO map to the same environ key, so a client could use such a name to spoof a header that a proxy sets.
+    """
     if server.last_peer_trusted and (upper in server.forwarder_headers or "*" in server.forwarder_headers):
         return True
     if server.header_map == "dangerous":

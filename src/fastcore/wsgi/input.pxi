@@ -136,7 +136,8 @@ cdef Input input_for(Request r, fc_http_req *req):
     body.request = r
     body.chunks = []
     if req.head.expect_continue:
-        # The client waits for 100 Continue. Pausing suspends the body timeout until the application starts reading.
+        # The client sends no body until it receives 100 Continue, which is sent when the application first reads. Pause
+        # the request until then, so that the body timeout does not run.
         body.paused = True
         fc_http_pause(req)
     return body

@@ -121,13 +121,17 @@ cdef size_t HEAD_FIXED = 200
 @cython.final
 @cython.freelist(64)
 cdef class Request:
-    """The greenlet body and response state of one request. `req` is NULL once it is detached from the C server."""
+    """The state of one request and its response. The request's greenlet calls this object to run the WSGI application.
+
+    `req`, the C server's request, becomes NULL once the request has ended or failed.
+    """
     cdef fc_http_req *req
     cdef fc_buf *stage            # Current output buffer.
     cdef WSGIServer server
     cdef dict environ
     cdef Input input
-    cdef object waiting           # The greenlet suspended in park().
+    # The greenlet that is waiting for request body data or for space in the output queue, or None.
+    cdef object waiting
     cdef str status, failure
     cdef int code
     cdef list headers             # Validated (name, value) pairs from the application.
@@ -213,7 +217,8 @@ cdef class Request:
                     if close is not None:
                         close()
         except ClientDisconnectedError as error:
-            # This request's client is still connected, so treat the exception as an application error.
+            # If this request is still active, its client has not disconnected. The exception then came from elsewhere
+            # in the application and is handled like any other application error.
             if self.req is not NULL:
                 self.handle_exception(environ)
             else:
@@ -226,7 +231,7 @@ cdef class Request:
         except BaseException:   # Includes SystemExit and gevent.Timeout: a request must not terminate the worker.
             self.handle_exception(environ)
         finally:
-            self.abort()   # Does nothing if the request has already ended.
+            self.abort()   # Abort the request if none of the paths above ended it.
             if self.input is not None:
                 self.input.request = None
                 self.input = None
@@ -259,7 +264,8 @@ cdef class Request:
     cdef void truncate(self) noexcept:
         """End the response so that the client can detect that it is incomplete.
 
-        A chunked or fixed-length response is flushed and left unterminated. A close-delimited one needs a reset.
+        A chunked or Content-Length response is flushed and closed, since the client notices the missing end. Otherwise
+        the connection is reset, because a normal close would look like the end of the body.
         """
         if self.head_sent and (self.chunked or self.length >= 0):
             self.end(False)
@@ -385,7 +391,8 @@ cdef class Request:
         if fd < 0:
             raise OSError(-fd, os.strerror(-fd))
         self.hijacked = True
-        self.req = NULL   # The C request has been freed, so detach() must not be used.
+        # fc_http_release freed the C request. Clean up here instead of calling detach(), which would write to it.
+        self.req = NULL
         if self.stage is not NULL:
             fc_buf_unref(self.stage)
             self.stage = NULL
@@ -430,12 +437,12 @@ cdef class Request:
         return self.stage.data + self.stage.used
 
     cdef int commit(self, size_t n) except -1:
-        # Only this request writes to the buffer, and it only appends, so the output queue can merge consecutive sends
-        # into one segment.
+        # Queue the `n` bytes just written to the output buffer. They directly follow the previously queued bytes, so
+        # the output queue can merge both into one segment.
         cdef char *p = self.stage.data + self.stage.used
         self.stage.used += <uint32_t>n
         if fc_http_send(self.req, self.stage, p, n) < 0:
-            raise MemoryError("cannot grow the output queue")
+            raise MemoryError("cannot grow the output queue for the response: out of memory")
         return 0
 
     cdef int put_bytes(self, const char *p, size_t n) except -1:
@@ -463,7 +470,9 @@ cdef class Request:
         return 0
 
     cdef int send_head(self, size_t extra) except -1:
-        """Queue the response head, reserving `extra` body bytes in the same block if they fit."""
+        """Queue the status line and headers. If possible, leave `extra` bytes free in the same buffer for the start of
+        the body.
+        """
         cdef size_t size
         cdef char *start
         cdef char *at
