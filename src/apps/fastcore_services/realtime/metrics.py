@@ -76,7 +76,11 @@ class RealtimeMetrics:
 
     def __init__(self, metrics: Metrics):
         def labelled(name: str, text: str, label: str, *known: object) -> LabelledCounters:
-            """Create a labelled counter. The `known` label values start at 0, so that rate() sees their first event."""
+            """Create a counter metric with one label.
+
+            The series for the label values in `known` are exported as 0 from the start. Otherwise Prometheus's rate()
+            would miss their first increment.
+            """
             counters = LabelledCounters(lambda value: metrics.counter(f"{PREFIX}_{name}", text, **{label: value}))
             for value in known:
                 counters[str(value)]
@@ -129,11 +133,17 @@ class RealtimeMetrics:
         self.rates.count(channel)
 
     def disconnected(self, code: int) -> None:
-        """Count a disconnect. Unknown close codes are grouped, because clients could otherwise create many series."""
+        """Count a disconnect, labelled with its WebSocket close code.
+
+        Unknown codes share labels such as `4xxx`, so that clients cannot create thousands of time series.
+        """
         self.disconnects[str(code) if code in KNOWN_CLOSE_CODES else f"{code // 1000}xxx"].inc()
 
     def flush(self, fanout: Fanout) -> None:
-        """Copy the fan-out's statistics to the registry. Called once a second and at shutdown."""
+        """Copy the connection and delivery statistics of `fanout` to the Prometheus metrics.
+
+        This is called once a second and at shutdown.
+        """
         stats = fanout.stats()
         for key, counter in self._counters.items():
             counter.inc(stats[key] - self._last_flushed[key])
@@ -144,7 +154,10 @@ class RealtimeMetrics:
         self._flush_shared(fanout.channels)
 
     def _flush_shared(self, channels: Channels) -> None:
-        """Update the shared-memory metrics. Only one worker reports them, because values are summed across workers."""
+        """Update the metrics of the ring buffer and channel history, which all workers share.
+
+        Only one worker reports them. Metrics are summed across workers, so they would otherwise be counted repeatedly.
+        """
         is_reporter, history = self._metrics.is_leader(), channels.history
         assert history is not None, "the service must create the channels with a history"
         stats = history.stats()

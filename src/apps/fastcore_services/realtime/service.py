@@ -1,4 +1,4 @@
-"""The service that each worker runs: it creates the engine, the data plane and the control plane."""
+"""Starts and stops the real-time server in a worker process: its pub/sub engine, client endpoints and admin API."""
 
 import logging
 import socket
@@ -66,7 +66,11 @@ class RealtimeService:
         self._disk_logger: gevent.Greenlet[..., None] | None = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
-        """Start the data plane, and return the listeners that it has taken over."""
+        """Start serving WebSocket clients and the server API in this worker.
+
+        Returns the sockets in `listeners` that belong to the `listen` setting. This service accepts connections on
+        them, so the worker must not.
+        """
         settings, memory = self.settings, self.settings.memory
         self.metrics = worker.metrics
         history = open_history(worker.region, memory.history)
@@ -121,7 +125,8 @@ class RealtimeService:
         """Return whether all requests and connections have finished after `drain`."""
         if not self._requests_finished.is_set() or self.fanout.stats()["clients"]:
             return False
-        return self.rooms is None or not self.rooms.editors()  # A closed editor may still have updates to store.
+        # A Yjs editor that has disconnected stays in its room until its queued document updates have been stored.
+        return self.rooms is None or not self.rooms.editors()
 
     def stop(self) -> None:
         if self._disk_logger is not None:
@@ -135,11 +140,15 @@ class RealtimeService:
             self.node.stop()
 
     def reopen_logs(self) -> None:
-        pass  # This service logs only to standard error.
+        pass  # There are no log files to reopen, because this service logs only to standard error.
 
 
 class RealtimeApp(ServiceApp[RealtimeService]):
-    """The WSGI app that gunicorn loads. It serves the control plane and carries the service for the worker to start."""
+    """The WSGI application that gunicorn loads for the real-time server.
+
+    It handles control plane requests (health checks, metrics and the admin API). It also creates the `RealtimeService`
+    that serves WebSocket clients, which each gunicorn worker starts after it has been forked.
+    """
 
     def __init__(self, settings: Realtime, file: str | None = None, flags: Flags | None = None):
         super().__init__(RealtimeService(settings, file, flags), create_app)

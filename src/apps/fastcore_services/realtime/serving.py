@@ -14,7 +14,9 @@ from fastcore_services.common.runtime.shared_region import size_region
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 
-WEBHOOK_SHARES = 2  # Webhook calls may use this many times `descriptor_share()` file descriptors.
+# Concurrent webhook calls are limited to this multiple of `descriptor_share()`, a small fraction of the open file
+# limit.
+WEBHOOK_SHARES = 2
 RESTART_ONLY = [f"memory.{name}" for name in Memory.model_fields]
 
 

@@ -17,7 +17,10 @@ CACHE_SIZE = 16_384
 
 
 class TokenVerifier:
-    """Verifies client tokens. `may_block` is true if verification may have to fetch a JWK Set."""
+    """Verifies the JSON Web Tokens of clients.
+
+    The attribute `may_block` is true if verification may have to download signing keys from `jwks_url`.
+    """
 
     def __init__(self, settings: Tokens):
         self._settings = settings

@@ -81,11 +81,17 @@ class WebhookClient:
         return self._call(self._settings.connect, payload, headers, claims.webhook_identity)
 
     def authorize_subscription(self, payload: Payload, headers: Mapping[str, str]) -> Grant:
-        """Call the subscribe webhook and return its grant. Raises CommandError or DisconnectError on rejection."""
+        """Call the subscribe webhook and return the client's permission to subscribe to the channel.
+
+        Raises CommandError or DisconnectError if the webhook rejects the client.
+        """
         return self._call(self._settings.subscribe, payload, headers, claims.grant)
 
     def authorize_editor(self, payload: Payload, headers: Mapping[str, str]) -> Permit:
-        """Call the collab webhook and return its permission. Raises CommandError or DisconnectError on rejection."""
+        """Call the collab webhook and return the Yjs editor's access rights to the requested document.
+
+        Raises CommandError or DisconnectError if the webhook rejects the editor.
+        """
         user = payload.get("user", "")
         return self._call(
             self._settings.collab, payload, headers, lambda result: room_access.from_webhook(result, user)
@@ -98,7 +104,12 @@ class WebhookClient:
         headers: Mapping[str, str],
         parse: Callable[[Mapping[str, Any]], Result],
     ) -> Result:
-        """Call a webhook and validate its reply. Only a well-formed, unexpired `result` grants anything."""
+        """Call an authorization webhook, and return the `result` field of its reply, converted by `parse`.
+
+        Raises:
+            CommandError: The call failed, or the reply is an error, is malformed or has an `expire_at` in the past.
+            DisconnectError: The reply requests that the client be disconnected.
+        """
         assert webhook is not None, "the webhook must be configured"
         body = self._post(webhook, payload, headers)
         try:
@@ -116,10 +127,14 @@ class WebhookClient:
             raise CommandError(INTERNAL) from None
 
     def _post(self, webhook: Webhook, payload: Payload, headers: Mapping[str, str]) -> bytes:
-        """Send the request and return the response body. The timeout includes queueing, as clients wait only 5 s."""
+        """POST `payload` to the webhook and return the response body.
+
+        Time spent waiting behind other webhook calls counts towards `webhook.timeout`, because the client library gives
+        up on its command after 5 s in total.
+        """
         deadline = time.monotonic() + webhook.timeout / 1000
         forwarded = {name: headers[name] for name in webhook.headers if name in headers}
-        # The settings allow only http and https URLs.
+        # The linter's warning about URL schemes does not apply, because the settings allow only http and https URLs.
         request = urllib.request.Request(  # noqa: S310
             webhook.url, msgspec.json.encode(payload), {**forwarded, "Content-Type": "application/json"}
         )

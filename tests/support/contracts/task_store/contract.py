@@ -283,7 +283,7 @@ class Lifecycle(Contract):
         assert job.crashes == 3 and job.failure is not None
         assert (job.failure.errtype, "v2" in job.failure.message) == ("WorkerLost", True)
 
-    def test_graceful_disconnect_does_not_count_as_crash(self, open_store: OpenStore) -> None:
+    def test_graceful_worker_disconnect_does_not_count_toward_a_jobs_crash_limit(self, open_store: OpenStore) -> None:
         harness = StoreHarness(open_store, crashes_max=1)
         harness.push("a")
         leaving = harness.connect("leaving")

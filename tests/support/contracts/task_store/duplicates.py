@@ -19,7 +19,7 @@ def job(jid: str = "a", **custom: Any) -> dict[str, Any]:
 
 
 class Duplicates(Contract):
-    def test_push_reports_created_or_duplicate(self, harness: StoreHarness) -> None:
+    def test_push_reports_whether_the_job_was_created_or_is_a_duplicate(self, harness: StoreHarness) -> None:
         assert outcomes(harness, job("a"), job("b"), job("a")) == ["created", "created", "DUPLICATE"]
         assert harness.fetch_jid() == "a"
         assert outcomes(harness, job("a"), job("b"), job("c")) == ["DUPLICATE", "DUPLICATE", "created"]
@@ -103,7 +103,7 @@ class Duplicates(Contract):
         harness.store.cancel(["a"], harness.now)
         assert outcomes(harness, job(dedupe_for=100)) == ["created"]
 
-    def test_batch_refuses_a_member_whose_id_belongs_to_another_job(self, harness: StoreHarness) -> None:
+    def test_adding_a_job_to_a_batch_fails_if_its_id_is_already_in_use(self, harness: StoreHarness) -> None:
         harness.push("x")
         harness.store.open_group(Group("g", harness.now), harness.now)
         assert outcomes(harness, job("a", bid="g"), job("x", bid="g")) == ["created", "IDINUSE"]

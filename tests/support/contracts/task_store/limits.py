@@ -42,7 +42,7 @@ class Limits(Contract):
         harness.push_all(*({"jid": jid} for jid in "xyz"))
         assert harness.fetch_jids() == ["x", "y"]
 
-    def test_key_at_its_concurrency_limit_does_not_block_other_jobs(self, harness: StoreHarness) -> None:
+    def test_jobs_waiting_on_a_per_key_concurrency_limit_do_not_block_other_jobs(self, harness: StoreHarness) -> None:
         jobs = [{"jid": f"busy{number}", "custom": limited("busy", concurrency=1)} for number in range(300)]
         assert harness.push_all(
             *jobs, {"jid": "free"}, {"jid": "other", "custom": limited("other", concurrency=1)}

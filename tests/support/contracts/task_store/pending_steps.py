@@ -33,7 +33,9 @@ class PendingSteps(Contract):
             harness.ack(harness.fetch_jid())
         assert states(harness, "cd") == ["success", "success"]
 
-    def test_later_chain_steps_are_reported_as_dead_until_the_dead_step_is_retried(self, harness: StoreHarness) -> None:
+    def test_jobs_chained_after_a_dead_job_are_reported_as_dead_until_that_job_is_retried(
+        self, harness: StoreHarness
+    ) -> None:
         harness.push_all(step("a", step("b")))
         harness.fail(harness.fetch_jid())
         track = harness.store.track("b", harness.now)
@@ -50,7 +52,9 @@ class PendingSteps(Contract):
         harness.store.cancel(["a"], harness.now)
         assert states(harness, "abc") == ["cancelled"] * 3 and "c" in harness.store.ended
 
-    def test_chain_steps_of_a_rejected_job_are_reported_as_unknown(self, harness: StoreHarness) -> None:
+    def test_later_jobs_in_a_chain_have_unknown_status_if_the_first_job_was_rejected(
+        self, harness: StoreHarness
+    ) -> None:
         harness.push_all(step("a", step("b"), unique_for=60))
         harness.push_all(step("x", step("b"), step("y"), unique_for=60))
         assert states(harness, "by") == ["pending", "unknown"]

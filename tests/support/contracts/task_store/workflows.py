@@ -53,7 +53,7 @@ class Workflows(Contract):
             harness.now += 1
             assert is_accepted("d")
 
-    def test_chain_step_can_reuse_unique_key_of_predecessor(self, harness: StoreHarness) -> None:
+    def test_next_job_in_a_chain_can_reuse_the_unique_key_of_the_finished_job(self, harness: StoreHarness) -> None:
         unique = {"args": [1], "custom": {"unique_for": 60}}
         then = {"jid": "b", "jobtype": "t", **unique}
         harness.push("a", args=[1], custom={**unique["custom"], "then": [then]})
@@ -63,7 +63,7 @@ class Workflows(Contract):
         with pytest.raises(RejectedError, match="the unique key is held by job b"):
             harness.push("c", **unique)
 
-    def test_bulk_push_accepts_only_first_job_with_unique_key(self, harness: StoreHarness) -> None:
+    def test_bulk_push_of_jobs_sharing_a_unique_key_accepts_only_the_first(self, harness: StoreHarness) -> None:
         custom = {"unique_for": 60, "unique_key": "k"}
         errors = harness.push_all(*({"jid": jid, "args": [jid], "custom": custom} for jid in "abc"))
         assert [refused.code if refused else "" for refused in errors] == ["", "NOTUNIQUE", "NOTUNIQUE"]
@@ -145,7 +145,7 @@ class Workflows(Contract):
 
     # --- chains ---
 
-    def test_chain_steps_run_in_order_and_receive_results(self, harness: StoreHarness) -> None:
+    def test_chained_jobs_run_in_order_and_can_receive_the_previous_jobs_result(self, harness: StoreHarness) -> None:
         then = [
             {"jid": "2", "jobtype": "two", "args": ["x"], "queue": "q", "custom": {"takes_result": True, "mine": 1}},
             {"jobtype": "three", "args": [], "custom": {"takes_result": True}},
@@ -176,7 +176,7 @@ class Workflows(Contract):
         harness.release("goes")
         assert harness.counts() == {}
 
-    def test_chain_step_with_unique_conflict_is_dead_lettered(
+    def test_next_job_in_a_chain_is_dead_lettered_if_another_job_holds_its_unique_key(
         self, harness: StoreHarness, caplog: pytest.LogCaptureFixture
     ) -> None:
         unique = {"unique_for": 60, "unique_key": "k"}
@@ -198,7 +198,7 @@ class Workflows(Contract):
         harness.store.requeue("b", harness.now)
         assert harness.fetch_jid() == "b"
 
-    def test_second_of_two_concurrent_chain_steps_with_the_same_unique_key_is_dead_lettered(
+    def test_when_two_chains_enqueue_jobs_with_the_same_unique_key_one_runs_and_the_other_is_dead_lettered(
         self, harness: StoreHarness
     ) -> None:
         unique = {"unique_for": 60, "unique_key": "k"}
@@ -219,7 +219,7 @@ class Workflows(Contract):
 
     # --- batches ---
 
-    def test_batch_callback_with_unique_conflict_is_dead_lettered(self, harness: StoreHarness) -> None:
+    def test_batch_callback_is_dead_lettered_if_another_job_holds_its_unique_key(self, harness: StoreHarness) -> None:
         unique = {"unique_for": 60, "unique_key": "k"}
         harness.push("x", jobtype="success", custom=unique)
         success = job("success", custom=unique)  # The callback has no jid, so the store generates one.
@@ -229,7 +229,7 @@ class Workflows(Contract):
         [dead] = harness.jobs("dead")
         assert dead.jobtype == "success" and dead.failure is not None and dead.failure.errtype == "NotUnique"
 
-    def test_dead_lettered_chain_step_counts_as_failed_batch_member(self, harness: StoreHarness) -> None:
+    def test_batch_does_not_succeed_while_one_of_its_chained_jobs_is_dead_lettered(self, harness: StoreHarness) -> None:
         unique = {"unique_for": 60, "unique_key": "k"}
         group = Group("g", harness.now, "", job("complete", jid="complete"), job("success", jid="success"))
         harness.store.open_group(group, harness.now)
@@ -255,7 +255,9 @@ class Workflows(Contract):
         info = harness.store.group("closed")
         assert info is not None and (info.total, info.ended, info.done) == (2, 2, 2)
 
-    def test_batch_callbacks_are_enqueued_once_after_commit_and_success(self, harness: StoreHarness) -> None:
+    def test_batch_callbacks_are_enqueued_once_when_the_batch_is_committed_and_all_its_jobs_succeed(
+        self, harness: StoreHarness
+    ) -> None:
         group = Group("g", harness.now, "two", job("complete", jid="complete"), job("success", jid="success"))
         harness.store.open_group(group, harness.now)
         for jid in "ab":
@@ -276,7 +278,7 @@ class Workflows(Contract):
         harness.store.commit_group("g", harness.now)
         assert harness.fetch() is None
 
-    def test_dead_batch_member_triggers_complete_callback_but_delays_success_callback(
+    def test_batch_with_a_dead_job_runs_its_complete_callback_but_postpones_its_success_callback(
         self, harness: StoreHarness
     ) -> None:
         group = Group("g", harness.now, "", job("complete", jid="complete"), job("success", jid="success"))
@@ -311,7 +313,7 @@ class Workflows(Contract):
         got = harness.fetch()
         assert got is not None and got["args"] == [[{"x": "\0"}, None, 3, None], "and"]
 
-    def test_chain_counts_as_one_batch_member(self, harness: StoreHarness) -> None:
+    def test_chain_of_jobs_in_a_batch_counts_as_one_job_in_the_batch_total(self, harness: StoreHarness) -> None:
         last = job("sum", jid="sum", custom={"takes_result": True})
         group = Group("g", harness.now, "", job("complete", jid="complete"), last, collects_results=True)
         harness.store.open_group(group, harness.now)
@@ -336,7 +338,7 @@ class Workflows(Contract):
         got = harness.fetch()
         assert got is not None and (got["jid"], got["args"]) == ("sum", [[3, "b"]])
 
-    def test_cancelled_expired_and_discarded_members_complete_batch(self, harness: StoreHarness) -> None:
+    def test_batch_completes_even_if_its_jobs_are_cancelled_expired_or_discarded(self, harness: StoreHarness) -> None:
         harness.store.open_group(Group("g", harness.now, complete=job("complete", jid="complete")), harness.now)
         harness.push("cancelled", custom={"bid": "g"})
         harness.push("expired", custom={"bid": "g", "expires_at": format_time(NOW + S)})
@@ -359,7 +361,7 @@ class Workflows(Contract):
             harness.store.commit_group("none", harness.now)
         assert harness.store.group("none") is None
 
-    def test_reopened_batch_waits_for_another_commit(self, harness: StoreHarness) -> None:
+    def test_reopened_batch_does_not_run_its_callback_until_it_is_committed_again(self, harness: StoreHarness) -> None:
         group = Group("g", harness.now, success=job("success", jid="success"))
         harness.store.open_group(group, harness.now)
         harness.push("a", custom={"bid": "g"})
@@ -405,7 +407,9 @@ class Workflows(Contract):
         harness.advance(0)
         assert harness.fetch() is None
 
-    def test_schedule_update_keeps_missed_ticks_only_if_timing_is_unchanged(self, harness: StoreHarness) -> None:
+    def test_updated_schedule_catches_up_missed_runs_only_if_its_timing_is_unchanged(
+        self, harness: StoreHarness
+    ) -> None:
         raw = msgspec.Raw(job("t"))
         harness.store.set_schedule(Schedule("s", raw, every=10), harness.now)
         harness.now += 15 * S

@@ -64,7 +64,8 @@ def _handler(methods: Methods, name: str) -> openapi.Handler:
 class KeyGuard:
     """Falcon middleware that requires the API key. If no key is configured, every request is rejected.
 
-    The check runs after routing and ignores the path, because Falcon routes `//api/info` like `/api/info`.
+    The key is required on every route. Checking only paths that start with `/api/` would be unsafe, because Falcon
+    routes `//api/info` to the same handler as `/api/info`.
     """
 
     def __init__(self, key: str | None):

@@ -201,9 +201,10 @@ class Methods:
         return self._send_command("disconnect", msgspec.structs.replace(request, disconnect=close_reason))
 
     def _selects_editors(self, request: requests.Disconnect | requests.Refresh) -> bool:
-        """Return whether the request also applies to the user's Yjs editor connections.
+        """Return whether a disconnect or refresh request also applies to the user's Yjs editor connections.
 
-        Editors have no client ID, so only requests that select a whole user apply to them.
+        Those connections have no client ID, so the request applies only if it sets `user` without `client` or
+        `session`.
         """
         return self._node.settings.collab is not None and bool(request.user) and not (request.client or request.session)
 

@@ -22,7 +22,9 @@ STATE_TTL_SECONDS = (
 )
 REMOVED = b"null"
 CLIENT_IDS_MAX = 64  # Maximum number of client IDs per connection. Browser tabs can share a connection.
-ENTRIES_MAX = 10_000  # Maximum entries in one update from an editor, which may echo everything that it has received.
+# Maximum entries in one awareness update from an editor. The limit is high because editors also send back the entries
+# that they have received about other clients.
+ENTRIES_MAX = 10_000
 
 
 class Entry(NamedTuple):
@@ -46,7 +48,7 @@ class ClientState:
         self.entry = entry
         """The client's latest awareness entry."""
         self.editor = editor
-        """The connection that owns this client ID, or None if it belongs to another worker."""
+        """The connection that owns this Yjs client ID, or None if the client is connected to another worker."""
         self.updated_at = updated_at
 
 
@@ -64,10 +66,10 @@ def _scan_entries(update: bytes, limit: int | None = None) -> Iterator[Entry]:
 
 
 def read_editor_entries(update: bytes) -> list[Entry]:
-    """Parse an editor's awareness update, and return the last entry of each client.
+    """Parse and validate an editor's Yjs awareness update, and return the last entry for each client ID in it.
 
     Raises:
-        MalformedError: Other editors could not read the update.
+        MalformedError: The update is incorrectly encoded, has too many entries or contains invalid JSON.
     """
     # Validate the entries before building a list of them. Validation yields to the event loop, so many connections
     # could otherwise hold such a list in memory at once.
@@ -80,7 +82,10 @@ def read_editor_entries(update: bytes) -> list[Entry]:
 
 
 class Awareness:
-    """One worker's view of the awareness states in a room. An `editor` is any object that identifies a connection."""
+    """Tracks the Yjs awareness states (user names, cursor positions) of one room in one worker.
+
+    The `editor` argument of the methods can be any object that identifies a connection.
+    """
 
     def __init__(self, state_max: int):
         self._state_max = state_max

@@ -64,8 +64,8 @@ def compact(document: Document, size_max: int) -> Compacted:
 
 def _compact_history(document: Document, history: History) -> Run:
     client, deleted = history.client, document.deleted.get(history.client, ())
-    # Garbage-collect the content of deleted shared types only if every struct has a definite parent. Otherwise a struct
-    # that clients place in a live type could be lost.
+    # Discard the content of deleted Yjs containers (maps, arrays, texts) only if it is certain which container each
+    # struct belongs to. Otherwise this could discard content that clients show in a container that still exists.
     collects_types = not document.has_ambiguous_parents
     writer = _RunWriter(client)
     for index in range(len(history.clocks) - 1):

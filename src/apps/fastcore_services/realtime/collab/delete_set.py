@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, CLOCK_MAX, MalformedError, Reader, number
 
-# Maximum number of ranges per client that the server sorts itself, because sorting blocks the event loop. Yjs and its
-# Rust port Yrs send sorted ranges.
+# An update may list at most this many deleted ranges per client in arbitrary order. Longer lists must arrive sorted,
+# because sorting them would block the event loop. Yjs and its Rust port Yrs always sort them.
 UNSORTED_MAX = 10_000
 
 DeleteSet = dict[int, Sequence[int]]

@@ -57,9 +57,7 @@ class Change(NamedTuple):
     """
 
     integrated: bytes
-    """The update to relay, or empty if nothing is new. These are the original bytes, unless a part of the update was
-    already known or is pending, or the update released pending structs.
-    """
+    """The applied changes, encoded as a Yjs update for the room's editors. Empty if nothing new was applied."""
     pending: list[bytes]
 
 
@@ -71,7 +69,7 @@ class _Blocked(NamedTuple):
 
 @dataclass(slots=True)
 class _Transaction:
-    """The effects of one update, and the previous state of everything that it modified."""
+    """Records what applying one Yjs update changed in a document, so that the changes can be encoded or rolled back."""
 
     clocks: dict[int, int] = field(default_factory=dict)
     deleted: DeleteSet = field(default_factory=dict)
@@ -95,9 +93,13 @@ class Document:
         self.pending: set[bytes] = set()
         """Sequences of structs that wait for a missing dependency, each encoded as a Yjs update."""
         self.has_ambiguous_parents = False
-        """Whether some struct's left and right origins have different parents. Yjs itself never produces this."""
+        """Whether any Yjs struct was inserted between two neighbours that belong to different containers, which leaves
+        its own container uncertain. Yjs itself never produces such a struct.
+        """
         self._clients: list[int] = []
-        """The clients in the order of `History.serial`, which starts at 1."""
+        """The document's Yjs client IDs in order of first appearance. A client's index is its `History.serial` minus
+        1.
+        """
         self._awaited: dict[int, list[tuple[int, bytes]]] = {}
         """Maps a client ID to a heap of (missing clock, pending update that depends on that clock)."""
 
@@ -136,7 +138,7 @@ class Document:
 
     @contextlib.contextmanager
     def applying(self, update: Update) -> Iterator[Change]:
-        """Apply an update, and roll it back if the block raises.
+        """Apply a Yjs update, and yield the parts of it that were new. If the `with` block raises, undo the update.
 
         Raises:
             MalformedError: The update nests shared types too deeply. The document is unchanged.
@@ -160,9 +162,11 @@ class Document:
         self._integrate(update.runs, transaction)
 
     def _integrate(self, own: Sequence[Run], transaction: _Transaction) -> None:
-        """Apply an update's struct sequences (`own`), and any pending ones that they unblock, in dependency order.
+        """Apply the Yjs structs of an incoming update (`own`) to the document, in dependency order.
 
-        The update's own structs go first, so that loading `Change.integrated` later gives the same result.
+        Structs from earlier updates that were waiting for these are applied too. Structs whose dependencies are still
+        missing are added to `pending`. The incoming structs take priority, so that reloading the stored update later
+        gives the same result.
         """
         runs = list(own)
         ready = list(range(len(runs)))  # A heap of indexes into `runs`.
@@ -178,8 +182,8 @@ class Document:
             except MalformedError:
                 if index < len(own):
                     raise
-                # The invalid struct is from an earlier, pending update. Drop the rest of it without failing this
-                # update.
+                # The invalid struct belongs to an earlier update that was waiting for its dependencies. Discard it and
+                # the structs after it in its run, but do not reject the incoming update, which is not at fault.
             clock = self.clock(client)
             while (waiting := blocked.get(client)) and waiting[0][0].awaited[1] < clock:
                 heappush(ready, heappop(waiting)[1])
@@ -204,8 +208,9 @@ class Document:
         clock = self.clock(client)
         if clock < run.start:
             return _Blocked((client, run.start - 1), run.start)
-        # Check the dependencies of the run's first Yjs struct even if the document already has it. Otherwise a run
-        # (consecutive structs of one client) that was stored as pending could be applied when the document is reloaded.
+        # The document already contains the beginning of `run` (consecutive Yjs structs of one client). Check the
+        # dependencies of its first struct anyway. Otherwise a run that was stored as waiting for them could be applied
+        # on reload, and the reloaded document would differ from the original.
         if run.start < clock < run.end and (awaited := self._find_missing(read_header(Reader(run.struct(0))))):
             return _Blocked(awaited, run.start)
         for index in range(run.find(clock), len(run.clocks) - 1):
@@ -232,7 +237,10 @@ class Document:
         return None
 
     def _locate(self, header: Header) -> tuple[int, int]:
-        """Return the parent and nesting depth of a struct whose dependencies are present."""
+        """Return the container (parent type) of the Yjs struct with this `header`, and its nesting depth.
+
+        The document must already contain all structs that the header refers to.
+        """
         if header.kind == GC:
             return _COLLECTED, 0
         if header.parent is not None:

@@ -51,7 +51,7 @@ PERMITS = {1 << 20: 2, 64 << 10: 4, 2 << 10: 32}
 
 
 class UnreadableDocumentError(Exception):
-    """The stored updates of a room are invalid."""
+    """A room's document cannot be loaded, because the Yjs data stored for it is invalid."""
 
 
 class _Write(NamedTuple):
@@ -148,7 +148,9 @@ class DocumentCache:
             if error is not None:
                 raise error
         finally:
-            del write, error  # A reference cycle would keep a rejected update in memory until the next collection.
+            # Break the reference cycle between the exception and this frame, which would keep the rejected update in
+            # memory until the garbage collector runs.
+            del write, error
 
     def listing(self, prefix: str, after: str, limit: int) -> list[tuple[str, int, int]]:
         """Return (name, size in bytes, Unix time of last use) for up to `limit` rooms, in name order.
@@ -173,7 +175,8 @@ class DocumentCache:
     def _relay_for_killed_workers(self) -> None:
         unrelayed = self._call(self._store.unrelayed)
         for room, update in dict.fromkeys((room, update) for _, room, update in unrelayed):
-            with contextlib.suppress(UnreadableDocumentError):  # The error is logged when an editor opens the room.
+            # Skip a corrupt document here. The error is logged when an editor opens it.
+            with contextlib.suppress(UnreadableDocumentError):
                 self._relay(room, update or self.diff(room, b"\0")[1])
         self._store.mark_relayed(receipt for receipt, _, _ in unrelayed)
 
@@ -188,7 +191,8 @@ class DocumentCache:
                     self._commit(entry, batch)
                     self._compact_if_due(entry, 0)
             except Exception as error:
-                entry.reset(Document(), None)  # The cached document may contain updates that were not stored.
+                # Discard the cached document, because it may contain updates that were not written to the database.
+                entry.reset(Document(), None)
                 unfinished = [write.result for write in batch if not write.result.ready()]
                 for result in unfinished:
                     result.set(error)
@@ -225,7 +229,11 @@ class DocumentCache:
             result.set()
 
     def _check_limits(self, document: Document, update: Update, change: Change, previous_size: int) -> int:
-        """Return the size of `document`, to which `change` has been applied. Raises StorageLimitError."""
+        """Check the storage limits after `change` has been applied to `document`, and return the new size in bytes.
+
+        Raises StorageLimitError if the document is too large, or has too many client IDs or updates with missing
+        dependencies.
+        """
         # Count at most the update's own size. `change.integrated` can also contain formerly pending structs, which were
         # counted when they arrived.
         added = min(len(update.data), len(change.integrated)) + sum(map(len, change.pending))
@@ -279,14 +287,17 @@ class DocumentCache:
         permit = next((permit for above, permit in self._permits.items() if size > above), Semaphore())
         must_wait = permit.locked()
         if must_wait:
-            del changes  # Free the memory before waiting, because any number of rooms can be waiting.
+            # Free the updates just read, and read them again once the semaphore is acquired. Any number of rooms can be
+            # waiting here, so their memory use would otherwise be unbounded.
+            del changes
         with permit:
             self._load(entry, self._call(self._store.read, entry.name, entry.version) if must_wait else changes)
             yield
 
     def _load(self, entry: _Entry, changes: Log) -> None:
         version, snapshot, updates = changes
-        entry.version = None  # If loading fails, the next attempt starts from the snapshot.
+        # Clear the cached version first, so that the next attempt reloads the whole document if this one fails.
+        entry.version = None
         try:
             if snapshot is not None:
                 entry.reset(Document(), None)
@@ -302,7 +313,10 @@ class DocumentCache:
 
     @contextlib.contextmanager
     def _using(self, room: str) -> Iterator[_Entry]:
-        """Keep a room's entry in memory. Afterwards, evict the least recently used entries beyond `collab.memory`."""
+        """Yield a room's cache entry, and protect it from eviction during the `with` block.
+
+        Afterwards, evict the least recently used idle entries while the cache exceeds the `collab.memory` setting.
+        """
         entry = self._entries.get(room)
         if entry is None:
             entry = self._entries[room] = _Entry(room)
@@ -331,7 +345,10 @@ class DocumentCache:
         entry.charged_bytes = size
 
     def _modify(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Call a method of the store that writes, and schedule a sync. Raises SyncFailedError."""
+        """Run `function`, a `Store` method that writes, in the database thread, and schedule a sync to disk.
+
+        Raises SyncFailedError without writing if an earlier sync has failed.
+        """
         self.log_sync.check()
         result = self._call(function, *args, **kwargs)
         self.log_sync.schedule()

@@ -39,8 +39,11 @@ log = logging.getLogger("fastcore.realtime")
 MALFORMED, UNAUTHORIZED, FORBIDDEN, REMOVED, FULL_DOCUMENT, LONG_NAME = 4400, 4401, 4403, 4404, 4413, 4414
 FAILED, BUSY, FULL_STORE = 4500, 4503, 4507
 NO_CHANGE = b"\0\0"  # The update that y-websocket sends when it has no changes.
-INLINE_BYTES = 2048  # Longer awareness messages are validated in a greenlet, which can yield to other clients.
-MESSAGE_BYTES = 128  # A message in an inbox counts as its length plus this overhead.
+# Yjs awareness messages up to this size are handled immediately. Longer ones are handled in a greenlet, so that
+# validating them does not block other clients.
+INLINE_BYTES = 2048
+# Estimated memory overhead of each queued incoming message, added to its length when queue limits are checked.
+MESSAGE_BYTES = 128
 # Bytes that each editor may always queue, even if the worker's total limit for queued input is reached.
 RESERVED_BYTES = 64 << 10
 # The WebSocket close code for each exceeded limit: document size, number of rooms, or updates waiting for missing
@@ -78,7 +81,9 @@ class Editor:
         self._is_warned = False
         self._inbox: deque[Message] = deque()
         self._inbox_bytes = 0
-        """Size of the inbox, including the message being handled. 0 if the greenlet is not running."""
+        """Bytes of received messages that are queued or being handled. Nonzero only while `_handle_inbox` is scheduled
+        or running.
+        """
         self._close_code: int | None = None
 
     # --- incoming messages ---
@@ -97,7 +102,8 @@ class Editor:
                     self._update_awareness(message.body)
                 return
         except MalformedError as error:
-            # Keep the inbox, so that messages received before the invalid one are still processed.
+            # Close the connection without clearing the message queue, so that earlier valid messages are still
+            # processed.
             reject(self.client, MALFORMED, str(error))
             return
         finally:
@@ -112,8 +118,9 @@ class Editor:
             self._adjust_inbox_size(size)
 
     def _adjust_inbox_size(self, size: int) -> None:
-        """Add `size` bytes (which may be negative) to the inbox size, and pause or resume reading from the
-        connection.
+        """Add `size` (which may be negative) to the byte count of this editor's queued incoming messages.
+
+        Reading from the connection is paused while the queue is full, and resumed otherwise.
         """
         rooms = self._rooms
         self._inbox_bytes += size
@@ -186,7 +193,11 @@ class Editor:
     # --- outgoing messages ---
 
     def _send_diff(self, state_vector: bytes) -> None:
-        """Reply to sync step 1 with the awareness states, our state vector and what the editor lacks."""
+        """Reply to an editor's Yjs sync request (SyncStep1) with the document changes that its `state_vector` lacks.
+
+        The room's awareness states are sent too. An editor with write access also gets the server's state vector, so
+        that it can send its own changes.
+        """
         known, missing = self._rooms.documents.diff(self.room.name, state_vector)
         self._send_awareness()
         if self.permit.access == "write":
@@ -204,7 +215,10 @@ class Editor:
         reject(self.client, code, reason)
 
     def missed(self, slot: int) -> None:
-        """Disconnect the editor after a delivery gap. It reconnects and syncs the missing updates."""
+        """Disconnect the editor because some of the room's updates were not delivered to it.
+
+        The editor then reconnects and fetches the missing updates.
+        """
         self.disconnect(codes.MISSED)
 
     def overrun(self) -> None:

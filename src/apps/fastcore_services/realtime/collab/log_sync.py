@@ -37,10 +37,13 @@ class LogSync:
         self._started = self._finished = 0
         self._timer: gevent.Greenlet[..., None] | None = None
         self.failure: str | None = None
-        """Set permanently by a failed sync. The kernel drops the unwritten pages, so a retry would succeed falsely."""
+        """The error message of a failed fdatasync, or None. It is never cleared: the kernel drops the unwritten pages
+        after a failure, so a retry would report success although data was lost.
+        """
         # The file stays open because Linux reports a write error only to descriptors that were open when it occurred.
         self._fd = os.open(file, os.O_RDONLY)
-        in_thread_of(self._thread, os.fdatasync, self._fd)  # A killed worker may have left unsynced updates.
+        # Sync at startup, because a previous worker may have been killed before it synced its last updates.
+        in_thread_of(self._thread, os.fdatasync, self._fd)
         in_thread_of(self._thread, durable.sync, file.parent)
 
     def check(self) -> None:

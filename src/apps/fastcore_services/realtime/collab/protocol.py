@@ -152,5 +152,6 @@ def permission_denied_message(reason: str) -> bytes:
     return bytes((AUTH, 0)) + block(reason.encode())
 
 
-# Editors drop a connection after 30 s without a message and cannot see Ping frames, so they get an empty update.
+# An empty awareness update that serves as a keepalive. y-websocket clients disconnect after 30 s without a message, and
+# WebSocket Ping frames do not count, because browsers hide them from scripts.
 KEEPALIVE: Final = awareness_message(())

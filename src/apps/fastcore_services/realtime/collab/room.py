@@ -22,7 +22,7 @@ ECHOES_MAX = 256
 
 
 def room_channel(name: str) -> str:
-    """Return a room's internal channel name. The NUL prefix makes it inaccessible to clients."""
+    """Return the internal pub/sub channel for a room's updates. Its NUL prefix keeps clients from subscribing to it."""
     return f"\0collab {name}"
 
 
@@ -48,8 +48,8 @@ class Room:
         self.editors: set[Editor] = set()
         self.awareness = Awareness(awareness_max)
         self.echoes: dict[bytes, None] = {}
-        """Recently published awareness messages. Every editor echoes each of them verbatim, and a lookup here is 20
-        times faster than parsing the echo.
+        """The awareness messages that were recently sent to the room. Yjs editors send each one back unchanged.
+        Recognizing such a duplicate by a lookup here is 20 times faster than parsing it.
         """
         self._fanout = fanout
         self._channel = room_channel(name)

@@ -37,8 +37,9 @@ class RoomLocks:
         turnstile = 2 * int.from_bytes(hashlib.blake2b(room.encode(), digest_size=7).digest())
         deadline = time.monotonic() + TIMEOUT_SECONDS
         try:
-            # The first byte is a turnstile, and the second is the actual lock. A waiting worker holds the turnstile, so
-            # that the current owner cannot starve it by locking again immediately.
+            # Each room has two locks, on adjacent bytes. The second protects the room. A worker holds the first (the
+            # turnstile) while it waits for the second, so that the current owner cannot starve it by unlocking and
+            # immediately locking again.
             for offset in (turnstile, turnstile + 1):
                 while not self._try_lock(offset):
                     if time.monotonic() > deadline:

@@ -38,7 +38,7 @@ AWARENESS_QUERY_CHANNEL = (
 
 
 class RejectedSession:
-    """The session of a connection that is accepted only to send it a close code."""
+    """A no-op event handler for a rejected editor, whose WebSocket is opened only to send it a close code."""
 
     client: Client
 
@@ -123,7 +123,9 @@ class RoomManager:
             room = self._rooms[name] = Room(fanout, name, self._settings.limits.awareness)
         except (ChannelsError, TimeoutError) as error:
             raise AccessDeniedError(FAILED, str(error)) from None
-        with contextlib.suppress(TimeoutError):  # Editors resend their awareness state within 15 s anyway.
+        # Request the room's awareness states (such as cursors) from the other workers. A timeout is harmless, because
+        # editors resend their state every 15 s.
+        with contextlib.suppress(TimeoutError):
             fanout.channels.publish(AWARENESS_QUERY_CHANNEL, name.encode())
         return room
 
@@ -132,7 +134,11 @@ class RoomManager:
         publish_update(self._node.fanout, name, update)
 
     def remove(self, name: str) -> None:
-        """Delete a room's document. Its editors are disconnected first, because their updates depend on it."""
+        """Delete a room's document.
+
+        The room's editors on all workers are disconnected first, because their next updates would refer to deleted
+        content.
+        """
         self.documents.log_sync.check()
         self._node.query("collab_remove", room=name)
         self.documents.remove(name)
@@ -145,7 +151,11 @@ class RoomManager:
         return True
 
     def _disconnect(self, details: Mapping[str, Any]) -> None:
-        """Disconnect a user's editors. Terminal Centrifugo codes become 4403, which stops y-websocket from retrying."""
+        """Disconnect a user's Yjs editors, as requested through the server API.
+
+        Close codes 3500 to 3999 mean "do not reconnect" only to Centrifugo clients. They are replaced with 4403, which
+        has that meaning for y-websocket.
+        """
         code = details["code"]
         for editor in self.editors():
             if editor.permit.user == details["user"]:

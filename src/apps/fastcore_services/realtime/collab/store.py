@@ -66,8 +66,9 @@ class Log(NamedTuple):
     room: Room | None
     """None if the room has no document."""
     snapshot: bytes | None
-    """None if `updates` continue the caller's version. Otherwise the caller must start again from this snapshot, which
-    is empty before the first compaction."""
+    """None if the caller can apply `updates` to its cached document. Otherwise the caller must rebuild the document
+    from this snapshot and then apply `updates`. Empty if the document has never been compacted.
+    """
     updates: list[bytes]
 
 
@@ -90,7 +91,8 @@ def check_directory(directory: Path) -> None:
     """
     directories.require(directory, directories.Format.DOCUMENTS)
     database, log, index = (directory / f"{FILE}{suffix}" for suffix in ("", "-wal", "-shm"))
-    # These files are only created after the database's first page is synced, so they prove that a database existed.
+    # The -wal, -shm and lock files are created only after the database file is on disk. If any of them exists, a
+    # missing or empty database file therefore means that data was lost.
     was_used = any(file.exists() for file in (log, index, directory / room_locks.FILE))
     if was_used and not (database.exists() and database.stat().st_size):
         advice = f"put it back, or delete {FILE}* and {room_locks.FILE} to start without documents"
@@ -130,7 +132,8 @@ class Store:
     def close(self) -> None:
         try:
             with self._writing():
-                pass  # Even an empty write transaction saves the pending `mark_relayed` calls.
+                # Opening a write transaction is enough: `_writing` records which updates have been sent to editors.
+                pass
         finally:
             self._db.close()
 

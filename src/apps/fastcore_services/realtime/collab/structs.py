@@ -30,12 +30,14 @@ class Header(NamedTuple):
     origin: ID | None = None
     right_origin: ID | None = None
     parent: ID | None = None
-    """The nested type that contains the struct. None for a root type, and if the neighbours imply the parent."""
+    """ID of the nested Yjs container that holds the struct. None if the container is at the document's top level, or if
+    the struct has an `origin` or `right_origin`, whose container it shares.
+    """
     location: bytes = b""
     """The struct's encoded parent and map key. Yjs includes them only if the struct has no left or right origin."""
 
     def dependencies(self) -> list[ID]:
-        """Return the IDs that a document must contain before it can integrate the struct."""
+        """Return the IDs of this Yjs struct's neighbours and parent, which must be applied before the struct itself."""
         return [target for target in (self.origin, self.right_origin, self.parent) if target is not None]
 
     def continued_after(self, origin: ID) -> "Header":

@@ -77,10 +77,10 @@ class Update(NamedTuple):
 
 
 def parse_update(data: bytes) -> Update:
-    """Validate and index an update, yielding to the event loop meanwhile.
+    """Validate a binary Yjs update and split it into structs and deletions. Periodically yields to the event loop.
 
     Raises:
-        MalformedError: The update is invalid, or would make a Yjs client throw.
+        MalformedError: The update is invalid, or would cause an exception in a Yjs client.
     """
     reader = Reader(data)
     runs: list[Run] = []
@@ -127,7 +127,8 @@ def parse_state_vector(data: bytes) -> dict[int, int]:
     """Parse a Yjs state vector into {client ID: next expected clock}. Raises MalformedError if it is invalid."""
     reader = Reader(data)
     clocks = {}
-    for _ in range(reader.count(2 * CLIENTS_MAX, "clients")):  # An editor can know clients that the server does not.
+    # Allow twice the usual number of client IDs, because an editor may have changes from clients unknown to the server.
+    for _ in range(reader.count(2 * CLIENTS_MAX, "clients")):
         checkpoint()
         client = reader.number()
         clocks[client] = reader.number()

@@ -31,7 +31,10 @@ _CLOSING = {b"[": b"]", b"{": b"}"}
 
 
 def skip_value(reader: Reader) -> None:
-    """Advance past one value in lib0's encoding. Raises MalformedError if a Yjs client could not handle it."""
+    """Advance `reader` past one value in lib0, the binary encoding of Yjs.
+
+    Raises MalformedError if the value is invalid or would cause an exception in a Yjs client.
+    """
     enclosing: list[tuple[int, bool]] = []
     remaining, in_object = 1, False
     while remaining or enclosing:

@@ -20,7 +20,9 @@ from fastcore_services.realtime.config.webhooks import Webhooks, check_webhooks
 PREFIX = "FASTCORE_REALTIME_"
 CONFIG_VARIABLE = "FASTCORE_REALTIME_CONFIG"
 
-WORKERS_MAX = 28  # Each worker needs one of the 64 presence tables, and a reload briefly doubles the number of workers.
+# Shared memory supports 64 worker processes. Stay below half of that, because old and new workers run side by side
+# during a reload.
+WORKERS_MAX = 28
 
 
 def _auto(value: Any) -> Any:

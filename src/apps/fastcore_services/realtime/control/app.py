@@ -24,7 +24,7 @@ STATISTICS = (
 
 
 def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
-    """Create the control plane's WSGI app for a worker's service."""
+    """Create the WSGI app that serves health checks, metrics, the admin API and the web UI for `service`."""
     workers = Workers(service)
     return create_control_app(
         "fastcore realtime: control plane",

@@ -1,7 +1,7 @@
-"""Handlers with which each worker replies to the control plane's queries about its clients and channels.
+"""Handlers with which each worker replies to the admin API's queries about its clients and channels.
 
-A page consists of the first `limit` names after `after`. A name on the merged page is also on the page of each worker
-that has it, so no worker needs to return more than `limit` names.
+For paginated lists, each worker returns its first `limit` client IDs or channel names that sort after the cursor
+`after`. The admin endpoint merges these replies and keeps the first `limit` items.
 """
 
 from collections.abc import Iterable, Mapping

@@ -11,7 +11,10 @@ from fastcore_services.realtime.data.node import Node
 
 
 class ServiceState(Protocol):
-    """The state of a worker's service. `metrics` and `fanout` exist only once `node` is set."""
+    """The attributes of `RealtimeService` that the admin endpoints read.
+
+    Until the service has started, `node` is None, and `metrics` and `fanout` must not be accessed.
+    """
 
     settings: Realtime
     file: str | None

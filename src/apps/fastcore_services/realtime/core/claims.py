@@ -31,7 +31,7 @@ class Grant(NamedTuple):
     override: Mapping[str, bool] = {}
 
     def applied_to(self, options: ChannelOptions) -> ChannelOptions:
-        """Return the channel's `options`, with the values that this subscription's grant overrides replaced."""
+        """Return the channel's `options` with this subscription's overrides (`self.override`) applied."""
         return options.model_copy(update=dict(self.override)) if self.override else options
 
 
@@ -44,7 +44,7 @@ class Identity(NamedTuple):
     expires: int = 0
     data: bytes = b""
     channels: Mapping[str, Grant] = {}
-    """The client's server-side subscriptions."""
+    """The channels to which the server subscribes the client when it connects, by name."""
     meta: bytes = b""
     """JSON that is hidden from clients and passed to the subscribe webhook."""
 
@@ -122,7 +122,7 @@ def json_field(fields: Fields, name: str) -> bytes:
 
 def validate_json(data: bytes) -> bytes:
     """Validate JSON that will be embedded in messages, and return it without line breaks. Raises ValueError."""
-    data.decode()  # msgspec does not validate UTF-8 in strings that it skips.
+    data.decode()  # Decode only to check for valid UTF-8, which msgspec does not do when it parses into `Raw`.
     try:
         msgspec.json.decode(data, type=msgspec.Raw)
     except (msgspec.DecodeError, RecursionError) as error:
@@ -157,7 +157,9 @@ def _seconds(fields: Fields, name: str) -> int | None:
         raise ValueError(f"{name} must be a Unix time in seconds") from None
     if seconds is None:
         return None
-    return max(1, int(seconds)) if seconds else 0  # Only an exact 0 means "never"; 0.5 and -1 are in the past.
+    # Only a timestamp of exactly 0 means "never expires". Raise values such as 0.5 and -1 to 1, so that they count as
+    # expired.
+    return max(1, int(seconds)) if seconds else 0
 
 
 def _overrides(fields: Fields) -> Mapping[str, bool]:

@@ -40,7 +40,7 @@ UNSUBSCRIBED_BY_SERVER = CloseReason(2000, "server unsubscribe")
 INSUFFICIENT_STATE = CloseReason(2500, "insufficient state")
 SUBSCRIPTION_EXPIRED = CloseReason(2501, "subscription expired")
 
-# Disconnect codes. 3500 to 3999 and 4500 to 4999 are terminal; clients reconnect after all others.
+# Disconnect codes. Clients reconnect automatically unless the code is in 3500 to 3999 or 4500 to 4999.
 CONNECTION_CLOSED = CloseReason(3000, "connection closed")
 SHUTDOWN = CloseReason(3001, "shutdown")
 SERVER_ERROR = CloseReason(3004, "internal server error")

@@ -194,10 +194,16 @@ def error_reply(command_id: int, code: int, message: str, temporary: bool) -> by
 
 
 def push(channel: str, kind: str, body: bytes) -> bytes:
-    """Encode an asynchronous push of type `kind` for a channel. `body` is encoded JSON."""
+    """Encode a server-initiated message (a push) for a channel.
+
+    `kind` is the push type, such as "pub" or "join", and `body` is encoded JSON.
+    """
     return b'{"push":{"channel":%s,"%s":%s}}' % (encode(channel), kind.encode(), body)
 
 
 def one_line(data: bytes) -> bytes:
-    """Replace line breaks, which delimit messages, with spaces. Valid JSON has raw line breaks only between tokens."""
+    """Replace the line breaks in the JSON text `data` with spaces, because the protocol separates messages by newlines.
+
+    This does not change the JSON value, since line breaks inside strings are always escaped.
+    """
     return data.replace(b"\n", b" ").replace(b"\r", b" ") if b"\n" in data or b"\r" in data else data

@@ -6,7 +6,11 @@ from fastcore_services.realtime.core.messages import encode
 
 
 class Position(NamedTuple):
-    """A position in a channel's history: a publication's offset, and the epoch within which offsets are comparable."""
+    """A position in a channel's history.
+
+    `offset` is a publication's sequence number. `epoch` identifies the history and changes whenever it is reset, so
+    offsets from different epochs cannot be compared.
+    """
 
     offset: int = 0
     epoch: str = ""
@@ -37,11 +41,14 @@ def epoch_text(epoch: int) -> str:
 
 
 def push_parts(channel: str, entry: Entry, numbered: bool) -> tuple[bytes, bytes, tuple[int, int]]:
-    """Encode the message that delivers a publication, split where its history offset will be inserted.
+    """Encode the JSON message that delivers a publication to subscribers.
+
+    If `numbered` is true, the message is split in two, so that the publication's sequence number (offset) can be
+    inserted once it has been assigned.
 
     Returns:
-        The bytes before the offset, the bytes after it (empty unless `numbered`), and the lengths of the envelope's
-        prefix and suffix, which the history does not store.
+        The first part; the second part (empty unless `numbered`); and the numbers of leading and trailing bytes to
+        strip from the message to get the bare publication that the history stores.
     """
     head = b'{"push":{"channel":%s,"pub":' % encode(channel)
     body = b'{"data":' + entry.data

@@ -44,7 +44,8 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
     _enforce_user_limit(session)
     subs = _subscribe_server_side(session, request, principal)
     session.update_next_expiry()
-    # A client authenticated by webhook has no token to refresh. The webhook is called again when it reconnects.
+    # Report the expiry time only to clients that have a token to refresh. A client authenticated by webhook is
+    # disconnected on expiry instead, and is authenticated again when it reconnects.
     expires = session.expires if request.token else 0
     return encode(
         ConnectResult(
@@ -91,7 +92,7 @@ def _verify_token(session: "Session", token: str) -> Identity:
 
 
 def _enforce_user_limit(session: "Session") -> None:
-    """Enforce `limits.user_connections`. Among concurrent connections, those with the earliest timestamps win."""
+    """Raise DisconnectError if the session's user already has `limits.user_connections` older connections."""
     engine, limit = session.node.engine, session.node.settings.limits.user_connections
     if not limit or not session.user:
         return
@@ -135,7 +136,10 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
 
 
 def change_info(session: "Session", info: bytes) -> None:
-    """Update the connection info in the presence of all the client's channels. An empty `info` changes nothing."""
+    """Replace the client's `info`, the JSON that other clients see about it, and update its presence entries.
+
+    An empty `info` changes nothing.
+    """
     if info and info != session.info:
         session.info = info
         for subscription in list(session.subscriptions.values()):

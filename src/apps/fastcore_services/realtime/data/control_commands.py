@@ -37,7 +37,9 @@ class ControlCommands:
     def _subscribe(self, details: Details) -> None:
         since = details["recover_since"]
         request, channel_grant = SubscribeRequest(), grant(details)
-        if since:  # Force recovery on, because the server API may request it even where clients are not allowed to.
+        # The backend requested the publications after `since`. Enable recovery for this subscription, even if the
+        # channel's options do not let clients request it.
+        if since:
             request = SubscribeRequest(recover=True, **since)
             channel_grant = channel_grant._replace(override={"force_recovery": True, **channel_grant.override})
         for session in self._selected_sessions(details):

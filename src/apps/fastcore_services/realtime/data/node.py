@@ -36,8 +36,11 @@ if TYPE_CHECKING:
 log = logging.getLogger("fastcore.realtime")
 
 QUERY_TIMEOUT_SECONDS = 2.0  # Maximum time to wait for other workers to reply to a query.
-DRAIN_RATE = 500  # Disconnects per second while draining, unless the drain timeout requires more.
-DRAIN_DELAY_SECONDS = 0.2  # Time that the master needs to signal all workers that are shutting down.
+# Clients disconnected per second during graceful shutdown. The rate is raised if needed to meet `timeouts.drain`.
+DRAIN_RATE = 500
+# Delay before the first disconnect at shutdown. It lets the gunicorn master signal all exiting workers, so that clients
+# do not reconnect to one of them.
+DRAIN_DELAY_SECONDS = 0.2
 
 
 class Connection(Protocol):
@@ -175,7 +178,10 @@ class Node:
     # --- control commands between workers ---
 
     def register_command(self, kind: str, handler: Callable[[Any], object]) -> None:
-        """Register the handler of a control command. If the command is a query, the handler's result is the reply."""
+        """Register `handler` for messages of type `kind` that workers send each other with `send_command` or `query`.
+
+        For `query`, the handler's return value is sent back as this worker's reply.
+        """
         self._handlers[kind] = handler
 
     def send_command(self, kind: str, **details: Any) -> None:

@@ -30,7 +30,10 @@ _info = msgspec.json.Decoder(ClientInfo)
 
 
 def _options(session: "Session", channel: str, action: channel_rules.Action, *, requires: str = "") -> "ChannelOptions":
-    """Return the channel's options. Raises CommandError if the option `requires` is off or `action` is not allowed."""
+    """Check that the client may perform `action` in `channel`, and return the channel's options.
+
+    `requires` names a channel option that must be enabled, such as "presence". Raises CommandError if a check fails.
+    """
     options = session.node.rules.options(channel)
     if requires and not getattr(options, requires):
         raise CommandError(codes.NOT_AVAILABLE)

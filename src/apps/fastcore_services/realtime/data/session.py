@@ -176,7 +176,10 @@ class Session:
         self.submit(self._execute, self._commands)
 
     def _execute(self, commands: deque[Command]) -> None:
-        """Execute commands until the time slice is used up or too many replies are unread. The rest run later."""
+        """Execute the client's queued commands and send the replies.
+
+        If the client uses up its CPU time slice or has too many unread replies, the remaining commands are postponed.
+        """
         size = 0
         try:
             while commands and not self._time_slice.is_used_up and self.client.unread <= UNREAD_BYTES:
@@ -226,7 +229,8 @@ class Session:
             return b""
         self.node.metrics.commands[kind].inc()
         try:
-            # `unsubscribe` is not rate limited, because clients reconnect if it fails, which costs more.
+            # `unsubscribe` is exempt from the rate limit. Client libraries reconnect when it fails, and a reconnect
+            # costs the server more than the command.
             if self.node.commands is not None and kind != "unsubscribe" and not self.node.commands.hit(self.id):
                 raise CommandError(codes.TOO_MANY_REQUESTS)
             return reply(command.id, kind, HANDLERS[kind](self, getattr(command, kind)))
@@ -241,9 +245,9 @@ class Session:
         return error_reply(command.id, *error)
 
     def _handle_one_way(self, command: Command) -> None:
-        """Handle a command that gets no reply: `send`, or a pong. Any other command disconnects the client.
+        """Accept a client message that needs no reply: a `send` command or a pong. Raise DisconnectError for any other.
 
-        Pongs that are exactly `{}` are handled by the connection and never get here.
+        Most pongs are the exact text `{}`, which `fastcore.fanout.Client` consumes without calling this method.
         """
         if command.send is None and (command.id or command.ping is not None or not self.client.pong()):
             raise DisconnectError(codes.BAD_COMMAND)
@@ -251,7 +255,10 @@ class Session:
     # --- replies and pushes ---
 
     def flush_replies(self) -> None:
-        """Send the buffered replies, then start delivery for new subscriptions. Call it before a slow operation."""
+        """Send the buffered command replies, then start delivering publications for newly created subscriptions.
+
+        Call this before a slow operation, such as a webhook call, so that it does not delay earlier replies.
+        """
         if self._replies:
             replies, self._replies = self._replies, []
             self.client.send(b"\n".join(replies))
@@ -291,7 +298,8 @@ class Session:
         for subscription in self.subscriptions.values():
             if subscription.slot == slot and subscription.is_positioned:
                 self.client.unsubscribe(slot)
-        # Queue the resubscription even if no subscription matched above, because one may still be being created.
+        # Queue the resubscription even if the loop found no subscription to this channel, because a `subscribe` command
+        # for the channel may still be in progress.
         self.submit(self._resubscribe_after_gap, slot)
 
     def _resubscribe_after_gap(self, slot: int) -> None:

@@ -43,7 +43,9 @@ class Subscription:
         self.is_present = False
         """Whether the client is in the channel's presence set."""
         self.joins: int | None = None
-        """Slot of the internal channel for join and leave events, if the client receives them."""
+        """Channel table index of the internal channel that carries this channel's join and leave events. None if the
+        client does not receive these events.
+        """
 
 
 def joins_channel(channel: str) -> str:

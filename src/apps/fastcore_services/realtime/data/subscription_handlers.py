@@ -45,7 +45,9 @@ def subscribe(session: "Session", request: SubscribeRequest) -> bytes:
         raise CommandError(codes.LIMIT_EXCEEDED)
     grant = _authorize(session, request, options)
     result = add_subscription(session, request.channel, request, grant, is_server_side=False)
-    if request.token:  # Without a token, the client cannot refresh. It resubscribes on expiry and is authorized again.
+    # Report the expiry time only to clients that have a subscription token to refresh. Other clients are unsubscribed
+    # on expiry, and are authorized again when they resubscribe.
+    if request.token:
         result.expires, result.ttl = bool(grant.expires), seconds_left(grant.expires)
     return encode(result)
 
@@ -144,7 +146,10 @@ def _open_cursor(session: "Session", channel: str, options: ChannelOptions, sinc
 def _recover_latest(
     session: "Session", subscription: Subscription, request: SubscribeRequest, cursor: Cursor, result: SubscribeResult
 ) -> Cursor:
-    """Add the latest publication to `result` unless the client has it, and return the cursor that follows it."""
+    """Recover in `cache` mode: add only the channel's latest publication to `result`, unless the client already has it.
+
+    Returns `cursor`, updated so that live delivery starts after that publication.
+    """
     latest, position = session.node.engine.history(subscription.channel, subscription.options, None, 1, True)
     is_up_to_date = request.recover and (request.offset, request.epoch) == position
     result.recovered = is_up_to_date or bool(latest)
@@ -184,7 +189,10 @@ def _publish_event(node: "Node", channel: str, event: str, info: bytes) -> None:
 
 
 def _release(session: "Session", subscription: Subscription) -> None:
-    """Release a subscription in the engine. Engine errors are only logged, because leftover presence entries expire."""
+    """Stop a subscription's message delivery, remove its presence entry and publish the leave event.
+
+    Failures are logged instead of raised, because a presence entry that remains in Redis expires on its own.
+    """
     engine, channel = session.node.engine, subscription.channel
     try:
         engine.unsubscribe(session.client, subscription.slot, channel)

@@ -33,7 +33,8 @@ class UpgradeHandler:
         self._settings, self._fanout = settings, fanout
         rate = settings.limits.accept_rate
         self._accept_limiter = RateLimiter(rate, 1.0, rate) if rate else None
-        # All recipients share one compressed message, so it must not depend on a connection's earlier messages.
+        # Disable compression context takeover. Each message is compressed once for all recipients, so the result must
+        # not depend on any connection's earlier messages.
         self._deflate = Deflate(server_no_context_takeover=True, client_no_context_takeover=True)
 
     def accept(
@@ -99,8 +100,9 @@ class UpgradeHandler:
             )
 
     def _check_origin(self, environ: dict[str, Any]) -> None:
-        """Reject untrusted origins, because browsers send cookies with any page's handshake (RFC 6455, section
-        10.2).
+        """Reject the WebSocket handshake with 403 if its Origin header is neither this host nor listed in `origins`.
+
+        Otherwise any website could connect with its visitor's cookies (RFC 6455, section 10.2).
         """
         origin = environ.get("HTTP_ORIGIN")
         allowed = self._settings.origins

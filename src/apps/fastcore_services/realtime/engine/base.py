@@ -23,7 +23,9 @@ class Cursor(NamedTuple):
     ring: int
     position: Position
     missed: Sequence[bytes] | None
-    """The publications between the client's position and this one, or None if any is unavailable."""
+    """The publications that a resubscribing client has missed, up to `position`. None if the client did not request
+    recovery, or if they cannot all be recovered.
+    """
 
 
 OrphanHandler = Callable[[str, bytes], object]
@@ -109,7 +111,7 @@ class Engine(Protocol):
         """Return the encoded ClientInfo of each client in the channel, by client ID."""
 
     def presence_stats(self, channel: str) -> tuple[int, int]:
-        """Return the numbers of clients and of distinct users in the channel, without reading its members."""
+        """Return the numbers of clients and of distinct users in the channel. This is cheaper than `get_presence`."""
 
     def broadcast(self, message: bytes) -> None:
         """Send a control message to all workers on all machines, including this one."""

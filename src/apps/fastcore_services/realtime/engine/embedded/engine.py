@@ -172,8 +172,9 @@ class EmbeddedEngine:
 
     # --- presence ---
 
-    # A client is added to the presence table before it is counted, and uncounted before it is removed. If this worker
-    # crashes, its replacement can therefore correct the counts from the table.
+    # Order matters below: add a client to `_presence` before `_counts`, and remove it from `_counts` before
+    # `_presence`. Every counted client then has a presence entry, so if this worker crashes, its replacement knows
+    # which clients to subtract from the counts.
 
     def add_presence(self, channel: str, client: str, info: bytes) -> None:
         is_new = self._presence.info(channel, client) is None

@@ -10,8 +10,10 @@ from fastcore.shm import Region
 from fastcore_services.realtime.core.publications import Position
 from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineError
 
-CLAIM_SECONDS = 5.0  # A key whose worker died in the middle of publishing becomes free again after this time.
-WAIT_SECONDS = 0.1  # Maximum time to wait for another worker. Equal to the lock timeout of the channel table.
+# How long an idempotency key stays reserved during publishing. It expires so that a retry works if the worker dies.
+CLAIM_SECONDS = 5.0
+# Maximum time to wait for another worker that holds the cache's lock or is publishing with the same idempotency key.
+WAIT_SECONDS = 0.1
 FILL_MAX = 0.9  # New keys are refused above this fill ratio, because a full cache would evict unexpired keys.
 SWEEP_SECONDS = 60.0  # Expired keys are freed this often, so that their memory is reused.
 FULL_SWEEP_SECONDS = 1.0  # Interval for freeing expired keys while the table is full.
@@ -51,7 +53,10 @@ class IdempotencyKeys:
         return position
 
     def _claim(self, name: bytes) -> Position | None:
-        """Return the position stored for `name`, or else reserve the name with an empty value and return None."""
+        """Reserve the hashed idempotency key `name` for a new publication, and return None.
+
+        If the key has already been used, return the history position of that earlier publication instead.
+        """
         deadline = time.monotonic() + WAIT_SECONDS
         while True:
             is_last_attempt, now = time.monotonic() > deadline, self._clock()

@@ -18,7 +18,7 @@ class Presence:
         self._own_table = self._table(self._index)
 
     def _try_acquire(self, index: int) -> bool:
-        """Try to become the writer of a table. This succeeds if the table is unused or its writer has died."""
+        """Try to take ownership of presence table number `index`. Return False if another live worker owns it."""
         try:
             self._table(index).become_writer()
         except TimeoutError:
@@ -67,7 +67,7 @@ class Presence:
         }
 
     def _written_tables(self) -> list[tuple[int, SharedSkipList[tuple[str, str]]]]:
-        """Return the index and table of each worker that has not released its table. The worker may be dead."""
+        """Return (index, table) for each presence table that has an owning worker, even if that worker has died."""
         existing = self._region.sections()
         tables = ((index, self._table(index)) for index in range(TABLES_MAX) if f"presence-{index}" in existing)
         return [(index, table) for index, table in tables if table.writer_pid is not None]

@@ -30,8 +30,9 @@ FILL_MAX = 0.9  # New clients are refused above this fill ratio, because even re
 
 
 class PresenceCounts:
-    """Client and user counts per channel, in a shared table of `size` bytes. After a reload, the table keeps its
-    size.
+    """Counts the clients and distinct users of each channel, in a shared-memory table of `size` bytes.
+
+    If the table already exists, as it does after a configuration reload, `size` is ignored.
     """
 
     def __init__(self, region: Region, size: int):
@@ -49,7 +50,10 @@ class PresenceCounts:
         return self._counts(_digest(channel.encode(), CHANNEL_BYTES))
 
     def add(self, channel: str, client: str, info: bytes) -> None:
-        """Count a client, unless it is counted already. `info` is its encoded ClientInfo. Raises SkipListFullError."""
+        """Add a client to the channel's counts, unless it is already included. `info` is its encoded ClientInfo.
+
+        Raises SkipListFullError if the table is nearly full or too many changes are waiting for its lock.
+        """
         if self._table.nbytes > self._size * FILL_MAX or len(self._pending) >= PENDING_MAX:
             raise SkipListFullError
         self._submit(_member(channel, client, info), True)

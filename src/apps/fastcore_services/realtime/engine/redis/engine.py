@@ -138,23 +138,25 @@ class RedisEngine:
     def _missed(
         self, channel: str, options: ChannelOptions, position: Position, since: Position, limit: int
     ) -> tuple[Position, list[bytes] | None]:
-        """Return the channel's position and all publications after `since`, or None if any of them is unavailable.
+        """Return (the channel's current position, the publications that a client at position `since` has missed).
 
-        `since` may be ahead of `position` if the client comes from a worker that has received more.
+        The second item is None if they cannot all be recovered. `position` is the latest position that this worker has
+        seen. `since` can be newer if the client's previous worker had received more messages from Redis.
         """
         if not since.belongs_to(position.epoch):
             return position, None
         if since.offset == position.offset:
             return position, []
         missed, current = self._read(channel, options, "XRANGE", since.offset + 1, "+", limit)
-        # Redis no longer has this history stream. The next publication makes subscribers resubscribe.
+        # An empty epoch means that Redis no longer has the channel's history, so nothing can be recovered.
         if not current.epoch:
             return position, None
         is_complete = current.epoch == position.epoch and current.offset - since.offset == len(missed)
         return current, missed if is_complete else None
 
     def unsubscribe(self, client: Client, slot: int, channel: str) -> None:
-        client.unsubscribe(slot)  # The Redis subscription is dropped later, once the topic has been idle for a while.
+        # The worker stays subscribed in Redis until a periodic check finds that the channel has no clients left.
+        client.unsubscribe(slot)
 
     # --- history ---
 
@@ -168,8 +170,9 @@ class RedisEngine:
     def _read(
         self, channel: str, options: ChannelOptions, command: str, first: int | str, last: int | str, limit: int
     ) -> tuple[list[bytes], Position]:
-        """Read the history in pages, so that other clients' traffic can pass in between.
+        """Read up to `limit` publications from offset `first` to `last` with `command` (XRANGE or XREVRANGE).
 
+        The history is fetched in pages, so that a large read does not monopolize the worker's shared Redis connection.
         Returns the publications, and the channel's position when the first page was read.
         """
 
@@ -215,7 +218,11 @@ class RedisEngine:
 
 
 def _handle_control_messages(messages: "gevent.queue.Queue[bytes]", on_control: Callable[[bytes], None]) -> None:
-    """Handle control messages in order. This needs a greenlet: handlers can block, but fan-out callbacks must not."""
+    """Pass each queued message from the workers' control channel to `on_control`, in order.
+
+    This runs in its own greenlet because `on_control` can block, which the callback that receives the messages must not
+    do.
+    """
     for message in messages:
         try:
             on_control(message)

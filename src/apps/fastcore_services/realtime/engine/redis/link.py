@@ -29,7 +29,8 @@ from fastcore_services.realtime.engine.redis.scripts import SCRIPTS
 
 log = logging.getLogger("fastcore.realtime")
 
-PROBE_SECONDS = 3.0  # Idle time before a PING is sent. The connection is dropped after twice this time.
+# Idle time after which a PING is sent to Redis. If nothing arrives for this long again, the connection is dropped.
+PROBE_SECONDS = 3.0
 BACKOFF_MAX_SECONDS = 2.0  # Maximum delay between connection attempts.
 STABLE_SECONDS = 5.0  # A connection that lasts this long resets the reconnect backoff.
 FRAMES_PER_YIELD = 128  # Number of frames to read before yielding to other greenlets.
@@ -160,7 +161,8 @@ class Link:
         self.await_connection()
         try:
             return self._execute_once(command)
-        except redis.exceptions.NoScriptError:  # `_handle_reply` has reloaded the scripts.
+        except redis.exceptions.NoScriptError:
+            # Redis has lost its cached Lua scripts. `_handle_reply` has already queued their reload, so retry once.
             return self._execute_once(command)
 
     def _execute_once(self, command: tuple[Any, ...]) -> Any:

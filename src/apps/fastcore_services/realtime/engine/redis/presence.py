@@ -65,8 +65,9 @@ class SharedPresence:
         self._topics.execute(channel, *scripts.REMOVE_PRESENCE.call(self._keys(channel), client))
 
     def _check_running(self) -> None:
-        """Raise EngineError if `stop` has been called. If Redis is slow, sessions can still be unsubscribing at that
-        point.
+        """Raise EngineError if `stop` has already closed the presence table.
+
+        This can happen at shutdown, when a slow Redis server delays the cleanup of disconnected clients.
         """
         if self._is_stopped:
             raise EngineError("the worker is shutting down")

@@ -53,9 +53,10 @@ end
 """
 
 
-# A server that restarts or is promoted may have lost its latest writes, and would then assign the same offsets again.
-# Both events change its replication ID, so an epoch is valid only under the ID that it began with. The ID is read on
-# every call, because a server can also be demoted, resynchronized and promoted again while a connection stays open.
+# Lua helpers that start a new epoch (history ID) for a channel whenever Redis may have lost writes. Otherwise new
+# publications would reuse the offsets of lost ones. Writes can be lost in a restart or failover, and both change
+# Redis's replication ID, so the ID is stored with the epoch. It is compared on every call, because a failover can
+# happen while the connection stays open.
 _EPOCHS = """
 local function replication_id()
   local info = redis.pcall('INFO', 'replication')
@@ -179,8 +180,8 @@ local function remove_expired()
 end
 """
 
-# ARGV: the entries' lifetime in milliseconds, then each client and its ClientInfo. Returns the ClientInfo of the
-# expired entries that it removed.
+# Adds or renews a channel's presence entries, and removes expired ones. ARGV is the TTL in milliseconds, followed by
+# pairs of client ID and ClientInfo. Returns the ClientInfo of the removed entries.
 ADD_PRESENCE = _script(
     _PRESENCE
     + """
@@ -193,10 +194,11 @@ return remove_expired()
 """
 )
 
-# ARGV: the IDs of the clients to remove.
+# Removes the clients whose IDs are in ARGV from a channel's presence.
 REMOVE_PRESENCE = _script(_PRESENCE + "for _, client in ipairs(ARGV) do remove(client) end")
 
-# Returns the numbers of clients and users, and the ClientInfo of the expired entries that it removed.
+# Removes a channel's expired presence entries. Returns the numbers of remaining clients and users, and the ClientInfo
+# of the removed entries.
 STATS = _script(
     _PRESENCE
     + """

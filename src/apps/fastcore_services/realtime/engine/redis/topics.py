@@ -30,17 +30,23 @@ from fastcore_services.realtime.metrics import RealtimeMetrics
 log = logging.getLogger("fastcore.realtime")
 
 RETRY_SECONDS = 1.0  # Interval between attempts to restore lost subscriptions.
-SWEEP_SECONDS = 15.0  # Interval between sweeps. A topic without clients in two consecutive sweeps is unsubscribed.
-OPENED_MAX = 4096  # This many new topics trigger an early sweep, so that unused channel names cannot accumulate.
+# Interval between checks for unused Redis subscriptions. One that has no clients in two consecutive checks is dropped.
+SWEEP_SECONDS = 15.0
+# After at least this many new Redis subscriptions, check for unused ones early, so that they cannot accumulate.
+OPENED_MAX = 4096
 RENEW_SECONDS = 600.0  # Minimum interval between TTL renewals for the Redis metadata of a channel without publications.
-RESUBSCRIBE_BATCH = 16  # Channels that are resubscribed at a time. Their replays must fit into Redis's output buffer.
+# Number of channels to resubscribe at a time after a reconnect. It is small because the missed publications of all of
+# them must fit into Redis's client output buffer.
+RESUBSCRIBE_BATCH = 16
 # Maximum missed publications replayed per channel after reconnecting to Redis. If more were missed, clients must
 # recover them from the history.
 REPLAY_MAX = 300
 REPLAY_BYTES_MAX = 1 << 20
 OFFSET_MAX = 1 << 62
 
-RING_ERRORS = (ChannelsError, TimeoutError, ValueError)  # Channel table full, lock timeout, message too long.
+# Errors from writing to the ring buffer. In order: the channel table is full, a lock timed out, the message is too
+# long.
+RING_ERRORS = (ChannelsError, TimeoutError, ValueError)
 
 
 class Topic:
@@ -65,7 +71,9 @@ class Topic:
 
     def __init__(self, channel: str, key: bytes, name: str, history_ttl: int, *, is_pinned: bool):
         self.channel, self.key, self.name = channel, key, name
-        """The channel's names for clients, in Redis, and in the ring buffer."""
+        """`channel` is the name that clients use, `key` the name in Redis, and `name` the name in the local ring
+        buffer.
+        """
         self.history_ttl, self.is_pinned = history_ttl, is_pinned
         self.offset = self.epoch = 0
         """Offset and epoch of the last publication copied to the ring buffer. Epoch 0 means that they are not known
@@ -85,10 +93,11 @@ class Topic:
 
 
 class Topics:
-    """Manages a worker's Redis subscriptions, as the `LinkListener` of all its connections.
+    """Manages a worker's Redis Pub/Sub subscriptions, and receives the events of all its Redis connections.
 
-    Events arrive in Redis's execution order. A message that precedes the reply with a channel's position is already
-    covered by that position, and a message that follows it is new.
+    Subscribing to a channel with history also reads its latest offset. Replies and messages arrive in the order in
+    which Redis produced them, so messages before that reply are at or below the offset and are ignored, and later ones
+    are new.
     """
 
     def __init__(self, fanout: Fanout, settings: Redis, metrics: RealtimeMetrics):
@@ -189,7 +198,8 @@ class Topics:
             topic.offset, topic.epoch = offset, epoch
         try:
             self._ring.publish(topic.name, text, offset=offset, epoch=epoch, delay=delay)
-        except RING_ERRORS as error:  # Subscribers detect the gap at the next publication.
+        except RING_ERRORS as error:
+            # Drop the message. Subscribers that track offsets notice the loss when the next publication arrives.
             log.error("channel %s: dropped a message of %d bytes: %s", topic.channel, len(text), error)
 
     def on_connect(self, link: Link) -> None:
@@ -275,7 +285,8 @@ class Topics:
                         self._put(topic, push(topic.channel, "pub", entry), number, epoch)
             topic.offset, topic.epoch = offset, epoch
             try:
-                # Subscribers that are not at this position are notified that they have missed publications.
+                # Record the channel's latest offset and epoch from Redis. Local subscribers that are at a different
+                # position are then notified that they have missed publications.
                 self._ring.set_position(topic.name, offset, epoch)
             except RING_ERRORS as error:
                 self._mark_lost(topic, error)
@@ -349,7 +360,9 @@ class Topics:
     def _has_clients(self, topic: Topic) -> bool:
         try:
             head = self._ring.position(topic.name)
-        except TimeoutError:  # Another process holds the lock, so assume that the topic is in use.
+        except TimeoutError:
+            # The channel table's lock timed out, so the subscriber count is unknown. Keep the Redis subscription to be
+            # safe.
             return True
         return bool(head.epoch and self._fanout.count(head.slot))
 
