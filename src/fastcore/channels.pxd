@@ -1,4 +1,5 @@
-# Cython API: pass `&channels.c` to the functions of fc/shm/channels.h.
+# Declarations that let other Cython modules use the shared-memory publish/subscribe channels. To call a C function of
+# fc/shm/channels.h, pass it the address of a Channels object's `c` field.
 cimport cython
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 
@@ -70,7 +71,7 @@ cdef extern from "fc/shm/channels.h" nogil:
 cdef class Channels:
     cdef fc_channels c
     cdef readonly Region region
-    cdef readonly SharedCache history  # None if history is disabled.
+    cdef readonly SharedCache history  # The cache that stores past messages, or None if they are not kept.
     cdef bint pinned
 
 

@@ -31,7 +31,8 @@ class Format(enum.Enum):
     UNRELATED = "unrelated files"
 
 
-# Files that do not indicate a directory's format.
+# Names of files that may occur in any data directory, such as settings, logs and locks. A directory that contains only
+# such files is treated as holding no data.
 NEUTRAL = re.compile(
     r"""
     \..* | lost\+found                                                       # of file systems and tools
@@ -46,7 +47,8 @@ LOG_FILE = r"[0-9a-f]{16}\.wal|wal\.state"
 FIRST_SEGMENT = "0000000000000000.wal"
 FIRST_RECORD = slice(32, 48)  # The byte range of the first record's header in a write-ahead log segment.
 HEAD_BYTES = 64
-# The subdirectory in which `fastcore store restore` stages its files. The CURRENT file is moved out of it last.
+# The subdirectory in which `fastcore store restore` stages its files. The restore moves the file named CURRENT into the
+# data directory last, so the restore is unfinished as long as that file is missing there.
 RESTORING = "restore.incomplete"
 
 
@@ -94,7 +96,10 @@ def identify(path: AnyPath) -> Format | None:
 
 
 def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> None:
-    """Raise `error`, naming what the directory contains, unless it has the `expected` format or holds no data."""
+    """Check that the directory at `path` has the `expected` format or holds no data.
+
+    Otherwise, raise an exception of class `error` whose message describes what the directory contains.
+    """
     found = identify(path)
     if found is None or found is expected:
         return
@@ -103,7 +108,8 @@ def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> 
     if found is Format.INCOMPLETE_RESTORE:
         advice = "Wait for the restore or, if it was interrupted, empty the directory and run the restore again"
     if (found, expected) == (Format.LOG, Format.KV):
-        # A new KV node creates its log before its other files, so accept a directory with only an empty log.
+        # A new KV node creates its write-ahead log before its other files. A directory with only an empty log can
+        # therefore be left by an interrupted first start, and is safe to use.
         if _is_empty_log(directory):
             return
         advice += ". If a node wrote this log, create an empty file `node` there and run `fastcore kv repair`"

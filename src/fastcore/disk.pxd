@@ -1,5 +1,6 @@
-# Cython API of disks. `disk.handle()` returns the C handle (fc/storage/disk.h), which is valid while the disk is
-# pinned. Closing a disk takes effect when its last pin is released.
+# Declarations that let other Cython modules use a Disk. `disk.handle()` returns the pointer that the C functions of
+# fc/storage/disk.h take. Call `disk.pin()` before using the pointer and `disk.unpin()` afterwards. In between, a call
+# to `disk.close()` is deferred, so the pointer stays valid.
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
@@ -62,7 +63,8 @@ cdef class Disk:
     cdef fc_disk *handle(self) except NULL   # Raises ValueError if the disk is closed.
     cdef void pin(self) noexcept
     cdef void unpin(self) noexcept
-    cdef File file(self, bytes name, int mode)   # `mode` is FC_FILE_*, or -1 to lock the file.
+    # Open the file `name`. `mode` is an FC_FILE_* constant, or -1 to open the file with an exclusive lock.
+    cdef File file(self, bytes name, int mode)
     cdef int name_call(self, int operation, object first, object second) except -1
 
 

@@ -103,7 +103,8 @@ cdef class Disk:
     cdef void unpin(self) noexcept:
         self.pins -= 1
         if self.pins == 0 and self.close_requested:
-            # Close only the descriptors and keep the struct, because iterators of a closed store may still refer to it.
+            # Close the file descriptors, but do not free the fc_disk struct yet. An iterator over a `fastcore.lsm`
+            # store can outlive the store and still point to the struct.
             fc_disk_close_descriptors(self.d)
 
     cdef File file(self, bytes name, int mode):
@@ -314,11 +315,14 @@ cdef class SimDisk(Disk):
 
     @property
     def power_off(self):
-        """Whether the simulated power loss configured by `crash_at` has occurred."""
+        """Whether the simulated disk has lost power, which happens at the operation number given as `crash_at`."""
         return fc_disk_sim_off(self.handle())
 
     def flip(self, name, bit):
-        """Flip one bit in both the cached and durable contents of a file. Raises ValueError if it is out of range."""
+        """Simulate corruption by inverting bit number `bit` of the file `name`. The change survives `crash()`.
+
+        Raises ValueError if the bit is beyond the end of the file.
+        """
         cdef int error = fc_disk_sim_flip(self.handle(), encode_name(name), checked_uint(bit, "bit"))
         if error == -22:
             raise ValueError(f"bit {bit} is beyond the end of {name!r}")
@@ -337,7 +341,7 @@ cdef class SimDisk(Disk):
 # --- files -----------------------------------------------------------------------------------------------------------
 
 @cython.final
-@cython.no_gc_clear   # The disk must still be alive in __dealloc__.
+@cython.no_gc_clear   # __dealloc__ calls self.disk.unpin(), so the garbage collector must not clear self.disk first.
 cdef class File:
     """An open file, returned by `Disk.open` and `Disk.lock`. Reads and writes take explicit offsets, like pread(2)."""
 
@@ -429,7 +433,11 @@ cdef class File:
         check(error, self.name)
 
     def sync(self):
-        """Make written data durable (fdatasync). Do not retry after an error: a retry can succeed despite lost data."""
+        """Flush written data to disk with fdatasync.
+
+        Do not retry after an error. The kernel may have discarded the data, so a second call can succeed without
+        writing it.
+        """
         cdef fc_file *f = self.enter()
         cdef int error
         with nogil:

@@ -30,7 +30,9 @@ def sync(path: StrPath) -> None:
     """Sync the contents of a file or the entries of a directory, but not the entry of `path` in its parent."""
     try:
         fd = os.open(path, os.O_RDONLY)
-    except PermissionError:  # A directory that is writable but not readable cannot be opened, so sync everything.
+    except PermissionError:
+        # fsync needs an open descriptor, which requires read permission. Without that permission, sync all file systems
+        # instead.
         os.sync()
         return
     try:
@@ -51,27 +53,30 @@ def make_directory(path: StrPath, mode: int = 0o700) -> None:
     Path(path).mkdir(mode, parents=True, exist_ok=True)
     directory, status = Path(path), Path(path).stat()
     while True:
-        # Skip directories that this user cannot write to, because it cannot have created an entry in them.
+        # Skip directories that this user cannot write to. The user cannot have created a subdirectory there, so there
+        # is nothing to sync.
         if os.access(directory, os.W_OK, effective_ids=True):
             sync(directory)
         directory, child = directory / "..", status
         try:
             status = directory.stat()
-        except PermissionError:  # A relative path can lie below a directory that this user cannot search.
+        except PermissionError:
+            # Stop at an ancestor directory that this user may not access. That can happen if `path` is relative.
             return
-        if status.st_dev != child.st_dev or status.st_ino == child.st_ino:  # The root of the file system.
+        # Stop at the root of the file system, whose parent is itself or on another device.
+        if status.st_dev != child.st_dev or status.st_ino == child.st_ino:
             return
 
 
 def write(path: StrPath, data: bytes, mode: int = 0o600) -> None:
-    """Create or atomically replace a file. See `replacing`."""
+    """Atomically create or replace the file at `path` with `data`, and sync it. `mode` applies only to a new file."""
     with replacing(path, mode) as file:
         file.write(data)
 
 
 @contextlib.contextmanager
 def replacing(path: StrPath, mode: int = 0o600) -> Iterator[BinaryIO]:
-    """Provide a new file that atomically replaces `path` when the block ends without an exception.
+    """Yield a temporary file that atomically replaces `path` when the `with` block ends without an exception.
 
     A replaced file keeps its mode, owner, group, ACL and extended attributes. If `path` is a symbolic link, its target
     is replaced. Among concurrent writers, the last one to finish wins. A crash can leave a hidden `.tmp` file behind.
@@ -80,8 +85,8 @@ def replacing(path: StrPath, mode: int = 0o600) -> Iterator[BinaryIO]:
         mode: The permissions of a file that does not exist yet, before the umask is applied.
 
     Raises:
-        OSError: The file is unchanged, unless only the final sync of its directory failed. Errors about the new
-            file name `path`. Other exceptions in the block are passed on unchanged.
+        OSError: Writing or replacing the file failed. `path` is unchanged, unless only the final sync of its directory
+            failed. The error reports the destination's name, not the temporary file's.
     """
     target = _follow_links(path)
     exists = target.exists()
@@ -176,7 +181,7 @@ def _report_errors_as(target: Path, temporary: Path) -> Iterator[None]:
 
 
 class _NewFile(io.FileIO):
-    """A temporary file whose write errors name its target."""
+    """A temporary file that will be renamed to `target`. Its I/O errors report `target` as the file name."""
 
     def __init__(self, target: Path, temporary: Path, mode: int):
         self._paths = target, temporary
@@ -206,8 +211,8 @@ def _copy_access_rights(source: Path, fd: int) -> None:
     The order of the steps ensures that no other user gains access in between.
     """
     old, new = source.stat(), os.fstat(fd)
-    # Only root can change a file's owner, so fchown may fail. That is harmless if the old owner is root, which has
-    # access anyway, or for a group whose permissions equal those of other users.
+    # fchown may fail for a user other than root. The failure is ignored when no user loses access as a result: if the
+    # old owner is root, or if the old group had the same permissions as all other users.
     group_matters = (old.st_mode >> 3) & 0o7 != old.st_mode & 0o7
     for differs, ids, matters in (
         (old.st_gid != new.st_gid, (-1, old.st_gid), group_matters),
@@ -227,7 +232,8 @@ def _copy_access_rights(source: Path, fd: int) -> None:
     # Remove attributes that only the new file has, such as an ACL inherited from the directory.
     for name in inherited.keys() - wanted.keys():
         os.removexattr(fd, name)
-    # Reverse order sets the `user.*` attributes before the ACL (`system.*`), which may make the file read-only.
+    # Sort in reverse so that the `user.*` attributes are set before the ACL (`system.*`). Setting them requires write
+    # permission, which the ACL may remove.
     for name, value in sorted(wanted.items(), reverse=True):
         if inherited.get(name) != value:
             os.setxattr(fd, name, value)

@@ -68,7 +68,8 @@ cdef extern from "fc/net/fanout.h" nogil:
     uint32_t fc_fanout_subscribers(const fc_fanout *f, uint32_t slot)
 
 
-# A client with a pointer back to its Python object. The C struct comes first, so that its address can be cast.
+# Pairs a C client with the Python Client that owns it. `client` must be the first field, so that callbacks can cast an
+# fc_client pointer to an OwnedClient pointer.
 cdef struct OwnedClient:
     fc_client client
     void *owner

@@ -40,7 +40,7 @@ from fastcore.websocket.handshake cimport Deflate
 
 __all__ = ["NO_PONG", "SLOW", "Client", "Fanout", "ConnectionOptions"]
 
-SLOW = 3008     #: Close code for a client that does not read its output.
+SLOW = 3008     #: WebSocket close code for a client that reads the server's messages too slowly.
 NO_PONG = 3012  #: Close code for a client that does not reply to a ping.
 
 cdef enum:
@@ -163,10 +163,10 @@ cdef class Fanout:
         return 0
 
     def listen(self, channel, callback):
-        """Call `callback(data)` for each new message on `channel`, for messaging between processes.
+        """Call `callback(data)` for each new message on `channel`. Use this to receive messages from other processes.
 
         Returns:
-            The channel's slot, for `unlisten`.
+            The channel's slot (its index in the channel table). Pass it to `unlisten` to remove the callback.
         """
         cdef fc_channels_position position
         cdef fc_slice name
@@ -178,19 +178,25 @@ cdef class Fanout:
         return position.slot
 
     def unlisten(self, uint32_t slot):
-        """Remove the callback that `listen` registered for the channel in `slot`, if any."""
+        """Remove a callback that was registered with `listen`, if any. `slot` is the number that `listen` returned."""
         if self.listeners.pop(slot, None) is not None and self.f is not NULL:
             fc_fanout_unlisten(self.f, slot)
 
     def subscribers(self, uint32_t slot):
-        """Return the sessions of this process's subscribers to a channel. `slot` is the channel's `Position.slot`."""
+        """Return the session object of each client in this process that subscribes to a channel.
+
+        `slot` identifies the channel. It is a field of the Position that `Client.subscribe` returns.
+        """
         found = []
         self.check_slot(slot)
         fc_fanout_each(self.require_open(), slot, add_session, <void *>found)
         return found
 
     def count(self, uint32_t slot):
-        """Return the number of this process's subscribers to a channel. `slot` is the channel's `Position.slot`."""
+        """Return the number of clients in this process that subscribe to a channel.
+
+        `slot` identifies the channel. It is a field of the Position that `Client.subscribe` returns.
+        """
         self.check_slot(slot)
         return fc_fanout_subscribers(self.require_open(), slot)
 
@@ -249,7 +255,8 @@ cdef class Client:
         o.response.p, o.response.n = PyBytes_AS_STRING(response), PyBytes_GET_SIZE(response)
         sock.setblocking(False)
         fanout.reactor.sync_clock()
-        Py_INCREF(self)   # The loop's reference, released in on_closed.
+        # Keep this object alive while the C event loop points to it. on_closed releases the reference.
+        Py_INCREF(self)
         self.open = True
         cdef int rc = fc_client_open(&self.box.client, fanout.f, sock.fileno(), &o, PyBytes_AS_STRING(rest),
                                      PyBytes_GET_SIZE(rest))
@@ -274,7 +281,9 @@ cdef class Client:
         return rc == 0
 
     def subscribe(self, channel):
-        """Subscribe to `channel` and return its current Position. Delivery starts only with `follow`.
+        """Subscribe to `channel` and return the channel's current Position.
+
+        No messages are delivered until you call `follow(position.slot, position.ring)`.
 
         Raises:
             ConnectionError: The client has disconnected.
@@ -302,8 +311,9 @@ cdef class Client:
             fc_client_follow(&self.box.client, slot, ring, offset)
 
     def unsubscribe(self, uint32_t slot):
-        """Unsubscribe from the channel whose `Position.slot` is `slot`. Returns False if the client was not
-        subscribed.
+        """Unsubscribe from a channel. Return False if the client was not subscribed.
+
+        `slot` identifies the channel. It is a field of the Position that `subscribe` returned.
         """
         return bool(self.open and fc_client_unsubscribe(&self.box.client, slot))
 
@@ -331,7 +341,10 @@ cdef class Client:
             fc_client_resume(&self.box.client)
 
     def pong(self):
-        """Record an application-level pong. Returns False if no ping was outstanding."""
+        """Record that the client replied to a keepalive ping with an ordinary message instead of a Pong frame.
+
+        Returns False if no ping was awaiting a reply.
+        """
         if not self.open:
             return False
         self.fanout.reactor.sync_clock()

@@ -1,8 +1,11 @@
-# Cython API. To map a key to a node without creating Python objects:
+# Declarations for other Cython modules. A Placement maps keys to nodes by consistent hashing. To look up a key without
+# creating Python objects:
+#
 #     index = placement.find(placement.position(key, length), NULL)
 #     node = placement.names[index]
-# The index is len(placement) if there is no node. Indexes are valid until `version` changes. keyed() and crc() wrap
-# fc_hash and fc_crc32c, so callers need not link the C library.
+#
+# `find` returns len(placement) if there is no node. Indexes are valid until the set of nodes changes, which increments
+# `placement.version`. Call keyed() and crc() instead of fc_hash and fc_crc32c to avoid linking the C library.
 from libc.stddef cimport size_t
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
@@ -116,15 +119,18 @@ cdef class Placement:
     cdef double weight_sum
     cdef uint32_t count
 
-    # `position` hashes a key. `find` returns its node's index, or `count` if no node exists or has capacity.
+    # A lookup has two steps. `position` returns the hash of a key. `find` takes that hash and returns the index of the
+    # node that owns the key, or `self.count` if there are no nodes or all have reached the load limit in `bounds`.
     cdef uint64_t position(self, const char *key, size_t n) noexcept nogil
     cdef uint32_t find(self, uint64_t position, const fc_bounded *bounds) noexcept nogil
-    # Write up to `limit` (at most `count`) distinct node indexes to `out` and return their number.
+    # Choose up to `limit` distinct nodes for the key hash `position`, write their indexes to `out` and return how many
+    # were written. `limit` must not exceed the number of nodes.
     cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t limit) except? 0
     cdef int measure(self, double *shares) except -1
     cdef size_t points(self) noexcept
     cdef size_t table_bytes(self) noexcept
-    # Build the lookup structure for these nodes. The old one is freed only on success.
+    # Build the key-to-node lookup table for `n` nodes, whose names are in `encoded`. On failure, the previous table
+    # stays in use.
     cdef int build(self, list encoded, const double *weights, const uint64_t *ids, uint32_t n) except -1
     cdef int put(self, dict nodes) except -1
     cdef uint64_t locate(self, object key) except? 0
@@ -142,8 +148,8 @@ cdef class Rendezvous(Placement):
 cdef class Maglev(Placement):
     cdef uint16_t *table
     cdef uint32_t size
-    # Rendezvous hashing state. It selects further replicas, and another node if the one in `table` is at its load
-    # limit.
+    # The Maglev table gives only one node per key. Rendezvous hashing over these nodes chooses additional replicas, and
+    # an alternative when the table's node is at its load limit.
     cdef fc_rendezvous_nodes fallback
 
 
@@ -154,8 +160,10 @@ cdef class Jump(Placement):
 cdef class BoundedLoad:
     cdef readonly Placement placement
     cdef fc_bounded bounds
-    cdef dict index_by_name  # The placement's name-to-index map at the last `sync_nodes`.
-    cdef dict removed_loads  # Maps encoded names of removed nodes to their remaining load.
+    # Maps node names to indexes in `bounds.load`. `sync_nodes` updates it after the set of nodes changes.
+    cdef dict index_by_name
+    # For each removed node, by name, the number of `acquire` calls that have not been released yet.
+    cdef dict removed_loads
     cdef uint64_t version
     cdef int sync_nodes(self) except -1
     cdef uint32_t choose(self, object key) except? 0xFFFFFFFF

@@ -40,7 +40,8 @@ __all__ = [
 NODES_MAX = FC_RING_NODES_MAX
 POINTS_MAX = FC_RING_POINTS_MAX
 SLOTS = FC_MAGLEV_SLOTS
-# Inputs of at least this size (about 100 us of work) release the GIL. For smaller ones, that costs more than it gains.
+# crc32c releases the GIL for inputs of at least this many bytes (about 100 microseconds of work). For smaller inputs,
+# releasing and reacquiring the GIL is not worth its cost.
 cdef Py_ssize_t NOGIL_MIN_BYTES = 1 << 20
 
 PlacementStats = namedtuple("PlacementStats", ["nodes", "points", "bytes", "lowest", "highest"])
@@ -115,7 +116,10 @@ def crc32c(data, uint32_t value=0):
 
 
 def crc32c_mask(uint32_t value):
-    """Mask a checksum for storage next to its data, as LevelDB does. See fc/base/crc32c.h."""
+    """Return a reversibly scrambled form of a CRC for storage, as LevelDB does. `crc32c_unmask` reverses it.
+
+    Stored CRCs are masked because a CRC is weak over data that itself contains plain CRCs.
+    """
     return fc_crc32c_mask(value)
 
 
@@ -279,7 +283,7 @@ cdef class Placement:
         return self.locate(bytes(memoryview(key)))
 
     def _collect(self, nodes):
-        """Convert a `nodes` argument to the dict that `put` expects."""
+        """Convert an iterable of node names, or a mapping of names to weights, to {encoded name: (name, weight)}."""
         found = {}
         for node, weight in nodes.items() if isinstance(nodes, Mapping) else [(node, 1) for node in nodes]:
             name = encoded_name(node)
@@ -434,7 +438,10 @@ cdef class Ring(Placement):
                 nodes[i].weight = integer_weight(weights[i], repr(name), 0x7FFFFFFF)
             points = fc_ring_points_for(&self.options, nodes, n)
             if points > POINTS_MAX:
-                raise ValueError(f"the ring would have {points} points; the maximum is {POINTS_MAX}")
+                raise ValueError(
+                    f"the ring would have {points} points; the maximum is {POINTS_MAX}. Reduce the node weights "
+                    "or `points`, the number of virtual nodes per unit of weight"
+                )
             ring = fc_ring_new(&self.options, nodes, n)
         finally:
             free(nodes)
@@ -666,7 +673,9 @@ cdef class BoundedLoad:
         free(self.bounds.load)
 
     cdef int sync_nodes(self) except -1:
-        """Reindex the loads if the placement's nodes have changed."""
+        """If nodes were added, removed or changed, rebuild the array of per-node load counters for the new node
+        indexes.
+        """
         cdef Placement placement = self.placement
         cdef uint64_t *loads
         cdef uint64_t total = 0
@@ -711,7 +720,7 @@ cdef class BoundedLoad:
         return self.placement.names[number]
 
     def release(self, node):
-        """Decrement the load of `node`.
+        """Report that one unit of work that `acquire` assigned to `node` has finished, decrementing the node's load.
 
         Raises:
             KeyError: The node is unknown.
@@ -733,7 +742,10 @@ cdef class BoundedLoad:
         fc_bounded_release(&self.bounds, number)
 
     def capacity(self, node):
-        """Return the node's load limit for the next `acquire`: ceil(factor * (total + 1) * its share by weight)."""
+        """Return the load (number of unreleased `acquire` calls) at which the next `acquire` would skip `node`.
+
+        The limit is ceil(factor * (total load + 1) * node weight / sum of all weights).
+        """
         self.sync_nodes()
         name = encoded_name(node)
         if name not in self.index_by_name:
@@ -741,7 +753,9 @@ cdef class BoundedLoad:
         return int(fc_bounded_capacity(&self.bounds, self.index_by_name[name]))
 
     def load(self, node):
-        """Return the current load of `node`. Raises KeyError if the node is unknown."""
+        """Return the number of times that `node` was acquired and not yet released. Raises KeyError if it is
+        unknown.
+        """
         self.sync_nodes()
         name = encoded_name(node)
         if name in self.removed_loads:

@@ -126,7 +126,7 @@ class Headers(MutableMapping[str, str]):
 
 
 class _RequestHeaders(Headers):
-    """Request headers. Reading, setting or deleting a name applies to all of its spellings (`fold_header_name`)."""
+    """Request headers whose names are compared ignoring case and the kind of punctuation: `X_User` matches `x-user`."""
 
     _fold = staticmethod(functools.lru_cache(maxsize=256)(fold_header_name))
 
@@ -213,7 +213,8 @@ class Request(_Message):
     def canonical_path(self) -> str:
         """The path as routes match it: percent-decoded, with repeated slashes merged and dot segments resolved.
 
-        Base access decisions on this. `path` keeps the client's spelling, such as `//%61dmin` for `/admin`.
+        Use this property for access control. The `path` attribute is unsafe for that, because it keeps the client's
+        spelling, such as `//%61dmin` for `/admin`.
         """
         decoded = unquote(self.path).replace("%", "%25")
         return unquote(normalise(re.sub("/+", "/", decoded).encode()))
@@ -229,7 +230,7 @@ class Request(_Message):
         return self.target != self._target or self._changed()
 
     def text(self) -> bytes:
-        """Serialize the request head. Raise ValueError if the path or query is invalid."""
+        """Serialize the request line and headers. Raise ValueError if the path or query is invalid."""
         if not self.path.startswith("/") and self.path != "*":
             raise ValueError(f"path must begin with '/', not {self.path!r}")
         if not self.target.isascii() or any(c <= " " or c == "\x7f" or c == "#" for c in self.target):
@@ -262,7 +263,7 @@ class Response(_Message):
         return self.status != self._original_status[0] or self._changed()
 
     def text(self) -> bytes:
-        """Serialize the response head. Raise ValueError unless the status is between 200 and 599."""
+        """Serialize the status line and headers. Raise ValueError unless the status is between 200 and 599."""
         if not 200 <= self.status <= 599:
             raise ValueError(f"status must be between 200 and 599, not {self.status}")
         reason = self._original_status[1] if self.status == self._original_status[0] else _reason(self.status)
@@ -294,7 +295,7 @@ class DirectResponse:
             raise ValueError(f"a {status} response must not have a body")
 
     def text(self) -> bytes:
-        """Serialize the response head, without the final empty line."""
+        """Serialize the status line and headers, without the empty line that ends the headers."""
         lines = [f"HTTP/1.1 {self.status} {_reason(self.status)}"]
         lines += [f"{name}: {value}" for name, value in self.headers.fields()]
         if self.status not in (204, 304):

@@ -116,7 +116,8 @@ cdef extern from "fc/proto/chunked.h" nogil:
 
 @cython.final
 cdef class Headers:
-    cdef bytes buffer              # Raw message head that the spans point into.
+    # The raw bytes that were parsed. `fields` stores each header's name and value as offsets into them.
+    cdef bytes buffer
     cdef const char *text
     cdef fc_http1_field *fields
     cdef Py_ssize_t count
@@ -125,7 +126,8 @@ cdef class Headers:
 
 
 cdef class Message:
-    cdef fc_http1_head head        # Spans are relative to headers.text; head.fields is headers.fields.
+    # The C parser's result. Its offsets are relative to `headers.text`, and its `fields` array is owned by `headers`.
+    cdef fc_http1_head head
     cdef readonly Headers headers
     cdef readonly int head_bytes
 

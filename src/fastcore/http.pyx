@@ -57,14 +57,18 @@ class ProtocolError(Exception):
 
 
 class RemoteProtocolError(ProtocolError):
-    """The peer violated the protocol. `offset` is relative to the start of the message or of the body data fed."""
+    """The peer sent invalid HTTP.
+
+    `offset` is the position of the invalid byte. It counts from the start of the message or, for an error in the body,
+    from the first body byte in the current `feed` call.
+    """
 
 
 class LocalProtocolError(ProtocolError):
     """The caller used the parser in a state that does not allow the call. `status` is 500."""
 
 
-# Indexed by fc_http1_error.
+# The values of `ProtocolError.code`, in the order of the C enum fc_http1_error.
 cdef tuple ERROR_CODES = (
     "ok", "bad_method", "bad_target", "bad_version", "unsupported_version", "bad_status", "bad_reason", "bad_line_end",
     "bad_field_name", "bad_field_value", "obs_fold", "bad_host", "bad_length", "bad_coding", "unsupported_coding",
@@ -212,7 +216,8 @@ cdef class Message:
     def __init__(self):
         raise TypeError("messages cannot be instantiated directly; use a parser")
 
-    @cython.nonecheck(True)  # Calling __new__ directly leaves `headers` as None.
+    # An object created directly with __new__ has `headers` set to None. Raise an exception for it instead of crashing.
+    @cython.nonecheck(True)
     cdef bytes part(self, fc_span span):
         return PyBytes_FromStringAndSize(self.headers.text + span.off, span.len)
 
@@ -304,7 +309,10 @@ cdef class Request(Message):
 
 @cython.final
 cdef class Response(Message):
-    """A parsed status line and its headers. No EndOfMessage follows an interim (1xx) response, except for 101."""
+    """A parsed status line and its headers.
+
+    For an interim (1xx) response other than 101, the parser emits no EndOfMessage event.
+    """
 
     @property
     def status(self):
@@ -335,7 +343,11 @@ cdef class Data:
 
 @cython.final
 cdef class EndOfMessage:
-    """The message is complete. `trailers` are as received: never merge them into the headers (RFC 9110 6.5.1)."""
+    """An event that marks the end of an HTTP message.
+
+    `trailers` holds the fields sent after a chunked body, unfiltered. Do not merge them into the headers (RFC 9110
+    6.5.1).
+    """
 
     cdef readonly Headers trailers
 
@@ -394,7 +406,8 @@ cdef class Parser:
     cdef fc_chunked chunks
     cdef uint32_t chunk_ext_max
     cdef bytearray pending          # The buffered bytes of an incomplete message head or trailer section.
-    cdef bytes rest                 # Bytes received after the message that paused the parser.
+    # Unparsed bytes that followed a CONNECT or upgrade message and may belong to another protocol.
+    cdef bytes rest
 
     def __cinit__(self):
         self.state = HEAD
@@ -433,7 +446,11 @@ cdef class Parser:
         raise NotImplementedError
 
     cdef int begin(self, const char *p, Py_ssize_t n, list events) except -1:
-        """Emit the event for the complete head in p[0..n), and set `state` and `next_state`."""
+        """Append a Request or Response to `events` for the start line and headers just parsed from the `n` bytes at
+        `p`.
+
+        Also set `state` for reading the body, and `next_state` for the input after this message.
+        """
         raise NotImplementedError
 
     cdef int error_status(self, int error) except -1:
@@ -460,7 +477,7 @@ cdef class Parser:
         return end
 
     cdef Headers take_headers(self, const char *p, Py_ssize_t n):
-        """Build Headers from self.head, copying the `n` bytes that its fields point into."""
+        """Build a Headers object from the last parse result. It gets its own copy of the `n` parsed bytes at `p`."""
         cdef Headers headers = Headers.__new__(Headers)
         cdef size_t size = self.head.fields_len * sizeof(fc_http1_field)
         if size:
@@ -491,7 +508,8 @@ cdef class Parser:
                 return end
             self.pending[:] = p[:n]
             return n
-        # Buffer no more than the size limit. Line folding (obs-fold) is replaced in place, which needs a private copy.
+        # Copy the input to `pending`, up to the header size limit. A copy is needed if the headers arrive in several
+        # pieces, or if obsolete line folding is allowed, because the parser then overwrites line breaks in its input.
         capacity = max(self.limits.head_bytes_max, self.trailer_bytes_max) - seen
         self.pending += p[:min(n, capacity)]
         total = PyByteArray_GET_SIZE(self.pending)

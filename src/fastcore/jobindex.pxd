@@ -82,18 +82,25 @@ cdef extern from "fc/ds/jobindex.h" nogil:
     const char *fc_jobindex_check(const fc_jobindex *ix)
 
 
-# Type tags for fc_job_id. As in a dict, "a" and b"a" are different IDs.
+# Values of `fc_job_id.tag`, which records whether a job ID was bytes or str. As in a dict, "a" and b"a" are different
+# IDs.
 cdef enum:
     BYTES = 0
     TEXT = 1
 
 
 cdef class JobIndex:
-    """Cython API. The methods wrap fc/ds/jobindex.h and return FC_JOBINDEX_E* codes, so no linking is needed."""
+    """The job index as seen by other Cython modules.
+
+    The cdef methods wrap the C functions of fc/ds/jobindex.h, so callers need not link the C library. The `noexcept`
+    methods report errors by returning FC_JOBINDEX_E* codes.
+    """
 
     cdef fc_jobindex *index  # Owned by this object.
     cdef fc_jobindex_options options
-    cdef uint64_t changes  # Modification counter, used to detect changes made by finalizers during a call.
+    # Counts modifications of the index. `claim` uses it to detect that a __del__ method, run by the garbage collector,
+    # changed the index during the call.
+    cdef uint64_t changes
     cdef list names  # Cached queue names, indexed by queue number.
 
     cdef int64_t queue_number(self, fc_slice name) noexcept

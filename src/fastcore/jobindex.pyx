@@ -35,7 +35,7 @@ Depth.__doc__ = "The numbers of jobs in a queue that are due (`ready`) and not y
 
 cdef object job_type = Job
 
-# The number of queues that a call can list without a heap allocation.
+# Up to this many queue numbers are stored inside a QueueNumbers object. Longer lists need a heap allocation.
 cdef enum:
     INLINE_QUEUES = 64
 
@@ -107,7 +107,9 @@ cdef fc_job_order order_of(str order) except *:
 
 @cython.final
 cdef class QueueNumbers:
-    """The queue numbers for a list of queue names. Unknown queues are omitted."""
+    """A C array of the numeric IDs that the job index has assigned to a list of queue names. Unknown names are
+    omitted.
+    """
 
     cdef uint32_t *numbers
     cdef size_t n
@@ -182,7 +184,7 @@ cdef class JobIndex:
     def __dealloc__(self):
         fc_jobindex_free(self.index)
 
-    # Cython API
+    # Methods for other Cython modules
 
     cdef int64_t queue_number(self, fc_slice name) noexcept:
         self.changes += 1
@@ -231,7 +233,9 @@ cdef class JobIndex:
         return <uint32_t>number
 
     cdef object name_of(self, uint32_t queue):
-        """Return the queue's name. The str is cached, so that claims do not allocate one."""
+        """Return the name of the queue with this number. Names are cached to avoid creating a str for every returned
+        job.
+        """
         cdef fc_slice bytes = fc_jobindex_name(self.index, queue)
         while len(self.names) <= queue:
             self.names.append(None)
@@ -248,7 +252,8 @@ cdef class JobIndex:
             id = PyUnicode_DecodeUTF8(job.id.p, job.id.n, NULL)
         else:
             id = PyBytes_FromStringAndSize(job.id.p, job.id.n)
-        # Build the tuple directly. Calling Job(...) is three times slower and would dominate the cost of a claim.
+        # Fill in the named tuple through the C API. Calling Job(...) is three times slower and would take most of the
+        # time of `claim`.
         cdef object result = PyType_GenericAlloc(<PyTypeObject *>job_type, 4)
         Py_INCREF(id)
         PyTuple_SET_ITEM(result, 0, id)
@@ -304,7 +309,8 @@ cdef class JobIndex:
         cdef fc_job job
         cdef uint32_t c_priority = <uint32_t>bounded_int(priority, FC_JOB_PRIORITY_MAX, "priority")
         cdef uint64_t c_run_at = bounded_int(run_at, FC_JOB_RUN_AT_MAX, "run_at")
-        cdef list all_ids = list(ids)  # Consume the iterable first, because it may run arbitrary code.
+        # Consume the iterable before adding any job, because a generator could modify this index while it runs.
+        cdef list all_ids = list(ids)
         cdef uint32_t number = self.ensure_queue(queue)
         cdef Py_ssize_t added = 0, i
         cdef int error
@@ -406,7 +412,9 @@ cdef class JobIndex:
                 if not claimed:
                     raise
                 break
-            if self.changes != before:  # The allocation ran a finalizer that modified the index.
+            # Creating the Job triggered garbage collection, and a __del__ method modified the index. `job` may be
+            # invalid now, so select the next job again.
+            if self.changes != before:
                 claimed.pop()
                 found = numbers_of(self, names)
                 continue
@@ -423,7 +431,10 @@ cdef class JobIndex:
         return self.to_python(&job) if self.next_job(found.numbers, found.n, c_order, c_now, &job) else None
 
     def next_run_at(self, queues):
-        """Return the earliest `run_at` in the given unpaused queues, or None if they are empty. O(1) per queue."""
+        """Return the earliest due time of any job in `queues`, in milliseconds, or None if there is no job.
+
+        Paused queues are ignored. Takes O(1) per queue.
+        """
         cdef QueueNumbers found = numbers_of(self, as_sequence(queues))
         cdef uint64_t earliest = FC_JOB_NEVER, run_at
         cdef size_t i
@@ -445,7 +456,10 @@ cdef class JobIndex:
         return names
 
     def depth(self, str queue not None, now):
-        """Count the queue's jobs that are due and not yet due at `now`, as a Depth. O(log n) per priority."""
+        """Return Depth(ready, delayed): how many of the queue's jobs are due and not yet due at `now`, in milliseconds.
+
+        Takes O(log n) for each priority level in use.
+        """
         cdef uint64_t c_now = time_of(now), all_jobs, ready
         cdef int64_t number = self.find_queue(queue)
         if number < 0:
@@ -504,11 +518,11 @@ cdef class JobIndex:
         return jobs, PyBytes_FromStringAndSize(key, <Py_ssize_t>cursor.n) if more else None
 
     def pause(self, str queue not None):
-        """Exclude a queue from claims until `resume` is called. Creates the queue if necessary."""
+        """Stop `claim` from returning this queue's jobs until `resume` is called. Creates the queue if necessary."""
         fc_jobindex_pause(self.index, self.ensure_queue(queue), True)
 
     def resume(self, str queue not None):
-        """Allow claims from a paused queue again. Does nothing if the queue is not paused."""
+        """Let `claim` return jobs from a paused queue again. Does nothing if the queue is not paused."""
         cdef int64_t number = self.find_queue(queue)
         if number >= 0:
             fc_jobindex_pause(self.index, <uint32_t>number, False)

@@ -157,7 +157,7 @@ cdef class Keyspace:
             RuntimeError: Another snapshot or checksum is in progress.
         """
         if self.snapshot_active or fc_keyspace_snapshot_begin(self.k) < 0:
-            raise RuntimeError("a snapshot or checksum is already running")
+            raise RuntimeError("a snapshot or checksum is already running; exhaust or close its generator first")
         self.snapshot_active = True
         try:
             more = True
@@ -176,7 +176,7 @@ cdef class Keyspace:
         """
         cdef uint64_t result = 0
         if self.snapshot_active or fc_keyspace_checksum_begin(self.k, now) < 0:
-            raise RuntimeError("a snapshot or checksum is already running")
+            raise RuntimeError("a snapshot or checksum is already running; exhaust or close its generator first")
         self.snapshot_active = True
         try:
             while fc_keyspace_checksum_next(self.k, step_bytes or <size_t>1, &result):

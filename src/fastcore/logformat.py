@@ -37,7 +37,10 @@ class LogFormatter(logging.Formatter):
     """Removes secrets from the strings in fields."""
 
     def _simplify(self, value: object, depth: int = 0) -> object:
-        """Convert a field to masked JSON data. Any other value, and anything nested too deeply, becomes a string."""
+        """Convert a log field's value to JSON-serializable data, removing secrets from its strings.
+
+        Values that JSON cannot represent, and containers nested deeper than FIELD_DEPTH_MAX, are converted with str().
+        """
         if value is None or isinstance(value, int) or (isinstance(value, float) and math.isfinite(value)):
             return value
         if isinstance(value, dict) and depth < FIELD_DEPTH_MAX:
@@ -76,7 +79,10 @@ FORMATTER = LogFormatter()
 
 
 def resolve_format(log_format: LogFormat = "auto") -> LogFormat:
-    """Return "json" or "console". "auto" follows FASTCORE_LOG_FORMAT, and otherwise means "console" on a terminal.
+    """Resolve `log_format` to "json" or "console".
+
+    For "auto", the environment variable FASTCORE_LOG_FORMAT decides. If that is unset or also "auto", the result is
+    "console" when standard error is a terminal, and "json" otherwise.
 
     Raises:
         ValueError: The environment variable has an invalid value.
@@ -97,9 +103,10 @@ def set_format(log_format: LogFormat) -> None:
 
 
 def configure(level: LogLevel = "info", log_format: LogFormat = "auto") -> None:
-    """Write log records and Python warnings to standard error. Call it again to change the level or the format.
+    """Send log records and Python warnings to standard error. Call this again to change the level or the format.
 
-    Handlers that an application has added to the root logger keep their own format, and no second one is added.
+    If the application has already added a handler to the root logger, that handler keeps its format and this function
+    adds none.
     """
     set_format(log_format)
     handler = logging.StreamHandler()

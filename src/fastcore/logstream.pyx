@@ -77,7 +77,8 @@ __all__ = [
 BUFFER_BYTES = FC_LOGSTREAM_BUFFER_BYTES
 COUNTER_NAME = "fastcore-log-drops"
 COUNTER_VARIABLE = "FASTCORE_LOG_DROP_COUNTER"
-# If this environment variable is set in a child process, `install` behaves as if called with `helper=True`.
+# Set this environment variable for a child process to make it add its dropped log lines to its parent's count. It has
+# the same effect as calling `install(helper=True)` in the child.
 HELPER_VARIABLE = "FASTCORE_LOG_HELPER"
 RESERVE_CAPACITY_VARIABLE = "FASTCORE_LOG_RESERVE_CAPACITY"
 SYSLOG_WAIT_SECONDS = 0.02  # The longest wait for a syslog server.
@@ -92,15 +93,18 @@ cdef object original_exit = None  # The original os._exit.
 def install(*, bint helper=False, bint supervised=False, burst_wait=None):
     """Make `sys.stdout`, `sys.stderr` and the stream, file and syslog handlers of `logging` non-blocking.
 
-    This also applies to future handlers and to forked children. Call it again after replacing the handler of SIGABRT.
-    Do not call it in a command whose output is its result, because lines may be dropped.
+    The change also applies to future handlers and to forked children. Call `install` again after replacing the SIGABRT
+    handler, so that buffered lines are still written on abort. Lines may be dropped if the output is slow, so do not
+    use this in a command whose output must be complete.
 
     Args:
-        helper: Add this process's drops to the count of its parent, and inherit its `reserve_capacity`.
-        supervised: This process runs jobs, and its parent always reads its standard error. Both standard streams
-            then block unless they refer to the original standard output, so that a job can capture them.
-        burst_wait: If the output accepts a whole buffer within this many seconds, a faster writer waits for it and
-            loses no lines. None keeps the current value, which is initially 0.1.
+        helper: Set this in a child process to add its dropped lines to its parent's count. If the parent has called
+            `reserve_capacity`, the child does too.
+        supervised: Set this in a process that runs jobs and whose parent always reads its standard error. Only writes
+            to the original standard output are then non-blocking. Other writes are synchronous, so that a job can
+            redirect and capture its own output.
+        burst_wait: When the buffers are full, a write waits instead of dropping lines, provided that the output accepts
+            a whole buffer within this many seconds. None keeps the current value, which is initially 0.1.
     """
     global open_blocking, original_exit
     if burst_wait is not None:
@@ -123,7 +127,8 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
                 replaced[id(original)] = stream = wrap(original, False)
                 if supervised:
                     stream.buffer._only_output = identify(1)
-                    # A supervised process writes to stderr directly, so line buffering is needed to keep lines whole.
+                    # With `supervised`, writes to stderr bypass the log buffer that normally assembles whole lines.
+                    # Enable line buffering so that a line is not split across several writes.
                     if name == "stderr":
                         stream.reconfigure(line_buffering=True, write_through=original.write_through)
                 setattr(sys, f"__{name}__", stream)
@@ -137,9 +142,9 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
             elif isinstance(handler, logging.FileHandler) and type(stream) is io.TextIOWrapper and not stream.closed:
                 handler.stream = wrap(stream, True)
     fc_logstream_catch_abort()
-    # An empty write makes the C writer open each output now. Later, the process may lack the descriptors or the
-    # privileges to do so. Skip a stream that was closed at startup, because its descriptor belongs to an unrelated file
-    # or socket.
+    # The C code opens its own descriptor for an output on the first write. Trigger that now with an empty write,
+    # because the process may later run out of descriptors or drop privileges. Skip stdout or stderr if it was closed at
+    # startup, because an unrelated file may have reused its descriptor number.
     if sys.__stdout__ is not None:
         fc_logstream_write(1, "", 0)
     if sys.__stderr__ is not None and not supervised:
@@ -178,9 +183,10 @@ def drain():
 
 
 def publish_drops(metrics):
-    """Add the lines dropped since the last call to `fastcore_log_lines_dropped_total` in `metrics`.
+    """Add the number of log lines dropped since the last call to `fastcore_log_lines_dropped_total` in `metrics`.
 
-    A process shares its count with its forks and helpers, so any one of them can publish the drops of all.
+    The count is shared with forked children and with children that call `install(helper=True)`, so only one of these
+    processes needs to call this function.
     """
     counter = metrics.counter("fastcore_log_lines_dropped", "Log lines dropped because the output did not accept them")
     if dropped is not NULL:
@@ -242,7 +248,9 @@ class LineWriter(io.BufferedIOBase):
     def flush(self):
         cdef bytearray partial = self._partial
         if partial and self._is_redirected():
-            return  # Keep the incomplete line buffered, because it was written before the descriptor was redirected.
+            # The descriptor has been redirected since this incomplete line was written. Keep the line buffered so that
+            # it does not go to the wrong file.
+            return
         if 0 < <size_t>len(partial) < FC_LOGSTREAM_BUFFER_BYTES:
             write_log(self._fd, <char *>partial, len(partial))
             del partial[:]
@@ -383,7 +391,10 @@ cdef tuple identify(int fd):
 
 
 cdef extend_line(bytearray line, const char *text, size_t n):
-    """Append `text` to the incomplete `line`, up to the log buffer's size. A line of that size is later dropped."""
+    """Append `n` bytes of `text` to the incomplete `line`, without letting it grow beyond the log buffer's size.
+
+    A line that reaches this size is too long to buffer, and is dropped when it is complete.
+    """
     line.extend(text[:min(n, FC_LOGSTREAM_BUFFER_BYTES - <size_t>len(line))])
 
 
@@ -405,7 +416,8 @@ def _open_log_file(handler):
         # Make only text logs non-blocking, because dropping lines would corrupt a binary format.
         if isinstance(stream, io.TextIOWrapper):
             stream = wrap(stream, True)
-            # An empty write opens the output now, while the process still has the descriptors and privileges for it.
+            # The C code opens its own descriptor for the log file on the first write. Trigger that now with an empty
+            # write, because the process may later run out of descriptors or drop privileges.
             fc_logstream_write(stream.fileno(), "", 0)
     return stream
 

@@ -145,7 +145,8 @@ cdef class Member:
         o.heartbeat_ms, o.election_ms = <uint32_t>(heartbeat * 1000), <uint32_t>(election * 1000)
         o.message_bytes, o.uncommitted_max, o.lease, o.seed = message_bytes, uncommitted_bytes, lease, seed
         o.inflight_max, o.inflight_bytes = inflight
-        # Zero disables the mode in which entries commit before they are synced, so every commit waits for fsync.
+        # The C library can optionally commit entries before they are synced to disk. Setting these two options to zero
+        # disables that, so every commit waits for fsync.
         o.boot_id = o.recovery_timeout_ms = 0
         if state is None:
             state = State(0, None, 0, 0, 0, members or {})
@@ -337,7 +338,10 @@ cdef class Member:
         return Save(s.number, state_to(&s.state), s.first, self.entries(s.first, s.last))
 
     def saved(self, uint64_t number):
-        """Report that every `Save` up to `number` is on disk, so that the messages that depend on them can be sent."""
+        """Report that the changes returned by `to_save` are on disk, up to the one whose `Save.number` is `number`.
+
+        Raft messages that had to wait for those changes can then be sent.
+        """
         fc_raft_saved(self.r, number)
 
     def entries(self, uint64_t first, uint64_t last):

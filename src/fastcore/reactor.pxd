@@ -5,7 +5,8 @@ from fastcore._internal.cnet cimport fc_conn, fc_io, fc_loop, fc_timer, fc_trans
 from fastcore.tls cimport Context
 
 
-# C structs with a pointer back to their Python object. The C struct comes first, so that its address can be cast.
+# Each struct below pairs a C object with the Python object that owns it. The C object must be the first field, so that
+# a callback can cast its pointer to the enclosing struct and find `owner`.
 cdef struct OwnedConn:
     fc_conn conn
     void *owner
@@ -48,7 +49,7 @@ cdef class Server:
     cdef object factory, drained_callback
     cdef Context tls          # None for plaintext.
     cdef set connections
-    cdef bytes rejection      # Sent to rejected clients; may be None.
+    cdef bytes rejection      # The bytes sent to a client that is rejected because of a connection limit, or None.
     cdef uint32_t high, low
     cdef readonly Py_ssize_t connections_max
     cdef readonly bint draining

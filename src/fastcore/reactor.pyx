@@ -100,7 +100,7 @@ cdef class Reactor:
             self.watcher.start(self.run_once)
 
     def stop(self):
-        """Detach from the host loop. Connections stay open but are not serviced."""
+        """Detach from the gevent or asyncio loop. Connections stay open, but their events are no longer processed."""
         if self.watcher is None:
             return
         if self.watcher is self.host:
@@ -142,12 +142,14 @@ cdef class Reactor:
         fc_loop_touch(self.loop)
 
     cdef uint64_t ms_from_now(self, double seconds) noexcept:
-        """Return the loop time in ms after `seconds`, rounded up so that timers never fire early."""
+        """Return the event loop's clock value, in milliseconds, `seconds` from now. It is rounded up so that timers
+        never fire early.
+        """
         self.sync_clock()
         return (self.loop.now_ns + <uint64_t>(seconds * 1e9) + 999_999) // 1_000_000
 
     cdef void report(self, context) noexcept:
-        """Report the current exception to the host loop."""
+        """Pass the current exception to the error handler of the gevent or asyncio loop that runs this reactor."""
         exc = sys.exc_info()
         try:
             if self.host is None:
@@ -189,7 +191,9 @@ cdef void on_timer(fc_timer *timer, void *ctx) noexcept with gil:
 
 
 cdef class Transport:
-    """The TLS state of a connection that is moving from one owner to another."""
+    """Holds a connection's TLS session while the connection is handed over, as from an HTTP server to a WebSocket
+    handler.
+    """
 
     def __dealloc__(self):
         if self.state is not NULL:
@@ -215,7 +219,10 @@ class Protocol:
         """Called when a full output queue has fallen to its low watermark. Override it to resume writing."""
 
     def deadline_passed(self):
-        """Handle the expiry of `Connection.set_deadline`. Return True to keep the connection; otherwise it is reset."""
+        """Called when the deadline set with `Connection.set_deadline` expires.
+
+        Return True to keep the connection open. Otherwise, the connection is reset.
+        """
 
     def connection_lost(self, exc):
         """Handle the end of the connection.
@@ -331,7 +338,7 @@ cdef int open_connection(Connection c, Reactor reactor, int fd, protocol, uint32
     rc = fc_conn_open(&c.box.conn, reactor.loop, fd, &OPS)
     if rc < 0:
         raise OSError(-rc, os.strerror(-rc))
-    Py_INCREF(c)   # The loop's reference, released in on_closed.
+    Py_INCREF(c)   # Keep the connection alive while the C event loop points to it. on_closed releases the reference.
     return 0
 
 
@@ -345,7 +352,7 @@ cdef int errno_again = errno.EAGAIN
 
 cdef enum:
     READ_BYTES = 65536      # Buffer size for one recv.
-    READS_PER_EVENT = 4      # Reads before yielding to other connections.
+    READS_PER_EVENT = 4      # Maximum recv calls on one connection before other connections are served.
 
 
 cdef void on_read(fc_conn *conn) noexcept with gil:
@@ -477,7 +484,9 @@ cdef class Server:
         if rc < 0:
             raise OSError(-rc, f"cannot watch the listening socket: {os.strerror(-rc)}")
         self.accepting = True
-        Py_INCREF(self)   # The loop's reference, released after stop_accepting.
+        # Keep the server alive while the C event loop points to it. stop_accepting schedules the release of this
+        # reference.
+        Py_INCREF(self)
 
     def __len__(self):
         return len(self.connections)
@@ -489,7 +498,8 @@ cdef class Server:
             fc_loop_unwatch(self.reactor.loop, &self.box.io)
             if self.retry is not None:
                 self.retry.cancel()
-            # Defer the release, because a later event of the current batch may still refer to this server.
+            # Release the event loop's reference to this server later, because epoll events that were already fetched
+            # may still point to the server.
             self.reactor.call_later(0, self._release_loop_reference)
 
     def _release_loop_reference(self):
@@ -590,9 +600,10 @@ def connection_limit(*, proxied=False):
 
 
 def descriptor_share():
-    """Return the unit in which file descriptors are reserved: 1/16 of the limit on open files, at most 1,024.
+    """Return 1/16 of the process's limit on open files, but at most 1,024.
 
-    Client connections leave four such units free for storage, logs, admin ports, peers and upstreams.
+    Servers reject new clients as needed to keep four times this many file descriptors available for storage, logs,
+    admin ports, cluster peers and upstream connections.
     """
     return fc_fd_share()
 

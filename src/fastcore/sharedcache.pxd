@@ -1,5 +1,8 @@
-# Cython API. `fetch` and `store` implement `get` and `set`. For stale lookups, partial reads and streaming, pass
-# `&cache.c` to the functions of fc/shm/cache.h.
+# Declarations that let other Cython modules use a SharedCache without Python method calls.
+#
+# To read a value, call the cdef method `SharedCache.fetch`. To write one, call `SharedCache.store`. To read expired
+# entries, read part of a value or write a value in chunks, call the C functions of fc/shm/cache.h and pass them the
+# address of the cache's `c` field.
 cimport cython
 from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 
@@ -119,12 +122,15 @@ cdef class SharedCache:
     cdef readonly Region region
     cdef bint pinned
 
-    # Return the fresh value or None, and count the hit or miss. `now` comes from fc_monotonic_ns().
+    # Return the value stored under `key`, or None if it is missing or stale, and update the hit or miss counter. `now`
+    # is the current time in nanoseconds, from fc_monotonic_ns().
     cdef bytes fetch(self, fc_slice key, uint64_t now)
-    # Return 1 if stored, or 0 if rejected or (with `absent_only`) present. Raises ValueError if the item is too large.
+    # Store the entry `n` and return 1. Return 0 if the cache could not accept the entry, or if `absent_only` is set and
+    # the key already has a fresh value. Raises ValueError if the entry is too large.
     cdef int store(self, const fc_cache_new *n, bint absent_only, uint64_t now) except -1
-    # Fill `stamp_buffer` with the invalidation state of `tags`, or with `stamp` (a result of SharedCache.stamp), and
-    # return it. Returns NULL if neither is given.
+    # Fill and return `stamp_buffer`. A stamp records the current versions of an entry's tags, so that the cache can
+    # detect a later invalidation of any of them. The stamp is computed from `tags`, or copied from `stamp` (a result of
+    # SharedCache.stamp). Returns NULL if neither is given.
     cdef fc_cache_stamp *stamp_of(self, object tags, object stamp, fc_cache_stamp *stamp_buffer) except? NULL
     cdef int put(self, object key, object value, object ttl, object tags, object stale, object flags, object meta,
                  object stamp, object now, bint absent_only) except -1
@@ -134,5 +140,6 @@ cdef class SharedCache:
 cdef class Writer:
     cdef readonly SharedCache cache
     cdef fc_cache_put put
-    cdef bytes key  # Kept alive because `put` points into it.
+    # The key being written. This reference keeps the bytes alive, because the C struct `put` points into them.
+    cdef bytes key
     cdef int state

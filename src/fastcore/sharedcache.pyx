@@ -61,7 +61,8 @@ Attributes:
     capacity: The storage limit in bytes.
 """
 
-# The value size from which reads release the GIL, and the retry limit for reads that race with writers.
+# Reading a value of at least NOGIL_MIN_BYTES releases the GIL. If a writer changes an entry during a read, the read is
+# repeated, and counts as a miss after READ_RETRIES attempts.
 cdef enum:
     NOGIL_MIN_BYTES = 65536
     READ_RETRIES = 64
@@ -124,7 +125,10 @@ cdef uint64_t clock(object now) except? 0:
 
 
 cdef uint64_t deadline_after(uint64_t now, object seconds, str name) except? 0:
-    """Return the time `seconds` after `now`, in nanoseconds. None means never."""
+    """Return the time that is `seconds` after `now`, in nanoseconds, or FC_CACHE_NEVER if `seconds` is None.
+
+    `name` is the argument name to use in the error message.
+    """
     cdef double span
     if seconds is None:
         return FC_CACHE_NEVER
@@ -135,7 +139,11 @@ cdef uint64_t deadline_after(uint64_t now, object seconds, str name) except? 0:
 
 
 cdef uint64_t stale_deadline(uint64_t fresh_until, object stale) except? 0:
-    """Return the removal time of an entry that is kept for `stale` seconds after `fresh_until`."""
+    """Return the time, in nanoseconds, at which an entry is removed: `stale` seconds after its TTL ends at
+    `fresh_until`.
+
+    If `stale` is None, return FC_CACHE_NEVER.
+    """
     cdef double span
     if stale is None:
         return FC_CACHE_NEVER
@@ -164,7 +172,8 @@ cdef fc_cache_options options_of(object capacity, object item_max, object shards
     ):
         if not minimum <= value <= maximum:
             raise ValueError(f"{name} must be between {minimum} and {maximum}, not {value}")
-    if item_max is None:  # Default to at most a quarter of a shard, minus the per-entry overhead.
+    # By default, an entry, including its bookkeeping overhead, may fill at most a quarter of one cache shard.
+    if item_max is None:
         item_max = max(1, min(ITEM_MAX, capacity // shards // 4 - 512))
     if not 1 <= item_max < 1 << 31:
         raise ValueError(f"item_max must be between 1 and 2147483647, not {item_max}")
@@ -195,7 +204,7 @@ def section_size(
 
 
 @cython.final
-@cython.no_gc_clear  # __dealloc__ unpins the region, so the garbage collector must not clear that reference.
+@cython.no_gc_clear  # __dealloc__ calls self.region.unpin(), so the garbage collector must not clear self.region first.
 cdef class SharedCache:
     """A cache shared between processes, with SIEVE eviction, TTLs and tag-based invalidation.
 
@@ -305,7 +314,10 @@ cdef class SharedCache:
         cdef fc_slice s
         if stamp is not None:
             if tags:
-                raise ValueError("tags and stamp are mutually exclusive; a stamp already includes its tags")
+                raise ValueError(
+                    "tags and stamp are mutually exclusive; a stamp already includes its tags, so pass the "
+                    "tags only to SharedCache.stamp()"
+                )
             _held = hold(stamp, &s)
             if s.n < 8 or s.n % 8 != 0 or s.n > 8 * (1 + FC_CACHE_TAGS_MAX):
                 raise ValueError("stamp must be a value returned by SharedCache.stamp()")
@@ -316,7 +328,9 @@ cdef class SharedCache:
         if type(tags) is tuple and not <tuple>tags:
             return NULL
         if isinstance(tags, (str, bytes)):
-            raise TypeError(f"tags must be an iterable of tags, not one {type(tags).__name__}")
+            raise TypeError(
+                f"tags must be an iterable of tags, not one {type(tags).__name__}; put a single tag in a list"
+            )
         fc_cache_stamp_now(&self.c, stamp_buffer)
         for tag in tags:
             _held = hold_tag(tag, &s)
@@ -341,12 +355,12 @@ cdef class SharedCache:
 
     @property
     def block(self) -> int:
-        """The allocation unit in bytes."""
+        """The size in bytes of the blocks in which the cache allocates memory for entries."""
         return self.c.options.block
 
     @property
     def tag_slots(self) -> int:
-        """The number of slots in the tag hash table."""
+        """The size of the hash table that `invalidate_tag` uses. Tags that share a slot are invalidated together."""
         return self.c.options.tag_slots
 
     def get(self, key, default=None, *, now=None):
@@ -357,7 +371,10 @@ cdef class SharedCache:
         return default if value is None else value
 
     def get_many(self, keys, *, now=None) -> dict:
-        """Return a dict of the fresh values among `keys`, which must be hashable."""
+        """Look up several keys and return a dict of key to value. Missing and stale entries are omitted.
+
+        The keys must be hashable, so use bytes rather than bytearray.
+        """
         cdef fc_slice s
         cdef uint64_t ns = clock(now)
         cdef dict found = {}
@@ -514,10 +531,10 @@ cdef class SharedCache:
         return writer
 
     def stamp(self, tags=()) -> bytes:
-        """Return a token that records the current invalidation state of `tags` and of the whole cache.
+        """Return a token that lets `set` detect invalidations that happen while a value is being computed.
 
-        Call this before reading the source data and pass the token to `set`, so that an invalidation between the two
-        calls also applies to the new entry.
+        Call this method before reading the source data, then pass the token as `set(..., stamp=token)`. If one of
+        `tags` is invalidated or the cache is cleared between the two calls, the new entry is invalidated too.
         """
         cdef fc_cache_stamp stamp_buffer
         fc_cache_stamp_now(&self.c, &stamp_buffer)
@@ -540,9 +557,9 @@ cdef class SharedCache:
         fc_cache_clear(&self.c)
 
     def expire(self, *, now=None) -> int:
-        """Free expired and invalidated entries and the unfinished writes of dead processes.
+        """Free expired and invalidated entries, and the unfinished writes of dead processes.
 
-        Eviction does this lazily, so calling it is only necessary for exact statistics.
+        The cache also frees them whenever it needs space, so this call is only necessary to make `stats` exact.
 
         Returns:
             The number of entries freed.
@@ -553,9 +570,9 @@ cdef class SharedCache:
         return freed
 
     def release(self, pid: int) -> None:
-        """Free the locks and unfinished writes of the dead process `pid`, for example in gunicorn's child_exit.
+        """Free the locks and unfinished writes of the dead process `pid`, for example in gunicorn's child_exit hook.
 
-        This is optional, because other processes also detect dead owners.
+        The call is optional, because the other processes also detect that a lock's owner has died.
         """
         fc_cache_release(&self.c, pid)
 
@@ -584,7 +601,9 @@ cdef class SharedCache:
 
 
 @cython.final
-@cython.no_gc_clear  # __dealloc__ needs the cache to free the reserved blocks.
+# __dealloc__ returns an unfinished write's memory to self.cache, so the garbage collector must not clear self.cache
+# first.
+@cython.no_gc_clear
 cdef class Writer:
     """Writes one value to a SharedCache in chunks. Create it with `SharedCache.writer`."""
 

@@ -1,4 +1,5 @@
-# Cython API: call `region.address(name, size, align)` to obtain a section.
+# Declarations that let other Cython modules use a shared memory Region. A region is divided into named sections, and
+# `region.address(name, size, align)` returns a pointer to one of them.
 cimport cython
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
@@ -45,7 +46,8 @@ cdef class Region:
     cdef fc_region r
     cdef Py_ssize_t pins
 
-    # Return the section's address, creating it if necessary. Pins the region: close() fails until a matching unpin().
+    # Return the address of the section `name`, creating the section if necessary. Call unpin() when the address is no
+    # longer needed. Until then, close() refuses to unmap the region.
     cdef char *address(self, str name, uint64_t size, uint64_t align) except NULL
     # Return the section's size, or 0 if it does not exist.
     cdef uint64_t find(self, str name) except? 0

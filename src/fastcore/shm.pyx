@@ -9,7 +9,7 @@ from cpython.buffer cimport PyBUF_FORMAT
 
 __all__ = ["DEFAULT_SIZE", "Region", "RegionError", "SectionInfo"]
 
-# This only reserves address space. Pages are committed when first touched.
+# The default size of a shared memory region. Pages use physical memory only once they are accessed.
 DEFAULT_SIZE = 64 << 20
 
 SectionInfo = namedtuple("SectionInfo", ["offset", "size"])
@@ -17,7 +17,9 @@ SectionInfo.__doc__ = "A section's offset from the start of its region and its s
 
 
 class RegionError(RuntimeError):
-    """The region is full, has a conflicting section, or is not a compatible fastcore region."""
+    """A shared memory region is full, has an incompatible format, or already has the named section with another
+    layout.
+    """
 
 
 cdef int fail(int64_t error, str subject) except -1:
@@ -35,7 +37,9 @@ cdef int fail(int64_t error, str subject) except -1:
 
 
 cdef class _View:
-    """The buffer exporter for a section's memoryview. It pins the region while the view exists."""
+    """Exposes a section of shared memory to a memoryview, and prevents the region from being closed while the view
+    exists.
+    """
 
     cdef Region region
     cdef char *start
@@ -116,7 +120,7 @@ cdef class Region:
 
     cdef int check_open(self) except -1:
         if self.r.base == NULL:
-            raise ValueError("the region is closed")
+            raise ValueError("the region is closed; its shared memory cannot be used after Region.close()")
         return 0
 
     cdef void pin(self) noexcept:
@@ -154,7 +158,9 @@ cdef class Region:
 
     @property
     def used(self) -> int:
-        """The number of bytes allocated to sections and their directory, including untouched pages."""
+        """The number of bytes allocated in the region, including its table of sections and pages that were never
+        accessed.
+        """
         self.check_open()
         return fc_region_used(&self.r)
 
@@ -224,7 +230,10 @@ cdef class Region:
             BufferError: A section is still in use, for example by a memoryview or a Metrics object.
         """
         if self.pins > 0:
-            raise BufferError(f"the region is in use: {self.pins} views of its sections exist")
+            raise BufferError(
+                f"the region is in use: {self.pins} views of its sections exist; release them before closing "
+                "the shared memory"
+            )
         if self.r.base != NULL:
             fc_region_close(&self.r)
 

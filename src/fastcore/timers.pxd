@@ -29,7 +29,7 @@ ctypedef struct BoxedTimer:
 
 
 cdef class _WheelLink:
-    cdef void *wheel  # Borrowed TimerWheel, or NULL once it has been freed.
+    cdef void *wheel  # A pointer to the TimerWheel that does not keep it alive. NULL once the wheel has been freed.
 
 
 cdef class Timer:
@@ -41,14 +41,18 @@ cdef class Timer:
 
 
 cdef class TimerWheel:
-    """Cython API. The `*_ticks` methods take times in whole ticks, which avoids a conversion."""
+    """The timer wheel as seen by other Cython modules.
 
-    cdef fc_wheel *wheel  # Owned. The wheel holds a reference to each armed Timer.
+    `set_ticks` and `advance_ticks` are faster forms of `set` and `advance`. They take times as integer counts of
+    `tick`, the wheel's resolution.
+    """
+
+    cdef fc_wheel *wheel  # The C timer wheel, which this object frees. It holds a reference to each scheduled Timer.
     cdef _WheelLink link
     cdef readonly object tick
     cdef readonly Py_ssize_t max_timers
     cdef bint int_tick  # Whether `tick` is an int, so that int times can be divided exactly.
-    cdef double seconds  # `tick` as a double.
+    cdef double seconds  # The wheel's resolution (`tick`), converted to a C double.
 
     cdef int64_t ticks(self, object when, bint up, str what) except? -1
     cdef object time(self, uint64_t at)

@@ -13,7 +13,8 @@ cdef extern from "Python.h":
 
 __all__ = ["TimerWheelFullError", "Timer", "TimerWheel"]
 
-# The C wheel uses unsigned ticks. This offset allows negative times.
+# The C timer wheel stores times as unsigned tick counts. ZERO is added to every time so that negative times can be
+# stored.
 cdef uint64_t ZERO = 1ull << 63
 
 
@@ -137,7 +138,9 @@ cdef class TimerWheel:
         if not fabs(t) < 9.2e18:
             raise ValueError(f"{what} must be finite and within 2**63 ticks of zero, not {when!r}")
         nearest = rint(t)
-        if fabs(t - nearest) <= 1e-6 + fabs(t) * 1e-15:  # The relative term allows a few ULPs of error in large times.
+        # Treat a time that is almost a whole number of ticks as exact. The tolerance grows with `t`, as floating-point
+        # rounding error does.
+        if fabs(t - nearest) <= 1e-6 + fabs(t) * 1e-15:
             t = nearest
         return <int64_t>(ceil(t) if up else floor(t))
 
@@ -219,9 +222,10 @@ cdef class TimerWheel:
         return self.time(fc_wheel_deadline(self.wheel))
 
     def next_wakeup(self):
-        """Return a lower bound for the next deadline in O(1), or None if the wheel is empty.
+        """Return a time that is no later than the next deadline, or None if there are no timers. Takes O(1).
 
-        An event loop that sleeps until this time wakes up early at most ten times per deadline.
+        The result is an estimate: an event loop that sleeps until then and calls `advance` may find nothing due. That
+        happens at most ten times per deadline.
         """
         if self.wheel.count == 0:
             return None
@@ -247,10 +251,14 @@ cdef class TimerWheel:
 
 
 cdef void drop_timers(TimerWheel self) noexcept:
-    """Cancel all timers. Item finalizers see a consistent wheel, or no wheel if it is being deallocated."""
+    """Cancel all timers and release the wheel's references to them.
+
+    Releasing a timer may run its item's __del__ method, which may use the wheel, so each timer is unlinked first.
+    """
     cdef fc_timer *t
     cdef Timer timer
-    for _ in range(self.wheel.count):  # Bound the loop, because finalizers may add timers.
+    # Iterate a fixed number of times, because an item's __del__ method could keep adding new timers.
+    for _ in range(self.wheel.count):
         t = fc_wheel_any(self.wheel)
         if t == NULL:
             break
@@ -260,8 +268,9 @@ cdef void drop_timers(TimerWheel self) noexcept:
         timer = None
 
 
-# The wheel's references are stored in C lists, which Cython's generated tp_traverse does not visit, so tp_traverse and
-# tp_clear are replaced. Tracking the timers in a Python set or list would cost 8 to 70 bytes per timer and a hash.
+# Garbage collector support. A TimerWheel keeps its Timer objects in C linked lists, which the code that Cython
+# generates cannot see, so the functions below replace the type's tp_traverse and tp_clear. Keeping the timers in a
+# Python list or set instead would cost an extra 8 to 70 bytes per timer.
 ctypedef int (*visit_fn)(PyObject *referent, void *arg) noexcept
 ctypedef int (*traverse_fn)(PyObject *self, visit_fn visit, void *arg) noexcept
 

@@ -31,7 +31,7 @@ def certificate_expiry(bytes chain):
     """
     cdef int64_t end = fc_tls_certificate_expiry(PyBytes_AS_STRING(chain), PyBytes_GET_SIZE(chain))
     if end < 0:
-        raise TlsError("the certificate cannot be read")
+        raise TlsError("the certificate cannot be read; it must be an X.509 certificate in PEM format")
     return end
 
 

@@ -1,9 +1,9 @@
-# Cython API of the write-ahead log:
+# Declarations that let other Cython modules use the write-ahead log:
 #
-#     log.put(slice, type, urgent, &position)     # like append(), from C memory
-#     log.wait_for(position, None)                # like wait()
+#     log.put(slice, type, urgent, &position)     # append a record from C memory
+#     log.wait_for(position, None)                # wait, with no timeout, until the record is on disk
 #
-# Greenlets wait through a HubNotifier, which wraps fc_wal_watch (fc/storage/wal.h). Threads use a condition variable.
+# Under gevent, `wait_for` blocks only the calling greenlet. Otherwise, it blocks the thread.
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
@@ -88,25 +88,29 @@ cdef extern from "fc/storage/wal.h" nogil:
 
 # The gevent hub of this thread, or None.
 cdef object current_hub()
-# Call a blocking function, in gevent's thread pool if `threaded` is set and this thread runs a hub. The function should
-# return its errors, because gevent prints exceptions raised in the pool.
+# Call the blocking `function` and return its result. If `threaded` is true and this thread uses gevent, the call runs
+# in gevent's thread pool. `function` should return an error code instead of raising, because gevent prints exceptions
+# raised in the pool.
 cdef object run_blocking(bint threaded, object function)
 
 
-# Build a LogReport for the C log.
+# Return a LogReport with the positions, recovery results and I/O statistics of the write-ahead log `w`.
 cdef object report_of(fc_wal *w)
-# Log a warning if opening the log truncated a torn tail.
+# Log a warning if opening the write-ahead log discarded incomplete records that a crash left at its end.
 cdef object warn_if_torn_tail(fc_wal *w, str display_path)
 
 
-# Reference-counted owner of the C log.
+# Owns the C write-ahead log (fc_wal), and keeps it alive while a Log, an iterator or a waiting greenlet uses it.
 cdef class Core:
     cdef fc_wal *w
     cdef Disk disk
-    cdef uint32_t generation     # Value of the fork counter when the log was opened. It differs in a forked child.
+    # The process's fork count when the log was opened. If the current count differs, this is a forked child, which must
+    # not use the log.
+    cdef uint32_t generation
     cdef bint threaded, closed
     cdef str display_path
-    cdef object failure          # Cached exception for the log's permanent error.
+    # The cached exception that `Log.error` returns after the log has failed permanently, or None.
+    cdef object failure
     cdef object owner            # The store that owns and closes this log, or None.
 
     cdef fc_wal *use(self) except NULL
@@ -128,7 +132,8 @@ cdef class HubNotifier:
     cdef object hub              # Weak reference to the gevent hub.
     cdef object io
     cdef bint watching
-    cdef Waiter head, tail       # Linked list in ascending order of position.
+    # Linked list of waiting greenlets, in ascending order of the log position that each waits for.
+    cdef Waiter head, tail
 
     cdef void insert(self, Waiter waiter) noexcept
     cdef void remove(self, Waiter waiter) noexcept
@@ -139,7 +144,8 @@ cdef class Log:
     cdef Core core
     cdef bint owns_disk
     cdef uint32_t record_bytes_max
-    cdef HubNotifier notifier         # Cached notifier of the most recently used hub.
+    # The last used entry of `notifiers`, cached to avoid a dictionary lookup on each wait.
+    cdef HubNotifier notifier
     cdef object notifiers         # WeakKeyDictionary from hub to HubNotifier.
 
     cdef int put(self, fc_slice data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1

@@ -192,7 +192,8 @@ cdef class Core:
     def __dealloc__(self):
         if self.w == NULL or self.owner is not None:
             return
-        # Do not close the log in a forked child, which has no thread to join and may have inherited a held lock.
+        # Do not close the log in a forked child. Closing joins the writer thread, which does not exist in the child,
+        # and takes a lock that may have been held at the time of the fork.
         if self.generation == generation:
             with nogil:
                 fc_wal_close(self.w)
@@ -218,8 +219,9 @@ cdef object run_blocking(bint threaded, object function):
     if hub is None:
         return function()
     from greenlet import getcurrent
-    # Call the function directly if gevent's thread pool is unusable: in the hub itself, or after a fork that gevent did
-    # not patch, when the pool would wait forever for the parent's threads.
+    # Call the function directly in the two cases where gevent's thread pool cannot be used. The hub (gevent's event
+    # loop greenlet) must not wait for the pool. After a fork that gevent did not notice, the pool's threads no longer
+    # exist.
     if getcurrent() is hub or hub.threadpool.pid != os.getpid():
         return function()
     return hub.threadpool.apply(function)
@@ -267,7 +269,8 @@ cdef class HubNotifier:
         close(self.watch.event_fd)
 
     cdef void insert(self, Waiter waiter) noexcept:
-        # Positions increase, so a new waiter almost always belongs at the tail.
+        # Search from the tail. The list is sorted by log position, and a new waiter usually waits for the newest
+        # record.
         cdef Waiter before = self.tail
         while before is not None and before.pos > waiter.pos:
             before = before.before
@@ -304,7 +307,9 @@ cdef class HubNotifier:
         """
         cdef uint64_t count
         cdef Waiter waiter
-        cdef fc_wal_pos reached = FC_WAL_NOTHING   # In a forked child, wake all waiters to raise ForkedError.
+        # FC_WAL_NOTHING exceeds every log position. A forked child keeps this value, so all its waiters wake up and
+        # raise ForkedError.
+        cdef fc_wal_pos reached = FC_WAL_NOTHING
         hub = self.hub()
         if self.core.generation == generation:
             read(self.watch.event_fd, &count, sizeof(count))
@@ -321,7 +326,11 @@ cdef class HubNotifier:
             hub.loop.run_callback(waiter.greenlet.switch, None)
 
     cdef int wait(self, object hub, fc_wal_pos pos, object timeout) except 1:
-        """Wait for `pos` to become durable and return fc_wal_state's result, which is -EAGAIN on timeout."""
+        """Block this greenlet until the log is on disk up to `pos`.
+
+        Returns 0 on success, -EAGAIN after `timeout` seconds, or another negative code if the log has failed or is
+        closed.
+        """
         from gevent.hub import Waiter as Switch
         cdef Waiter waiter = Waiter.__new__(Waiter)
         waiter.pos = pos
@@ -491,7 +500,8 @@ cdef class Log:
                 return 0
             if error != FC_WAL_EFULL:
                 self.core.fail(error)
-            self.wait_for(fc_wal_durable(w) + 1, None)   # The buffer is full; wait for the current batch.
+            # The write buffer is full. Wait until the next disk sync frees space in it, then retry.
+            self.wait_for(fc_wal_durable(w) + 1, None)
 
     cdef int put_object(self, object data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1:
         cdef Py_buffer view
@@ -589,7 +599,10 @@ cdef class Log:
         return Records(self, position)
 
     def step(self):
-        """Run one unit of background work, or return False if none is pending. Requires `threaded=False`."""
+        """Perform the log's next pending disk operation, and return False if there was none.
+
+        This is only for logs opened with `threaded=False`, which have no background thread to do their I/O.
+        """
         cdef fc_wal *w = self.core.use()
         cdef int error
         if self.core.threaded:
@@ -628,10 +641,14 @@ cdef class Log:
         return self.core.closed or self.core.w == NULL
 
     def close(self):
-        """Sync all records, wake all waiters and release the directory and every file descriptor, also those of open
-        iterators. In a forked child, this releases nothing.
+        """Sync all records to disk and close the log.
 
-        Raises the LogError that kept a record from becoming durable; the log is closed nevertheless."""
+        Waiting callers are woken, the directory is unlocked, and all file descriptors are closed, including those of
+        open iterators. In a forked child, the log is only marked as closed.
+
+        Raises:
+            LogError: Some records could not be synced. The log is closed nevertheless.
+        """
         cdef Core core = self.core
         if core.closed or core.w == NULL:
             return

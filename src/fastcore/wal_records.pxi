@@ -1,7 +1,7 @@
 # The iterator over the records of a log.
 
 cdef enum:
-    BATCH_RECORDS = 512       # Maximum records read per release of the GIL.
+    BATCH_RECORDS = 512       # Maximum number of records that the iterator reads ahead in one batch.
     BATCH_BYTES = 262144
 
 cdef struct RecordSpan:
@@ -44,7 +44,9 @@ cdef class Records:
         return error
 
     cdef object fetch(self):
-        """Read the next batch of records, and note whether an error or the end of the log follows it."""
+        """Read the next records into `self.batch`. Set `self.finished` at the end of the log, and also `self.error` on
+        failure.
+        """
         cdef RecordSpan found[BATCH_RECORDS]
         cdef fc_wal_record record
         cdef fc_wal_reader *reader = self.reader
