@@ -47,7 +47,7 @@ class DemandEstimator:
             del self._loads[name]
 
     def slots(self, queues: Collection[QueueStats], now: int, wait: float) -> float:
-        """Return the concurrency needed for 95% of the queues' jobs to wait at most `wait` seconds."""
+        """Return how many jobs must run at once so that 95% of the jobs in `queues` start within `wait` seconds."""
         known = [queue for queue in queues if queue.name in self._loads]
         oldest = min((queue.oldest for queue in known if queue.oldest is not None), default=now)
         loads = [(self._loads[queue.name], queue.ready) for queue in known]

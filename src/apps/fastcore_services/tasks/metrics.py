@@ -66,7 +66,10 @@ class MetricsPublisher:
             self._published[name, label] = value
 
     def _publish(self, label: str, queues: list[QueueStats], workers: int, now: int) -> None:
-        """Set the gauges for one `queue` label, which may aggregate several queues."""
+        """Set the Prometheus gauges whose `queue` label is `label`, from the combined statistics of `queues`.
+
+        Several queues share one label when there are too many queues to give each its own.
+        """
         for state in ("ready", "delayed", "held_back", "leased"):
             text = "Number of jobs in the queue by state: ready, delayed, held_back (by custom.limit) or leased"
             self._set("queue_jobs", text, sum(getattr(queue, state) for queue in queues), queue=label, state=state)

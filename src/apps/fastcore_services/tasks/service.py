@@ -28,11 +28,12 @@ from fastcore_services.tasks.store.interface import JobStore, StoreRules, StoreU
 
 log = logging.getLogger("fastcore.tasks")
 
-EXIT_GRACE_SECONDS = 5.0  # Time allowed for the previous worker process to exit, beyond its drain timeout.
+# Seconds, in addition to `timeouts.drain`, to wait for the previous broker process to unlock the data directory.
+EXIT_GRACE_SECONDS = 5.0
 
 
 class TaskService:
-    """Implements `fastcore.worker.Service`. The gunicorn worker starts it after forking."""
+    """The task queue broker, as a `fastcore.worker.Service` that the gunicorn worker process starts after forking."""
 
     def __init__(self, settings: Tasks, file: str | None = None, flags: Flags | None = None):
         self.settings, self.file, self.flags = settings, file, flags
@@ -82,7 +83,11 @@ class TaskService:
         return data_listeners
 
     def _open_store(self, rules: StoreRules, is_first: bool) -> JobStore:
-        """Open the configured store, or exit. `is_first` is true for the master's first worker process."""
+        """Open the configured job store, or exit the process if that fails.
+
+        Unless this is gunicorn's first worker process (`is_first`), wait for the previous one to unlock the data
+        directory.
+        """
         settings = self.settings
         try:
             if settings.store is not None:
@@ -99,7 +104,8 @@ class TaskService:
             log.critical("store: %s; pip install 'fastcore-services[postgres]'", error)
         except StoreUnavailableError as error:
             log.critical("store: %s", error)
-        sys.exit(Arbiter.WORKER_BOOT_ERROR)  # Restarting the worker would fail in the same way.
+        # This exit status stops gunicorn. A replacement worker process would also fail to open the store.
+        sys.exit(Arbiter.WORKER_BOOT_ERROR)
 
     def _open_embedded(self, rules: StoreRules, timeout: float) -> EmbeddedStore:
         """Open the embedded store, waiting up to `timeout` seconds for the previous process to release its lock."""
@@ -133,7 +139,7 @@ class TaskService:
             self.grpc.stop()
 
     def reopen_logs(self) -> None:
-        pass  # All logs go to standard error.
+        pass  # There are no log files to reopen, because all logs go to standard error.
 
 
 class TasksApp(ServiceApp[TaskService]):

@@ -49,7 +49,10 @@ class Clock:
         return datetime.fromtimestamp(self.ms / 1000, UTC)
 
     def forward(self, *, days: float = 0, hours: float = 0, minutes: float = 0, seconds: float = 0) -> None:
-        """Advance the clock and run the jobs that become due. Inside a task, this only simulates its run time."""
+        """Advance the simulated clock, and run the jobs that become due.
+
+        A task can call this to simulate taking that long. No other jobs run during such a call.
+        """
         length = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
         self._advance_to(self.ms + round(length.total_seconds() * 1000))
 
@@ -90,7 +93,8 @@ class Broker(Commands):
         with ExitStack() as stack:
             stack.callback(self._store.close)
             stack.enter_context(self._app.using(self, self.clock))
-            self._app.set_schedules()  # Real workers also do this at startup.
+            # Register the app's periodic jobs with the broker, as a real worker does at startup.
+            self._app.set_schedules()
             self._exit_stack = stack.pop_all()
         return self
 
@@ -100,7 +104,10 @@ class Broker(Commands):
     # --- protocol commands ---
 
     def call(self, command: str, argument: bytes = b"") -> bytes | None:
-        """Execute a command and return its reply. A blocking command returns its timeout reply immediately."""
+        """Execute a protocol command, such as PUSH, and return the broker's reply.
+
+        A command that would block, such as FETCH on an empty queue, returns at once as if it had timed out.
+        """
         with self._mutex:
             raw = self._dispatcher.execute(self._client, b"%b %b" % (command.encode(), argument), self.clock.ms)
         reader = Reader(replyError=RejectedError.from_reply)
@@ -145,8 +152,11 @@ class Broker(Commands):
 
     def _advance_to(self, end: int) -> None:
         if end < self.clock.ms:
-            raise ValueError("the clock can only move forward")
-        if self._running:  # A task is advancing the clock, so the only worker cannot start other jobs.
+            raise ValueError(
+                "the clock can only move forward; the target must not be before the current simulated time"
+            )
+        # The caller is a running task. Jobs run one at a time, so advance the clock without starting other jobs.
+        if self._running:
             while self._step(end):
                 pass
         else:
@@ -155,7 +165,9 @@ class Broker(Commands):
                 self.run_until_idle()
 
     def _step(self, end: int) -> bool:
-        """Advance the clock to the next event, but not past `end`. Return whether an event was reached."""
+        """Advance the clock until a job or store maintenance is due, and return True. Return False if `end` comes
+        first.
+        """
         with self._mutex:
             now = self.clock.ms
             times = (self._store.next_at(), self._store.next_due(self._queues, now))

@@ -24,7 +24,7 @@ from fastcore_services.tasks.control.store_access import StoreAccess, describe_f
 from fastcore_services.tasks.control.workers import WorkerViews
 
 PRODUCER_PATHS = ("/jobs", "/batches", "/batches/{bid}/commit")
-"""Producer endpoints, which are excluded from the audit log."""
+"""The endpoints that applications use to enqueue jobs. Requests to them are not written to the audit log."""
 
 
 def create_app(service: ServiceState) -> "falcon.App[Any, Any]":

@@ -18,7 +18,7 @@ class Columns(Struct):
 
     ready: Any
     delayed: Any
-    """Includes jobs that are held back by a limit."""
+    """Number of jobs that are not due yet, or that a rate or concurrency limit is holding back."""
     leased: Any
     pushed: Any
     done: Any
@@ -48,7 +48,7 @@ class Sample(Struct):
     now: int
     queues: dict[str, QueueSample]
     last_seen: dict[str, QueueSample]
-    """The latest sample of every queue, including deleted ones, whose counters continue if they are recreated."""
+    """The latest sample of every queue. Deleted queues are kept, because a recreated queue resumes its old counters."""
 
 
 def _row(before: QueueSample | None, sample: QueueSample, now: int, seconds: float) -> list[float]:
@@ -91,7 +91,8 @@ class History(Recorder[Sample]):
 
     def sample(self) -> None:
         """Read the queue statistics once, and update all time series and the demand estimate."""
-        with suppress(StoreUnavailableError):  # /readyz reports the failure, and the database may recover.
+        # Skip this sample if the store is unavailable. The /readyz endpoint already reports the outage.
+        with suppress(StoreUnavailableError):
             with self._lock:
                 now = self._clock_ms()
                 counts, queues = self._store.counters, self._store.queues(now)

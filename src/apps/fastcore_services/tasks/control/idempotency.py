@@ -1,7 +1,8 @@
-"""The Idempotency-Key request header (draft-ietf-httpapi-idempotency-key-header), for every POST.
+"""Support for the Idempotency-Key header (draft-ietf-httpapi-idempotency-key-header) on every POST endpoint.
 
-A request locks its key, runs, and stores its response. If the broker dies in between, a retry takes the lock over and
-runs again. That creates no second job, because job ids and enqueue tokens derive from a seed in the key's record.
+A request locks its key, runs, and stores its response. If the broker crashes before the response is stored, the
+client's retry takes over the lock and runs again. The retry creates no second job, because it derives the same job ids
+from a random seed that is stored with the key.
 """
 
 import dataclasses
@@ -39,7 +40,7 @@ class Record(Struct, array_like=True):
     status: int = 0
     """HTTP status of the stored response, or 0 if there is none yet."""
     response: bytes = b""
-    """The JSON of a success, or the description of an error."""
+    """The response to replay: the JSON body if the request succeeded, or the error message if it failed."""
 
 
 _encode = msgspec.msgpack.encode

@@ -168,7 +168,7 @@ def _change_page(
 
 
 def _require_enqueued(store: JobStore, now: int, jid: str) -> None:
-    """Raise 409 for a job that is not enqueued yet, and 404 for one that does not exist."""
+    """Raise HTTP 404 for an unknown job, or 409 for one that is not in a queue yet, such as a later workflow step."""
     if (track := store.track(jid, now)).is_deferred:
         raise falcon.HTTPConflict(description=f"the job cannot be changed yet: {describe_deferral(track)}")
     require_found(store.job(jid), "job")

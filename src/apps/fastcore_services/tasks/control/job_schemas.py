@@ -13,7 +13,7 @@ from fastcore_services.tasks.store.interface import Track
 ARGS_PREVIEW_CHARS = 200  # Number of characters of a job's arguments shown in listings.
 
 API_STATES: dict[str, str] = {"enqueued": "ready", "working": "leased", "failed": "retries"}
-"""Maps TRACK states to HTTP API states where their names differ."""
+"""Maps the job state names of the protocol's TRACK command to those of the HTTP API, where they differ."""
 
 
 class JobRequest(Struct):
@@ -35,9 +35,10 @@ _REQUEST_FIELDS = frozenset((*JobRequest.__struct_fields__, "backtrace", "create
 
 
 def check_job_request(text: bytes) -> None:
-    """Raise InvalidJobError if the job's JSON has an unknown field, or a redaction mask in place of a secret.
+    """Raise InvalidJobError if the job's JSON has an unknown field or a redacted secret.
 
-    All other validation is left to `read_job`.
+    API responses replace secrets with a placeholder, which a client might send back by mistake. All other validation is
+    left to `read_job`.
     """
     if MASKED.encode() in text:
         raise InvalidJobError(
@@ -133,7 +134,7 @@ class JobDetails(Struct, kw_only=True):
 
 
 def decode_fields(job: Job) -> dict[str, Raw]:
-    """Return the producer's top-level fields of a job as raw JSON values."""
+    """Return the top-level JSON fields that the job was submitted with, such as `args`, with undecoded values."""
     return msgspec.json.decode(b"{%b}" % job.members, type=dict[str, Raw])
 
 

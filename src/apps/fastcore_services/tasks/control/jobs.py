@@ -172,7 +172,9 @@ def read_page(store: JobStore, now: int, state: State, job_filter: Filter, after
     try:
         return store.jobs(state, job_filter, now, after, limit)
     except ValueError:
-        raise falcon.HTTPBadRequest(description="`after` is not a valid cursor for this listing") from None
+        raise falcon.HTTPBadRequest(
+            description="`after` is not a valid cursor for this listing; use the one from the previous page"
+        ) from None
 
 
 def build_filter(

@@ -73,7 +73,7 @@ class StatisticsViews:
         check_parameters(req, ("span",))
         span = requested_span(req, self._service.history)
         stride = max(1, (span.times.maxlen or 0) // DEPTH_POINTS)
-        # Downsample by absolute time, so that the chart does not jitter between requests.
+        # Select points by timestamp instead of by list position, so that each chart refresh keeps the same points.
         indexes = [index for index, at in enumerate(span.times, -len(span.times)) if at // span.step % stride == 0]
         ready_column = Columns.__struct_fields__.index("ready")
         resp.media = Depths(

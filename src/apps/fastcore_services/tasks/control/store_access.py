@@ -15,7 +15,8 @@ from fastcore_services.tasks.store.interface import DATABASE_UNAVAILABLE, JobSto
 
 T = TypeVar("T")
 
-TIME_BUDGET_SECONDS = 2.0  # Time that a request may spend scanning or changing jobs before it returns a cursor.
+# Seconds that a request may spend listing or changing jobs. It then returns a partial result and a pagination cursor.
+TIME_BUDGET_SECONDS = 2.0
 
 STATUS = {"NOTUNIQUE": 409, "DUPLICATE": 409, "IDINUSE": 409, "FULL": 507, "STALE": 409, "ERR": 409}
 """HTTP status for each rejection code of the store."""
@@ -71,9 +72,10 @@ class StoreAccess:
 
 
 def time_slices(*, unbounded: bool = False) -> Iterator[None]:
-    """Yield once per chunk of a long operation, sleeping after each chunk for as long as it used the CPU.
+    """Pace a loop that processes many jobs in chunks, so that it uses at most half of the CPU time.
 
-    Iteration stops after TIME_BUDGET_SECONDS unless `unbounded` is true.
+    Each iteration is followed by a sleep as long as the CPU time that it used. The loop ends after TIME_BUDGET_SECONDS,
+    unless `unbounded` is true.
     """
     until = time.monotonic() + TIME_BUDGET_SECONDS
     while True:

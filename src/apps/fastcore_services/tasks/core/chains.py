@@ -12,11 +12,12 @@ _encode = msgspec.json.encode
 
 
 def next_step(then: list[Raw], result: bytes, bid: str | None = None) -> bytes:
-    """Return the JSON of the first job in `then`, with the remaining steps as its own `custom.then`.
+    """Return the JSON of the next job of a chain, after the previous job has succeeded.
 
     Args:
+        then: The remaining jobs of the chain. The first is returned, with the others as its `custom.then`.
         result: The previous job's result, as JSON.
-        bid: The previous job's batch, in which the new job replaces it.
+        bid: The id of the previous job's batch, if any. The new job joins that batch.
     """
     first, *others = then
     members = _members(first)
@@ -52,7 +53,7 @@ def callback(job: bytes, result: bytes) -> bytes:
 
 
 def takes_result(job: bytes) -> bool:
-    """Return whether a job's JSON sets `custom.takes_result`."""
+    """Return whether a job asks, with `custom.takes_result`, for the previous job's result as its first argument."""
     members = _members(job)
     custom = _members(members["custom"]) if "custom" in members else {}
     return bytes(custom.get("takes_result", b"")) == b"true"
@@ -71,12 +72,13 @@ _read_step = msgspec.json.Decoder(_Step).decode
 
 
 def step_ids(steps: Sequence[Raw | bytes]) -> list[str]:
-    """Return the jids of the jobs that these steps will create, skipping steps that have no jid."""
+    """Return the job ids in `steps`, the JSON jobs of a chain. Jobs that have no explicit id are skipped."""
     jids: list[str] = []
     remaining = [_read_step(step) for step in steps]
     while remaining:
         jids += [step.jid for step in remaining if step.jid]
-        # Only the last step's nested chain runs, because `next_step` overwrites the `then` list of the other steps.
+        # A job in a chain can list follow-up jobs of its own in `custom.then`. Only the last job's list takes effect,
+        # because `next_step` replaces the list of each earlier job with the rest of the chain.
         custom = remaining[-1].custom
         remaining = (custom and custom.then) or []
     return jids

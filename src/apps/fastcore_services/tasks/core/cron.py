@@ -102,7 +102,8 @@ class Schedule(Struct, omit_defaults=True):
         return {name: value for name, value in members.items() if name not in ("jid", "at")}
 
 
-@lru_cache(maxsize=10_000)  # Each call takes 0.3 ms, and every schedule is evaluated on each tick.
+# Finding a cron expression's next run takes 0.3 ms, and all schedules are checked whenever one of them is due.
+@lru_cache(maxsize=10_000)
 def _tick(cron: str, tz: str, after: int) -> int | None:
     try:
         return int(next(CronSim(cron, datetime.fromtimestamp(after / 1000, ZoneInfo(tz)))).timestamp()) * 1000

@@ -15,20 +15,20 @@ class Group(Struct, array_like=True):
     created: int
     description: str = ""
     complete: bytes = b""
-    """JSON of the callback for when all members have ended, successfully or not. Empty if there is none."""
+    """JSON of the job to enqueue when all jobs in the batch have ended, successfully or not. Empty if there is none."""
     success: bytes = b""
-    """JSON of the callback for when all members have succeeded."""
+    """JSON of the job to enqueue when all jobs in the batch have succeeded. Empty if there is none."""
     collects_results: bool = False
     """Whether a callback receives the results of all members, in enqueue order."""
     total: int = 0
     ended: int = 0
     done: int = 0
-    """Number of members that succeeded. `ended` also counts dead members, until they are requeued."""
+    """Number of jobs in the batch that succeeded. `ended` also includes those that failed permanently."""
     committed: bool = False
     """Whether the group is closed to new members."""
     complete_state: str = ""
     success_state: str = ""
-    """Each state is "1" once its callback has been enqueued, and empty before."""
+    """`complete_state` and `success_state` change from "" to "1" when the corresponding callback job is enqueued."""
 
     def callbacks(self) -> list[bytes]:
         """Return the callback jobs that are now due, and mark them as enqueued."""

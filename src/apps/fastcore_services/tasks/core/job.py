@@ -27,7 +27,7 @@ RETRIES_MAX = 1_000_000
 THEN_MAX = 100
 YEAR = 366 * 86_400
 TRACK_SECONDS = 1800
-"""Default retention of a tracked job's outcome."""
+"""Default number of seconds to keep the final status and result of a job that has the `track` option."""
 
 ERRTYPE_MAX, MESSAGE_MAX, BACKTRACE_MAX, LINE_MAX = 100, 1000, 50, 1000
 
@@ -70,9 +70,9 @@ class Custom(Struct, omit_defaults=True):
 
     @property
     def track_seconds(self) -> int:
-        """The number of seconds to keep the job's outcome, or 0 if the job is not tracked.
+        """The number of seconds to keep the job's status and result after it ends, or 0 to keep nothing.
 
-        A `track` value of 1 means true instead of one second, because Faktory clients use it that way.
+        Faktory clients send `track: 1` to mean "enabled", so 1 selects the default, TRACK_SECONDS, not one second.
         """
         return TRACK_SECONDS if self.track in (True, 1) else int(self.track or 0)
 
@@ -83,8 +83,9 @@ class Custom(Struct, omit_defaults=True):
 
     @property
     def is_linked(self) -> bool:
-        """Whether ending the job must update other state: a unique key, limit, result, chain, batch or deduplication
-        record.
+        """Whether the job uses an option that needs extra bookkeeping when the job ends.
+
+        Those options are uniqueness, rate or concurrency limits, status tracking, chaining, batches and deduplication.
         """
         return bool(self.unique_for or self.limit or self.track or self.then or self.bid or self.uses_receipts)
 
@@ -124,7 +125,7 @@ class Job(Struct, array_like=True):
     created: int
     enqueued: int
     members: bytes
-    """The producer's JSON without the outer braces, `custom` and the fields that the broker sets."""
+    """The job's JSON as submitted, minus its outer braces, its `custom` field and the fields in BROKER_FIELDS."""
     custom: bytes = b""
     """The JSON of `custom` without the outer braces."""
     linked: bool = False
@@ -137,7 +138,7 @@ class Job(Struct, array_like=True):
     failure: Failure | None = None
     died: int = 0
     batch_position: int = 0
-    """Position in the job's batch. All jobs of a chain share one position."""
+    """Orders this job's result among the results of its batch. A chained job inherits the value of its predecessor."""
 
     @property
     def options(self) -> Custom:
@@ -222,7 +223,10 @@ def read_job(text: bytes, now: int) -> Job:
 
 
 def build_job(text: bytes, now: int) -> Job:
-    """Parse a job without the nesting and number checks of `read_job`. Raises InvalidJobError if it is invalid."""
+    """Parse a job's JSON, or raise InvalidJobError.
+
+    Unlike `read_job`, this does not reject deeply nested JSON or numbers that overflow a float.
+    """
     try:
         wire = _WIRE_JOB.decode(text)
     except (msgspec.DecodeError, RecursionError) as error:
@@ -288,7 +292,9 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
     for number, then in enumerate(custom.then or ()):
         try:
             build_job(next_step([then], b"null"), job.run_at)
-            step_ids([then])  # This also validates duplicated JSON keys, of which `build_job` sees only the last value.
+            # Called only for validation: if a JSON key is repeated, this checks every value, and `build_job` only the
+            # last.
+            step_ids([then])
         except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
             raise InvalidJobError(f"{error} - in `$.custom.then[{number}]`") from None
     if custom.unique_for:

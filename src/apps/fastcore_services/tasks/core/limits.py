@@ -6,8 +6,10 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 SLICES = 50
-"""Number of buckets per rate window. Rates up to this value are tracked exactly. At higher rates, a permit is released
-up to 2% of the window late, but never early.
+"""Number of time buckets in which a rate limit's sliding window counts job starts.
+
+A limit of at most this many jobs per window is tracked exactly. With a higher limit, a job may be delayed by an extra
+2% of the window, but the limit is never exceeded.
 """
 
 Starts = list[tuple[int, int]]
@@ -15,7 +17,10 @@ Starts = list[tuple[int, int]]
 
 
 class Limit(Struct, omit_defaults=True, forbid_unknown_fields=True):
-    """A limit shared by all jobs with the same `key`, across queues. The most recently pushed job sets its values."""
+    """A concurrency or rate limit shared by all jobs with the same `key`, across queues.
+
+    If jobs specify different values for one key, those of the most recently enqueued job apply.
+    """
 
     key: Annotated[str, Meta(min_length=1, max_length=255)]
     concurrency: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None

@@ -1,6 +1,6 @@
 """A fixed limit on how deeply JSON is nested.
 
-Parsers recurse, so without one, whether a job can be read would depend on the depth of the caller's stack.
+JSON parsers are recursive. Without this limit, the same job could parse in one place and overflow the stack in another.
 """
 
 import re

@@ -23,9 +23,9 @@ class Done(Struct):
     token: int | None = None
     """The lease's fencing token. A report with an outdated token is rejected."""
     result: Raw = Raw(b"")
-    """The result as JSON. It is kept only if the job is tracked or another job consumes it."""
+    """The job's result as JSON. It is kept only for status tracking, or as the input of a chained or callback job."""
     ran: float | None = None
-    """Run time in seconds. Workers that prefetch send it, because their leases include local queueing time."""
+    """Run time in seconds, as measured by the worker. The lease's age would overstate it for a prefetched job."""
 
 
 class Failed(Struct):
@@ -100,7 +100,10 @@ def reject_result(done: Done) -> Failed | None:
 
 
 def run_time_ms(report: Done | Failed, claimed: int, now: int) -> float:
-    """Return the milliseconds that the job ran, within the range that the metrics can record."""
+    """Return a job's run time in milliseconds, clamped to between 0 and RAN_MAX_MS.
+
+    If the worker did not report a run time, use the time since the job was leased (`claimed`).
+    """
     return min(max(0.0, now - claimed if report.ran is None else report.ran * 1000), RAN_MAX_MS)
 
 

@@ -11,7 +11,10 @@ import math
 from collections.abc import Iterable
 
 FAST_MS, SLOW_MS = 10_000, 60_000
-"""Time constants of two arrival rate averages. The lower rate is used, so that a burst counts as backlog."""
+"""Time constants, in milliseconds, of a fast and a slow moving average of the job arrival rate.
+
+The lower average is used, so that a short burst of jobs is not mistaken for sustained load.
+"""
 SERVICE_WINDOW_JOBS = 50  # Number of jobs over which the service time is averaged.
 # If no job finishes for this long, the estimate of job run time also includes the jobs that are still running.
 STALL_MS = 1_000
@@ -19,16 +22,19 @@ DEADLINE_FRACTION = (
     0.7  # Scale to start all queued jobs within this fraction of the target wait. The rest is worker boot time.
 )
 STANDING_BACKLOG_FRACTION = (
-    0.2  # Fraction of the target wait that is kept as a standing backlog, so that workers stay busy.
+    0.2  # Aim for jobs to wait this fraction of the target wait time, not zero, so that workers always have a next job.
 )
-DRAIN_SECONDS = 5.0  # Minimum time to drain a backlog. Reacting faster than workers boot would oscillate.
+# Plan at least this many seconds to clear a backlog. Scaling faster than workers can start would make the number of
+# workers oscillate.
+DRAIN_SECONDS = 5.0
 # Spare worker slots = this factor * (job run time / target wait). With ln(20), about 3, only 1 job in 20 waits longer
 # than the target.
 HEADROOM_LATE = 3.0
 # Spare worker slots = this factor * sqrt(busy slots). With that headroom, only 5% of jobs have to wait (Halfin and
 # Whitt's square-root staffing rule).
 HEADROOM_QUEUED = 1.75
-WORKER_TOLERANCE = 0.1  # A shortfall of up to this fraction of a worker does not start another worker.
+# Tolerance for rounding up the number of workers: a demand for 2.05 workers gives 2, but 2.2 gives 3.
+WORKER_TOLERANCE = 0.1
 
 
 class DecayingRate:
@@ -73,7 +79,9 @@ class Load:
         self._running += n
 
     def finished(self, now: int, seconds: float, n: int = 1) -> None:
-        """Record that `n` jobs ended after running for `seconds` each, excluding time in a prefetch buffer."""
+        """Record that `n` jobs finished, each after executing for `seconds`. Time spent waiting to start is
+        excluded.
+        """
         decay = math.exp(-n / SERVICE_WINDOW_JOBS)
         self._ended = self._ended * decay + SERVICE_WINDOW_JOBS * (1 - decay)
         self._seconds = self._seconds * decay + SERVICE_WINDOW_JOBS * (1 - decay) * seconds

@@ -4,7 +4,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-QUEUES_MAX = 1000  # Maximum number of queues in one FETCH, and recorded per worker.
+# Maximum number of queue names in one FETCH command. It also caps the queue names remembered for each worker.
+QUEUES_MAX = 1000
 
 
 @dataclass(slots=True, eq=False)
@@ -28,8 +29,9 @@ class Worker:
     """The signal sent to the worker: "quiet", "terminate", or empty."""
     rss_kb: int = 0
     epoch: int = 0
-    """The highest connection sequence number that the worker has sent in HELLO, or 0. Its older connections get no
-    jobs.
+    """The highest reconnect counter that the worker has sent in its HELLO handshakes, or 0 if it sends none.
+
+    Connections that were opened with a lower counter are outdated and receive no jobs.
     """
     recorded: int = 0
     """The last heartbeat time (`seen`) that has been written to PostgreSQL."""
@@ -88,7 +90,10 @@ class WorkerRegistry:
         )
 
     def next_expiry(self) -> int | None:
-        """Return a lower bound on when the next worker times out. Heartbeats do not update the bound."""
+        """Return the earliest time at which a worker could time out, or None if there are no workers.
+
+        The value is cached, so it can be too early if heartbeats have arrived since it was computed.
+        """
         return self._next_expiry
 
     def dead(self, now: int) -> list[Worker]:

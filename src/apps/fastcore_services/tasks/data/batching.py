@@ -52,7 +52,7 @@ def ack(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
 
 
 def fetch(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
-    """Execute a batch of FETCH requests. Those that find no job get a deferred reply."""
+    """Execute several FETCH requests and return their replies. A request that must wait gets a `DeferredReply`."""
     replies: list[Reply] = [protocol.bulk(None)] * len(requests)
     claims: list[tuple[Worker, tuple[str, ...]]] = []
     indexes: list[int] = []

@@ -39,11 +39,9 @@ class ClientConnection(Protocol):
         self.disconnect_recorded = False
         """Whether the store has been notified that this worker connection closed."""
         self.epoch = 0
-        """The connection's sequence number from HELLO, or 0. Workers that send one also list their jobs when they
-        reconnect.
-        """
+        """The reconnect counter that the worker sent in this connection's HELLO handshake, or 0 if it sent none."""
         self.last_reply = b""
-        """The most recent reply. Its delivery is uncertain until the client sends another request."""
+        """The last reply sent. It is kept until the client's next request shows that the client received it."""
         self.busy = False
         """Whether a request is executing or blocked. Later requests must wait for it."""
         self.ended = False
@@ -78,7 +76,10 @@ class ClientConnection(Protocol):
                 self._server.executor.on_requests(self)
 
     def _hash_password(self) -> None:
-        """Compute the expected password hash. This takes milliseconds, so only one runs per event loop iteration."""
+        """Compute the password hash that this client must send.
+
+        Hashing blocks for milliseconds, so only one client's hash is computed per event loop iteration.
+        """
         with self._server.hash_lock:
             if self.ended:
                 return
@@ -91,9 +92,9 @@ class ClientConnection(Protocol):
         return self._owes_replies()
 
     def _owes_replies(self) -> bool:
-        """Return whether to keep a half-closed connection open to send outstanding replies.
+        """Return whether to keep the connection open for outstanding replies after the client has stopped sending.
 
-        A worker's connection is never kept open, because it could be given jobs that it cannot acknowledge.
+        This is never done for a worker, which could receive jobs but could no longer report their outcomes.
         """
         return self.worker is None and bool(self.pending or self._unsent)
 

@@ -22,7 +22,7 @@ log = logging.getLogger("fastcore.tasks")
 BEAT_TIMEOUT_MIN = 3.0
 BEAT_TIMEOUT_MAX = TIME_MAX // 1000
 HANDLERS = {**faktory_commands.HANDLERS, **extension_commands.HANDLERS}
-# Commands that can be batched, in execution order.
+# Handlers that execute many requests for one command in a single store call. They run in the order listed.
 BATCH_HANDLERS = {b"PUSH": batching.push, b"ACK": batching.ack, b"FETCH": batching.fetch}
 INTERNAL_ERROR = protocol.error("internal error; see the broker's log")
 
@@ -59,7 +59,7 @@ class Dispatcher:
         self.command_count += len(requests)
         try:
             return BATCH_HANDLERS[command](store, requests, now)
-        except RejectedError as refused:  # The disk is full.
+        except RejectedError as refused:  # The store rejects all requests at once only when the disk is full.
             return [error_reply(refused)] * len(requests)
         except StoreUnavailableError:
             raise
@@ -71,7 +71,8 @@ class Dispatcher:
         command, _, rest = request.partition(b" ")
         self.command_count += 1
         if request == protocol.TOO_LONG:
-            client.authenticated = False  # This closes the connection after the reply.
+            # Unauthenticated connections are closed after their reply, so clearing this flag disconnects the client.
+            client.authenticated = False
             raise BadRequestError(f"a request must have at most {self.server.line_bytes} bytes (limits.line_bytes)")
         if not client.authenticated:
             return self._hello(client, command, rest, now)
@@ -89,7 +90,9 @@ class Dispatcher:
             raise BadRequestError("wrong password")
         if hello.wid is not None:
             if not 1 <= len(hello.wid) <= 255 or "\0" in hello.wid:
-                raise BadRequestError("wid must be a string of 1 to 255 characters, without NUL")
+                raise BadRequestError(
+                    "invalid worker id in HELLO: wid must be a string of 1 to 255 characters, without NUL"
+                )
             if hello.epoch and hello.holds is None:
                 raise BadRequestError(
                     "invalid HELLO: the field `epoch` requires the field `holds`, the list of job ids that the "

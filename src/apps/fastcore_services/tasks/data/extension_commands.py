@@ -74,7 +74,8 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
     worker = require_worker(client, queues)
 
     def poll(now: int) -> bytes | None:
-        if 0 < client.epoch < worker.epoch:  # The worker has reconnected since, so this connection is stale.
+        # Send no jobs on this connection if the worker has replaced it with a newer one.
+        if 0 < client.epoch < worker.epoch:
             return None
         found = context.store.claim(worker, queues, request.n, now)
         return protocol.bulk(b"[%b]" % b",".join(found)) if found else None
@@ -86,7 +87,7 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
 
 
 def report(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle REPORT: apply several job outcomes and reply with the rejected ones."""
+    """Handle the REPORT command: record a worker's job outcomes, and reply with an error for each rejected outcome."""
     refused = context.store.report(require_worker(client), read_report(rest), now)
     return protocol.bulk(to_json({jid: str(reason) for jid, reason in refused.items()}))
 
@@ -100,7 +101,7 @@ def bye(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int
 
 
 def cancel(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle CANCEL, whose job ids are a JSON array or separated by spaces."""
+    """Handle the CANCEL command: cancel the jobs whose ids are in `rest`, as a JSON array or separated by spaces."""
     jids = read_jids(rest) if rest.startswith(b"[") else protocol.utf8(rest).decode().split()
     return protocol.bulk(to_json(context.store.cancel(jids, now)))
 

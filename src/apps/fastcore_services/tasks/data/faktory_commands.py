@@ -75,7 +75,10 @@ def push(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
 
 
 def push_reply(client: "ClientConnection", error: InvalidJobError | RejectedError) -> bytes:
-    """Return the reply to a PUSH that did not create a job."""
+    """Return the reply to a PUSH command whose job was rejected with `error`.
+
+    Most duplicate job ids are reported as success, because the client may only have resent its request.
+    """
     if isinstance(error, RejectedError) and error.code == DUPLICATE:
         if client.supports_extensions:
             return protocol.simple(DUPLICATE)
@@ -114,7 +117,7 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
 
 
 def deferred_fetch(store: JobStore, worker: Worker, queues: tuple[str, ...]) -> DeferredReply:
-    """Return a deferred reply that leases one job when polled."""
+    """Return the pending reply to a blocking FETCH. Each call of its `poll` tries to lease one job to `worker`."""
 
     def poll(now: int) -> bytes | None:
         found = store.claim(worker, queues, 1, now)
@@ -140,7 +143,10 @@ def _report(context: "Dispatcher", client: "ClientConnection", report: Report, n
 
 
 def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle BEAT: record a heartbeat, and reply with any signal or cancellations for the worker."""
+    """Handle the BEAT command: record a worker's heartbeat.
+
+    The reply says whether the worker must stop fetching or exit, and which of its jobs have been cancelled.
+    """
     request = read_beat(rest)
     store = context.store
     worker = store.find_worker(request.wid, now)
@@ -149,7 +155,8 @@ def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
     cancelled = []
     try:
         if request.current_state in ("quiet", "terminate") and not worker.state:
-            store.signal_worker(worker.wid, "quiet")  # The worker has stopped fetching.
+            # The worker reports that it has stopped fetching jobs, so record that state ("quiet") in the store.
+            store.signal_worker(worker.wid, "quiet")
         cancelled = store.beat(worker, now, request.rss_kb if type(request.rss_kb) is int else 0)
     except StoreUnavailableError:
         if (
@@ -249,7 +256,8 @@ def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
 
 def end(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
     """Handle END: close the connection."""
-    client.authenticated = False  # This closes the connection after the reply.
+    # Unauthenticated connections are closed after their reply, so clearing this flag disconnects the client.
+    client.authenticated = False
     return OK
 
 

@@ -26,8 +26,10 @@ from fastcore_services.tasks.store.interface import DATABASE_UNAVAILABLE, JobSto
 
 log = logging.getLogger("fastcore.tasks")
 
-POLL_SECONDS = 1.0  # Maximum interval between checks of the blocked requests.
-# Maximum sleep between checks for due store maintenance. It is short because a request can move that deadline up.
+# Maximum number of seconds between checks of whether a blocking request, such as FETCH, can complete.
+POLL_SECONDS = 1.0
+# Maximum number of seconds between checks of whether store maintenance is due. It is short because a client request can
+# schedule earlier maintenance without waking the maintenance loop.
 TICK_SECONDS = 0.1
 
 
@@ -38,7 +40,7 @@ class GreenletExecutor:
         self.failed = ""
         """A message for clients while the store cannot be used; otherwise empty."""
         self.lock = nullcontext()
-        """A no-op, because the store supports concurrent callers."""
+        """A dummy lock, to match `InlineExecutor.lock`. The PostgreSQL store is safe for concurrent callers."""
         self._store, self._dispatcher, self._clock = store, dispatcher, clock
         self._waiters = WaiterRegistry(clock())
         self._checked_at = 0
@@ -95,7 +97,7 @@ class GreenletExecutor:
     # --- execution ---
 
     def _spawn_for(self, client: ClientConnection, function: Callable[..., None], *arguments: Any) -> None:
-        """Start a greenlet that `client` waits for. If it fails, close the connection, which would otherwise hang."""
+        """Run `function` in a new greenlet. If it raises, disconnect `client`, which would never get its reply."""
         self._greenlets.spawn(function, *arguments).link_exception(lambda greenlet: client.close())
 
     def _serve(self, client: ClientConnection) -> None:
@@ -103,14 +105,16 @@ class GreenletExecutor:
         while client.requests and not client.ended and not self._stopping:
             began = time.monotonic()
             reply = self._call_store(self._dispatcher.execute, client, client.requests.popleft(), self._clock())
-            # The connection closed during the request. If that was HELLO, the newly registered worker must be
-            # disconnected too.
+            # The client disconnected while its request was executing. Run the disconnect cleanup again, because a HELLO
+            # request may have registered a worker after the first cleanup.
             if client.ended:
                 self.on_disconnect(client)
             if isinstance(reply, DeferredReply):
                 if not client.ended:  # The connection may have closed during the store call.
                     waiter = self._waiters.add(client, reply, self._clock())
-                    if reply.ids:  # The job may have ended since the store was read.
+                    # The request waits for a job to end. Check again now, in case the job ended before the waiter was
+                    # registered.
+                    if reply.ids:
                         self._start_poll(waiter)
                     self._wakeup.set()
                 return
@@ -124,9 +128,9 @@ class GreenletExecutor:
         client.busy = False
 
     def _reply(self, client: ClientConnection, reply: bytes) -> None:
-        """Send a reply. If the connection is already closed, release the jobs in it.
+        """Send a reply to the client. If it has already disconnected, requeue any jobs that the reply would deliver.
 
-        Once a reply is sent, the worker may be running its jobs, whatever becomes of the connection.
+        A disconnect after sending does not requeue jobs here, because the worker may already be running them.
         """
         if client.ended and (leases := leases_in(reply)):
             released = [Released(jid, token) for jid, token in leases.items()]
@@ -169,7 +173,9 @@ class GreenletExecutor:
                         self._start_poll(waiter)
             for waiter in self._waiters.expire(now):
                 if not waiter.is_polling:
-                    waiter.is_polling = True  # Use a greenlet, so that later pipelined requests do not block this loop.
+                    # Send the timeout reply from a new greenlet, because `_resume` also executes the client's next
+                    # requests, which could block this loop.
+                    waiter.is_polling = True
                     self._spawn_for(waiter.client, self._resume, waiter, waiter.deferred.timeout_reply)
 
     def _seconds_to_next(self) -> float:
@@ -189,7 +195,7 @@ class GreenletExecutor:
             self._spawn_for(waiter.client, self._poll, waiter)
 
     def _poll(self, waiter: Waiter) -> None:
-        if not self._waiters.has(waiter):  # The connection has closed, so it must not be leased a job.
+        if not self._waiters.has(waiter):  # The client has disconnected, so do not lease a job to it.
             return
         reply = self._call_store(waiter.deferred.poll, self._clock())
         waiter.is_polling = False

@@ -44,7 +44,7 @@ class InlineExecutor:
         self._checked_at = 0
         """Start time of the last loop iteration."""
         self._full_until = 0
-        """Maintenance is suspended until this time."""
+        """After a disk-full error, store maintenance is suspended until this time, in Unix milliseconds."""
         self._ready: dict[ClientConnection, None] = {}
         self._disconnected: list[ClientConnection] = []
         self._unsynced_replies: list[tuple[ClientConnection, bytes | None]] = []
@@ -83,7 +83,7 @@ class InlineExecutor:
         self._has_work.set()
 
     def fail(self, reason: str) -> None:
-        """Mark the store as read-only. Replies that are waiting for a sync become errors."""
+        """Mark the store as read-only after a failure. Clients whose writes are not on disk yet receive an error."""
         if not self.failed:
             log.critical("the store is read-only from now on: %s", reason)
             self.failed = reason
@@ -132,7 +132,8 @@ class InlineExecutor:
             self._serve(list(ready), now, until)
             if self._waiters:
                 self._serve_waiters(now)
-            # Serving a blocked FETCH can make its connection's later requests runnable, so loop until none is left.
+            # A client whose blocking FETCH has just completed may have more requests queued. Repeat until no client has
+            # any, or this iteration's time is used up.
             if not self._ready or self._clock() >= until:
                 break
         self._store.ended.clear()
@@ -140,10 +141,11 @@ class InlineExecutor:
             self._has_replies.set()
 
     def _disconnect_worker(self, client: ClientConnection, worker: Worker, now: int) -> None:
-        with contextlib.suppress(RejectedError):  # The disk is full. `tick` removes the worker once it times out.
+        # If a full disk prevents recording the disconnect, the worker is removed later, when its heartbeat times out.
+        with contextlib.suppress(RejectedError):
             self._store.disconnect(worker, now)
-        # This worker does not report which jobs it holds when it reconnects, so assume that the jobs last sent to it
-        # may not have arrived.
+        # The jobs in the last reply may have been lost with the connection. A worker that sent a reconnect counter
+        # (`epoch`) will list its jobs when it reconnects. For other workers, mark the jobs as possibly undelivered.
         if not client.epoch:
             for jid in leases_in(client.last_reply):
                 self._store.mark_unconfirmed(worker, jid, now)
@@ -160,7 +162,10 @@ class InlineExecutor:
             self._full_until = now + DISK_FULL_RETRY_MS
 
     def _serve(self, clients: Sequence[ClientConnection], now: int, until: int) -> None:
-        """Execute the connections' requests in rounds, batching those with the same command, up to the time `until`."""
+        """Execute the clients' queued requests until none can run or the deadline `until` (Unix milliseconds) passes.
+
+        Clients take turns, and their PUSH, ACK and FETCH requests are combined into one store call per command.
+        """
         while clients:
             batches: dict[bytes, list[tuple[ClientConnection, bytes]]] = {command: [] for command in BATCH_HANDLERS}
             for client in clients:
@@ -176,7 +181,10 @@ class InlineExecutor:
     def _take_requests(
         self, client: ClientConnection, batches: dict[bytes, list[tuple[ClientConnection, bytes]]], now: int
     ) -> None:
-        """Execute or batch a connection's next requests, until one must wait or CLIENT_SLICE_MS has passed."""
+        """Process one client's queued requests: add PUSH, ACK and FETCH to `batches`, and execute others at once.
+
+        Stops after CLIENT_SLICE_MS, or when the next request must wait for the reply to an earlier one.
+        """
         began = 0
         last: list[tuple[ClientConnection, bytes]] | None = None
         while client.requests and not client.busy and not client.ended:
@@ -207,7 +215,9 @@ class InlineExecutor:
 
     def _execute_batch(self, command: bytes, requests: list[tuple[ClientConnection, bytes]], now: int) -> None:
         replies: list[Reply] | None = None
-        if command == FETCH and self._waiters:  # New jobs go to the workers that have waited longest.
+        # Serve the FETCH requests that are already waiting before these new ones, so that workers get jobs in arrival
+        # order.
+        if command == FETCH and self._waiters:
             self._serve_waiters(now)
         if not self.failed:
             try:

@@ -17,7 +17,7 @@ class BadRequestError(Exception):
 
 
 TOO_LONG = b"\n"
-"""Sentinel for an oversized request. All later input is discarded."""
+"""The marker that `LineSplitter.feed` returns in place of an oversized request. It discards all input after that."""
 
 
 class LineSplitter:
@@ -78,7 +78,10 @@ def bulk(data: bytes | None) -> bytes:
 
 
 def utf8(data: bytes) -> bytes:
-    """Return `data`, or raise BadRequestError if it is not UTF-8. The JSON decoder does not check skipped fields."""
+    """Return `data` unchanged, or raise BadRequestError if it is not valid UTF-8.
+
+    This separate check is needed because the JSON decoder does not validate the text of fields that it ignores.
+    """
     if not data.isascii():
         try:
             data.decode()
@@ -109,10 +112,11 @@ class Hello(Struct):
     beat_timeout: float | None = None
     fastcore: int | None = None
     holds: list[str] | None = None
-    """Ids of the jobs that a reconnecting worker holds. Its other leases were never delivered, and are requeued."""
+    """Ids of the jobs that a reconnecting worker has received. The broker requeues any other jobs leased to it."""
     epoch: Annotated[int, Meta(ge=0, lt=1 << 62)] = 0
-    """A sequence number that a worker increases on each reconnect; requires `holds`. Its older connections get no
-    jobs.
+    """A counter that the worker increases on each reconnect. Its connections with a lower value receive no jobs.
+
+    A worker that sends this field must also send `holds`.
     """
 
 

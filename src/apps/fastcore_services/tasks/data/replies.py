@@ -48,7 +48,7 @@ _jobs = msgspec.json.Decoder(_Job | list[_Job]).decode
 
 
 def leases_in(reply: bytes) -> dict[str, int]:
-    """Return the fencing tokens of the jobs in `reply`, by job id. The dict is empty unless it is a fetch reply."""
+    """Return {job id: fencing token} for the jobs that a FETCH or FETCHB reply delivers, or {} for other replies."""
     try:
         found = _jobs(reply.partition(b"\r\n")[2])
     except (msgspec.DecodeError, RecursionError):

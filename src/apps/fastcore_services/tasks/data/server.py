@@ -67,7 +67,10 @@ class TaskServer:
             server.stop_accepting()
 
     def stop(self) -> None:
-        """Send pending replies and close all connections. Workers keep their leases if they reconnect in time."""
+        """Send pending replies and close all connections.
+
+        Running jobs are not requeued, provided that their workers reconnect within the heartbeat timeout.
+        """
         self.executor.stop()
         for client in list(self.clients):
             client.close()

@@ -8,7 +8,7 @@ from fastcore_services.tasks.data.replies import DeferredReply
 
 
 class Waiter:
-    """A client's blocked request."""
+    """A client request that is waiting for a job to become available (FETCH) or to end (TRACK WAIT)."""
 
     def __init__(self, client: ClientConnection, deferred: DeferredReply):
         self.client, self.deferred = client, deferred
@@ -70,7 +70,7 @@ class WaiterRegistry:
         return list(self._by_jid.get(jid, ()))
 
     def expire(self, now: int) -> list[Waiter]:
-        """Mark and return the requests that have timed out. The caller removes them."""
+        """Return the waiting requests whose timeout has passed, and set their `timed_out`. They stay registered."""
         found: list[Waiter] = self._wheel.advance(now / 1000)
         for waiter in found:
             waiter.timed_out = True

@@ -194,7 +194,9 @@ class AdminService:
         return pb.DiscardJobsResponse(count=await self._change("discard", request))
 
     async def _change(self, action: str, request: Any) -> int:
-        """Apply a bulk action, following the cursor to the end, and return the number of changed jobs."""
+        """Retry or discard (`action`) all matching jobs through the paginated HTTP API. Return how many were
+        changed.
+        """
         body: dict[str, Any] = {"state": _state(request.state, CHANGEABLE_STATES), **_filter_parameters(request.filter)}
         if request.filter.ids:
             body["jids"] = list(request.filter.ids)

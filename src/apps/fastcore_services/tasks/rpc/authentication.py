@@ -16,11 +16,11 @@ ADMIN_PREFIX = f"/{pb.services['Admin'].full_name}/"
 
 
 class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
-    """Requires the broker's password for everything except health checks and reflection.
+    """Requires the broker's password on all gRPC calls except health checks and reflection.
 
     Args:
-        control_token: Protects the Admin service if there is no password, because that service calls the control plane.
-        public_calls: How many health and reflection calls without the password may be open at a time.
+        control_token: The token of the broker's HTTP API. If `password` is empty, Admin calls must send this instead.
+        public_calls: Maximum number of concurrent unauthenticated health check and reflection calls.
     """
 
     def __init__(self, password: str, control_token: str, public_calls: int):
@@ -36,7 +36,8 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
                 return grpc.stream_stream_rpc_method_handler(self._reject_unauthenticated)
             if len(self._public_calls) >= self._public_calls_max:
                 return grpc.stream_stream_rpc_method_handler(_reject_overload)
-            task = asyncio.current_task()  # The same task later runs the call's handler.
+            # gRPC runs the whole call in this asyncio task, so the call counts as open until the task finishes.
+            task = asyncio.current_task()
             assert task is not None
             self._public_calls.add(task)
             task.add_done_callback(self._public_calls.discard)
@@ -53,7 +54,10 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
 
 
 async def _reject_overload(requests: object, context: "grpc.aio.ServicerContext") -> None:
-    await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "too many calls without a password are open")
+    await context.abort(
+        grpc.StatusCode.RESOURCE_EXHAUSTED,
+        "too many calls without a password are open; send the broker's password, or retry later",
+    )
 
 
 def _has_bearer_token(metadata: Any, secret: str) -> bool:

@@ -10,8 +10,9 @@ from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.reconnect import ReconnectingConnection
 
-WAITERS_MAX = 1000  # Maximum number of concurrent TRACK WAIT connections. Further callers queue.
-WAIT_SECONDS = 2.0  # How long the broker blocks in TRACK WAIT.
+# Maximum number of broker connections that are blocked waiting for a job to end. Further callers wait their turn.
+WAITERS_MAX = 1000
+WAIT_SECONDS = 2.0  # Maximum number of seconds for which the broker's TRACK WAIT command waits for a job to end.
 
 T = TypeVar("T")
 
@@ -26,7 +27,10 @@ class BrokerClient:
         self._idle: list[BrokerConnection] = []
 
     async def request(self, command: str, argument: bytes = b"", *, default_reason: int = pb.REASON_INVALID) -> bytes:
-        """Send a command and return its reply. A generic ERR reply raises CallError with `default_reason`."""
+        """Send a command to the broker and return its reply.
+
+        An error reply raises CallError. Its `reason` is `default_reason` if the broker sent no specific error code.
+        """
         try:
             return await self.connection.request(command, argument)
         except CallError as error:
@@ -45,7 +49,9 @@ class BrokerClient:
                 connection = await self._acquire_connection()
                 try:
                     reply = await connection.request("TRACK", b"WAIT " + jid.encode(), WAIT_SECONDS)
-                except BaseException:  # A late reply would be mistaken for that of the next request.
+                except BaseException:
+                    # Do not reuse the connection: this request's reply may still arrive and be mistaken for the next
+                    # one's.
                     connection.abort()
                     raise
                 self._idle.append(connection)

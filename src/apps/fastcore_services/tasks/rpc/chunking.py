@@ -7,7 +7,10 @@ T = TypeVar("T")
 
 
 def split_by_size(items: Iterable[T], max_bytes: int, size: Callable[[T], int]) -> Iterator[list[T]]:
-    """Yield chunks of at most `max_bytes`, counting one separator per item. Each item must fit on its own."""
+    """Split `items` into lists whose total size is at most `max_bytes`.
+
+    An item counts as `size(item)` bytes plus one for a separating comma. No single item may exceed `max_bytes`.
+    """
     chunk: list[T] = []
     remaining = max_bytes
     for item in items:

@@ -29,7 +29,7 @@ class Grpc(Section):
 
 
 def check_grpc(grpc: Grpc, has_password: bool, section: Path) -> Iterator[Finding]:
-    """Yield the configuration errors in the gRPC section located at `section`."""
+    """Validate the gRPC settings, and yield (key path, message) for each error. Key paths start with `section`."""
     if not grpc.listen:
         return
     if not all(map(_is_installed, LIBRARIES)):
@@ -47,7 +47,7 @@ def check_grpc(grpc: Grpc, has_password: bool, section: Path) -> Iterator[Findin
 
 
 def _unsupported(tls: Tls) -> Iterator[Path]:
-    """Yield the settings that differ from their default although gRPC's Python API cannot apply them."""
+    """Yield the key path of each TLS setting that the user has changed but the gRPC library does not support."""
     for name in ("minimum_version", "ciphers", "session_tickets", "ticket_hours"):
         if getattr(tls, name) != Tls.model_fields[name].default:
             yield (name,)

@@ -16,7 +16,8 @@ from fastcore_services.tasks.rpc.messages import pb
 
 TIMEOUT_SECONDS = 10.0  # Timeout for connecting and for each reply, in addition to any requested blocking time.
 OVERHEAD_BYTES = 100  # Bytes reserved in each request for the command name and the JSON around the payload.
-REPLY_BYTES_MAX = 64 << 20  # Maximum reply size in bytes. A FETCHB reply holds about 1 MB, or one job.
+# Maximum size of a broker reply in bytes. Replies with jobs are about 1 MB at most, unless a single job is larger.
+REPLY_BYTES_MAX = 64 << 20
 
 _PENDING: Any = object()
 
@@ -60,7 +61,7 @@ class BrokerConnection(asyncio.Protocol):
         self._transport: asyncio.Transport
         self.ended = asyncio.Event()
         self.greeting = self._expect()
-        """A future for the broker's HI line."""
+        """A future for the greeting line ("HI ...") that the broker sends when the connection opens."""
 
     async def request(self, command: str, argument: bytes = b"", wait: float = 0.0) -> bytes:
         """Send a command and return its reply. `wait` is the number of seconds for which the broker may block.

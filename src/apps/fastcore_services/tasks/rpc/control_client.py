@@ -73,7 +73,8 @@ class ControlClient:
         if self._token:
             headers["Authorization"] = bearer_header(self._token)
         try:
-            context = tls.ssl_context() if tls else None  # Built for each call, so that renewed files are used.
+            # Build the TLS context for each request, so that renewed certificate files take effect without a restart.
+            context = tls.ssl_context() if tls else None
             with closing(connect(address, TIMEOUT_SECONDS, context, tls.server_name if tls else None)) as connection:
                 connection.request(method, target, body, headers)
                 response = connection.getresponse()

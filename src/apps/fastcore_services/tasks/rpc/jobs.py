@@ -18,7 +18,9 @@ from fastcore_services.tasks.rpc.values import (
 )
 
 UNTIL = {pb.Unique.UNTIL_SUCCESS: "success", pb.Unique.UNTIL_START: "start", pb.Unique.UNTIL_END: "end"}
-TRACK_SECONDS_MIN = 2  # Minimum tracking time in seconds, because `track: 1` means true (30 minutes) in Faktory.
+# Minimum number of seconds to keep a finished job's status. It cannot be 1, because the broker reads `track: 1` as
+# "enabled, for the default 30 minutes".
+TRACK_SECONDS_MIN = 2
 
 
 def job_to_fields(job: Any, jid: str = "") -> dict[str, Any]:
@@ -50,7 +52,7 @@ def _args(job: Any) -> Any:
 
 
 def _options(job: Any) -> dict[str, Any]:
-    """Return the job's options that belong in `custom`."""
+    """Convert a protobuf job's options, such as priority and backoff, to fields of the JSON job's `custom` object."""
     fields: dict[str, Any] = {}
     if job.HasField("priority"):
         fields["priority"] = job.priority
@@ -87,7 +89,7 @@ def limit_members(limit: Any) -> dict[str, Any]:
 def _backoff(backoff: Any) -> dict[str, Any]:
     kind = backoff.WhichOneof("kind")
     if kind is None:
-        raise invalid("backoff: the kind must be set")
+        raise invalid("backoff: the kind must be set to one of exponential, linear, fixed or delays")
     policy = getattr(backoff, kind)
     fields: dict[str, Any] = {"kind": kind}
     match kind:

@@ -25,7 +25,8 @@ from fastcore_services.tasks.config import Tasks
 log = logging.getLogger("fastcore.tasks")
 
 BACKLOG = 1024
-LEADER_POLL_SECONDS = 1.0  # Interval between checks of whether this gunicorn worker is the leader.
+# Seconds between checks of whether this gunicorn worker has been elected to run the gRPC server.
+LEADER_POLL_SECONDS = 1.0
 RESTART_SECONDS = 2.0  # Delay before a gRPC server that exited is restarted.
 STOP_SECONDS = 5.0  # Time allowed for the child to exit before it is killed.
 
@@ -34,7 +35,10 @@ class GrpcProcess:
     """Runs and restarts the gRPC server process. Only the gunicorn worker that is elected leader starts it."""
 
     def __init__(self, settings: Tasks, metrics: Metrics, control: WSGIServer):
-        """Create the private sockets and start supervising. `control` must not have a listener yet."""
+        """Create the Unix sockets through which the gRPC process reaches the broker, and start supervising it.
+
+        `control` is a server for the broker's HTTP API. It must not be listening yet, as its socket is created here.
+        """
         self._settings, self._metrics = settings, metrics
         self._directory = create_process_directory("fastcore-tasks-")
         # Unix socket paths are limited to 107 bytes, and TMPDIR can be longer. Both processes therefore address the
@@ -53,7 +57,10 @@ class GrpcProcess:
         self._greenlet = background.spawn_critical(self._supervise)
 
     def stop(self) -> None:
-        """Stop the gRPC server. Call this after stopping the broker, so that gRPC workers keep their leases."""
+        """Stop the gRPC server process.
+
+        Stop the broker first. Otherwise it would see the gRPC workers disconnect, and requeue their running jobs.
+        """
         self._greenlet.kill()
         self._control.stop()
         self._control_socket.close()

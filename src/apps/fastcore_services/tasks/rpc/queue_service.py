@@ -66,10 +66,10 @@ class Batch(Struct):
 
 
 def _push_text(job: Any, jid: str) -> bytes:
-    """Encode a protobuf job as JSON for PUSH.
+    """Encode a protobuf job as JSON for the broker's PUSH command.
 
-    If the caller chose the job's id, a random enqueue token is added. The broker then does not report a duplicate when
-    the request is resent after a connection failure.
+    If the caller chose the job's id, a random `enqueue_token` is added. It lets the broker distinguish a resend of this
+    request, which succeeds, from another request with the same id, which is a duplicate.
     """
     members = job_to_fields(job, jid)
     if job.id:
@@ -91,7 +91,9 @@ class QueueService:
 
     async def enqueue_many(self, request: Any) -> Any:
         ids = [job.id or new_jid() for job in request.jobs]
-        first: dict[str, int] = {}  # Replies are keyed by id, so only the first job with each id is sent.
+        # Maps each job id to its first index in the request. Later jobs with the same id are not sent, because the
+        # broker reports errors by job id and could not tell them apart.
+        first: dict[str, int] = {}
         texts: list[bytes] = []
         refusals: dict[str, CallError] = {}
         existing: set[str] = set()
@@ -147,7 +149,7 @@ class QueueService:
         if first is None:
             return
         if not first.HasField("worker"):
-            raise invalid("the first message must set `worker`")
+            raise invalid("the first message must set `worker`, which identifies the worker that opens the Work stream")
         stream = WorkStream(self._broker.endpoint, first.worker, context)
         self.streams.add(stream)
         try:

@@ -36,11 +36,12 @@ OPTIONS = {
     # Detect a dead client within 15 s, so that its jobs are requeued.
     "grpc.keepalive_time_ms": 10_000,
     "grpc.keepalive_timeout_ms": 5_000,
-    "grpc.http2.ping_timeout_ms": 5_000,  # This also applies to keepalive pings, and defaults to one minute.
+    # Keepalive pings are also subject to this timeout. Its default of one minute would delay detecting a dead client.
+    "grpc.http2.ping_timeout_ms": 5_000,
     "grpc.http2.max_pings_without_data": 0,
-    # Allow keepalive pings from clients. More frequent pings are treated as abuse.
+    # Allow clients one keepalive ping every 5 s. gRPC disconnects clients that keep pinging more often.
     "grpc.http2.min_ping_interval_without_data_ms": 5_000,
-    # Connections that send no calls must not hold their descriptors for ever.
+    # Close connections that stay idle or never finish the handshake, so that they do not use up file descriptors.
     "grpc.server_handshake_timeout_ms": 10_000,
     "grpc.max_connection_idle_ms": 75_000,
     "grpc.so_reuseport": 0,  # Binding a second server to the same address must fail.
@@ -99,7 +100,8 @@ class Server:
         last_error = ""
         while True:
             try:
-                await self._broker.request("TRACK", b"GET -")  # Any request works as a probe.
+                # Check that the broker responds by requesting the status of a dummy job id. The result is ignored.
+                await self._broker.request("TRACK", b"GET -")
             except CallError as error:
                 if last_error != str(error):
                     last_error = str(error)
@@ -115,9 +117,9 @@ class Server:
             await self._health.set(name, status)
 
     async def stop(self, seconds: float) -> None:
-        """Stop the server, directing workers to reconnect and giving them `seconds` to report their jobs.
+        """Stop the gRPC server, after giving connected workers up to `seconds` to finish their jobs.
 
-        Pass 0 if the broker has already stopped. Calls are then aborted, and workers keep their leases.
+        Pass 0 if the broker has already stopped. All calls are then aborted at once, and no jobs are requeued.
         """
         self._watching.cancel()
         if not seconds:

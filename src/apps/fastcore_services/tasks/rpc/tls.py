@@ -21,7 +21,8 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
     @syncing_reads()
     def read() -> "grpc.ServerCertificateConfiguration":
         arguments = tls.context_settings()
-        ServerContext(**arguments)  # Rejects a half-finished renewal, such as a new certificate with the old key.
+        # Build a TLS context only to validate the files. It raises if, for example, a new certificate has the old key.
+        ServerContext(**arguments)
         pairs = [(key, chain) for chain, key in arguments["certificates"]]
         return grpc.ssl_server_certificate_configuration(pairs, arguments["client_ca_certs"])
 

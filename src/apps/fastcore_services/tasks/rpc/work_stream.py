@@ -26,7 +26,8 @@ from fastcore_services.tasks.rpc.values import invalid
 CAPACITY_MAX = 10_000
 FETCH_MAX = 1000  # Maximum number of jobs per fetch. The broker also limits a reply to about 1 MB.
 FETCH_SECONDS = 10.0  # How long a fetch blocks when no job is available.
-BEAT_SECONDS = 2.0  # Heartbeat interval, which bounds the delay of cancellation notices.
+# Seconds between heartbeats to the broker. Job cancellations arrive in heartbeat replies, so they can take this long.
+BEAT_SECONDS = 2.0
 BEAT_TIMEOUT_SECONDS = 15.0  # The broker considers the worker dead after this long without a heartbeat.
 
 DIRECTIVES = {"quiet": pb.DIRECTIVE_QUIET, "terminate": pb.DIRECTIVE_TERMINATE}
@@ -42,7 +43,7 @@ class Beat(msgspec.Struct):
 
 class Report(NamedTuple):
     member: str
-    """The list in the REPORT command: "done", "failed" or "released"."""
+    """The job's outcome, as a field name of the broker's REPORT command: "done", "failed" or "released"."""
     jid: str
     text: bytes
 
@@ -70,8 +71,8 @@ class WorkStream:
             "beat_timeout": BEAT_TIMEOUT_SECONDS,
         }
         self._command_connection = ReconnectingConnection(endpoint, lambda: hello)
-        # On each reconnect, list the jobs that this stream holds. The broker requeues its other leased jobs, because
-        # their fetch replies were lost.
+        # On each reconnect, send the ids of the jobs that this worker has received. The broker requeues any other job
+        # leased to the worker, because that job was lost with the old connection.
         self._fetch_connection = ReconnectingConnection(endpoint, lambda: {**hello, "holds": sorted(self._held)})
         self._inbox = Inbox()
         self._confirmed = 0
@@ -82,7 +83,7 @@ class WorkStream:
         self._writing = asyncio.Lock()
         """Serializes writes, because gRPC allows only one at a time."""
         self._finished = False
-        """Whether the stream has finished, so that only its status may still be sent."""
+        """Whether the stream has finished. No more messages may be written then, only the final gRPC status code."""
         self._shutdown = asyncio.Event()
 
     async def run(self, first: Any, requests: AsyncIterator[Any]) -> None:
@@ -107,7 +108,8 @@ class WorkStream:
                 await self._command_connection.request("BYE")
                 raise CallError(pb.REASON_UNAVAILABLE, "the server is shutting down; reconnect")
             await self._inbox.all_done()
-            # gRPC reports both a half-close and a broken stream as end of input. A write fails only for the latter.
+            # The input ends in the same way whether the client closed the stream cleanly or crashed. This write fails
+            # after a crash, which prevents reporting a clean exit (BYE) to the broker.
             await self._respond(confirmed=self._confirmed)
             await self._command_connection.request_with_retry("BYE")
         finally:
@@ -128,7 +130,10 @@ class WorkStream:
         self._shutdown.set()
 
     async def _respond(self, **members: Any) -> None:
-        """Send a response, shielded from cancellation: gRPC cannot send the status until the write completes."""
+        """Send a `WorkResponse` with the given fields to the worker.
+
+        The write continues if the caller is cancelled, because gRPC cannot end a call during an unfinished write.
+        """
         writing = asyncio.create_task(self._write(pb.WorkResponse(**members)))
         # Retrieve the exception, so that asyncio does not log it if the caller was cancelled.
         writing.add_done_callback(lambda task: task.cancelled() or task.exception())
@@ -152,8 +157,8 @@ class WorkStream:
                 self._held.update(job.id for job in jobs)
                 await self._respond(jobs=jobs)
             else:
-                # The broker also returns no jobs when it wants this worker to stop fetching. Send a heartbeat to find
-                # out.
+                # An empty reply means that the queues are empty, or that this worker must stop fetching. The reply to a
+                # heartbeat shows which.
                 await self._beat_once()
 
     async def _beat(self) -> None:
@@ -164,7 +169,9 @@ class WorkStream:
     async def _beat_once(self) -> None:
         try:
             reply = await self._command_connection.request_with_retry("BEAT", to_json({"wid": self._wid}))
-        except CallError:  # The worker timed out, for example during a host pause. Reconnecting registers it again.
+        except CallError:
+            # The broker has dropped this worker after missed heartbeats. Close the connection, so that the next request
+            # reconnects and registers the worker again.
             self._command_connection.abort()
             return
         beat = Beat() if reply == b"OK" else msgspec.json.decode(reply, type=Beat)
@@ -190,10 +197,12 @@ class WorkStream:
             await self._inbox.put(request)
             request = await anext(requests, None)
             if request is not None and request.HasField("worker"):
-                raise invalid("only the first message may set `worker`")
+                raise invalid(
+                    "only the first message may set `worker`; omit that field from later messages of the Work stream"
+                )
 
     async def _report(self) -> None:
-        """Forward outcomes to the broker, batching those that arrive while a REPORT is in flight."""
+        """Forward the worker's job outcomes to the broker. Those that arrive during one request share the next one."""
         while True:
             requests = await self._inbox.take()
             updates = [self._send_progress(progress) for request in requests for progress in request.progress]
@@ -207,7 +216,7 @@ class WorkStream:
             self._inbox.done(requests)
 
     def _reports(self, request: Any, refusals: list[Any]) -> Iterator[Report]:
-        """Yield the request's encoded reports, and append the invalid ones to `refusals`."""
+        """Yield each job outcome in a worker's message, encoded as JSON. Errors for invalid ones go to `refusals`."""
         for member, convert in CONVERTERS.items():
             for report in getattr(request, member):
                 try:
@@ -218,7 +227,9 @@ class WorkStream:
                     yield Report(member, report.id, text)
 
     async def _send(self, reports: list[Report]) -> list[Any]:
-        """Send one REPORT and return a `Refusal` for each rejected job."""
+        """Send job outcomes to the broker in one request. Return a `Refusal` message for each outcome that it
+        rejects.
+        """
         lists = (
             b'"%b":[%b]' % (member.encode(), b",".join(report.text for report in reports if report.member == member))
             for member in CONVERTERS

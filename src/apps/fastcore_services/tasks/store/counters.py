@@ -45,7 +45,7 @@ class QueueCounters:
         self.done: Counter[str] = Counter()
         self.failed: Counter[str] = Counter()
         self.lost: Counter[str] = Counter()
-        """Number of leases that ended because the worker was lost."""
+        """Number of jobs, by queue, whose worker disconnected or timed out while running them."""
         self.service_seconds: dict[str, float] = {}
         self.labels = Labels()
         self.use_registry(Metrics(series_max=64, slots_max=1))

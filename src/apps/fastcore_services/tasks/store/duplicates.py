@@ -40,8 +40,8 @@ def make_receipt(options: Custom, succeeded: bool, now: int) -> Receipt | None:
     keep_for = max(blocks_for, options.enqueue_token_ttl if options.enqueue_token else 0)
     if not keep_for:
         return None
-    # The second field is the time until which the job ID cannot be reused. Without `dedupe_for` it is 0, not `now`, so
-    # that a broker whose clock is behind also allows reuse at once.
+    # Without `dedupe_for`, the job id may be reused at once. Store 0 instead of `now` as `blocks_until` in that case,
+    # because `now` would still be in the future for a broker with a slow clock.
     return Receipt(options.enqueue_token or "", now + blocks_for * 1000 if blocks_for else 0, now + keep_for * 1000)
 
 
@@ -76,16 +76,19 @@ def resolve_id_conflict(job: Job, existing: Job | Receipt | None, is_running: bo
 
 
 def is_harmless(reply: str) -> bool:
-    """Return whether a push rejection (`reply`, as "CODE message") should be reported to a Faktory client as success.
+    """Return whether the push error `reply` ("CODE message") should be reported to a Faktory client as success.
 
-    That applies to duplicates, which the Faktory protocol cannot report and which may be resends. The exception is a
-    job that differs from the running job with the same id.
+    This is true for a duplicate job id, because the client may only have resent its request. It is false if a job with
+    different content is running under that id.
     """
     return reply.startswith(DUPLICATE + " ") and not reply.endswith(DIFFERENT_JOB_RUNNING)
 
 
 def is_repeated_step(job: Job, existing: Job | Receipt) -> bool:
-    """Return whether a workflow step was already enqueued because the step before it ran twice."""
+    """Return whether the workflow step `job` can be skipped because `existing` is an identical job.
+
+    This happens when the preceding step runs twice. A job that belongs to a batch is never skipped.
+    """
     return isinstance(existing, Job) and _is_same(job, existing) and not job.options.bid
 
 

@@ -81,7 +81,7 @@ class QueueStats(Struct, kw_only=True):
     done: int = 0
     failed: int = 0
     lost: int = 0
-    """Number of leases whose worker was lost. Like `pushed`, `done` and `failed`, it resets on restart."""
+    """Number of jobs whose worker disconnected or timed out while running them, since this broker started."""
     service_seconds: float = 0.0
     """Moving average of job run time."""
 
@@ -137,10 +137,10 @@ class Track(Struct, omit_defaults=True):
 
     @classmethod
     def of_step(cls, jid: str, parent: Job | Group | None) -> "Track | None":
-        """Return the status of a workflow step that waits for `parent`, or None if `jid` is no such step.
+        """Return the status of the future workflow job `jid`, or None if it does not wait for `parent`.
 
-        The step is reported as dead while its parent is, so that clients do not wait forever. Retrying the parent
-        revives it.
+        `parent` is the job or batch that must finish first. If it has failed permanently, the future job is reported as
+        dead too, so that clients stop waiting. It becomes pending again if the failed job is retried.
         """
         if isinstance(parent, Job) and jid in parent.options.later_steps:
             failure = parent.failure_info() if parent.died and parent.failure else None
@@ -176,9 +176,12 @@ class JobStore(Protocol):
     is_remote: bool
     """Whether methods block on a remote database. If so, each caller needs its own greenlet."""
     on_change: Callable[[], None]
-    """A callback, set by the executor, for when a job may have become due or has ended."""
+    """A callback that the store calls to wake waiting clients when a job may have become available or has ended."""
     ended: set[str]
-    """Ids of tracked jobs that have ended, and of batches with a failed member. The server removes them."""
+    """Ids of jobs that have just ended, and of batches in which a job has just failed.
+
+    The server wakes the clients that wait for these ids, and then removes the ids from the set.
+    """
 
     # --- producers ---
 
@@ -264,7 +267,7 @@ class JobStore(Protocol):
     # --- time ---
 
     def next_at(self) -> int | None:
-        """Return when `tick` must next be called, or None if no maintenance is scheduled."""
+        """Return when store maintenance (`tick`) is next due, in Unix milliseconds, or None if none is scheduled."""
 
     def tick(self, now: int) -> None:
         """Run due maintenance: expire leases and workers, enqueue periodic jobs, and purge old dead jobs."""
@@ -324,9 +327,10 @@ class JobStore(Protocol):
         """Delete queues and their waiting jobs."""
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
-        """Return a page of matching jobs, in run order or, for dead jobs, by time of death.
+        """Return a page of matching jobs in the order in which they will run. Dead jobs are ordered by failure time.
 
-        The scan is bounded, so a short or empty page can still have a cursor.
+        Each call examines a limited number of jobs, so a short or empty page need not be the last. Pass `Page.after` as
+        `after` until it is None.
         """
 
     def job(self, jid: str) -> Job | None:
@@ -360,12 +364,13 @@ class LocalStore(JobStore, Protocol):
     """An in-process store, with batch operations that amortize the cost of writing."""
 
     def group_commit(self) -> AbstractContextManager[None]:
-        """Return a context in which all writes share one sync, unless a sync is requested earlier."""
+        """Return a context manager that combines the writes inside it into one fsync. `sync` can force one earlier."""
 
     def mark_unconfirmed(self, worker: Worker, jid: str, now: int) -> None:
-        """Note that the connection broke right after this job was sent, so the worker may not have received it.
+        """Record that the worker may not have received job `jid`, because its connection broke just after the send.
 
-        Unless the worker mentions the job within the worker timeout, it is requeued without counting a failure.
+        Unless the worker reports progress or an outcome for the job within the heartbeat timeout, the job is requeued
+        without counting a failure.
         """
 
     def push_texts(self, texts: list[bytes], now: int) -> list[InvalidJobError | RejectedError | None]:

@@ -107,7 +107,10 @@ class AdminMixin:
         return state == ("ready" if job.run_at <= now else "retries" if job.failures else "scheduled")
 
     def _in_state(self, state: State, job_filter: Filter, now: int, after: str) -> Iterator[tuple[str, str]]:
-        """Yield (jid, cursor) for the jobs that may be in `state`, starting after the cursor `after`."""
+        """Yield (job id, pagination cursor) for candidate jobs after the cursor `after`.
+
+        Some candidates may not be in `state` or match `job_filter`, so the caller must check each one.
+        """
         if state == "dead":
             cursor, newest = bytes.fromhex(after), job_filter.newest_first
             start, stop = (None, cursor or None) if newest else (cursor + b"\0" if cursor else None, None)
@@ -136,10 +139,10 @@ class AdminMixin:
                 yield index, queue
 
     def _scan(self, sources: list[tuple[JobIndex, str]], after: str, **when: int) -> Iterator[tuple[str, str]]:
-        """Yield (jid, cursor) for the jobs in the given (index, queue) pairs.
+        """Yield (job id, pagination cursor) for the jobs in each (job index, queue name) pair of `sources`.
 
-        A cursor holds the number of a pair and a position in it, so jobs can be repeated or skipped if queues are added
-        or removed between pages.
+        A cursor refers to a queue by its position in `sources`. Jobs can therefore be repeated or skipped if queues are
+        added or removed between pages.
         """
         number, _, text = after.partition(":")
         position = bytes.fromhex(text) if text else None

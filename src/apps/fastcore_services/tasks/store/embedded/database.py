@@ -54,7 +54,7 @@ class Lease(Struct, array_like=True):
     until: int
     linked: bool = False
     limit: str = ""
-    """Key of the limit that the job counts against, or empty."""
+    """Key of the rate or concurrency limit (`custom.limit`) that the job counts against, or empty if it has none."""
     cancelled: bool = False
     unconfirmed: bool = False
     """Whether the fetch reply may have been lost before it reached the worker."""
@@ -120,12 +120,14 @@ class Database:
             raise StoreUnavailableError(str(error)) from error
 
     def write(self, batch: lsm.WriteBatch, urgent: bool = False) -> None:
-        """Write a batch atomically. An `urgent` batch may use the reserved space when the disk is full."""
+        """Apply a write batch atomically. If the disk is full, an `urgent` batch may use the emergency space
+        reserve.
+        """
         with self.errors():
             self.store.write(batch, durability=UNTIL_SYNC, urgent=urgent)
 
     def put(self, space: lsm.Keyspace, key: bytes, value: bytes, ttl: float | None = None) -> None:
-        """Write one small record, using the reserved space if the disk is full."""
+        """Write one small record. If the disk is full, the write uses the storage engine's emergency space reserve."""
         batch = space.write_batch()
         batch.put(key, value, ttl=ttl)
         self.write(batch, urgent=True)
@@ -136,7 +138,7 @@ class Database:
 
     @contextmanager
     def group_commit(self) -> Iterator[None]:
-        """Make all writes in this context share one sync, unless a sync is requested earlier."""
+        """Combine all writes inside the `with` block into one fsync. Calling `sync` can force one earlier."""
         with self.errors():
             self.store.hold()
             try:

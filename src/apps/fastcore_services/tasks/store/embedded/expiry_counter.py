@@ -1,4 +1,4 @@
-"""Counts records that expire inside the storage engine, which does not report when they do."""
+"""Keeps a count of stored records that have a TTL, because the storage engine does not report when they expire."""
 
 import heapq
 
@@ -20,7 +20,8 @@ class ExpiryCounter:
     def add(self, until: int, now: int) -> None:
         end = until + -until % BUCKET_MS
         if end not in self._counts:
-            self.count(now)  # This drops the expired buckets.
+            # Called only for its side effect of removing the counts of expired records, which bounds memory use.
+            self.count(now)
             heapq.heappush(self._ends, end)
         self._counts[end] = self._counts.get(end, 0) + 1
         self._total += 1

@@ -47,7 +47,10 @@ cdef extern from "fc/proto/jobtext.h" nogil:
 
 @cython.final
 cdef class Intake:
-    """Enqueues simple jobs into one keyspace and one index. Callers must pass valid UTF-8."""
+    """Parses, stores and indexes pushed jobs in C, if they use only the basic options in fc/proto/jobtext.h.
+
+    Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8.
+    """
 
     cdef Writer jobs
     cdef JobIndex ready
@@ -126,7 +129,10 @@ cdef class Intake:
         return None if added is None else (added, slow_path)
 
     cdef const char *read(self, const char *p, const char *end) noexcept:
-        """Parse and buffer one job, and return its end. Return NULL if it needs the slow path or memory runs out."""
+        """Parse the JSON job at `p` into `self.found`, and return a pointer just past it.
+
+        Returns NULL if the job must be left to the general Python parser, or if memory runs out.
+        """
         cdef void *resized
         if self.n == self.capacity:
             resized = realloc(self.found, (self.capacity * 2 + 16) * sizeof(fc_jobtext))
@@ -153,7 +159,8 @@ cdef class Intake:
             return {}
         if self.n > 1 and has_repeated_id(self.found, self.n):
             return None
-        batch = self.jobs.write_batch(durability="memory")   # The broker syncs before it replies.
+        # Buffering in memory is safe, because the broker syncs the store to disk before it acknowledges the jobs.
+        batch = self.jobs.write_batch(durability="memory")
         if fc_read_begin(self.jobs.core.use(), self.jobs.id, NULL, &r) < 0:
             return None
         try:

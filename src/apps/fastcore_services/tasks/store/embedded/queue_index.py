@@ -20,14 +20,19 @@ KEYS_MAX = 10_000_000
 QUEUES_MAX = 65_536
 """Maximum number of distinct queues that producers can push to between two restarts of the broker."""
 INDEX_QUEUES_MAX = (1 << 24) - 1
-"""The index's own queue limit. It is much higher than QUEUES_MAX, because jobs are stored before they are indexed, and
-workflow steps cannot be rejected.
+"""Maximum number of queues in the in-memory job index.
+
+It is far above QUEUES_MAX, the limit for producers, because indexing a job that is already on disk must not fail, and
+jobs that the broker creates itself are exempt from QUEUES_MAX.
 """
-SINGLE_QUEUE = "all"  # The queue name for indexes that have only one queue.
+SINGLE_QUEUE = "all"  # A placeholder queue name for a `JobIndex` that is used only to order entries by time.
 
 
 class LimitState(Struct):
-    """A rate or concurrency limit and its usage. `admitted` counts jobs that it has let through but not yet started."""
+    """A rate or concurrency limit and its usage.
+
+    `admitted` is the number of jobs that have reserved capacity under the limit but that no worker has fetched yet.
+    """
 
     limit: Limit
     usage: Usage
@@ -51,7 +56,7 @@ class QueueIndex:
         """A secondary index of the jobs that await a retry, ordered by time."""
         self.key_limits: dict[str, LimitState] = {}
         self._wakes = JobIndex()
-        """Limit keys, ordered by when their next job may be admitted."""
+        """The keys of rate and concurrency limits, ordered by when each limit must be rechecked for jobs to unblock."""
         self.queue_limits: dict[str, LimitState] = {}
 
     def __len__(self) -> int:
@@ -141,7 +146,7 @@ class QueueIndex:
         self.ready.add(entry.id, entry.queue, entry.priority, entry.run_at)
 
     def ended(self, queue: str, key: str, now: int) -> None:
-        """Release the concurrency permits of a job that stopped running."""
+        """Free a stopped job's slot in the concurrency limit of its `queue`, and in its own limit `key`, if any."""
         if key and (limit_state := self.key_limits.get(key)) is not None:
             limit_state.usage.running -= 1
             self._admit(key, now)
@@ -219,7 +224,7 @@ class QueueIndex:
             self._wakes.add(key, SINGLE_QUEUE, 0, max(due, available_at))
 
     def _drop_if_idle(self, key: str, limit_state: LimitState, now: int) -> None:
-        """Drop an unused limit key, or schedule that for when its rate window is empty."""
+        """Forget a limit that no job uses. If recent job starts still count against its rate, recheck it later."""
         until = limits.window_end(limit_state.limit, limit_state.usage)
         if until > now:
             self._wakes.add(key, SINGLE_QUEUE, 0, until)

@@ -30,7 +30,9 @@ TOKEN_BLOCK = 100_000  # Number of fencing tokens reserved per disk write.
 CLOSED = b"closed"
 """Metadata key that marks a clean shutdown, in which every reply was sent."""
 UNCONFIRMED_MS = 1000
-"""After a crash, leases granted within this time of the newest one may not have reached their workers."""
+"""After a broker crash, jobs that were leased within this many milliseconds before the last stored lease are treated as
+possibly not delivered to their workers.
+"""
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -48,7 +50,7 @@ class MemoryState:
         self.schedules: dict[str, Schedule] = {}
         self.queues: dict[str, QueueSettings] = {}
         self.ended: set[str] = set()
-        """Ids of tracked jobs that have ended, until the executor has woken their waiters."""
+        """Ids of jobs that have just ended. The server clears the set after waking the clients that wait for them."""
         self.counters = QueueCounters()
         self.receipts = ExpiryCounter()
         """Counts the job deduplication records and Idempotency-Key records, for `limits.receipts`."""
@@ -86,8 +88,8 @@ class MemoryState:
             if lease.unconfirmed or (not clean_shutdown and lease.claimed > newest - UNCONFIRMED_MS):
                 self.mark_unconfirmed(lease, now)
         if clean_shutdown:
-            # Delete the clean-shutdown marker. If the disk is too full for that, no new lease can be written either, so
-            # the marker remains true.
+            # Delete the clean-shutdown marker, so that the next startup can detect a crash. A disk-full error is
+            # harmless: the marker only affects the recovery of leases, and no new lease can be written either.
             with contextlib.suppress(RejectedError):
                 db.delete(db.meta, CLOSED)
         leases, add = self.leases, self.waiting.add
@@ -104,7 +106,7 @@ class MemoryState:
             self.apply_queue_settings(queue, settings)
 
     def _remove_orphan(self, space: lsm.Keyspace, key: bytes, jid: str) -> None:
-        """Delete a reference to a job that `fastcore store repair` could not recover."""
+        """Delete a lease or dead-job index entry whose job is missing, as can happen after `fastcore store repair`."""
         log.warning("job %s is missing from the store, probably after a repair; removing the reference to it", jid)
         with contextlib.suppress(RejectedError):
             self.db.delete(space, key)
@@ -173,7 +175,10 @@ class MemoryState:
         self.waiting.ended(lease.queue, lease.limit, now)
 
     def reserve_tokens(self, n: int) -> None:
-        """Reserve fencing tokens for `n` new leases. This can fail, so call it before taking jobs from their queues."""
+        """Ensure that `n` more fencing tokens can be issued, by storing a higher upper bound on disk if needed.
+
+        That write can fail, so call this before removing the jobs to be leased from their queues.
+        """
         if self._token + n > self._tokens_end:
             end = self._tokens_end + n + TOKEN_BLOCK
             self.db.put(self.db.meta, TOKEN, end.to_bytes(8, "big"))

@@ -40,7 +40,7 @@ from fastcore_services.tasks.store.embedded.transaction import Transaction
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 from fastcore_services.tasks.store.push import PushMixin
 
-CLAIM_BYTES_MAX = 1 << 20  # Approximate maximum size of the jobs returned by one claim.
+CLAIM_BYTES_MAX = 1 << 20  # Approximate maximum total size, in bytes, of the jobs returned by one fetch.
 PURGE_INTERVAL_MS = 60_000  # Minimum interval between purges of old dead jobs.
 CHUNK_SIZE = 1000  # Maximum number of dead jobs purged, or leases expired, per transaction.
 PROGRESS_SECONDS = 86_400
@@ -162,7 +162,9 @@ class EmbeddedStore(AdminMixin, PushMixin):
 
     def hello(self, wid: str, hello: dict[str, Any], now: int, timeout: int | None = None) -> Worker:
         worker = self.workers.hello(wid, hello, timeout or self._memory.rules.worker_timeout, now)
-        if "fastcore" in hello:  # Our SDK lists the jobs that it holds, and `release_unheld` requeues the rest.
+        # A fastcore SDK worker lists the jobs that it has received, and `release_unheld` requeues the others. Its
+        # leases therefore do not need the early expiry that is used for possibly undelivered jobs.
+        if "fastcore" in hello:
             for jid in worker.jobs:
                 self._memory.confirm(self._memory.leases[jid])
         return worker
@@ -211,7 +213,10 @@ class EmbeddedStore(AdminMixin, PushMixin):
         return payloads
 
     def _lease(self, entries: list[IndexEntry], workers: Sequence[Worker], now: int) -> list[bytes]:
-        """Lease the claimed jobs that may start now, and return their JSON."""
+        """Lease the dequeued jobs in `entries` to `workers`, one each, and return the JSON of the leased jobs.
+
+        Expired jobs are deleted. Jobs that exceed a rate, concurrency or reply size limit go back to waiting.
+        """
         memory, waiting, txn = self._memory, self._memory.waiting, self._begin(now)
         payloads: list[bytes] = []
         leases: list[tuple[Lease, Job, Worker]] = []
@@ -288,15 +293,20 @@ class EmbeddedStore(AdminMixin, PushMixin):
         txn: Transaction,
         refused: dict[str, RejectedError],
     ) -> Lease | None:
-        """Return the lease that a report refers to, or None if the report is stale or a duplicate."""
+        """Return the lease of the job whose outcome `worker` reports, or None if the outcome must be ignored.
+
+        If the job has been requeued or leased again in the meantime, an error is also added to `refused`.
+        """
         jid = report.jid
         lease = self._memory.leases.get(jid)
         if lease is None:
             if jid in self._memory.waiting:
-                refused[jid] = RejectedError("STALE", f"the lease of {jid} has ended, and the job was requeued")
+                refused[jid] = RejectedError(
+                    "STALE", f"outcome ignored: the lease of {jid} has ended, and the job was requeued"
+                )
             return None
         if worker is None or lease.worker != worker.wid or report.token not in (None, lease.token):
-            refused[jid] = RejectedError("STALE", f"another worker holds the lease of {jid}")
+            refused[jid] = RejectedError("STALE", f"job outcome ignored: another worker holds the lease of {jid}")
             return None
         return None if txn.has_ended(lease) else lease
 
@@ -355,8 +365,13 @@ class EmbeddedStore(AdminMixin, PushMixin):
         txn = self._begin(now)
         for expired in self._memory.lease_expiries.claim(SINGLE_QUEUE, now, CHUNK_SIZE):
             self._memory.lease_expiries.add(
-                expired.id, SINGLE_QUEUE, 0, expired.run_at
-            )  # Put the entry back: it must stay in the expiry index until the transaction commits.
+                expired.id,
+                SINGLE_QUEUE,
+                0,
+                expired.run_at,
+                # `claim` removed the lease from the expiry index. Add it back, so that it is still there if the commit
+                # fails.
+            )
             lease = self._memory.leases[str(expired.id)]
             if lease.unconfirmed:
                 txn.released(lease, 0)
@@ -435,7 +450,11 @@ class EmbeddedStore(AdminMixin, PushMixin):
         old = self.group(group.bid)
         if old is not None:
             if old.complete_state or old.success_state:
-                raise RejectedError("ERR", f"batch {group.bid} cannot be reopened: its callbacks have been pushed")
+                raise RejectedError(
+                    "ERR",
+                    f"batch {group.bid} cannot be reopened: its callbacks have been pushed to their queues; "
+                    "create a new batch",
+                )
             old.committed = False
             group = old
         txn = self._begin(now)

@@ -69,11 +69,12 @@ class Transaction:
         if (existing := self._holder_of_id(job)) is not None:
             return duplicates.resolve_id_conflict(job, existing, job.jid in memory.leases)
         holder = self._unique_holder(job) if job.unique else ""
-        # A finished job with the same ID still holds the uniqueness key, because of `unique_until: end`.
+        # An earlier job with this id has finished, but its option `unique_until: end` keeps its uniqueness lock for the
+        # whole `unique_for` period. Report the new job as a duplicate.
         if holder == job.jid:
             return duplicates.resolve_id_conflict(job, None)
         if holder:
-            return RejectedError("NOTUNIQUE", f"the unique key is held by job {holder}")
+            return RejectedError("NOTUNIQUE", f"job is not unique: the unique key is held by job {holder}")
         if not forced and len(memory.waiting) + len(memory.leases) + len(self._added) >= memory.rules.jobs_max:
             return RejectedError("FULL", f"the limit of {memory.rules.jobs_max} jobs has been reached (limits.jobs)")
         if not forced and len(memory.counters.pushed) >= QUEUES_MAX and job.queue not in memory.counters.pushed:
@@ -103,7 +104,7 @@ class Transaction:
         return existing
 
     def _unique_holder(self, job: Job) -> str:
-        """Return the jid that holds this job's unique key, or an empty string."""
+        """Return the id of the job that currently holds the uniqueness lock that `job` needs, or "" if it is free."""
         holder = self._unique_keys.get(job.unique)
         return (self._memory.db.unique.get(job.unique) or b"").decode() if holder is None else holder
 
@@ -113,7 +114,7 @@ class Transaction:
             return duplicates.too_many_receipts(self._memory.rules.receipts_max)
         group = self._group(options.bid) if options.bid else None
         if options.bid and not forced and (group is None or group.committed):
-            return RejectedError("ERR", f"there is no open batch {options.bid}")
+            return RejectedError("ERR", f"there is no open batch {options.bid}; create or reopen it before adding jobs")
         if job.unique:
             self._unique_keys[job.unique] = job.jid
             self._batch.put(job.unique, job.jid.encode(), ttl=options.unique_for, keyspace=self._memory.db.unique)
@@ -158,7 +159,9 @@ class Transaction:
             job = self._memory.job(lease.jid)
             options = job.options
             self._unlink(job, options, "success", result)
-            if options.then:  # The next job of the chain may need the uniqueness key that this job just released.
+            # Enqueue the chain's next job only after `_unlink` has released this job's uniqueness lock, which it may
+            # need.
+            if options.then:
                 successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self._now)
                 successor.batch_position = job.batch_position
                 self._enqueue_step(successor, inherits_position=bool(options.bid))
@@ -303,7 +306,10 @@ class Transaction:
             self._batch.put(key, result, ttl=GROUP_SECONDS, keyspace=self._memory.db.results)
 
     def _release_unique_key(self, job: Job, options: Custom, started: bool = False) -> None:
-        """Release the job's unique key, unless `unique_until` requires keeping it."""
+        """Release the job's uniqueness lock, so that an identical job can be enqueued.
+
+        With `unique_until: end`, the lock is kept instead until its `unique_for` period expires.
+        """
         if not job.unique or (options.unique_until == "end" and not started):
             return
         if (self._memory.db.unique.get(job.unique) or b"").decode() == job.jid:
@@ -317,7 +323,7 @@ class Transaction:
         return group
 
     def save_group(self, group: Group) -> None:
-        """Store a batch, and index the ids of its pending callbacks."""
+        """Store a batch of jobs. Also map its future callback jobs' ids to it, so that their status can be queried."""
         self._groups[group.bid] = group
         for jid in group.pending_steps():
             parent = BATCH_PARENT + group.bid.encode()
@@ -342,7 +348,7 @@ class Transaction:
             self._batch.put(bid.encode(), encode(group), ttl=GROUP_SECONDS, keyspace=self._memory.db.groups)
 
     def _collect_results(self, group: Group) -> bytes:
-        """Return the members' results as a JSON array, with null for members that have none."""
+        """Return the results of a batch's jobs as a JSON array, with null for each job that has no result."""
         if not group.collects_results:
             return b"null"
         prefix = group.bid.encode() + b"\0"
@@ -364,12 +370,14 @@ class Transaction:
             self._finalize_groups()
         memory, now = self._memory, self._now
         if len(self._batch):
-            # Changes to existing jobs may use the disk reserve, so that a full disk stops producers but not workers.
+            # Changes to existing jobs may use the emergency disk space reserve. On a full disk, new jobs are then
+            # rejected, but workers can still finish the stored ones.
             memory.db.write(self._batch, urgent=not self._pushed or bool(self._ended_leases))
         for lease in self._ended_leases.values():
             memory.remove_lease(lease, now)
-        # Remove jobs that are blocked by a rate or concurrency limit before ready jobs. Removing a ready job unblocks
-        # another one, which would fail if this transaction had just deleted that one from disk.
+        # Remove throttled jobs from the index before ready jobs. Removing a ready job frees capacity in its limit,
+        # which makes the index load the next throttled job from disk. That load fails if this transaction deleted the
+        # job.
         for job in sorted(self._removed, key=lambda job: job.jid in memory.waiting.ready):
             memory.waiting.discard(job, now)
         for job in self._added.values():

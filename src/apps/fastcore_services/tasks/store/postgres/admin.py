@@ -33,7 +33,8 @@ from fastcore_services.tasks.store.postgres.rows import (
 from fastcore_services.tasks.store.postgres.sessions import Sessions
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 
-CHUNK_SIZE = 200  # Number of jobs deleted per transaction. Each can be a megabyte.
+# Number of jobs deleted per transaction. It is small to bound memory use, because a job can be a megabyte.
+CHUNK_SIZE = 200
 EMPTY_COUNT = LaneCount(0, 0, None)
 
 _decode_track = msgspec.json.Decoder(Track).decode

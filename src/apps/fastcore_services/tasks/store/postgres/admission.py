@@ -12,9 +12,9 @@ from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 
 class Admission:
-    """Decides which of the jobs claimed for a worker may start.
+    """Checks the jobs just dequeued for workers against their expiry times and their rate and concurrency limits.
 
-    Calling it returns the ids of those jobs, and deletes or requeues the others.
+    Calling an instance returns the ids of the jobs that may start. It deletes expired jobs and requeues the rest.
     """
 
     def __init__(self, limits: Limits, committer: Committer):
@@ -48,7 +48,9 @@ class Admission:
                     txn.count_start(limit_state)
             try:
                 self._committer.commit(txn)
-            except ConflictError as conflict:  # Another broker used the same limit, or one of the jobs was removed.
+            except ConflictError as conflict:
+                # Another broker updated one of the rate or concurrency limits, or removed a job. Retry with the
+                # remaining jobs.
                 rows = [row for row in rows if row.job.jid not in conflict.names]
                 continue
             for name in full:

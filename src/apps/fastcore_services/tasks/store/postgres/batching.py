@@ -15,7 +15,9 @@ class _Call(Generic[RequestT, ResultT]):
         self.request = request
         self.result: ResultT | BaseException | None = None
         self.is_leader = False
-        self.wakeup = threading.Lock()  # Locked while the call waits. An Event would cost three times as much.
+        # The caller blocks on this lock until another thread releases it. A `threading.Event` would be three times
+        # slower.
+        self.wakeup = threading.Lock()
         self.wakeup.acquire()
 
 
@@ -30,7 +32,7 @@ class CallBatcher(Generic[RequestT, ResultT]):
         self._execute, self._max_size = execute, max_size
         self._lock = threading.Lock()
         self._waiting: list[_Call[RequestT, ResultT]] = []
-        """Queued calls. The first caller executes the next batch."""
+        """Calls that have not been executed yet. The thread that made the first one executes the next batch for all."""
         self._busy = False
 
     def __call__(self, request: RequestT) -> ResultT:
@@ -60,7 +62,9 @@ class CallBatcher(Generic[RequestT, ResultT]):
         except Exception as error:
             for call in calls:
                 call.result = error
-        except BaseException:  # Only this greenlet was killed, so the next caller executes the remaining requests.
+        except BaseException:
+            # The greenlet that was executing the batch was killed. Requeue the other callers' requests, and wake one of
+            # those callers to execute them.
             with self._lock:
                 self._waiting[:0] = calls[1:]
                 self._promote_next()

@@ -13,10 +13,13 @@ from fastcore_services.tasks.store.postgres.batching import CallBatcher
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 
 BATCH_BYTES_MAX = 16 << 20
-"""Approximate maximum size of the jobs in one transaction. A single caller's change is never split."""
+"""Approximate maximum bytes of job data when merging changes into one transaction. A larger change is not split."""
 
 ID_TAKEN = "TAKEN"
-"""The database's rejection code for a job id that is in use. `JobIds.resolve_conflict` derives the client's reply."""
+"""The code with which the database rejects a job whose id is in use.
+
+It is internal: `JobIds.resolve_conflict` converts it to the error that the client receives.
+"""
 
 _encode = msgspec.json.Encoder().encode
 
@@ -26,7 +29,7 @@ class End(Struct):
 
     jid: str
     was: str
-    """The expected state of the row; see migrations/0001_tables.sql."""
+    """The state that the job's row must still have, or the change fails. See migrations/0001_tables.sql."""
     token: int
 
 
@@ -80,7 +83,10 @@ class Change(Struct):
     tracks: list[dict[str, Any]] = field(default_factory=list)
     removed_steps: list[dict[str, str]] = field(default_factory=list)
     added_steps: list[dict[str, str]] = field(default_factory=list)
-    """`removed_steps` and `added_steps` are the parameters of `fastcore.index_steps`."""
+    """`removed_steps` and `added_steps` update the table that maps future workflow jobs to the jobs they wait for.
+
+    They are passed to the SQL function `fastcore.index_steps`.
+    """
 
     def names(self) -> tuple[set[str], set[str]]:
         """Return identifiers of the jobs, limits and other rows that this change depends on, to detect conflicts.
@@ -191,5 +197,5 @@ def _refusal(jid: str, code: str, by: str) -> RejectedError:
     if code == ID_TAKEN:
         return RejectedError(code, "the id is in use")
     if code == "NOTUNIQUE":
-        return RejectedError(code, f"the unique key is held by job {by}")
-    return RejectedError(code, f"there is no open batch {by}")
+        return RejectedError(code, f"job is not unique: the unique key is held by job {by}")
+    return RejectedError(code, f"there is no open batch {by}; create or reopen it before adding jobs")

@@ -20,15 +20,15 @@ from fastcore_services.tasks.store.postgres.pool import ConflictError, Connectio
 from fastcore_services.tasks.store.postgres.rows import JobRow, decode_job
 
 REQUEST_BYTES_MAX, BATCH_BYTES_MAX = 1 << 20, 16 << 20
-"""Approximate maximum size of the claimed jobs, per request and per statement."""
+"""Approximate maximum total bytes of the jobs leased by one fetch request, and by one SQL statement."""
 ROUNDS_MAX = 10
-"""Maximum number of attempts per claim when the jobs found are expired or throttled."""
+"""Maximum number of queries per fetch. The query is repeated if some jobs that it found are expired or throttled."""
 FLOOR_UPDATE_JOBS = 1000
-"""A lane (one queue and priority) has its index scan start advanced after this many claimed jobs. That bounds the dead
-tuples that each scan must skip.
+"""After this many jobs are fetched from one queue and priority, the stored start position of its index scans is moved
+forward. Later scans then avoid the dead index entries that those jobs left in PostgreSQL.
 """
 LEASE_CACHE_MS = 10_000
-"""How long a lease stays in `Claims.recent`."""
+"""Milliseconds for which a new lease is cached, so that its job can be acknowledged without reading its row."""
 SERVER_MS = 20_000
 """How long the database may keep executing a statement after its connection broke."""
 UNCERTAIN_MAX = 10_000
@@ -47,7 +47,7 @@ class ClaimRequest(Struct):
 
 
 class Lease(Struct):
-    """The data needed to acknowledge a job without reading its row."""
+    """A cached record of a worker's lease on a job, used to complete the job without first reading its database row."""
 
     queue: str
     wid: str
@@ -59,12 +59,14 @@ class UncertainClaim(Struct):
     """A query for leasing jobs whose reply was lost. It may have leased jobs that no worker received."""
 
     delivered: set[int]
-    """Fencing tokens of the leases that this broker did receive from the database."""
+    """Fencing tokens of the leases that did reach this broker. Any other job that the query leased is requeued."""
     until: int | None = None
 
 
 class Claims:
-    """A callable that executes a `ClaimRequest` and returns the rows leased to its worker."""
+    """Leases jobs to workers. Calling an instance with a `ClaimRequest` returns the database rows of the leased
+    jobs.
+    """
 
     def __init__(
         self,
@@ -86,7 +88,7 @@ class Claims:
         """
         self._number = 0
         self._uncertain: dict[int, UncertainClaim] = {}
-        """Claims whose results may have been lost, by claim number."""
+        """Job-leasing queries whose results may have been lost with their connection, by query sequence number."""
 
     def __call__(self, request: ClaimRequest) -> list[JobRow]:
         return self._claim(request)
@@ -113,8 +115,8 @@ class Claims:
         return claimed
 
     def _mark_uncertain(self, delivered: set[int]) -> None:
-        # Remember a claim query whose result was lost. Those beyond UNCERTAIN_MAX can be forgotten, because in a long
-        # outage only the first queries can have reached the database.
+        # Remember the failed query, so that `clean_up` can requeue any jobs that it leased. The cap is only reached in
+        # a long outage, when further queries do not reach the database and so lease nothing.
         if len(self._uncertain) < UNCERTAIN_MAX:
             self._uncertain[self._number] = UncertainClaim(delivered)
 
@@ -168,9 +170,11 @@ class Claims:
     def _distribute(
         self, requests: list[ClaimRequest], wanted: list[int], now: int
     ) -> tuple[list[int], list[dict[str, Any]]]:
-        """Build the arguments of the SQL function `fastcore.claim`, given the number of jobs `wanted` by each request.
+        """Plan one SQL query that leases `wanted[i]` jobs for each `requests[i]`.
 
-        Returns the index of the request that gets each job, and the lanes (queue and priority pairs) to read.
+        Returns:
+            Two lists. The first has one entry per job to lease: the index of the request that receives the job. The
+            second tells the SQL function `fastcore.claim` which queues and priorities to take the jobs from.
         """
         by_queues: dict[tuple[str, ...], list[int]] = {}
         for number, request in enumerate(requests):
@@ -231,7 +235,9 @@ class Claims:
         lanes = [lane for lane in self._claimed_from if lane.claimed >= FLOOR_UPDATE_JOBS]
         self._claimed_from.clear()
         if lanes:
-            with contextlib.suppress(StoreUnavailableError):  # The next claim tries again.
+            # Advancing the start position of index scans is only an optimization. If it fails, a later fetch retries
+            # it.
+            with contextlib.suppress(StoreUnavailableError):
                 ids, times = [lane.id for lane in lanes], [lane.claimed_until for lane in lanes]
                 self._db.run("SELECT fastcore.raise_floors(%s, %s)", (ids, times))
                 for lane in lanes:

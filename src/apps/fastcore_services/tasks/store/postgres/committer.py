@@ -51,7 +51,7 @@ class Committer:
         self._changes = ChangeWriter(db)
         self.ids = JobIds(db)
         self.ended: set[str] = set()
-        """Ids of tracked jobs that have ended, and of batches with a failed member. Exposed as `JobStore.ended`."""
+        """Ids of ended jobs, and of batches with a failed job, whose waiting clients the server has yet to wake."""
 
     def begin(self, now: int) -> Transaction:
         return Transaction(self._lanes, self._rules, now, self._rng, self._unique_holder, self.ids)
@@ -61,10 +61,10 @@ class Committer:
         return rows[0][0] if rows else ""
 
     def commit(self, txn: Transaction, closed: str = "") -> Outcome:
-        """Commit a transaction atomically. `closed` names a batch to close in the same transaction.
+        """Commit a transaction atomically. If `closed` is a batch id, also close that batch to new jobs.
 
         Raises:
-            ConflictError: A precondition no longer holds. The caller must reread the rows and retry.
+            ConflictError: The affected rows were modified concurrently. The caller must reread them and retry.
         """
         finishing = {closed} if closed else set[str]()
         while True:
@@ -107,7 +107,10 @@ class Committer:
         return decode_group(rows[0]) if rows else None
 
     def _with_callbacks(self, txn: Transaction, groups: set[str], closed: str) -> Transaction:
-        """Return a copy of the transaction that also enqueues the callbacks that it triggers in `groups`."""
+        """Return a copy of `txn` that also enqueues the callback jobs of the batches that `txn` completes.
+
+        `groups` has the ids of the batches to check. `closed` is the id of a batch being closed to new jobs, or "".
+        """
         extended = txn.copy()
         for bid in groups:
             group = self.group(bid)
@@ -128,7 +131,7 @@ class Committer:
         return extended
 
     def _collect_results(self, group: Group, txn: Transaction) -> bytes:
-        """Return the members' results as a JSON array, in enqueue order."""
+        """Return the results of a batch's jobs as a JSON array, in the order in which the jobs were enqueued."""
         if not group.collects_results:
             return b"null"
         results: dict[int, str] = dict(

@@ -1,4 +1,4 @@
-"""Job ids that are in use, and the records of idempotency keys."""
+"""Detects duplicate job ids, and stores the records of HTTP Idempotency-Key headers, in PostgreSQL."""
 
 import time
 from collections.abc import Sequence
@@ -19,8 +19,9 @@ class JobIds:
     def __init__(self, db: ConnectionPool):
         self._db, self._lookup = db, JobLookup(db)
         self.suspected: set[str] = set()
-        """Ids of workflow steps that a failed commit has reported as in use. Only these are looked up before the
-        retry.
+        """Ids of workflow jobs that made a commit fail because the id was already in use.
+
+        When the transaction is retried, only these ids are checked for duplicates, which saves a query for all others.
         """
         self.receipts = 0
         """The number of job deduplication records and Idempotency-Key records, as of the last `count_receipts`."""
@@ -37,9 +38,10 @@ class JobIds:
             self._count_at = now + round((time.monotonic() - started) * 1000 / TIME_FRACTION_MAX)
 
     def holders(self, jobs: Sequence[Job], now: int) -> dict[str, JobRow | Receipt]:
-        """Return the existing job row or deduplication record for each job whose id is in use, by job id.
+        """Return, by job id, the stored job or deduplication record that already has the id of one of `jobs`.
 
-        Job rows are read first, so that a job that ends between the two queries is not missed.
+        A job's row is replaced by a deduplication record when it ends. Reading the rows first therefore finds a job
+        that ends between the two queries.
         """
         found: dict[str, JobRow | Receipt] = {**self._lookup([job.jid for job in jobs])}
         others = {job.jid: job for job in jobs if job.jid not in found and job.options.uses_receipts}

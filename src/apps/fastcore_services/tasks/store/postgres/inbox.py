@@ -17,7 +17,8 @@ from fastcore_services.tasks.store.postgres.pool import ConflictError, Connectio
 from fastcore_services.tasks.store.postgres.rows import JobRow, storable
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 
-BATCH_JOBS = 200  # Number of jobs moved per transaction. Each can be a megabyte.
+# Number of jobs imported per transaction. It is small to bound memory use, because a job can be a megabyte.
+BATCH_JOBS = 200
 BYTES_MAX = 16 << 20
 """Maximum size of one imported job in bytes, and the approximate maximum for all jobs of one import."""
 _COLUMNS = (
@@ -25,8 +26,10 @@ _COLUMNS = (
     " CASE WHEN sum(octet_length(job)) OVER (ORDER BY id) - octet_length(job) >= 16 << 20 THEN NULL"
     " WHEN octet_length(job) > 16 << 20 THEN left(job, 1000) ELSE job END, octet_length(job)"
 )
-"""Columns to read from the inbox. The job's JSON is NULL once the earlier rows total BYTES_MAX, and truncated if it
-alone exceeds that size.
+"""The SQL columns to select from `inbox`, the staging table for jobs that are enqueued through SQL.
+
+To bound memory use, a job's JSON is returned as NULL once the preceding rows total BYTES_MAX, and is truncated if that
+job alone is larger.
 """
 _ARGUMENT_OPTIONS = ("kwargs", "typed", "codec")
 """The fields of `custom` that determine a task's arguments. They are kept when an invalid job is dead-lettered."""
@@ -46,7 +49,8 @@ class Inbox:
 
         Only the leader broker may call this.
         """
-        # The inbox is usually empty, and planning the statement below costs several times as much as this one.
+        # Check with a cheap query whether the `inbox` table has new jobs. It usually has none, and the full query takes
+        # several times as long to plan.
         if not self._db.run("SELECT 1 FROM fastcore.come_in(1)"):
             return False
         rows = self._db.run(
@@ -94,7 +98,8 @@ class Inbox:
                     raise InvalidJobError(f"a job must not have more than {BYTES_MAX} bytes")
                 jobs.append(read_job(text.encode(), now))
             except InvalidJobError as error:
-                # The producer has already committed and cannot receive this error, so record the job as unreadable.
+                # The application that inserted this invalid job has already committed and cannot receive an error.
+                # Store the job as dead, with the error message, so that an operator can see it.
                 jobs.append(_unreadable(jid, text, str(error), now))
             base.change.taken_in.append({"xid": xid, "id": id})
         while True:
@@ -121,9 +126,13 @@ class Inbox:
 
 
 def _dead_letter(job: Job, holder: JobRow | Receipt | None, now: int) -> bool:
-    """Mark a job that the database rejected as dead and return True, or return False to drop it as a duplicate.
+    """Handle a job from the `inbox` staging table that the database refused to enqueue.
 
-    `holder` is the existing job or deduplication record with the same id, if there is one.
+    Args:
+        holder: The existing job or deduplication record with the same id, if there is one.
+
+    Returns:
+        False if the job is a duplicate and must be dropped. True if it has been marked as dead and must be stored.
     """
     if holder is None and not job.died and (bid := job.options.bid):
         _mark_dead(job, f"there is no open batch {bid}", now)

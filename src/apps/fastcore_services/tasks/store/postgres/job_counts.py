@@ -10,12 +10,12 @@ from msgspec import Struct
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 FAST_COUNT_SECONDS = 0.2  # If the query that counts jobs takes at most this long, its result is not cached.
-# A slow counting query is repeated so rarely that it runs for at most this fraction of wall-clock time.
+# Maximum fraction of wall-clock time spent on slow row-counting queries. At 0.02, a 1 s query runs every 50 s.
 TIME_FRACTION_MAX = 0.02
 
 
 class LaneCount(Struct):
-    """Counts of the jobs that have one state and one lane (a queue and priority)."""
+    """The numbers of due and not yet due jobs for one combination of job state, queue and priority."""
 
     due: int
     delayed: int

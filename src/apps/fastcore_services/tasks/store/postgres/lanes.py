@@ -1,6 +1,6 @@
-"""A cache of lanes and their earliest due times. A lane holds the jobs of one queue with one priority.
+"""A cache of when the next job is due in each lane. A lane holds the jobs of one queue with one priority.
 
-The cache errs only towards expecting a job where there is none.
+The cached time is a lower bound. If it is too early, the only cost is a query that finds no job.
 """
 
 import threading
@@ -31,10 +31,11 @@ class Lane:
         self.due = due
         """A lower bound on when the lane's next job is due, or None if the lane is empty."""
         self.version = 0
-        """Incremented for each new job, so that the result of an older query cannot move `due` later."""
+        """Incremented for each new job. `update_due` uses it to ignore the results of queries that predate the job."""
         self.claimed = self.claimed_until = 0
-        """Number of jobs claimed since the lane's index scan start was last advanced, and the latest due time among
-        them.
+        """The number of jobs fetched since `Claims._raise_floors` last ran for this lane, and their latest due time.
+
+        They determine when, and how far, the start position of index scans moves past the jobs already fetched.
         """
 
     def expect(self, due: int) -> None:
@@ -81,7 +82,7 @@ class Lanes:
                 lane.expect(0)
 
     def _add(self, lane: Lane) -> Lane:
-        """Cache `lane` unless its id is already cached, and return the cached instance."""
+        """Cache `lane` (a queue and priority pair) unless its id is already cached, and return the cached instance."""
         with self._lock:
             if lane.id in self.by_id:
                 return self.by_id[lane.id]
@@ -97,7 +98,7 @@ class Lanes:
         return self._by_queue.get(queue, [])
 
     def lane(self, queue: str, priority: int, beyond_limit: bool = False) -> Lane:
-        """Return the lane for a queue and priority, creating it if needed.
+        """Return the `Lane` that holds the jobs with this queue and priority, creating its database row if needed.
 
         Raises RejectedError if that would exceed LANES_MAX lanes, unless `beyond_limit` is set.
         """
@@ -112,7 +113,11 @@ class Lanes:
 
     def _create(self, queue: str, priority: int, beyond_limit: bool) -> Lane:
         if len(self.by_id) >= LANES_MAX and not beyond_limit:
-            raise RejectedError("FULL", f"the limit of {LANES_MAX} combinations of queue and priority has been reached")
+            raise RejectedError(
+                "FULL",
+                f"the limit of {LANES_MAX} combinations of queue and priority has been reached; use an existing "
+                "combination",
+            )
         [(id, is_new)] = self._db.run(
             "INSERT INTO fastcore.lanes (queue, priority) VALUES (%s, %s)"
             " ON CONFLICT (queue, priority) DO UPDATE SET priority = excluded.priority RETURNING id, xmax = 0",

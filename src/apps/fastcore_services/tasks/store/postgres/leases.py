@@ -1,6 +1,6 @@
-"""Ends leases that no worker reports on: those of dead workers, expired ones, and those whose fetch reply was lost.
+"""Takes jobs back when their worker has died, their lease has expired, or they never reached their worker.
 
-A lease is a job's row in the database. It belongs to a worker, and any broker can end it.
+A lease is recorded in the job's database row, so any broker can end it, not only the one that granted it.
 """
 
 from collections import Counter
@@ -16,12 +16,15 @@ from fastcore_services.tasks.store.postgres.pool import ConflictError, Connectio
 from fastcore_services.tasks.store.postgres.rows import TAKEN, JobLookup, JobRow
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 
-BATCH_JOBS = 200  # Number of jobs per transaction. Each can be a megabyte.
+# Number of jobs updated per transaction. It is small to bound memory use, because a job can be a megabyte.
+BATCH_JOBS = 200
 # Maximum number of leases per maintenance pass, so that the leader broker has time to renew its own heartbeat.
 PASS_JOBS = 5000
 AUDIT_MS = RESERVE_RANGE[0] * 1000 // 3
-"""Interval between runs of `Leases.audit`, which creates expiry timers for leases of at least this age. It is a third
-of the shortest lease, so every lease has a timer before it expires.
+"""Milliseconds between runs of `Leases.audit`, which creates expiry timers for leases that are at least this old.
+
+Jobs that finish sooner never need a timer. The interval is a third of the minimum lease duration, so every lease gets
+its timer before it is due to expire.
 """
 
 Tokens = dict[str, int]
@@ -142,7 +145,7 @@ class Leases:
         return len(rows) == PASS_JOBS
 
     def _current(self, leases: Tokens) -> list[JobRow]:
-        """Return the rows of the leases that have not ended."""
+        """Return the database rows of the jobs in `leases` that are still leased under the same fencing token."""
         rows = self._lookup(list(leases)).values()
         return [row for row in rows if row.token == leases[row.job.jid] and (row.is_leased or row.state == TAKEN)]
 
@@ -153,7 +156,10 @@ class Leases:
         end: Callable[[Transaction, JobRow], object],
         counter: Counter[str] | None = None,
     ) -> None:
-        """Apply `end` to each lease that is still current, and count those jobs in `counter` by queue."""
+        """End the given leases by calling `end(transaction, job row)` for each, and commit the changes.
+
+        Leases that have already ended are skipped. If `counter` is given, it counts the affected jobs by queue name.
+        """
         for batch in _batches(leases):
             while True:
                 txn, rows = self._committer.begin(now), self._current(batch)

@@ -1,8 +1,8 @@
 """Concurrency and rate limits that are shared by all brokers.
 
-Limited jobs wait in their lanes like any others, until a claim finds one that may not start. That job and the later
-ones with its key are then parked, and are unparked only as capacity frees up. Claims therefore do not rescan a busy
-key's backlog, and limits cost nothing for jobs that have none.
+A job with a limit waits in its queue like any other. When a fetch finds the limit exhausted, the waiting jobs that
+share it are set aside ("parked"). They return to their queues as capacity frees up. Fetches therefore do not scan
+blocked jobs repeatedly, and jobs without a limit are not slowed down.
 """
 
 from collections.abc import Iterable
@@ -19,7 +19,7 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import limit_name
 
 _decode_starts = msgspec.json.Decoder(Starts).decode
-# Maximum number of held-back jobs that are requeued at once. When they start, the next ones are requeued.
+# Maximum number of jobs returned to their queues at once when their rate or concurrency limit has capacity again.
 UNPARK_MAX = 1000
 
 
@@ -77,7 +77,8 @@ class Limits:
         missing = own.keys() - limit_states.keys()
         if not missing:
             return limit_states
-        for name in missing:  # `fastcore.forget` deleted the limit's row because it was unused.
+        # Periodic cleanup deletes the rows of idle limits, so recreate each missing row from the job's own options.
+        for name in missing:
             self._db.run(
                 "INSERT INTO fastcore.limits (name, rule) VALUES (%s, %s) ON CONFLICT DO NOTHING",
                 (name, msgspec.json.encode(own[name]).decode()),
@@ -118,7 +119,8 @@ class Limits:
         lanes = [(lane.id, now) for queue in queues for lane in self._lanes.of_queue(queue)]
         for limit_state in self.load(name for name in names if name.startswith("key:")).values():
             available_at = limit_state.next_available_at(now) if limit_state.has_parked else None
-            # Requeue held-back jobs for the time at which the limit next has capacity, if that time is known.
+            # Requeue the jobs that this limit was blocking, to become due when it next has capacity. That time is None
+            # if no job is blocked, or if a running job must end first.
             if available_at is not None:
                 available = min(max(1, limit_state.available(available_at)), UNPARK_MAX)
                 rows = self._db.run("SELECT fastcore.let_in(%s, %s, %s)", (limit_state.name, available, available_at))

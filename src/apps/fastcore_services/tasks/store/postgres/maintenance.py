@@ -1,4 +1,4 @@
-"""Periodic maintenance, which only the leader runs."""
+"""Periodic maintenance of the PostgreSQL job store. Only the broker that is elected leader runs it."""
 
 import contextlib
 
@@ -13,7 +13,10 @@ from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 
 INBOX_MS = 50
-"""Polling interval for transactionally enqueued jobs. Producers do not use NOTIFY, which would serialize commits."""
+"""Milliseconds between polls for jobs that applications have enqueued through SQL.
+
+Polling is used because NOTIFY takes a global lock at commit, which would slow down the applications' transactions.
+"""
 SWEEP_MS = 1000
 PURGE_INTERVAL_MS = 60_000
 # Number of rows per maintenance step. It is small because jobs can be large, and the leader broker must send its own
@@ -44,7 +47,9 @@ class Maintenance:
         self._inbox = inbox
         self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._purge_at = now
         self._limit_cursor = ""
-        """Name of the last limit checked, where the next sweep resumes."""
+        """Name of the last rate or concurrency limit that `_sweep_limits` checked. Its next call continues from
+        there.
+        """
 
     def next_at(self) -> int | None:
         """Return when `run` is next due, or None if this broker is not the leader."""
@@ -64,8 +69,8 @@ class Maintenance:
         """Run the maintenance tasks that are due, if this broker is the leader."""
         if self._membership.term is None:
             return
-        # Expire workers first, right after the caller has checked for a database outage, which would make live workers
-        # look dead.
+        # A database outage blocks heartbeats, so the caller extends the workers' timeouts if it detects one. Check for
+        # timed-out workers first, before a new outage could make live workers look dead.
         if self._expire_at <= now:
             self._expire_at = now + SWEEP_MS
             self._expire_at = min(self._expire_at, self._leases.expire_workers(now) or self._expire_at)
@@ -91,9 +96,9 @@ class Maintenance:
                 self._purge_at = now
 
     def _sweep_limits(self, now: int) -> None:
-        """Requeue held-back jobs whose limit has capacity again.
+        """Requeue jobs that were blocked by a rate or concurrency limit that now has capacity.
 
-        The broker that ends a job normally does this, but it may have crashed first.
+        This is a fallback for when a broker crashes after completing a job but before unblocking the next ones.
         """
         names = [name for (name,) in self._db.run("SELECT fastcore.crowded(%s, %s)", (self._limit_cursor, CHUNK_SIZE))]
         self._limit_cursor = names[-1] if len(names) == CHUNK_SIZE else ""

@@ -1,7 +1,7 @@
-"""This broker's membership among the brokers of a database, and leader election.
+"""Registration and leader election of the brokers that share a PostgreSQL database.
 
-Only the leader runs the periodic tasks in the `maintenance` module. It may stall at any moment and resume long
-after another was elected, so its changes name its term and fail if that term is over.
+Only the leader runs periodic maintenance. A stalled leader may resume after another has been elected, so its writes
+carry its election term number, and the database rejects them if that term has ended.
 """
 
 import logging
@@ -15,26 +15,26 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 log = logging.getLogger("fastcore.tasks")
 
-BEATS = 4  # Number of heartbeats that a broker sends per membership timeout.
+BEATS = 4  # Number of heartbeats that a broker sends within the time after which its registration would expire.
 CLOCK_TOLERANCE_MS = 1000
-"""Smaller changes of the difference between this host's clock and the database's are ignored."""
+"""The stored offset between this host's clock and the database's is corrected once it is off by more than this."""
 
 
 class Membership:
-    """This broker's registration, leadership term and clock offset."""
+    """Registers this broker in the shared database, takes part in leader election, and tracks the database's clock."""
 
     def __init__(self, db: ConnectionPool, lease: int, timer: Callable[[], float]):
-        """Create an unregistered membership; `join` registers it.
+        """Initialize the state without accessing the database. Call `join` to register this broker.
 
         Args:
-            lease: Milliseconds after which the membership expires without a heartbeat.
+            lease: Milliseconds after which this broker's registration expires without a heartbeat.
             timer: A monotonic clock, in seconds.
         """
         self._db, self.lease, self._timer = db, lease, timer
         self._name = f"{socket.gethostname()}:{os.getpid()}"
         self.id = 0
         self.term: int | None = None
-        """The term in which this broker leads, or None."""
+        """The election term number if this broker is the leader, otherwise None."""
         self.brokers = 1
         self.ahead = 0
         """Milliseconds by which the database's clock is ahead of this broker's. Memberships and workers expire by the
@@ -86,7 +86,10 @@ class Membership:
         return 0 if self._was_interrupted() else self._next_beat
 
     def _was_interrupted(self) -> bool:
-        """Return whether a query has failed, or half of the membership timeout has passed, since the last heartbeat."""
+        """Return whether this broker may have missed worker heartbeats because of a database outage or a stall.
+
+        That is assumed if, since its own last heartbeat, a query has failed or half of `self.lease` has elapsed.
+        """
         return self._db.failures != self._failures or self._timer() - self._renewed > self.lease / 2000
 
     def beat(self, now: int) -> None:

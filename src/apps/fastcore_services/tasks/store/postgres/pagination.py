@@ -13,7 +13,8 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
 
 SCAN_MAX = 10_000  # Maximum number of jobs scanned per page.
-CHUNK_SIZE = 100  # Number of jobs read per statement. Each can be a megabyte.
+# Number of jobs read per SQL statement. It is small to bound memory use, because a job can be a megabyte.
+CHUNK_SIZE = 100
 COLUMN_COUNT = COLUMNS.count(",") + 1
 KEY: tuple[LiteralString, ...] = ("key1", "key2", "key3", "key4")
 
@@ -62,9 +63,10 @@ def page(
 
 
 def _scan(db: ConnectionPool, scans: list[IndexScan], now: int, after: str | None) -> Iterator[tuple[Job, str]]:
-    """Yield (job, cursor), where a cursor holds the number of the index scan and the last key in it.
+    """Run `scans` in order, starting after the cursor `after`, and yield (job, pagination cursor) pairs.
 
-    Jobs can be repeated or skipped if lanes are added between pages.
+    A cursor holds a position in `scans` and the job's sort key. Jobs can be repeated or skipped if a new queue or
+    priority changes `scans` between pages.
     """
     number, *key = msgspec.json.decode(after) if after else [0]
     while number < len(scans):

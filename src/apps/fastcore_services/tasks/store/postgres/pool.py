@@ -54,7 +54,8 @@ class ConnectionPool:
         self.schema = schema
         try:
             options = conninfo_to_dict(dsn)
-        except (psycopg.Error, ValueError):  # libpq's message quotes the malformed part, which may be the password.
+        except (psycopg.Error, ValueError):
+            # Do not pass on libpq's error message: it quotes the malformed text, which may contain the password.
             raise StoreUnavailableError("the connection string is malformed or has an unknown parameter") from None
         self._conninfo = make_conninfo("", **(DEFAULT_TIMEOUTS | {"application_name": "fastcore"} | options))
         self._idle: list[psycopg.Connection[Row]] = []
@@ -67,7 +68,10 @@ class ConnectionPool:
         """Number of statements whose outcome is unknown because the connection broke."""
 
     def connect(self) -> psycopg.Connection[Row]:
-        """Open a connection that the caller owns. Autocommit and unprepared statements keep it pooler-compatible."""
+        """Open a connection outside the pool. The caller must close it.
+
+        It uses autocommit and no prepared statements, so that it works through a pooler such as PgBouncer.
+        """
         try:
             return psycopg.connect(self._conninfo, autocommit=True, prepare_threshold=None)
         except psycopg.Error as error:
@@ -121,7 +125,9 @@ class ConnectionPool:
                         self.close()
                         continue
                     raise self._failed(error) from error
-                except BaseException:  # The caller was killed, and a result may still arrive on this connection.
+                except BaseException:
+                    # The calling greenlet was killed mid-query. Close the connection, so that its next user does not
+                    # get this result.
                     self.lost_results += 1
                     connection.close()
                     raise

@@ -11,7 +11,7 @@ encode_job = msgspec.msgpack.Encoder().encode
 _decode_job = msgspec.msgpack.Decoder(Job).decode
 
 WAITING, PARKED, TAKEN, LEASED, CANCELLED, DEAD = "w", "p", "t", "l", "c", "d"
-"""Row states, documented in migrations/0001_tables.sql."""
+"""Values of the `state` column of the `jobs` table. See migrations/0001_tables.sql for their meanings."""
 
 COLUMNS = "jid, state, token, worker, lane, run_at, id, job, claimed"
 
@@ -27,7 +27,7 @@ class JobRow(Struct):
     id: int
     job: Job
     claimed: int
-    """When the last lease began."""
+    """When the job was last leased to a worker, in Unix milliseconds."""
 
     @property
     def reserved_until(self) -> int:
@@ -40,7 +40,7 @@ class JobRow(Struct):
 
 
 def decode_job(packed: bytes, run_at: int) -> Job:
-    """Decode a job. The row's `run_at` overrides the encoded value, which may be outdated."""
+    """Decode a msgpack job and set its due time to `run_at`, the database column, which is more up to date."""
     job = _decode_job(packed)
     job.run_at = run_at
     return job
@@ -53,7 +53,7 @@ def decode_row(row: Row) -> JobRow:
 
 
 def storable(text: str) -> str:
-    """Replace NUL characters, which PostgreSQL rejects in text and which would fail a whole batch of requests."""
+    """Replace NUL characters with U+FFFD, because PostgreSQL fails any statement that has NUL in a text value."""
     return text.replace("\0", "\N{REPLACEMENT CHARACTER}")
 
 

@@ -1,4 +1,7 @@
-"""Periodic job schedules. Each run is enqueued exactly once, in the transaction that advances the schedule."""
+"""Periodic job schedules in PostgreSQL.
+
+Each run is enqueued exactly once, because one transaction inserts its job and updates the schedule's last run time.
+"""
 
 import msgspec
 
@@ -54,7 +57,9 @@ class Schedules:
                     schedule.tz,
                     schedule.every,
                 )
-                done = self._db.run(  # This matches no row if a run was enqueued since the read.
+                # If the schedule's last run time has changed since it was read above, this updates nothing and the loop
+                # retries.
+                done = self._db.run(
                     "UPDATE fastcore.schedules SET last = %s, schedule = %s"
                     " WHERE name = %s AND last = %s RETURNING last",
                     (old.last if is_same else now, text, schedule.name, old.last),
@@ -70,7 +75,7 @@ class Schedules:
         return bool(deleted)
 
     def push_due(self, now: int) -> None:
-        """Enqueue the due runs of all schedules. Only the leader may call this."""
+        """Enqueue a job for each scheduled run that is due. Only the broker that is elected leader may call this."""
         for schedule in self._known:
             if schedule.paused or not (ticks := schedule.due(now)):
                 continue
@@ -86,6 +91,8 @@ class Schedules:
             txn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": ticks[-1]})
             try:
                 self._committer.commit(txn)
-            except ConflictError:  # The leader or the schedule has changed. The schedules are reloaded below.
+            except ConflictError:
+                # This broker is no longer the leader, or the schedule was modified concurrently. Skip it until it is
+                # reloaded.
                 continue
         self.refresh()

@@ -1,7 +1,7 @@
 """Workers' heartbeats and state, which all brokers share through the database.
 
-Each broker records a session for every worker that is connected to it. A worker is alive while any of its sessions is,
-so its connections may reach any brokers, and a broker that stops takes no worker with it.
+Each broker stores a session row for every worker that is connected to it. A worker counts as alive while at least one
+of its sessions has not expired. It can therefore switch brokers without losing its jobs.
 """
 
 from collections.abc import Sequence
@@ -17,10 +17,10 @@ from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 FLUSH_MS = 250
-"""The delay before a request other than HELLO and BEAT is recorded as a heartbeat."""
+"""Milliseconds for which updates to workers' last-seen times are buffered before they are written to the database."""
 RESOLUTION = 60
-"""A worker's requests other than HELLO and BEAT are written as heartbeats at most this many times per worker
-timeout.
+"""Limits database writes: fetches and reports update a worker's stored last-seen time only if that time is at least
+`worker.timeout / RESOLUTION` old.
 """
 RECONNECT_MS_MIN = 5000
 HELLO_BYTES_MAX = 4096
@@ -42,16 +42,16 @@ _decode_info = msgspec.json.Decoder(Info).decode
 
 
 def reconnect_ms(timeout: int) -> int:
-    """Return how long a session lasts after the client has closed its last connection.
+    """Return the milliseconds that a worker has to reconnect after its last connection closes.
 
-    A proxy may have closed it, and a busy worker reconnects only with its next heartbeat. With the default timeouts,
-    this is longer than the heartbeat interval of both Faktory's clients and ours.
+    `timeout` is the worker's heartbeat timeout in milliseconds. A proxy may close a healthy worker's connection, and a
+    busy worker only notices at its next heartbeat. With default settings, the result exceeds the heartbeat interval.
     """
     return min(timeout, max(RECONNECT_MS_MIN, timeout // 3))
 
 
 def _is_small(hello: dict[str, Any]) -> bool:
-    """Return whether a worker's HELLO fields are small and shallow enough to store with the batched heartbeats."""
+    """Return whether a worker's self-reported details (`hello`) are within the size and nesting limits for storage."""
     text = _encode(hello)
     return len(text) <= HELLO_BYTES_MAX and not is_too_deep(text)
 

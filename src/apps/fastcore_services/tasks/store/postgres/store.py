@@ -39,12 +39,14 @@ from fastcore_services.tasks.store.postgres.wakeups import Notification, Wakeups
 from fastcore_services.tasks.store.push import PushMixin
 
 LEASE_MS = 10_000
-"""A leader that does not renew its membership for this long is replaced."""
+"""Milliseconds without a heartbeat after which a broker is considered dead. If it was the leader, another takes
+over.
+"""
 POLL_MS, FAST_POLL_MS = 1000, 100
-"""Intervals for polling the queues that have blocked workers, with and without LISTEN/NOTIFY."""
+"""Milliseconds between database polls for new jobs. FAST_POLL_MS applies when LISTEN/NOTIFY is unavailable."""
 AWAITED_MS = 10_000
 RETRY_MS = 250
-"""Delay before a failed `tick` is retried."""
+"""Milliseconds before periodic maintenance (`tick`) is retried after a failure."""
 PROGRESS_MS = 86_400_000
 GROUP_MS = 30 * 86_400_000
 
@@ -216,7 +218,8 @@ class PostgresStore(AdminMixin, PushMixin):
 
     def hello(self, wid: str, hello: dict[str, Any], now: int, timeout: int | None = None) -> Worker:
         worker = self._sessions.connect(wid, hello, timeout or self._rules.worker_timeout, now)
-        with contextlib.suppress(StoreUnavailableError):  # The next tick or claim records the session.
+        # If the database is down, the worker's registration stays buffered, and a later flush writes it.
+        with contextlib.suppress(StoreUnavailableError):
             self._sessions.flush()
         return worker
 
@@ -270,7 +273,9 @@ class PostgresStore(AdminMixin, PushMixin):
                     txn.done_unlinked(jid, lease.queue, lease.token)
                     settled.append((item, lease.queue, lease.claimed))
                 elif (row := rows.get(jid)) is None or row.state == DEAD:
-                    continue  # The worker repeats a report whose reply was lost.
+                    # The job has already ended, so ignore this outcome. Workers resend outcomes when an acknowledgement
+                    # is lost.
+                    continue
                 elif error := _stale(row, item, worker):
                     refused[jid] = error
                 else:
@@ -290,7 +295,8 @@ class PostgresStore(AdminMixin, PushMixin):
 
     def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:
         if graceful:
-            # Write any pending HELLO first. If it were written afterwards, it would register the departed worker again.
+            # Write the worker's buffered registration first. Writing it after the departure would mark the worker as
+            # alive again.
             self._sessions.flush()
             self._leases.release_unheld(worker.wid, (), now, departs=True)
         self._sessions.disconnect(worker, now)
@@ -352,7 +358,8 @@ class PostgresStore(AdminMixin, PushMixin):
 
     def _on_notification(self, notification: Notification) -> None:
         """Handle a notification from another broker."""
-        if notification.broker:  # The sender may have joined since the brokers were last counted.
+        # Another broker sent this, so there are at least two, even if the cached count predates its startup.
+        if notification.broker:
             self._membership.brokers = max(2, self._membership.brokers)
         if not notification.is_all or any(id not in self._lanes.by_id for id in notification.lanes):
             with contextlib.suppress(StoreUnavailableError):
@@ -405,7 +412,11 @@ class PostgresStore(AdminMixin, PushMixin):
             ),
         )
         if not rows:
-            raise RejectedError("ERR", f"batch {group.bid} cannot be reopened: its callbacks have been pushed")
+            raise RejectedError(
+                "ERR",
+                f"batch {group.bid} cannot be reopened: its callbacks have been pushed to their queues; create "
+                "a new batch",
+            )
 
     def commit_group(self, bid: str, now: int) -> None:
         self._inbox.import_batch_members(bid, now)
@@ -435,7 +446,8 @@ class PostgresStore(AdminMixin, PushMixin):
 
     def close(self) -> None:
         self._wakeups.close()
-        with contextlib.suppress(StoreUnavailableError):  # If this fails, the membership expires on its own.
+        # If deregistering fails, this broker's registration still expires once its heartbeats stop.
+        with contextlib.suppress(StoreUnavailableError):
             self._sessions.flush()
             self._membership.leave()
         self._db.close()
@@ -443,9 +455,9 @@ class PostgresStore(AdminMixin, PushMixin):
 
 def _stale(row: JobRow, report: JobReport, worker: Worker | None) -> RejectedError | None:
     if row.state in (WAITING, PARKED, TAKEN):
-        return RejectedError("STALE", f"the lease of {report.jid} has ended, and the job was requeued")
+        return RejectedError("STALE", f"outcome ignored: the lease of {report.jid} has ended, and the job was requeued")
     if worker is None or row.worker != worker.wid or report.token not in (None, row.token):
-        return RejectedError("STALE", f"another worker holds the lease of {report.jid}")
+        return RejectedError("STALE", f"job outcome ignored: another worker holds the lease of {report.jid}")
     return None
 
 

@@ -35,14 +35,19 @@ class Transaction:
     def __init__(
         self, lanes: Lanes, rules: StoreRules, now: int, rng: Random, holder: Callable[[bytes, int], str], ids: JobIds
     ):
-        """Start an empty transaction. `holder(key, now)` returns the jid that holds a unique key, or ""."""
+        """Start an empty transaction.
+
+        `holder(key, now)` must return the id of the job that holds the uniqueness lock `key`, or "" if it is free.
+        """
         self.change = Change()
         self.ended: list[str] = []
-        """Ids to add to `JobStore.ended` after the commit."""
+        """Ids of the jobs and batches whose waiting clients must be woken after the commit."""
         self.reopened: set[str] = set()
-        """Names of the limits that may have capacity after the commit."""
+        """Names of the rate and concurrency limits whose blocked jobs may be able to start after the commit."""
         self.awaited: list[tuple[int, int]] = []
-        """(lane id, due time) for each job that this transaction enqueues."""
+        """(id of the queue and priority pair, due time) for each enqueued job, used to wake workers after the
+        commit.
+        """
         self.now = now
         self._lanes, self._rules, self._rng = lanes, rules, rng
         self._holder, self._ids = holder, ids
@@ -88,7 +93,10 @@ class Transaction:
                 self._link(job, options, push, follows)
 
     def enqueue_step(self, job: Job) -> None:
-        """Enqueue a chain step or batch callback. It is dead-lettered if its id or unique key is in use."""
+        """Enqueue the next job of a chain, or a batch's callback job.
+
+        If another job has the same id or uniqueness key, the new job is stored as dead instead.
+        """
         existing = self._steps.get(job.jid) or self._ids.holder_of_step(job, self.now)
         if existing is not None:
             if duplicates.is_repeated_step(job, existing):
@@ -101,10 +109,10 @@ class Transaction:
         self.require(job)
 
     def require(self, job: Job) -> None:
-        """Make the whole transaction fail if `job` cannot be inserted because its id is in use or its batch is closed.
+        """Make the whole transaction fail if the database rejects `job`, which must have been passed to `admit`.
 
-        Call `admit(job)` first. A job that is inserted as dead counts as a failed member of its batch, even a closed
-        one.
+        By default, a job whose id is in use or whose batch is closed is skipped, and the rest commits. If `job` is
+        already marked as dead, this method also counts it as a failure in its batch.
         """
         self.change.steps.append(job.jid)
         if job.died:
@@ -113,7 +121,10 @@ class Transaction:
             self._count_in_batch(job.batch_position, options, b"", ended=1)
 
     def _unique_holder(self, job: Job) -> str:
-        """Return the jid that holds this job's unique key once this change is applied, or an empty string."""
+        """Return the id of the job that holds the uniqueness lock that `job` needs, or "" if the lock is free.
+
+        Locks that this uncommitted transaction takes or releases are taken into account.
+        """
         for entry in self.change.uniques:
             if entry["key"] == job.unique:
                 return str(entry["jid"])
@@ -144,7 +155,9 @@ class Transaction:
         if row.job.linked:
             options = row.job.options
             self._unlink(row, "success", result)
-            if options.then:  # The next job of the chain may need the uniqueness key that this job just released.
+            # Enqueue the chain's next job only after `_unlink` has released this job's uniqueness lock, which it may
+            # need.
+            if options.then:
                 successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self.now)
                 successor.batch_position = _batch_position(row) if options.bid else 0
                 self.enqueue_step(successor)
@@ -202,7 +215,9 @@ class Transaction:
         self._move(row, WAITING, self.now, changed=True)
 
     def _release_limits(self, job: Job) -> None:
-        """Mark the job's limits for rechecking, because the job no longer uses their capacity."""
+        """Note that `job` no longer occupies its concurrency limits, so that the commit unblocks jobs waiting on
+        them.
+        """
         if job.queue in self._lanes.limits:
             self.reopened.add(f"queue:{job.queue}")
         if name := limit_name(job):
@@ -292,7 +307,8 @@ class Transaction:
             self.change.counts.append({"bid": bid, "ended": ended, "done": done})
             if ended > done:
                 self.ended.append(bid)
-            # Results are stored by the job's position in its batch. A job that is not in the database yet has none.
+            # Save the job's result for the batch's callback. `position` comes from the job's row id, so it is 0 for a
+            # job that has not been inserted yet, which has no result to save.
             if position:
                 self.change.results.append({"bid": bid, "member": position, "result": (result or b"null").decode()})
 
@@ -302,5 +318,8 @@ def _steps_of(job: Job, options: Custom) -> list[dict[str, str]]:
 
 
 def _batch_position(row: JobRow) -> int:
-    """Return the job's position in its batch, which is the row id of the first job in its chain."""
+    """Return the number that orders this job's result among the results of its batch.
+
+    It is the job's row id. A chained job inherits the number of the first job in its chain.
+    """
     return row.job.batch_position or row.id

@@ -32,11 +32,11 @@ class Notification(Struct, omit_defaults=True):
 
     broker: int
     lanes: dict[int, int] = {}
-    """Earliest due time of the new jobs, by lane id."""
+    """Earliest due time of the new jobs, by lane id. A lane is a combination of queue and priority."""
     ended: list[str] = []
     """Ids of tracked jobs that have ended."""
     is_all: bool = True
-    """False if the payload was truncated, so that the receiver must poll."""
+    """False if `lanes` is incomplete, in which case the receiving broker must poll the database for new jobs."""
 
 
 _decode_notification = msgspec.json.Decoder(Notification).decode
@@ -61,10 +61,10 @@ class Wakeups:
         ]
 
     def start(self) -> None:
-        """Start the notification threads, and wait until the first attempt to run PostgreSQL's LISTEN has finished.
+        """Start the threads that send and receive notifications, and wait for the first attempt to run LISTEN.
 
-        That attempt also polls the database for due jobs. If client requests were already running, the poll's stale
-        result could overwrite their newer state and cause needless queries.
+        The listener polls the database once when it connects. Waiting keeps that poll from racing with the first client
+        requests, which would cause needless queries.
         """
         for thread in self._threads:
             thread.start()
@@ -89,7 +89,8 @@ class Wakeups:
         self._pending.set()
         if self.listens:
             with contextlib.suppress(StoreUnavailableError):
-                self._send(Notification(self._membership.id))  # This wakes our own listener, so that it can exit.
+                # Send an empty notification to unblock this broker's own listener thread, so that the thread can exit.
+                self._send(Notification(self._membership.id))
         for thread in self._threads:
             thread.join(RECONNECT_SECONDS)
 
@@ -130,7 +131,9 @@ class Wakeups:
                 # Check again: if `close` ran before `listens` was set, it did not wake this listener.
                 if self._closing.is_set():
                     return
-                self._on_notification(Notification(0, is_all=False))  # Poll for the notifications that were missed.
+                # Notifications may have been missed while disconnected. A synthetic, incomplete one makes the store
+                # poll for jobs.
+                self._on_notification(Notification(0, is_all=False))
                 self._send(
                     Notification(self._membership.id)
                 )  # Announce this broker, because the others send notifications only if they know of another broker.
@@ -147,5 +150,8 @@ class Wakeups:
 
 
 def _is_direct(connection: psycopg.Connection[Row]) -> bool:
-    """Return whether the connection bypasses any pooler. A pooler announces a pid other than the backend's."""
+    """Return whether the connection goes directly to PostgreSQL, rather than through a pooler such as PgBouncer.
+
+    A pooler is detected because the process id in its handshake differs from `pg_backend_pid()`.
+    """
     return connection.execute("SELECT pg_backend_pid()").fetchone() == (connection.info.backend_pid,)
