@@ -76,7 +76,7 @@ class App:
         self._enqueue_middleware: list[ContextFactory[Job]] = []
         self._codecs = {"msgpack": MSGPACK, **(codecs or {})}
         self.types = TypeRegistry()
-        """The explicitly registered types."""
+        """The classes that `register_type` has allowed in the arguments and results of all tasks."""
         self._declared_schedules: dict[str, dict[str, Any]] = {}
 
     @staticmethod
@@ -257,7 +257,8 @@ class App:
         BulkEnqueueError.
         """
         with self._middleware_context(jobs):
-            # Replies are keyed by id, so only the first job with each id is sent.
+            # Send only the first job with each job id, because the broker's reply is keyed by id and could not tell
+            # them apart.
             repeated = _find_repeated(jobs)
             replies = self.broker.push_many([job for job in jobs if id(job) not in repeated] if repeated else jobs)
         if not replies and not repeated:
@@ -433,20 +434,24 @@ def _encode_jobs(jobs: Sequence[Job]) -> list[str]:
 
 
 def _has_random_id(job: Job) -> bool:
-    """Return whether the SDK generated the job's id, so that a conflict can only come from a resent request."""
+    """Return whether the job's id was generated randomly, as opposed to chosen by the application.
+
+    If the broker already has a job with a random id, it must be this same job, sent again after a lost reply.
+    """
     return "enqueue_token" not in job.custom
 
 
 def _find_repeated(jobs: Sequence[Job]) -> set[int]:
-    """Return the `id()` of each job whose explicit id also appears earlier in `jobs`."""
+    """Find the jobs whose job id is already used by an earlier item of `jobs`, and return their Python object ids."""
     first: dict[str, Job] = {}
     return {id(job) for job in jobs if "enqueue_token" in job.custom and first.setdefault(job.jid, job) is not job}
 
 
 def _check_duplicate(job: Job) -> bool:
-    """Interpret a DUPLICATE reply: return True if it only resulted from resending this same job.
+    """Return whether a job that the broker reported as a duplicate should still count as newly created.
 
-    Raises IdInUseError if a running job tries to enqueue a job with its own id.
+    That is the case if its id is random, because the duplicate can then only come from the client's own retry. Raises
+    IdInUseError if a running job tries to enqueue a job with its own id.
     """
     if (context := running()) is not None and context.id == job.jid:
         raise IdInUseError(f"job {job.jid} must not enqueue its own id; to run it again, raise Snooze(seconds)")

@@ -18,11 +18,14 @@ from fastcore.tasks.errors import RejectedError, UnavailableError
 
 # Maximum seconds that each blocking command may wait in the broker.
 BLOCKING_SECONDS = {"FETCHB": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS}
-# These commands are not resent after a lost reply, because that would lease jobs that the caller never sees.
+# Fetch commands are not retried after a lost reply. The broker may already have reserved jobs for this worker, and a
+# silent retry would hide from the caller that those jobs were never received.
 NON_RETRYABLE = ("FETCHB", "FETCH")
 RETRY_DELAYS = 0.05, 1.0  # Initial and maximum delay between connection attempts, in seconds.
-ATTEMPT_SECONDS_MIN = 2.0  # Minimum timeout per broker when the total is split among several.
-WAIT_CONNECTIONS_MAX = 64  # Maximum dedicated connections that wait for results. Further callers poll.
+# Minimum seconds allowed for each broker when the client's timeout is divided among several broker addresses.
+ATTEMPT_SECONDS_MIN = 2.0
+# Maximum connections that block while waiting for job results. Beyond that, callers poll the job's status instead.
+WAIT_CONNECTIONS_MAX = 64
 POLL_SECONDS = 0.1
 
 
@@ -80,7 +83,8 @@ class Client(Commands):
                 reason = str(lost)
             except (
                 UnavailableError
-            ):  # The certificate is invalid. Another broker's may be valid, but waiting does not help.
+                # The broker's TLS certificate is invalid. Try each other broker once, and then give up.
+            ):
                 self._fail_over(connection)
                 if (failures := failures + 1) >= len(self.addresses):
                     raise
@@ -101,7 +105,8 @@ class Client(Commands):
                 brokers = describe(sorted(self.addresses, key=str))
                 raise UnavailableError(f"no response from the task queue at {brokers}: {reason}")
             if tried_all:
-                # (retry jitter needs no secure randomness)
+                # Random jitter keeps clients from reconnecting at the same time. It need not be cryptographically
+                # secure.
                 time.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311
                 pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
 

@@ -19,7 +19,7 @@ from fastcore.tasks._internal.values import ValuePathError, to_json
 
 EXTENSION_TYPE = 1
 CODEC_TAG = "codec"
-"""The type tag of a result that a codec has encoded. The tag's value is [codec name, Base64 text]."""
+"""The type name that marks a task result as encoded by a codec: {"$fastcore": "codec", "value": [name, Base64]}."""
 JSON_INTEGERS = range(-(10**300), 10**300)  # The broker refuses numbers beyond the range of a double.
 MSGPACK_INTEGERS = range(-(2**63), 2**64)
 
@@ -42,7 +42,10 @@ MSGPACK = Codec(
 
 
 def _explain(error: Exception) -> str:
-    """Describe an error without quoting third-party messages, which may contain the value."""
+    """Return a description of a serialization error that is safe to log.
+
+    For a third-party exception, this is only its class name, because its message may quote a secret job argument.
+    """
     return str(error) if isinstance(error, UnsupportedValueError) else type_name(type(error))
 
 
@@ -79,7 +82,8 @@ class Encoder:
             items = []
             try:
                 for item in value:
-                    # (on error, len(items) is the failing index)
+                    # Append one item at a time, so that after an error, len(items) is the index of the item that
+                    # failed.
                     items.append(self._encode(item, depth + 1))  # noqa: PERF401
             except ValuePathError as error:
                 raise error.inside(len(items)) from None
@@ -120,8 +124,8 @@ class Encoder:
             except ValuePathError as error:
                 raise error.inside(key) from None
         if not is_object and all(type(key) is str and key != TAG for key, _ in pairs):
-            # Encoding turned str subclass keys into plain strings. Use a JSON object only if the keys are still
-            # distinct.
+            # All keys have become plain strings, as instances of str subclasses do when encoded. The dict can therefore
+            # be sent as a JSON object, unless two keys became equal.
             is_object = len(dict(pairs)) == len(pairs)
         return dict(pairs) if is_object else self._tag("dict", pairs)
 
@@ -135,11 +139,13 @@ class Encoder:
             try:
                 text = to_json(Encoder(self._types)._encode(state, depth + 1))
             except ValuePathError as error:
-                raise ValuePathError(error.reason) from None  # The path would reveal keys inside the secret.
+                # Drop the location from the error, because it would reveal dictionary keys inside the secret value.
+                raise ValuePathError(error.reason) from None
             return self._tag(converter.name, SECRET_PREFIX + b64encode(text).decode())
         state = self._encode(state, depth + 1)
         if converter.cls in (set, frozenset):
-            # Sort the items, so that equal sets have identical encodings. The broker compares those for `unique_for`.
+            # Sort the items, so that equal sets have identical encodings. The broker detects duplicate jobs (the
+            # `unique_for` option) by comparing their encoded arguments.
             state.sort(key=repr)
         return self._tag(converter.name, state)
 

@@ -18,10 +18,11 @@ from fastcore.tasks.received_job import ReceivedJob
 
 from_json = msgspec.json.decode
 
-FRAME_JOBS = 1000  # Maximum jobs per PUSHB.
+FRAME_JOBS = 1000  # Maximum number of jobs in one bulk enqueue request (the PUSHB command).
 FRAME_BYTES = 900_000  # Keeps a request below the broker's line length limit.
 
-WAIT_SECONDS = 2.0  # Maximum time that TRACK WAIT blocks.
+# Maximum time for which the broker holds a request that waits for a job to end (the TRACK WAIT command).
+WAIT_SECONDS = 2.0
 POLL_SECONDS = 0.02  # Polling interval for timeouts shorter than WAIT_SECONDS.
 
 
@@ -107,7 +108,10 @@ class Commands:
     def report(
         self, done: Sequence[Done] = (), failed: Sequence[Failed] = (), released: Sequence[Released] = ()
     ) -> dict[str, str]:
-        """Report job outcomes and wait until they are durable. Return, by jid, errors such as an expired lease."""
+        """Report job outcomes to the broker, and wait until it has stored them durably.
+
+        Returns {job id: error message} for the outcomes that it rejected, for example because the job's lease expired.
+        """
         by_kind = {"done": done, "failed": failed, "released": released}
         return _ERRORS.decode(
             self.call("REPORT", to_json({name: outcomes for name, outcomes in by_kind.items() if outcomes})) or b"{}"

@@ -117,7 +117,8 @@ class Context:
         _running.reset(self._reset_token)
         if (
             active_contexts.get(self.job.jid) is self
-        ):  # This process may have fetched the job again after losing its lease.
+            # Remove only this attempt's entry: after a lease expires, a newer attempt may be running here too.
+        ):
             del active_contexts[self.job.jid]
 
 

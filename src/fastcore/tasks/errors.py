@@ -37,10 +37,10 @@ class NotUniqueError(RejectedError):
 
 
 class IdInUseError(RejectedError):
-    """A job cannot be enqueued because its id is taken.
+    """A job cannot be enqueued because another job has the same id.
 
-    The id belongs to a dead job, to the currently running job, or (for a member of a chord) to a job outside that
-    chord.
+    This is raised if the other job has failed permanently and is still stored, if a running job enqueues its own id, or
+    if a job passed to `chord` reuses the id of a job outside that chord.
     """
 
     code = "IDINUSE"

@@ -31,7 +31,10 @@ class Handle(Generic[R]):
     ):
         self._task, self.id, self._dependencies = task, id, dependencies
         self.created = created
-        """True if this call created the job, False if it was a duplicate, and None for `Task.handle`."""
+        """True if enqueuing created a new job, and False if the job was a duplicate of an existing one.
+
+        None if this handle was obtained by id with `Task.handle`.
+        """
 
     def __repr__(self) -> str:
         return f"<job {self.id} of {self._task.name}>"
@@ -82,7 +85,10 @@ class Handle(Generic[R]):
         return self._task.app.broker.track(self.id)
 
     def _deadline(self, timeout: float | None) -> float:
-        """Convert a timeout to a deadline on the App's timer."""
+        """Return the time on `App.timer` at which `timeout` seconds have passed, or infinity for None.
+
+        Raises ValueError if the task does not store its results, because there would be nothing to wait for.
+        """
         if not self._task.job_options.track:
             raise ValueError(
                 f"results of {self._task.name} are not stored; the task must have track=True or track=<seconds>"
@@ -94,7 +100,9 @@ class Handle(Generic[R]):
         status = self._status()
         if status.state == "unknown" and self._dependencies:
             for handle in self._dependencies:
-                handle._get(deadline)  # This job is enqueued only after its dependencies succeed.
+                # Wait for the earlier workflow steps first, because the broker enqueues this job only after they
+                # succeed.
+                handle._get(deadline)
             status = self._status()
         while not status.is_final:
             remaining = deadline - app.timer()

@@ -53,9 +53,9 @@ class Options(Struct, frozen=True, kw_only=True):
     """Job options. Pass them as keyword arguments to `App.task` or `Task.options`."""
 
     id: str | None = None
-    """The job's id; the default is a random one. While that job exists, enqueuing the id again is a duplicate."""
+    """The job's id; the default is a random one. While the job exists, enqueuing the same id creates no second job."""
     dedupe_for: float | None = None
-    """Seconds after the job has succeeded during which enqueuing its id is still a duplicate."""
+    """Seconds after the job has succeeded during which enqueuing the same `id` still creates no new job."""
     queue: str = "default"
     priority: int | None = None
     """Priority within the queue, from 0 to 255. Higher values run first; the default is 128."""
@@ -103,7 +103,9 @@ class Options(Struct, frozen=True, kw_only=True):
         if self.unique_for is None and (self.unique_key is not None or self.unique_until != "success"):
             raise ValueError("unique_key and unique_until require unique_for")
         if not is_plain(dict(self.custom)):
-            raise ValueError("custom must contain only plain JSON values")
+            raise ValueError(
+                "custom must contain only plain JSON values: strings, numbers, booleans, None, lists and dicts"
+            )
         if self.unique_for is not None and self.codec is not None and self.unique_key is None:
             raise ValueError(
                 "unique_for with a codec requires unique_key, because the broker cannot compare encoded arguments"

@@ -106,7 +106,8 @@ class EagerBroker(Commands):
         try:
             outcome = self._execute(job)
         except BaseException:
-            del self._tracks[job.jid]  # The caller sees the error, and may enqueue the id again.
+            # Forget the job, so that the caller, which receives the task's exception, can enqueue the same id again.
+            del self._tracks[job.jid]
             raise
         bid = job.custom.get("bid", "")
         batch = self._batches.get(bid, _Batch())

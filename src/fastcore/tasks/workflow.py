@@ -55,7 +55,9 @@ class Draft(Generic[R]):
         previous: "Task[..., Any] | None" = None,
         dependencies: Sequence[Handle[Any]] = (),
     ) -> tuple[Job, Handle[R]]:
-        """Return the job to push and the last step's handle.
+        """Build the job to send to the broker, and return it with a handle for the result of the chain's last step.
+
+        The job is the chain's first step, and carries any later steps in its metadata.
 
         Args:
             at: Unix time at which the first step runs.
@@ -75,13 +77,14 @@ class Draft(Generic[R]):
             previous, dependencies = step.task, [handle]
         if len(jobs) > 1:
             _require_distinct_ids(jobs)
-            # The enqueue token keeps a resent request from restarting the chain after its first step has ended.
+            # Add a random token by which the broker recognizes a retry of this request. Without it, a retry that
+            # arrives after the first step has ended would start the chain again.
             jobs[0].custom |= {"then": jobs[1:], **new_enqueue_token(self.task.app.timeout)}
         return jobs[0], handle
 
 
 def _build_step(step: Draft[Any], previous: "Task[..., Any] | None", at: float | None) -> Job:
-    """Build the job for one step, with a private copy of `custom`."""
+    """Build the job for one workflow step. Its `custom` metadata is a copy, so the caller may modify it."""
     task = step.task
     takes_result = previous is not None and task.job_options.takes_result
     job = task.build_job(step.args, step.kwargs, at, injected=int(takes_result))
@@ -156,7 +159,8 @@ class Chord(Generic[R]):
         )
         bid = app.broker.new_batch(repr(self.callback), callbacks)
         for job in jobs:
-            # The enqueue token keeps a resent job from being counted twice in the batch.
+            # Add the batch id, and a random token by which the broker recognizes a retried request and counts the job
+            # only once.
             job.custom |= {"bid": bid, **new_enqueue_token(app.timeout)}
         app.send_many(jobs)
         app.broker.commit_batch(bid)

@@ -25,8 +25,8 @@ ENDPOINT_GAUGES = {
     "open": "Open connections to an endpoint",
     "in_use": "Connections to an endpoint with a request in flight",
 }
-# Metrics for health checks, outlier ejection and circuit breakers. Their state is shared, so only the leader worker
-# reports the gauges.
+# Metrics for health checks, outlier ejection and circuit breakers. All workers see the same health state, and gauges
+# are summed over workers, so only one worker (the leader) sets these gauges.
 HEALTH_COUNTERS = {
     "ejections": "Times an endpoint was ejected for its failures",
     "opened": "Times an endpoint's breaker opened",
@@ -46,7 +46,7 @@ ADAPTIVE_GAUGES = {
     "limit": "Current adaptive concurrency limit of the upstream",
     "in_flight": "Requests in flight to the upstream",
 }
-# Metric names of the counters that are not named after their key.
+# Maps the proxy engine's name for a counter to its name in the exported metrics, where the two differ.
 COUNTER_NAMES = {"opened": "breaker_opened", "stopped": "breaker_rejections", "denied": "retry_budget_exhausted"}
 GAUGES = {
     "connections": "Open client connections",
@@ -221,7 +221,11 @@ class EngineMetrics:
         return self._metrics.gauge(f"{self._prefix}_endpoint_{key}", text, **labels)
 
     def _delta(self, engine: Upstream | None, address: str, key: str, total: int) -> int:
-        """Return a counter's increase since the last call. The counter restarts at 0 if its endpoint is re-added."""
+        """Return how much the proxy engine's counter `key`, now at `total`, has grown since the last call.
+
+        A lower `total` means that the counter restarted at 0, which happens when an endpoint is removed and added
+        again.
+        """
         series = (engine, address, key)
         before = self._totals.get(series, 0)
         self._totals[series] = total

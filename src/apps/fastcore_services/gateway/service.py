@@ -1,4 +1,4 @@
-"""The WSGI callable of the gateway's control plane, which also hands the data plane to the worker."""
+"""The gateway's WSGI application. It serves the admin API, and provides the proxy service that each worker starts."""
 
 from typing import Any
 

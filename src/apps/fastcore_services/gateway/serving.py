@@ -53,14 +53,16 @@ def plan(launch: Launch) -> Plan:
     with _history_errors():
         history = History(directory) if directory else _private_history()
         history.record_fingerprint(fingerprint)
-        # During a reload, new workers start with the current history entry. The new entry is added only when the reload
-        # is committed.
+        # During a reload, do not add the new configuration to the history yet, because the reload may still fail. The
+        # `on_commit` callback adds it once the reload has succeeded.
         entry = history.current() if launch.is_reload else None
         if entry is None:
             entry = history.activate(compiled, source="start")
-            history.drain(False)  # Clear any drain marker that a previous gateway left in this directory.
+            # Clear the draining state that POST /drain may have saved in an earlier run, which would make /readyz fail.
+            history.drain(False)
         else:
-            # Skip the check if the entry is unreadable, for example because another fastcore version wrote it.
+            # Check that the reload does not move the revocation file. Skip this if the previous configuration is
+            # unreadable, for example because another fastcore version saved it.
             with contextlib.suppress(KeyError):
                 verify_revocations_move(history.load(entry.number).general_settings(), settings)
     return Plan(
@@ -90,6 +92,7 @@ def _history_errors() -> Iterator[None]:
         raise InvalidSettingsError(f"reload.directory: {describe_error(error)}") from None
 
 
-_private_history = functools.cache(private_history)  # The master keeps one history across its reloads.
+# Cached, so that the master process uses the same temporary config history after every reload.
+_private_history = functools.cache(private_history)
 
 SERVICE = ServiceDescriptor("gateway", checked, Gateway.addresses, plan, http_setting="listen")

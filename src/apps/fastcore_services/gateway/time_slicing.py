@@ -20,7 +20,8 @@ class TimeSlicer:
 
     def __call__(self) -> None:
         if time.perf_counter() - self._started > self._seconds:
-            # sleep(0) would resume in the same loop iteration, before the hub has polled its sockets.
+            # Yield with a zero-length timer, so that pending I/O is handled. gevent.sleep(0) would resume before the
+            # event loop has polled its sockets.
             with contextlib.closing(self._hub.loop.timer(0)) as timer:
                 self._hub.wait(timer)
             self.begin()

@@ -92,9 +92,10 @@ def find_classes(annotations: Iterable[Any]) -> Iterator[type]:
 
 
 def shape_of(annotation: Any, depth: int = 0) -> Any:
-    """Convert a type annotation to the pattern that the compiled type check `has_shape` takes.
+    """Convert a type annotation to a pattern for `has_shape`, the fast type check that is implemented in Cython.
 
-    The pattern never accepts an invalid value. It may reject valid ones, which then need the full check.
+    The pattern never accepts an invalid value. It may reject valid ones, so rejected values must be checked again with
+    the slower `compile_check`.
     """
     annotation = _unwrap(annotation)
     origin, args = get_origin(annotation), get_args(annotation)
@@ -115,7 +116,9 @@ def _checked_class(cls: Any) -> Any:
     if cls is Any or not isinstance(cls, type) or getattr(cls, "_is_protocol", False):
         return object
     if cls.__module__.startswith("pydantic") and derive_converter(cls) is None:
-        return object  # Markers such as EmailStr and AwareDatetime have no instances.
+        # Accept any value: pydantic types such as EmailStr exist only for annotations, so `isinstance` would always
+        # fail.
+        return object
     return _PROMOTIONS.get(cls, cls)
 
 
@@ -130,7 +133,9 @@ def compile_check(annotation: Any, compiled: dict[int, tuple[Any, Check]] | None
     compiled = {} if compiled is None else compiled
     key = id(annotation)
     if key not in compiled:
-        compiled[key] = annotation, lambda value: compiled[key][1](value)  # Placeholder for recursive annotations.
+        # Register a forwarding function first, so that compiling an annotation that refers to itself does not recurse
+        # forever.
+        compiled[key] = annotation, lambda value: compiled[key][1](value)
         compiled[key] = annotation, _compile(_unwrap(annotation), lambda inner: compile_check(inner, compiled))
     return compiled[key][1]
 
@@ -182,7 +187,8 @@ def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
 def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any], Check]) -> Check | None:
     if _is_typed_dict(cls):
         fields = {name: compile_inner(annotation) for name, annotation in _field_annotations(cls).items()}
-        # `__required_keys__` does not see NotRequired in an annotation that is a string.
+        # Filter out NotRequired keys by their text. With string annotations, TypedDict wrongly lists them in
+        # `__required_keys__`.
         required = [key for key in sorted(cls.__required_keys__) if "NotRequired" not in str(cls.__annotations__[key])]
 
         def check_fields(value: dict[Any, Any]) -> None:

@@ -33,7 +33,8 @@ from fastcore.tasks._internal.tls import TlsSession
 from fastcore.tasks.errors import AuthenticationError, RejectedError, UnavailableError
 
 CHUNK = 1 << 18
-# Maximum unsent bytes in the kernel's socket buffer. It is small so that the progress of a slow upload is visible.
+# Maximum unsent bytes in the kernel's socket buffer. A small buffer makes send() follow the real upload speed, so that
+# a slow upload is not mistaken for a broker that does not reply.
 UNSENT_MAX = 1 << 15
 REPLY_MAX = 1 << 30
 ROUNDS_MAX = 1_000_000  # Maximum password hash iterations. Faktory uses 4,000 to 8,000.
@@ -59,7 +60,10 @@ class _Call:
         self.reply: Any = _PENDING
         self.is_leader = False
         self.wakeup: threading.Lock | None = None
-        """Released once, when the reply arrives or the caller becomes the leader. None if the caller is not waiting."""
+        """The lock on which the caller sleeps until its reply arrives or it must take over reading from the socket.
+
+        None if the caller is not waiting.
+        """
         self.abandoned = False
         """Whether the caller was interrupted, so that its reply is discarded."""
 
@@ -70,7 +74,7 @@ class Connection:
     def __init__(self, address: Address, hello: Mapping[str, Any], timeout: float):
         self.error: Exception | None = None
         self.greeting: dict[str, Any] = {}
-        """The fields of the broker's HI message."""
+        """The fields of HI, the greeting that the broker sends when a client connects."""
         self._address, self._hello, self._timeout = address, hello, timeout
         self._opening, self._mutex = threading.Lock(), threading.Lock()
         self._sock: socket.socket | None = None
@@ -136,7 +140,10 @@ class Connection:
                 self._sock.shutdown(socket.SHUT_RDWR)
 
     def close_after_fork(self) -> None:
-        """Close a forked child's copy of the socket, which would otherwise hide the parent's death from the broker."""
+        """Close the socket that a forked child has inherited.
+
+        Otherwise the connection would stay open after the parent dies, and the broker would not notice the death.
+        """
         if self._sock is not None:
             os.close(self._sock.detach())
 
@@ -190,7 +197,8 @@ class Connection:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in KEEPALIVE:
             sock.setsockopt(socket.IPPROTO_TCP, option, value)
-        # Use half the timeout, to leave time to reconnect if a router has silently dropped the connection.
+        # Drop the connection if sent data is unacknowledged for half the request timeout (the option is in
+        # milliseconds). This leaves the other half for reconnecting.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(self._timeout * 500))
         return sock
 
@@ -199,7 +207,9 @@ class Connection:
         if address.tls is not None:
             self._tls = TlsSession(address.tls, address.host)
             self._tls.handshake(sock)
-            self._feed(b"")  # The greeting may have arrived together with the last handshake message.
+            # Decrypt any buffered data, because the broker's greeting may have arrived with the last TLS handshake
+            # message.
+            self._feed(b"")
         greeting = self._read_handshake_reply(sock)
         if not isinstance(greeting, bytes) or not greeting.startswith(b"HI "):
             raise ConnectionLostError(f"the server is not a task broker: expected a HI greeting, got {greeting!r}")
@@ -317,7 +327,9 @@ class Connection:
                     self._fail(ConnectionLostError("the broker closed the connection"))
                 while self._calls and (reply := self._reader.gets()) is not _PENDING:
                     self._deliver(self._calls.popleft(), reply)
-            except BaseException as error:  # Replies can no longer be matched to their requests.
+            except BaseException as error:
+                # After an error during parsing, replies can no longer be matched to their requests, so fail the whole
+                # connection.
                 self._fail(ConnectionLostError(f"cannot parse the broker's reply: {error!r}"))
                 if not isinstance(error, ProtocolError | ssl.SSLError):
                     raise

@@ -110,7 +110,8 @@ BUILTIN_CONVERTERS = [
     *(_builtin(cls, list) for cls in (tuple, set, frozenset)),
     *(_builtin(cls, str) for cls in (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_ADDRESSES)),
     _builtin(bytes, _dump_bytes, b64decode),
-    # memoryview rejects an integer, which bytearray() would treat as a size to allocate.
+    # Decode through memoryview, which accepts only bytes-like data. Otherwise a crafted job could pass a huge integer,
+    # and bytearray() would allocate that many bytes.
     _builtin(bytearray, bytes, lambda data: bytearray(memoryview(data))),
     _builtin(complex, lambda value: [value.real, value.imag], lambda parts: complex(*parts)),
     _builtin(Fraction, lambda value: [value.numerator, value.denominator], lambda parts: Fraction(parts[0], parts[1])),
@@ -192,7 +193,10 @@ def _dump_member(member: Enum) -> str:
 
 
 def _check_fields(received: Collection[str], fields: Collection[str], defaults: Collection[str]) -> None:
-    """Check the fields of an object that may have been encoded with another version of its class."""
+    """Raise UnsupportedValueError if the `received` field names of an encoded object do not fit its class.
+
+    `fields` lists all fields of the class, and `defaults` lists those that may be omitted.
+    """
     if unknown := [name for name in received if name not in fields]:
         raise UnsupportedValueError(
             f"this version of the class has no field {unknown[0]!r}, but the encoded object does; the producer "
@@ -268,7 +272,8 @@ def _load_struct(cls: Any, state: dict[str, Any]) -> Any:
     others = state.pop("__dict__", {})
     _check_fields(state, cls.__struct_fields__, cls.__struct_fields__)
     value = cls(**copy.deepcopy(state) if hasattr(cls, "__post_init__") else state)
-    for name, field in state.items():  # A Struct cannot be created without running __post_init__, so undo its changes.
+    # Assign the decoded field values again, because the constructor ran __post_init__, which may have changed them.
+    for name, field in state.items():
         msgspec.structs.force_setattr(value, name, field)
     if others:
         vars(value).update(others)

@@ -50,7 +50,8 @@ def execute(app: "App", job: ReceivedJob) -> Outcome:
             return outcome_from_result(task, job, run(task, context))
         except _SHUTDOWN_EXCEPTIONS:
             raise
-        except BaseException as error:  # gevent.Timeout does not derive from Exception.
+        except BaseException as error:
+            # Catch BaseException so that gevent.Timeout, which does not derive from Exception, also fails the job.
             return outcome_from_error(job, error)
 
 
@@ -89,7 +90,11 @@ def run(task: Task[..., Any], context: Context) -> Any:
 
 
 async def _finish(result: Any) -> Any:
-    """Await whatever a task returned. A decorator can hide that the function is `async def` or a generator."""
+    """Await a task's return value until it is no longer awaitable, and return it. Raise Discard if it is a generator.
+
+    The value is inspected instead of the function, because a decorator can hide that a function is async or a
+    generator.
+    """
     while inspect.isawaitable(result):
         result = await result
     if isinstance(result, _GENERATORS):
@@ -114,7 +119,10 @@ def _middleware_context(app: "App", context: Context) -> AbstractContextManager[
 
 
 def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> Outcome:
-    """Return the outcome of a task that returned. The result is encoded only for tracked jobs and workflow steps."""
+    """Return the outcome to report to the broker for a task that returned `result`.
+
+    The result is included only if it can be read later: the job has the `track` option or is part of a workflow.
+    """
     custom = job.custom
     if not ("track" in custom or "then" in custom or "bid" in custom):
         return Done(job.jid, job.token)
@@ -157,5 +165,8 @@ def outcome_from_error(job: ReceivedJob, error: BaseException) -> Outcome:
 
 
 def _sanitize(text: str, max_length: int) -> str:
-    """Mask secrets, truncate, and replace invalid Unicode, which would make a whole batch of reports fail."""
+    """Prepare error text for the broker: mask secrets, truncate it to `max_length`, and replace invalid Unicode.
+
+    Job outcomes are sent in batches, so one string that cannot be encoded would make the whole batch fail.
+    """
     return mask_secrets(text)[:max_length].encode("utf-8", "replace").decode()

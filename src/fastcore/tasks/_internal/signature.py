@@ -58,7 +58,8 @@ class Signature:
         self._positional = [
             param for param in parameters if param.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
         ]
-        # A call without keywords is valid if its number of arguments is in this range, which avoids `bind`.
+        # A call with only positional arguments is valid if it has between `min_args` and `_max_args` of them. Checking
+        # that is faster than inspect.Signature.bind.
         self.min_args = sum(param.default is Parameter.empty for param in self._positional)
         is_variadic = any(param.kind is Parameter.VAR_POSITIONAL for param in parameters)
         self._max_args = sys.maxsize if is_variadic else len(self._positional)
@@ -75,10 +76,12 @@ class Signature:
         return self._annotations.types
 
     def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], injected: int = 0) -> Arguments:
-        """Make arguments positional where possible, so that workers in other languages need no names.
+        """Validate a call's arguments, and return (args, kwargs) with keyword arguments made positional where possible.
+
+        Workers in other languages read only positional arguments.
 
         Args:
-            injected: The number of leading arguments that the broker will add.
+            injected: The number of leading arguments that the broker will add, such as the previous job's result.
 
         Raises:
             TypeError: The arguments do not fit the parameters.
@@ -123,8 +126,9 @@ class Signature:
         if "codec" in custom:
             own, kwargs = decoder.unpack(custom["codec"], args[-1])
             args = [*args[:-1], *own]
-        # Interpret type tags only if the job sets `codec` or `typed`; otherwise its arguments are plain JSON. A result
-        # passed on from the previous workflow step may always have tags.
+        # Type tags ({"$fastcore": ...}) encode values that JSON lacks, such as dates. Decode them only if the job sets
+        # `codec` or `typed`. The exception is a first argument that is the previous workflow step's result, which is
+        # always decoded.
         typed = decoder if "codec" in custom or custom.get("typed") else None
         first = decoder if custom.get("takes_result") else typed
         return (
@@ -148,7 +152,9 @@ class Signature:
 
     def _encode(self, encoder: Encoder, slot: _Slot, value: Any) -> Any:
         try:
-            encoded = encoder.encode(value)  # Encode before checking, because encoding rejects cycles.
+            # Encode before checking the type. Encoding rejects circular references, on which the type check could
+            # recurse forever.
+            encoded = encoder.encode(value)
             slot.check(value)
         except ValuePathError as error:
             raise SerializationError(self._describe(error, slot)) from None
@@ -160,7 +166,8 @@ class Signature:
             try:
                 slot.check(value)
             except ValuePathError:
-                # A value that was encoded with a type tag is decoded to its original type, so do not convert it.
+                # The value does not match its annotation. Plain JSON is converted below, but a value that was sent with
+                # explicit type information already has its intended type, so the mismatch is an error.
                 if had_tags:
                     raise
             else:
@@ -179,7 +186,8 @@ class Signature:
     def _annotations(self) -> _Annotations:
         """The task's type annotations, resolved on first use so that forward references work.
 
-        No lock is taken, because a fork could leave it held.
+        Two threads may both resolve them, which is harmless. A lock is avoided because it could stay locked after a
+        fork.
         """
         if self._resolved is None:
             self._resolved = self._resolve()

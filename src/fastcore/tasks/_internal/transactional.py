@@ -45,9 +45,10 @@ def fetch_schema(broker: Commands) -> str | None:
 
 
 def only_schema(row: Any) -> str:
-    """Return the only task queue schema in `row`, the result of FIND_SCHEMAS.
+    """Return the name of the task queue's PostgreSQL schema from `row`, the result of the FIND_SCHEMAS query.
 
-    Raises UnavailableError unless there is exactly one, because a guess could enqueue into another installation.
+    Raises UnavailableError unless there is exactly one such schema, because a guess could send jobs to the wrong
+    broker.
     """
     schemas = _text(row).split()
     if len(schemas) != 1:

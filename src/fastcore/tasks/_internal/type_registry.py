@@ -1,4 +1,7 @@
-"""The types that a job may contain. A name in a payload is only ever looked up here, never imported."""
+"""The registry of types that job arguments and results may contain.
+
+Type names in a job are looked up in this registry and never imported, so a job cannot load arbitrary code.
+"""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
@@ -62,7 +65,10 @@ class TypeRegistry:
                 self._by_name.setdefault(converter.name, converter)
 
     def for_class(self, cls: type) -> Converter | None:
-        """Return the converter for exactly this class, or None if it has none or another class has taken its name."""
+        """Return the converter that serializes `cls`, ignoring those of its base classes.
+
+        Returns None if there is none, or if its type name would be decoded as a different class with the same name.
+        """
         if (converter := _BUILTIN_BY_CLASS.get(cls)) is not None:
             return converter
         if cls.__module__ == "pydantic.types" and (
@@ -75,7 +81,9 @@ class TypeRegistry:
         return None
 
     def for_name(self, name: str) -> Converter | None:
-        """Return the converter that decodes the tag `name`."""
+        """Return the converter for a type name in an encoded job, such as "UUID" or "shop:Order", or None if
+        unknown.
+        """
         if ":" not in name:
             return _BUILTIN_BY_NAME.get(name) or next(
                 (secret for secret in secret_converters() if secret.name == name), None

@@ -25,9 +25,10 @@ class ScaleReply(Struct):
     """The number of workers, on all machines, that currently fetch from these queues."""
 
     def share(self, local: int) -> int:
-        """Return this machine's share of the recommended workers, in proportion to its `local` workers.
+        """Return how many of the worker processes that the broker recommends should run on this machine.
 
-        Starting the full number on every machine would overshoot. A machine without workers counts as having one.
+        The recommendation covers all machines, so it is divided in proportion to their current process counts. `local`
+        is this machine's count; 0 is treated as 1, so that an idle machine can scale up.
         """
         weight = max(1, local)
         return math.ceil(self.workers * weight / max(weight, self.active - local + weight))
@@ -45,7 +46,8 @@ class Autoscaler(threading.Thread):
         client: Client | None = None
         while True:
             time.sleep(POLL_SECONDS)
-            if not self._process_group.brokers:  # No child has loaded the App yet.
+            # The broker addresses are unknown until a child process has loaded the App and reported them.
+            if not self._process_group.brokers:
                 continue
             client = client or Client(self._process_group.brokers)
             request = {

@@ -55,7 +55,8 @@ PR_SET_PDEATHSIG = 1
 def main() -> None:
     config = msgspec.json.decode(sys.argv[1], type=ChildConfig)
     _exit_with_parent(config.supervisor)
-    all_threads = config.pool == "threads"  # Other pools run jobs on the main thread, so only its stack matters.
+    # Dump the stacks of all threads only for the thread pool. The other pools run jobs on the main thread.
+    all_threads = config.pool == "threads"
     faulthandler.enable(all_threads=all_threads)
     faulthandler.register(DUMP_STACKS_SIGNAL, all_threads=all_threads)
     has_event_loop = config.pool in ("greenlets", "asyncio")
@@ -83,7 +84,10 @@ def _job_log_fields() -> dict[str, object]:
 
 
 def select_brokers(app: App, urls: str | None) -> Client:
-    """Return the App's client, after pointing it at `urls` if they are given. Raises ValueError."""
+    """Return the App's broker client. If `urls` is given, first replace it with a client for those brokers.
+
+    Raises ValueError if a URL is invalid or the App does not use a network broker.
+    """
     if not isinstance(app.broker, Client):
         raise ValueError("the App's broker must be a network client to run a worker")
     if urls:
@@ -93,9 +97,9 @@ def select_brokers(app: App, urls: str | None) -> Client:
 
 
 def _ignore_signal(*_: object) -> None:
-    """Ignore a signal that the supervisor handles; systemd sends it to every process of the service.
+    """Ignore a stop or reload signal. systemd sends it to all processes, but only the supervisor should react to it.
 
-    SIG_IGN is not used, because the subprocesses of tasks would inherit it.
+    An empty handler is used instead of SIG_IGN, which subprocesses started by tasks would inherit.
     """
 
 
@@ -165,8 +169,9 @@ class Child:
         threading.Thread(target=self._set_schedules, name="schedules", daemon=True).start()
 
     def _stop(self) -> None:
-        """Stop fetching and release prefetched jobs. The supervisor releases any that remain when this process
-        exits.
+        """Stop fetching jobs, and return those that were fetched but have not started to the broker's queue.
+
+        Any job that is missed here is requeued when the supervisor reports this process's exit.
         """
         self._fetcher.stop()
         for index in self._inflight.pipe.reclaim():

@@ -41,7 +41,7 @@ class ExitCause(Struct, frozen=True):
     culprit: int | None = None
     """Job table index of the job that caused the exit; only that job fails. None means that all running jobs fail."""
     crash: bool = False
-    """Whether the failure counts toward the job's crash limit."""
+    """Whether the failure is reported as a process crash. The broker stops retrying a job that crashes too often."""
     fails_jobs: bool = True
     """Whether running jobs are reported as failed. If not, they are requeued."""
 
@@ -55,7 +55,7 @@ class ExitInfo(Struct, frozen=True):
     cause: ExitCause
     running: list[Entry]
     counts: list[int]
-    """The numbers of succeeded, failed and released jobs over the child's lifetime."""
+    """The numbers of jobs that succeeded, failed and were requeued over the child process's lifetime."""
 
     def __str__(self) -> str:
         culprit_first = sorted(self.running, key=lambda job: job.table_index != self.cause.culprit)
@@ -91,7 +91,9 @@ class ChildHandle:
         self.is_active = False
         """Whether the child has been allowed to fetch jobs."""
         self.retire_reason = ""
-        """Why the child is being retired, or "" if it is not."""
+        """Why the child process is to be stopped or replaced, such as "scaling down". Empty if it should keep
+        running.
+        """
         self.stop_requested = False
         self.killed: ExitCause | None = None
         self.heartbeat: Heartbeat | None = None
@@ -102,7 +104,7 @@ class ChildHandle:
         """Monotonic time at which to flush an unterminated line of the child's standard error, or None."""
         self._cleanup, self._timeout = settings.cleanup_timeout, settings.heartbeat_timeout
         self._timed_out: dict[int, int] = {}
-        """The fencing tokens of jobs whose timeout has been signaled, by table index."""
+        """The jobs for which a timeout signal was already sent, as {job table index: fencing token of that attempt}."""
         self._dumped_token = 0
         self._oom_kills = crash_report.oom_kills()
         self._start(settings, excluded_queues)
@@ -187,7 +189,7 @@ class ChildHandle:
             if self.is_active:
                 messages.send(self.control, Stop())
             else:
-                self.kill(STOPPED)  # The child has not fetched any jobs yet.
+                self.kill(STOPPED)  # Killing the child process is safe, because it has not fetched any jobs yet.
 
     def kill(self, cause: ExitCause) -> None:
         if self.killed is None:
@@ -210,7 +212,11 @@ class ChildHandle:
         return self.is_active and self.idle_seconds(now) > STUCK_SECONDS
 
     def poll(self, now: float) -> None:
-        """Activate the child once it is registered, release overdue prefetched jobs, and enforce job timeouts."""
+        """Run the periodic checks on the child process at monotonic time `now`.
+
+        Lets it start fetching after its first successful heartbeat, requeues fetched jobs that have waited too long to
+        start, and enforces job timeouts.
+        """
         if self.killed is not None or self.heartbeat is None:
             return
         if not self.is_active and self.heartbeat.last_reply_at is not None:
@@ -225,7 +231,9 @@ class ChildHandle:
                 self._enforce_timeout(self.table.read(index), now - self.table.deadlines[index], self.heartbeat)
 
     def _release(self, indexes: list[int], heartbeat: Heartbeat) -> None:
-        """Release prefetched jobs to the broker, so that a slow job does not delay them."""
+        """Return the fetched but unstarted jobs at the job table `indexes` to the broker, so that other workers run
+        them.
+        """
         jobs = [self.table.read(index) for index in indexes]
         heartbeat.report(Report(released=[Released(job.jid, job.token) for job in jobs]))
         for index in indexes:
@@ -262,7 +270,8 @@ class ChildHandle:
                 Failed(job.jid, job.token, cause.errtype, cause.reason, self.tail.lines(), crash=cause.crash)
                 for job in failed_jobs
             ]
-            # The broker requeues the child's other jobs when it receives BYE.
+            # Only succeeded and failed jobs are listed. The final report also deregisters the child (the BYE command),
+            # which makes the broker requeue its remaining jobs.
             has_jobs = self.table.count(FREE) < CAPACITY
             self.heartbeat.report(
                 Report([Done(job.jid, job.token) for job in done], failed, last=True, has_jobs=has_jobs)

@@ -22,7 +22,9 @@ from fastcore.tasks.received_job import ReceivedJob
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-FETCHED_MAX = 2000  # Maximum jobs per fetch. Their indexes must fit into one atomic pipe write.
+# Maximum jobs per fetch. Each job is handed to the pool as a 2-byte index through a pipe, and a pipe write is atomic
+# only up to 4096 bytes.
+FETCHED_MAX = 2000
 WAIT = 10.0  # Long-poll timeout of a fetch, in seconds.
 RECOUNT_SECONDS = 0.1
 RETRY_DELAYS = 0.05, 2.0  # Initial and maximum delay after a failed fetch, in seconds.
@@ -92,7 +94,9 @@ class Fetcher:
             except TasksError as error:
                 if self._stopped:
                     break
-                if isinstance(error, RejectedError):  # The supervisor logs an unreachable broker once for all children.
+                # Log only rejections here. If the broker is unreachable, the supervisor logs that once for all child
+                # processes.
+                if isinstance(error, RejectedError):
                     log.error("the broker rejected a fetch: %s", error)
                     self._inflight.table.times[FETCHED] = time.monotonic()
                 # Jitter keeps the workers from retrying at the same time.
@@ -112,17 +116,17 @@ class Fetcher:
         return {**self._hello, "holds": self._inflight.jids(), "epoch": self._epoch}
 
     def _wait_for_capacity(self) -> int:
-        """Return how many jobs to fetch. If there is no capacity, wait for `wake` and return 0.
+        """Return how many jobs to fetch. If this process is fully busy, wait until that may have changed and return 0.
 
-        Fetching requires an idle slot. Otherwise a running task could hold the GIL for a long time, and the fetched
-        jobs would sit unread in the socket.
+        Jobs are fetched only if at least one can start immediately. Otherwise a running task could hold the GIL for a
+        long time, and the fetched jobs would sit unread in the socket.
         """
         self._wake.clear()
         queued, running, free = self._inflight.counts()
         busy = queued + running
         if busy >= self._inflight.slots or not free:
-            # Poll while jobs are prefetched, because the supervisor can requeue them without being able to wake this
-            # thread.
+            # Use a timeout if fetched jobs are waiting to start. The supervisor process may return them to the broker,
+            # which frees capacity without waking this thread.
             self._wake.wait(RECOUNT_SECONDS if queued else None)
             return 0
         capacity = min(self._inflight.slots - busy + self._prefetch.count(), free, FETCHED_MAX)
@@ -140,11 +144,15 @@ class Fetcher:
             if self._remaining is not None:
                 self._remaining -= len(jobs)
         elif now - started < WAIT / 2:
-            # The broker replies immediately to a worker that it has told to stop fetching, so avoid a busy loop.
+            # The long poll returned early without jobs, as it does once the broker has told this worker to stop
+            # fetching. Pause to avoid a busy loop.
             self._wake.wait(1.0)
 
     def _read(self, text: bytes) -> list[ReceivedJob]:
-        """Decode a fetch reply. A job that cannot be decoded, such as one containing 1e999, fails only itself."""
+        """Decode the broker's reply to a fetch, and return the valid jobs.
+
+        A job that cannot be decoded, for example because a number is out of range, is reported as failed and left out.
+        """
         try:
             return _JOBS.decode(text)
         except (msgspec.DecodeError, RecursionError):

@@ -1,6 +1,6 @@
-"""Sends heartbeats, job releases and the final report on behalf of a child.
+"""Sends heartbeats to the broker on behalf of a child process, and reports jobs that the child cannot report itself.
 
-This runs in the supervisor, where no task can block it.
+This runs in the supervisor process, where no task can block it.
 """
 
 import contextlib
@@ -21,8 +21,10 @@ from fastcore.tasks.outcome import Done, Failed, Released
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-BEATS_PER_TIMEOUT = 3  # Minimum heartbeats per heartbeat timeout.
-# Maximum heartbeat interval. Heartbeats also trigger reconnection, which a PostgreSQL broker may require within 5 s.
+# Send at least this many heartbeats within the time after which the broker considers a silent worker dead.
+BEATS_PER_TIMEOUT = 3
+# Maximum seconds between heartbeats. A lost connection is reopened only by the next request, and a broker that uses
+# PostgreSQL may require workers to reconnect within 5 s.
 BEAT_SECONDS_MAX = 2.0
 FIRST_REPLY_SECONDS = 2.0  # Seconds to wait for the first reply before the broker counts as unreachable.
 REQUEST_TIMEOUT_MIN = 3.0  # Minimum request timeout, in seconds.
@@ -37,7 +39,7 @@ class Report(Struct):
     last: bool = False
     """Whether this is the final report, sent after the child has exited."""
     has_jobs: bool = True
-    """Whether the child held jobs. If not, closing its connections is sufficient."""
+    """Whether the child process still held jobs. If not, the supervisor may exit without delivering this report."""
 
 
 class LeaseExtension(Struct):
@@ -72,7 +74,9 @@ class Heartbeat(threading.Thread):
         self._rss_kb, self._cancelled = rss_kb, cancelled
         self._outbox: queue.SimpleQueue[Report | LeaseExtension] = queue.SimpleQueue()
         self.state = ""
-        """The state that the broker requests for the child: "", "quiet" or "terminate"."""
+        """The state that the broker requests for the child: "" (keep running), "quiet" (stop fetching) or
+        "terminate".
+        """
         self.last_error = ""
         """The error message of the last failed heartbeat."""
         self.last_reply_at: float | None = None
@@ -130,7 +134,8 @@ class Heartbeat(threading.Thread):
     def _send(self, message: Report | LeaseExtension) -> bool:
         """Send a message to the broker. Return False if it must be retried."""
         if self.last_reply_at is None:
-            return True  # The child was never registered, so it has no jobs.
+            # Drop the message. No heartbeat has ever succeeded, so the child was never allowed to fetch jobs.
+            return True
         try:
             if isinstance(message, LeaseExtension):
                 self._client.call("TRACK", b"SET " + to_json(message))

@@ -9,16 +9,19 @@ from fastcore.tasks.context import RESERVE_SECONDS
 from fastcore.tasks.received_job import ReceivedJob
 
 LEASE_SECONDS_MIN = 60.0  # The broker's minimum lease duration, regardless of the job's timeout.
-LEASE_MARGIN = 2.0  # Seconds before its lease expires that a job times out, which leaves time to extend the lease.
+# A job times out at least this many seconds before its lease on the broker expires. The supervisor uses that time to
+# extend the lease, so that the task can clean up.
+LEASE_MARGIN = 2.0
 
 
 class InFlightJobs:
-    """Tracks in-flight jobs in the shared job table and hands them to the pool's slots.
+    """Tracks a child process's fetched jobs in shared memory, and hands them to the pool that runs them.
 
     Args:
-        memory: File descriptor of the job table.
-        pipe: Read and write ends of the job pipe.
-        idle: Called when a slot finds no queued job.
+        memory: File descriptor of the shared memory that holds the `JobTable`.
+        pipe: Read and write ends of the pipe that carries the table indexes of jobs that are ready to run.
+        slots: Maximum number of jobs that run concurrently.
+        idle: Called when the pool could run another job, but none is queued.
     """
 
     def __init__(self, memory: int, pipe: tuple[int, int], slots: int, idle: Callable[[], None]):
@@ -27,8 +30,9 @@ class InFlightJobs:
         self.jobs: list[ReceivedJob | None] = [None] * CAPACITY
 
     def enqueue(self, jobs: Sequence[ReceivedJob], start_timeout: float) -> None:
-        """Queue jobs for the slots. The supervisor releases those that have not started after `start_timeout`
-        seconds.
+        """Queue fetched jobs for execution in this process.
+
+        The supervisor returns any that have not started after `start_timeout` seconds to the broker.
         """
         table = self.table
         indexes = table.indexes(FREE, len(jobs))
@@ -39,7 +43,9 @@ class InFlightJobs:
         self.pipe.put(indexes)
 
     def hold(self, job: ReceivedJob) -> int:
-        """Add a job to the table without queuing it, and return its index."""
+        """Add a job to the job table without running it, so that its failure can be reported. Return its table
+        index.
+        """
         (index,) = self.table.indexes(FREE, 1)
         self.jobs[index] = job
         self.table.write(index, job.jid, job.token or 0, job.jobtype)
@@ -55,7 +61,10 @@ class InFlightJobs:
         return int.from_bytes(data, "little")
 
     def next_nowait(self) -> int | None:
-        """Claim a job like `next`, but return None instead of blocking. The caller then polls `pipe.fd`."""
+        """Take the next queued job and return its table index, or the sentinel END at shutdown.
+
+        Returns None if no job is queued. The caller should then wait for `pipe.fd` to become readable.
+        """
         if taken := self.pipe.take(1):
             return taken[0]
         self._idle()

@@ -15,10 +15,15 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 CAPACITY = 4096
-# Maximum concurrent jobs per process. The other half of the table is for jobs whose reports are pending.
+# Maximum concurrent jobs per process. The other half of the job table is left for finished jobs whose outcome the
+# broker has not yet acknowledged.
 SLOTS_MAX = CAPACITY // 2
 FREE, QUEUED, RUNNING, DONE, ENDED = range(5)
-"""DONE means succeeded without a result, which the supervisor can report after a crash. ENDED is any other outcome."""
+"""The states of a job table entry. DONE and ENDED both mean that the job has finished but is not yet reported.
+
+DONE is a success without a result value, which the supervisor can report from the table alone if the child process
+crashes. ENDED is any other outcome.
+"""
 
 _MFD_CLOEXEC = 1
 _ENTRY = struct.Struct("Q256p256p")  # Fencing token, jid and job type. The strings have up to 255 bytes.
@@ -45,9 +50,13 @@ class JobTable:
         memory = mmap.mmap(fd, SIZE)
         self._entries = memoryview(memory)[_ENTRIES:]
         self.times = memoryview(memory)[:16].cast("d")
-        """Monotonic times: when queued jobs must be released (OVERDUE), and when the last fetch returned (FETCHED)."""
+        """Two monotonic timestamps.
+
+        `times[OVERDUE]` is when jobs that have not started must be returned to the broker. `times[FETCHED]` is when the
+        last fetch completed.
+        """
         self.counts = memoryview(memory)[16:40].cast("Q")
-        """The numbers of succeeded, failed and released jobs."""
+        """The numbers of jobs that succeeded, failed and were requeued, in that order."""
         self.deadlines = memoryview(memory)[_DEADLINES:_STATES].cast("d")
         """The monotonic deadline of each running job, by index."""
         self.states = memoryview(memory)[_STATES:_ENTRIES]
@@ -96,11 +105,13 @@ class JobPipe:
         self._write = write
 
     def put(self, indexes: Sequence[int]) -> None:
-        """Queue indexes. Pass at most 2048, so that the write is atomic (PIPE_BUF)."""
+        """Write the table indexes of jobs to the pipe. Pass at most 2048, so that the write is atomic (PIPE_BUF)."""
         os.write(self._write, array.array("H", indexes).tobytes())
 
     def take(self, limit: int = CAPACITY) -> list[int]:
-        """Claim up to `limit` indexes without blocking. They may include END."""
+        """Read up to `limit` job table indexes from the pipe without blocking. They may include the shutdown marker
+        END.
+        """
         try:
             return array.array("H", os.read(self.fd, 2 * limit)).tolist()
         except BlockingIOError:

@@ -16,9 +16,12 @@ TIMEOUT_SIGNAL = signal.SIGRTMIN + 5
 DUMP_STACKS_SIGNAL = signal.SIGRTMIN + 6
 """Makes a child dump its stacks to standard error with faulthandler, which works even if the interpreter hangs."""
 BROKER_VARIABLE = "FASTCORE_WORKER_BROKER"
-"""Overrides the App's brokers. URLs contain passwords, so they must not appear on the child's command line."""
-# Seconds that logging may block during a burst of output, in processes without an event loop. This is well below the
-# shortest heartbeat timeout.
+"""The environment variable that passes broker URLs to a child process, overriding those of the App.
+
+The URLs may contain passwords, so they must not appear on the child's command line.
+"""
+# Seconds that a log call may block when output is produced faster than it can be written. It applies only to processes
+# without an event loop, and is short enough not to cause a heartbeat timeout.
 LOG_BURST_WAIT = 0.5
 EXIT_LOAD_FAILED = 78
 """Exit status of a child whose App cannot be imported: EX_CONFIG."""
@@ -65,12 +68,14 @@ class ChildConfig(Struct, kw_only=True):
     """Seconds without a heartbeat after which the broker considers the child dead."""
     queues: tuple[str, ...]
     excluded_queues: tuple[str, ...]
-    """The queues of other process groups, which are excluded when `queues` is empty."""
+    """Queues that other process groups serve. If `queues` is empty, the child serves all of the App's queues but
+    these.
+    """
     pool: str
     slots: int
     max_jobs: int | None
     control: int
-    """File descriptor of the control socket. `table` and `pipe` are those of the job table and the job pipe."""
+    """File descriptor of the socket to the supervisor. The fields `table` and `pipe` are inherited descriptors too."""
     table: int
     pipe: tuple[int, int]
     supervisor: int

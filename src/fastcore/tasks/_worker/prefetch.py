@@ -2,8 +2,10 @@
 
 WINDOW_SECONDS_MIN = 0.01  # Prefetch at least this many seconds' worth of jobs.
 WINDOW_SECONDS_MAX = 0.1  # Prefetch at most this many seconds' worth of jobs, however slow the broker is.
-ROUND_TRIPS = 4  # Prefetched work should last this many round trips to the broker.
-START_TIMEOUT_WINDOWS = 2  # Prefetched jobs are released if they have not started within this many prefetch windows.
+ROUND_TRIPS = 4  # Prefetch enough jobs to keep the process busy for this many round trips to the broker.
+# Prefetched jobs are returned to the broker if they have not started within this multiple of the time that they were
+# expected to take (`window_seconds`).
+START_TIMEOUT_WINDOWS = 2
 WEIGHT = 1 / 32  # Weight of the newest sample in the moving averages.
 
 
@@ -29,12 +31,13 @@ class Prefetch:
 
     @property
     def start_timeout(self) -> float:
-        """Seconds after which prefetched jobs that have not started are released."""
+        """Seconds after which prefetched jobs that have not started are returned to the broker."""
         return self.window_seconds * START_TIMEOUT_WINDOWS
 
     def count(self) -> int:
-        """Return how many jobs to fetch beyond the idle slots.
+        """Return how many jobs to fetch in addition to those that can start immediately.
 
-        The result covers `window_seconds` of work. As a slow start, it is at most twice the number of finished jobs.
+        The extra jobs should keep the process busy for `window_seconds`. Early run time estimates are unreliable, so
+        the result is at most twice the number of jobs finished so far.
         """
         return min(int(self._slots * self.window_seconds / max(self._run_time, 1e-6)), 2 * self._jobs)

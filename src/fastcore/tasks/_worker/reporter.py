@@ -23,7 +23,7 @@ from fastcore.tasks.outcome import Done, Failed, Outcome, Released
 log = logging.getLogger("fastcore.tasks.worker")
 
 KINDS = {Done: ("done", 0), Failed: ("failed", 1), Released: ("released", 2)}
-"""For each outcome type, its key in REPORT and its index in the job table's counters."""
+"""Maps each outcome class to (its JSON key in the broker's REPORT command, its index in `JobTable.counts`)."""
 RETRY_DELAY = 1.0  # Seconds before a rejected report is retried.
 
 FinishedJob = tuple[int, Outcome, float]

@@ -58,7 +58,8 @@ def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" =
     logformat.configure(settings.log_level, settings.log_format)
     supervisor = Supervisor(settings, children_max=_fit_limits(settings))
     if settings.health is not None:
-        from fastcore.tasks._worker import health  # Loads gevent and the HTTP server.
+        # Imported only when needed, because it loads gevent and the HTTP server.
+        from fastcore.tasks._worker import health
 
         health.serve(supervisor, *settings.health, health_tls)
     for process_group in supervisor.process_groups:

@@ -21,7 +21,7 @@ from fastcore.tasks._worker.settings import GroupConfig, Settings
 log = logging.getLogger("fastcore.tasks.worker")
 
 BUSY_TICK, IDLE_TICK = 0.02, 0.2
-"""Seconds between polls of the children, with and without recently fetched jobs."""
+"""Seconds between checks of the child processes: BUSY_TICK if any has recently fetched jobs, otherwise IDLE_TICK."""
 CHECK_SECONDS = 1.0  # Interval between checks of memory use and broker reachability.
 EXIT_TIMEOUT_SECONDS = 10.0  # Time that a stopping child without jobs gets to exit.
 RETRY_DELAYS = 1.0, 30.0  # Initial and maximum seconds before restarting a child that failed to load the App.
@@ -59,7 +59,7 @@ class Supervisor:
         self.exit_counts: Counter[str] = Counter()
         """The number of child exits, by reason."""
         self.counts = [0, 0, 0]
-        """The numbers of succeeded, failed and released jobs of children that have exited."""
+        """The total numbers of jobs that succeeded, failed and were requeued in child processes that have exited."""
         self.last_poll_at = time.monotonic()
         self._selector = selectors.DefaultSelector()
         self._signals: list[int] = []
@@ -134,8 +134,9 @@ class Supervisor:
 
     def _handle_events(self) -> None:
         is_busy = any(child.is_busy for child in self.children)
-        # Take the time before reading the children's output. Otherwise a pause of this process could make a partly read
-        # log line look old enough to flush.
+        # Incomplete log lines are flushed below once their deadline has passed. Read the clock before reading the
+        # children's output, so that a stall of this process cannot flush a line whose remainder is already waiting in
+        # the pipe.
         now = time.monotonic()
         for key, _ in self._selector.select(BUSY_TICK if is_busy else IDLE_TICK):
             child, handler = key.data
@@ -171,7 +172,8 @@ class Supervisor:
 
     def _reap(self, child: ChildHandle) -> bool:
         for source in (child.exit, child.control, child.stderr):
-            with contextlib.suppress(KeyError):  # The source was already unregistered at end of file.
+            # The descriptor is already unregistered if it reached end of file earlier.
+            with contextlib.suppress(KeyError):
                 self._selector.unregister(source)
         self.children.remove(child)
         for _ in range(FINAL_READS_MAX):
@@ -275,7 +277,9 @@ class Supervisor:
         )
 
     def _check_liveness(self, child: ChildHandle, heartbeat: Heartbeat, now: float) -> None:
-        """Retire a child if the broker requests it, and kill one that is stuck or fails to exit."""
+        """Replace a child process if the broker asks it to terminate. Kill it if it has stopped fetching or fails to
+        exit.
+        """
         if heartbeat.state == "terminate" and not child.retire_reason:
             child.retire_reason = "the broker requested its termination"
         if (

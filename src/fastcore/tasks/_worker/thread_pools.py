@@ -45,7 +45,9 @@ class Slot:
                 finally:
                     self._disarm_timeout()
             except BaseException as error:  # Even SystemExit fails only the job, not the process.
-                self._disarm_timeout()  # SoftTimeLimitError may have interrupted the call in the `finally` block.
+                # Disarm the timeout again, because SoftTimeLimitError may have interrupted the first attempt in the
+                # `finally` block.
+                self._disarm_timeout()
                 outcome = outcome_from_error(job, error)
             self._on_outcome(index, outcome, time.monotonic() - started)
 

@@ -52,7 +52,8 @@ TIME_SLICE_SECONDS = 0.0005  # Time spent verifying before yielding to the event
 DEFAULT_REVOCATION_SECONDS = 86_400.0  # Default lifetime of a revocation by `jti` or `sub`.
 RETRY_SECONDS = 1.0  # Delay between attempts to read the revocation file.
 MAX_REVOCATION_SECONDS = 366 * 86_400.0
-FORMAT = 2  # Version of the cache entry format. It is part of every provider fingerprint.
+# Version of the format of cached auth results. It is hashed into the cache keys, so raising it invalidates old entries.
+FORMAT = 2
 
 
 @dataclass(slots=True)
@@ -139,7 +140,8 @@ class AuthService:
         before, self._providers = self._providers, {}
         for name, provider in settings.auth.providers.items():
             self._providers[name] = self._build_state(name, provider, scopes, before.get(name))
-        # Queued credentials may still refer to the provider numbers of the previous configuration.
+        # Keep the previous configuration's providers too, because credentials that are queued for verification may
+        # still refer to them by number.
         self._by_number = {state.number: state for state in (*before.values(), *self._providers.values())}
 
     def commit(self) -> None:
@@ -238,7 +240,11 @@ class AuthService:
         return now + seconds
 
     def _load_revocations(self) -> None:
-        """Enforce the saved revocations. If they cannot be read, this worker accepts no credentials."""
+        """Load the revocation file and enforce its entries.
+
+        If the file cannot be read, this worker refuses every credential that it verifies until a later attempt
+        succeeds.
+        """
         if self._file is None:
             return
         try:
@@ -260,7 +266,11 @@ class AuthService:
         log.info("auth.revocations: the file has been read; credentials are accepted again")
 
     def _time_left(self, token: bytes, now: float) -> float:
-        """Return the seconds until `token` expires. The unverified `exp` claim only sets the revocation's lifetime."""
+        """Return how many seconds a revocation of `token` must last: until the token expires, or the maximum if
+        unknown.
+
+        The `exp` claim is read without checking the signature. That is safe, because it is not used to grant access.
+        """
         jwts = [state.provider.jwt for state in self._providers.values()]
         leeway = max((jwt.leeway / 1000 for jwt in jwts if jwt), default=0.0)
         try:
@@ -283,7 +293,9 @@ class AuthService:
 
     def _dispatch(self, number: int, key: bytes, presented: bytes) -> None:
         state = self._by_number.get(number)
-        if state is None:  # The configuration changed twice while the credential was queued.
+        # The credential's provider has been discarded, because the configuration was reloaded twice while it was
+        # queued.
+        if state is None:
             self._refuse(None, key, "unavailable")
         elif state.provider.introspection is not None:
             gevent.spawn(
@@ -323,14 +335,16 @@ class AuthService:
         if remote is None:
             self._refuse(state, key, "unknown_key")
         elif not remote.would_fetch():
-            # The keys may have arrived since the background thread tried to verify the token.
+            # Verify again, because the signing keys may have been downloaded since the first attempt found them
+            # missing.
             result = self._verify((state, key, presented))
             if result is None:
                 self._refuse(state, key, "unavailable" if remote.error else "unknown_key")
             else:
                 self._complete((state, key, presented), result)
         elif self._fetching * 4 > self._max_pending:
-            # Tokens with forged key IDs must not fill the queue while the issuer is unresponsive.
+            # Let only a quarter of the pending credentials wait for a JWKS download. Otherwise, tokens with forged key
+            # IDs could fill the verification queue while the issuer is unresponsive.
             self._refuse(state, key, "unavailable")
         else:
             self._fetching += 1
@@ -413,9 +427,9 @@ def scope_bits(settings: Gateway) -> dict[str, int]:
 
 
 def credential(number: int, name: str, provider: Provider, scopes: dict[str, int]) -> Credential:
-    """Describe to the proxy engine where a request carries this provider's credential.
+    """Return a Credential that tells the proxy engine where requests carry this provider's token, key or certificate.
 
-    The fingerprint covers every setting that affects verification, so changing one invalidates the cached results.
+    It includes a hash of every setting that affects verification, so changing one invalidates the cached auth results.
     """
     inputs = {
         "format": FORMAT,

@@ -35,7 +35,8 @@ class BackgroundThread(Generic[Job, Result]):
         self._results: deque[tuple[Job, Result]] = deque()
         self._wakeup = gevent.get_hub().loop.async_()
         self._wakeup.start(self._deliver)
-        # With gevent's monkey patches, threading.Thread.start would wait for an event that is never set.
+        # Start a native thread with the unpatched low-level function. With gevent's monkey patches,
+        # threading.Thread.start would wait forever for the thread to report that it has started.
         get_original("_thread", "start_new_thread")(background.run_critical, (self._run,))
 
     def submit(self, job: Job) -> None:
@@ -45,7 +46,8 @@ class BackgroundThread(Generic[Job, Result]):
     def stop(self) -> None:
         """Stop delivering results. The thread exits after the jobs that are already queued."""
         self._jobs.put(None)
-        self._wakeup.stop()  # Do not close the watcher: the thread may be about to signal it.
+        # Stop gevent's async watcher without closing it, because the background thread may still call its send().
+        self._wakeup.stop()
 
     def _run(self) -> None:
         with contextlib.suppress(OSError):  # Some platforms have no per-thread priorities.

@@ -41,7 +41,9 @@ def parse_certificate(der: bytes) -> tuple[dict[str, Any], float]:
         except x509.ExtensionNotFound:
             alt_names = x509.SubjectAlternativeName([])
         claims = {
-            "cn": names[0] if len(names) == 1 else None,  # Several common names are ambiguous.
+            # Use the common name only if the certificate has exactly one. With several, the client's identity is
+            # ambiguous.
+            "cn": names[0] if len(names) == 1 else None,
             "dns": alt_names.get_values_for_type(x509.DNSName),
             "uri": alt_names.get_values_for_type(x509.UniformResourceIdentifier),
             "email": alt_names.get_values_for_type(x509.RFC822Name),

@@ -98,7 +98,10 @@ def _media_type(value: str) -> str:
 
 
 def _claim_matches(claims: Mapping[str, Any], name: str, accepted: tuple[str | int | bool, ...]) -> bool:
-    """Return whether the claim, or an element of it, has an accepted value. Types must match, so true is not 1."""
+    """Return whether the JWT claim `name` equals one of `accepted`. For a list claim, one matching element suffices.
+
+    An empty `accepted` only requires the claim to exist. Types must match too, so `true` does not equal 1.
+    """
     value = get_claim(claims, name)
     if value is None:
         return False

@@ -1,8 +1,10 @@
 """The cache of authentication results, shared by all workers.
 
-A revocation can race with a verification, so order matters. Verification stamps the entry's tags, checks the
-revocations, and then stores the entry. Revocation stores its record and then invalidates the tag. No interleaving
-leaves a revoked token in the cache.
+Each entry is tagged with hashes of its token, token ID and subject. Invalidating a tag invalidates its entries.
+
+A token can be revoked while it is being verified, so the order of steps matters. Verification records the current
+versions of the tags, checks the revocation table, and then stores the entry with those versions. Revocation updates the
+table and then invalidates the tag. Either the check sees the revocation, or the entry has an outdated tag version.
 """
 
 import time
@@ -66,7 +68,8 @@ class AuthResultCache:
         """
         packed = engine.pack_auth_result(reason, expires=int(time.time() + seconds) + 1)
         cache_error = None
-        if reason != "unavailable":  # Server-side failures may be transient, so they are not cached.
+        # Cache the rejection unless it was caused by a server-side failure ("unavailable"), which may be transient.
+        if reason != "unavailable":
             cache_error = _try_store(lambda: self.refused.set(key, packed, ttl=seconds))
         return AuthResult(packed, False, error, cache_error)
 

@@ -49,13 +49,14 @@ class RevocationFile:
             durable.append_line(self._path, _encode(RevocationRecord(mark.hex(), at, until)))
 
     def load(self, now: float, enforced: Iterable[RevocationRecord] = ()) -> list[RevocationRecord]:
-        """Return the revocations that have not expired at Unix time `now`, one per revoked item.
+        """Return the revocations that have not expired at Unix time `now`, one per revoked token, token ID or subject.
 
         This succeeds even if the disk is full or read-only. An invalid line is logged and skipped, and stays in the
         file.
 
         Args:
-            enforced: Revocations to append if the file lacks them, as it does when a reload has just set its path.
+            enforced: The revocations that are active in memory. Those missing from the file are appended to it, which
+                happens when a reload enables the file for the first time.
         """
         try:
             with self._locked():
@@ -93,7 +94,8 @@ class RevocationFile:
             return read_prefix(str(self._path), size)
         except FileNotFoundError:
             target = self._path.resolve() if self._path.is_symlink() else self._path
-            # Raise if the directory is missing too: its volume may not be mounted, so revocations may exist.
+            # A missing file means that nothing is revoked. But let stat() raise if the directory is missing too,
+            # because the file may be on a volume that is not mounted.
             target.parent.stat()
             return b""
 
@@ -114,7 +116,11 @@ class RevocationFile:
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
-        """Lock a separate file, because compaction replaces the revocation file."""
+        """Hold an exclusive lock on the revocations, across processes.
+
+        The lock is taken on a separate file, because compaction replaces the revocation file and would lose a lock on
+        it.
+        """
         # Not durable: a lock file has no contents, so it needs no fsync.
         with self._lock_path.open("wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)

@@ -20,8 +20,10 @@ log = logging.getLogger("fastcore.gateway")
 
 MEMORY = 2 << 20  # Size of the revocation table in bytes, enough for 8,000 revocations.
 ENTRY_BYTES = 256
-RESERVED_BYTES = 4 * ENTRY_BYTES  # Space reserved for workers that add revocations concurrently.
-INDEX_SLOTS = 16_000  # About twice the revocation capacity, so that probing finds a free slot quickly.
+# Bytes kept free in the revocation table, because several workers may pass the capacity check at the same time.
+RESERVED_BYTES = 4 * ENTRY_BYTES
+# Slots in the hash index that lists all revocations. It stays at most half full, so linear probing is fast.
+INDEX_SLOTS = 16_000
 # Bytes for the revocation index: enough for INDEX_SLOTS entries, so that none is ever evicted.
 INDEX_MEMORY = 2 * MEMORY
 LOCK_SECONDS = 5.0  # How long to wait for a worker that was descheduled while it held the table's lock.
@@ -50,9 +52,10 @@ def tag(kind: str, provider: str, value: str | bytes) -> bytes:
 
 
 def token_tag(credential: bytes) -> bytes:
-    """Return the revocation tag of a credential, which is the same for all providers.
+    """Return the hash under which a token or API key is revoked. It is the same for all auth providers.
 
-    A JWT's signature is excluded, because ECDSA signatures are malleable: anyone can derive a second valid one.
+    A JWT is hashed without its signature. Anyone can derive a second valid ECDSA signature from the first, and could
+    otherwise use it to bypass the revocation.
     """
     signed, _, _ = credential.rpartition(b".")
     return tag("token", ALL_PROVIDERS, signed if credential.count(b".") == 2 else credential)
@@ -159,9 +162,10 @@ class Revocations:
         return max(times, default=None)
 
     def _add_to_index(self, mark: bytes, seconds: float) -> bool:
-        """Store the hash `mark` in the index for `seconds`, using linear probing.
+        """Add a revoked item's hash, `mark`, to the index that lists all revocations. The entry expires after
+        `seconds`.
 
-        Returns False if another worker holds the lock or took the slot first.
+        Returns False, and the caller must retry, if another worker holds the index's lock or took the free slot first.
         """
         first = zlib.crc32(mark)
         for number in range(first, first + INDEX_SLOTS):

@@ -32,7 +32,7 @@ class Identity:
     jti: str | None = None
     issued: float | None = None
     key: str = ""
-    """Thumbprint of the signing key. Withdrawing that key invalidates the cached result."""
+    """Thumbprint of the key that signed the token. If the issuer removes that key, the token must be verified again."""
 
 
 class Verifier(Protocol):

@@ -102,9 +102,9 @@ class Introspection(Section):
     audience: Annotated[tuple[str, ...], Listed] = ()
     """If set, the response's `aud` must contain one of these values."""
     subject: Claim = "sub"
-    """The response member that identifies the client. Tokens without it are rejected."""
+    """The field of the introspection response that identifies the client. Tokens without it are rejected."""
     scopes: Claim = "scope"
-    """The response member that holds the scopes."""
+    """The field of the introspection response that holds the token's scopes."""
 
     _secret: str | None = PrivateAttr(None)
 
@@ -174,7 +174,9 @@ class Auth(Section):
 
 class RouteAuth(Section):
     providers: Annotated[tuple[Name, ...], Listed, Field(min_length=1, max_length=16)]
-    """Providers to try in order until one accepts the credential. A string in place of the mapping sets this key."""
+    """Auth providers to try in order until one accepts the credential. `auth: NAME` is short for `auth: {providers:
+    [NAME]}`.
+    """
     required: bool = True
     """false admits requests without a credential as anonymous. Invalid credentials are always rejected."""
     scopes: Annotated[tuple[Scope, ...], Listed] = ()

@@ -22,8 +22,9 @@ class RouteCache(Section):
     default_ttl: Duration = 0
     """The lifetime of responses that do not declare one. Set it only on routes that do not personalize responses."""
     ignore_cookies: bool = False
-    """By default, a response that declares neither a lifetime nor `public` is not stored from or served to requests
-    with cookies. true shares it between all clients: use it only where cookies do not affect responses."""
+    """By default, requests with cookies bypass the cache unless the response declares a lifetime or is `public`. If
+    true, they use the cache like other requests. Enable it only where cookies do not affect responses.
+    """
     heuristic_max: Duration = 0
     """Enables heuristic freshness (RFC 9111, section 4.2.2): without a declared lifetime or `default_ttl`, a response
     is fresh for a tenth of the time since its Last-Modified, up to this limit. Set it only on routes that do not
@@ -47,7 +48,7 @@ class RouteCache(Section):
     collapse: bool = True
     """On a cache miss, send one request to the upstream and make identical requests wait for its response."""
     wait: Duration = 5_000
-    """How long a collapsed request waits before it is sent to the upstream itself."""
+    """With `collapse`: how long a request waits for the response to an identical one before it is forwarded too."""
 
     def policy(self, route_id: bytes) -> CachePolicy:
         """Convert these settings to the proxy engine's cache policy."""

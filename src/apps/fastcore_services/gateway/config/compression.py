@@ -42,7 +42,7 @@ class Compress(Section):
     renamed_keys = {"unpack": "decompress_responses", "unpack_requests": "decompress_requests"}
 
     enabled: bool = True
-    """Enable compression. `true` or `false` in place of the mapping sets this key."""
+    """Enable compression. `compress: false` is short for `compress: {enabled: false}`, and likewise for true."""
     types: Annotated[tuple[MediaType, ...], Listed, Field(min_length=1, max_length=200)] = TYPES
     """Media types of the responses to compress. `text/` matches all text subtypes."""
     min_bytes: Size = 1024

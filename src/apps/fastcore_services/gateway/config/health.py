@@ -126,8 +126,8 @@ class Outlier(Section):
     interval: Timeout = 10_000
     """How often the failure percentage is evaluated."""
     ejection: Timeout = 30_000
-    """Duration of the first ejection. It doubles with each further ejection, and halves again for each such period
-    without one.
+    """How long a failing target is first removed from load balancing. The time doubles with each further ejection, and
+    halves again for each such period in which the target is not ejected.
     """
     max_ejection: Timeout = 300_000
     """Upper limit on the duration of repeated ejections. The first one always lasts for `ejection`."""

@@ -1,7 +1,7 @@
 """Imports the user's hook functions. Config validation tests these imports in a separate process.
 
-An import can hang, crash or exit, which must not stop the process that checks the settings. A master that had imported
-a hook would also pass that version on to every later worker, so that a reload could not update it.
+A separate process is used for two reasons. First, an import can hang, crash or exit. Second, if the gunicorn master
+imported a hook, all future workers would inherit that version of the module, and a reload could not update it.
 """
 
 import contextlib
@@ -17,10 +17,11 @@ from typing import Any
 from fastcore import logstream
 from fastcore_services.common.runtime.helper_process import helper_environment
 
-IMPORT_SECONDS = 20  # Less than the 30 s that gunicorn gives a worker to start.
+# Time limit for importing the hook modules. It is below the 30 s that gunicorn gives a worker to start.
+IMPORT_SECONDS = 20
 
 _importable: set[tuple[str, str | None]] = set()
-"""Hooks that imported successfully. Start-up validates the settings several times, and imports can be slow."""
+"""The (hook name, directory) pairs that imported successfully, cached so that each slow import is tested only once."""
 
 
 def import_hook(name: str, directory: str | None) -> Callable[[Any], Any]:
@@ -72,7 +73,7 @@ def _run_helper(request: bytes) -> tuple[bytes, str]:
     # Collect the output in a memory file. A pipe would not reach EOF while a process forked by an import is running.
     with os.fdopen(os.memfd_create("hook-imports"), "rb") as output:
         helper = subprocess.Popen(
-            # With -m, Python would warn that the package has already imported this module.
+            # Run this module with -c. With -m, Python would warn that its parent package has already imported it.
             [sys.executable, "-P", "-c", f"from {__name__} import main; main()"],
             stdin=subprocess.PIPE,
             stdout=output,
@@ -98,7 +99,8 @@ def main() -> None:
     signal.alarm(2 * IMPORT_SECONDS)  # Exit eventually even if the parent process is killed.
     names, directory, sys.path[:] = json.load(sys.stdin)
     with os.fdopen(os.dup(1), "w") as results:
-        os.dup2(2, 1)  # Keep the output of imported modules out of the results.
+        # Redirect stdout to stderr, so that text printed by a hook module cannot corrupt the JSON results.
+        os.dup2(2, 1)
         logstream.install(helper=True)
         for name in names:
             message = ""

@@ -53,7 +53,10 @@ class HookSettings(Section):
 
 
 def check_imports(routes: Mapping[int, Hooks], directory: str | None) -> Iterator[Finding]:
-    """Yield the hooks that cannot be imported. `routes` holds the hooks of each route, by its index."""
+    """Yield (config path, error message) for each hook that cannot be imported.
+
+    `routes` maps the index of each route to its hook settings. Modules are looked up in `directory` first.
+    """
     names = {
         ("routes", index, "hooks", key): name
         for index, hooks in routes.items()

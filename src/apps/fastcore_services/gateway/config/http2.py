@@ -13,8 +13,8 @@ WINDOW_MAX = (1 << 31) - 1  # The largest HTTP/2 flow control window (RFC 9113, 
 
 class Http2(Section):
     enabled: bool = True
-    """Accept HTTP/2, through ALPN over TLS and with prior knowledge over cleartext. `false` in place of the mapping
-    sets this key.
+    """Accept HTTP/2, through ALPN over TLS and with prior knowledge over cleartext. `http2: false` is short for `http2:
+    {enabled: false}`.
     """
     streams: Annotated[int, Field(ge=1, le=10_000), Whole] = 128
     """Maximum concurrent streams per connection. Further streams are refused, and the client may retry them."""

@@ -60,9 +60,11 @@ class JsonTransforms(Section):
     anything else.
     """
     other_case: Literal["refuse", "pass"] | None = None
-    """What happens to a body with a member such as `Admin` where `remove`, `rename` or `set` names `admin`. `refuse`,
-    the default for requests: 400 for a request, 500 for a response. `pass`, the default for responses: the member
-    stays. Go and ASP.NET ignore letter case, so `pass` lets a client of such an upstream skip the transform."""
+    """How to handle a field whose name differs only in case from one in `remove`, `rename` or `set`, such as `Admin`
+    for `admin`. `refuse`, the default for requests, responds with 400 for a request and 500 for a response. `pass`, the
+    default for responses, keeps the field. Go and ASP.NET upstreams ignore case, so `pass` lets their clients bypass
+    the transform.
+    """
 
     def has_operations(self) -> bool:
         return bool(self.project or self.remove or self.rename or self.set)

@@ -61,19 +61,19 @@ class RateLimit(Section):
     ipv6_prefix: Annotated[int, Field(ge=0, le=128), Whole] = 64
     """Prefix length by which `ip` groups IPv6 addresses. One client usually controls a whole /64."""
     cost: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 1
-    """Units that each request consumes."""
+    """How much of the quota (`rate` and `burst`) each request consumes."""
     dry_run: bool = False
     """Count and log the requests that exceed the limit, but do not reject them."""
     send_headers: Literal["refused", "always"] = "refused"
     """When to send the `RateLimit-Policy` and `RateLimit` headers: only on `refused` requests, or `always`."""
     on_table_full: Literal["admit", "refuse"] = "admit"
-    """How to treat a request with a new key when the key table (`rate_limit_keys`) is full."""
+    """Whether to admit or refuse a request from a new client when `rate_limit_keys` keys are already being tracked."""
     shared: bool = False
-    """Enforce the rate across all gateways that use the same `redis`. Workers lease units from Redis in batches."""
+    """Enforce the rate across all gateways that use the same `redis`. Workers reserve quota from Redis in batches."""
     lease: Annotated[Duration, Field(ge=0, le=60_000)] = 100
-    """With `shared`: how long leased units stay valid. To keep the overall bound, the burst is reduced by the units
-    that accrue during a lease, at most by half. If the lease is shorter than 5ms or than the interval between two
-    units, every request queries Redis.
+    """With `shared`: how long a worker may use quota that it has reserved from Redis in advance. So that late use
+    cannot exceed the limit, `burst` is reduced by the quota that refills in this time, at most by half. If this is
+    shorter than 5ms or than `period` / `rate`, every request queries Redis.
     """
     on_redis_error: Literal["local", "admit", "refuse"] = "local"
     """With `shared`: the policy while Redis is unreachable. `local` enforces the limit on each machine separately,

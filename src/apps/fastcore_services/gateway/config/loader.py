@@ -29,7 +29,11 @@ PREFIX = "FASTCORE_GATEWAY_"
 
 
 def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[Finding]:
-    """Cross-check the valid sections. Invalid sections have already been reported."""
+    """Yield (config path, message) for errors that involve several settings, such as a reference to an unknown
+    upstream.
+
+    Sections that failed schema validation are skipped, because their errors have already been reported.
+    """
     data = loaded.data
     upstreams = _valid_upstreams(loaded)
     routes = _valid_routes(loaded)
@@ -90,7 +94,10 @@ def _raw_providers(loaded: Loaded[Gateway]) -> dict[str, Any]:
 
 
 def _valid_providers(loaded: Loaded[Gateway]) -> dict[str, Provider]:
-    """Return the valid providers. Reuse the loaded objects if possible, because they cache key material."""
+    """Return the auth providers that pass schema validation, by name.
+
+    The objects in `loaded.settings` are reused if they exist, because keys read during validation are stored on them.
+    """
     return (
         dict(loaded.settings.auth.providers)
         if loaded.settings

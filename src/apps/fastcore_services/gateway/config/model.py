@@ -275,7 +275,7 @@ class Upstream(Section):
 
 class Condition(Section):
     equals: Annotated[str, masking.Secret] | None = None
-    """The exact value to match. A string in place of the mapping sets this key."""
+    """The exact value that the header or query parameter must have. A plain string is short for `{equals: STRING}`."""
     prefix: Annotated[str, masking.Secret] | None = None
     """The prefix that the value must have."""
     regex: Annotated[Regex, masking.Secret] | None = None
@@ -292,7 +292,7 @@ class Rewrite(Section):
     add_prefix: AbsolutePath | None = None
     """Prefix to add to the path, after `strip_prefix` has been applied."""
     host: RewrittenHost = "preserve"
-    """`preserve` sends the client's Host, `upstream` the target's, anything else is sent as written."""
+    """The Host header to send upstream: `preserve` for the client's, `upstream` for the target's, or a literal host."""
 
 
 class RouteTimeouts(Section):
@@ -330,7 +330,9 @@ class Mirror(Section):
     renamed_keys = {"at_once": "max_concurrent"}
 
     upstream: str
-    """Name of the upstream that receives the mirrored requests. A string in place of the mapping sets this key."""
+    """Name of the upstream that receives the mirrored requests. `mirror: NAME` is short for `mirror: {upstream:
+    NAME}`.
+    """
     percent: Annotated[float, Field(ge=0, le=100)] = 100
     """Percentage of the forwarded requests to mirror."""
     max_concurrent: Annotated[int, Field(ge=1, le=100_000), Whole] = 100
@@ -420,7 +422,7 @@ class Route(Section):
     access_log: bool = True
     """false leaves this route out of the access log."""
     retries: bool = True
-    """false never retries on this route."""
+    """Whether failed requests on this route may be retried according to the upstream's `retries` policy."""
     retry_any_method: bool = False
     """Also retry non-idempotent methods such as POST and PATCH. Enable it only if repeating a request is safe."""
 

@@ -18,7 +18,7 @@ PRIVILEGED_KEY = re.compile(
     r"(.*_)?(file|env|folder|directory)|key|certificate|revocations|on_request|on_response|control_token"
 )
 USER_NAMED = {"set", "add", "default", "rename", "headers", "query", "json", "jwks", "required_claims", "rate_limits"}
-"""Mappings whose keys are chosen by the user, and so are not names of settings."""
+"""Config sections whose keys are user-chosen names, such as header names. PRIVILEGED_KEY is not applied to them."""
 NAMES_SHOWN = 10
 
 
@@ -43,7 +43,10 @@ def check_unprivileged(text: str, active_text: str) -> None:
 
 
 def _privileged_parts(text: str) -> Iterator[tuple[Path, Any]]:
-    """Yield the path and content of each privileged route, upstream, auth provider or other top-level setting."""
+    """Yield (config path, content) for each section of the YAML `text` that only a control token holder may change.
+
+    A section is a route, an upstream, an auth provider or a top-level setting.
+    """
     data = yaml_source.parse(text, "").data
     for name, value in _items(data):
         if name == "routes":
@@ -64,7 +67,8 @@ def _privileged_parts(text: str) -> Iterator[tuple[Path, Any]]:
             if path not in (None, "off", "-"):
                 yield (name,), (name, path)
         elif _is_privileged(name, value) or (name == "redis" and any("?" in url for url in _strings(value))):
-            yield (name,), (name, value)  # The query of a Redis URL can name key files.
+            # A Redis URL with a query string counts as privileged, because options such as ssl_keyfile read files.
+            yield (name,), (name, value)
 
 
 def _is_privileged(name: Any, value: Any) -> bool:

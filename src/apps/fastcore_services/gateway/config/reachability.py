@@ -1,7 +1,7 @@
-"""Finds routes that other routes hide, by sending probe requests for each route through the compiled router.
+"""Finds unreachable routes, by generating sample requests for each route and checking where the router sends them.
 
-A probe fills everything that the route leaves open (path segments, host labels, method, condition values) with values
-that no other route names. If another route takes every probe, it takes every real request as well.
+Wherever a route accepts any value (path segments, host labels, method, header values), the samples use unusual values
+that only a wildcard would match. If other routes capture all the samples, they capture all real requests too.
 """
 
 import re
@@ -17,18 +17,20 @@ from fastcore_services.gateway.config.model import Condition, Route
 _WORD = "q7zx0probe"
 # Sample URL path segments for testing route patterns. Only a catch-all regex matches all of them.
 _SEGMENTS = (_WORD, "7", quote(f"é \n{string.ascii_letters}{string.digits}-._~!$&'()*+,=:@"))
-# Path depths to probe. The last one exceeds the depth of any template.
+# Numbers of path segments to substitute for a trailing wildcard in sample requests. 40 is longer than any realistic
+# route template.
 _DEPTHS = (1, 2, 3, 40)
 
 
 @dataclass(frozen=True)
 class Shadow:
-    """A route that is shadowed by routes with higher precedence.
+    """A route whose requests are captured by routes with higher precedence.
 
     Attributes:
-        index: The index of the shadowed route.
-        winners: The indexes of the routes that receive its requests.
-        complete: True if the route is unreachable. False if it is a prefix route that loses only the prefix itself.
+        index: The position of the shadowed route in the config file.
+        winners: The positions of the routes that receive its requests.
+        complete: True if the route is unreachable. False if only its exact prefix is captured: a route for `/api`
+            still receives `/api/x`, but not `/api`.
     """
 
     index: int
@@ -80,7 +82,7 @@ def _hides(winner: Route, route: Route) -> bool:
 
 
 def _kind(route: Route) -> int:
-    """Return the precedence of the route's kind of path; 0 is the highest."""
+    """Return the precedence of the route's path matcher: 0 for exact (tried first), 1 template, 2 regex, 3 prefix."""
     return [item is not None for item in (route.exact, route.template, route.regex, route.path)].index(True)
 
 

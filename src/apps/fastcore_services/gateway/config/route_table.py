@@ -47,10 +47,11 @@ def access_guards_of(route: Route) -> set[Hashable]:
 
 
 def guards_of(route: Route, default_limits: tuple[str, ...]) -> set[Hashable]:
-    """Return identifiers for the route's protections, such as authentication, rate limits and transforms.
+    """Return a set with one value for each protection of the route, such as authentication or a rate limit.
 
-    The router uses them to prevent bypasses through ambiguous paths. If an upstream could interpret a request as
-    belonging to this route, another route may serve it only if that route has all of these protections.
+    The router compares these sets to stop a client from bypassing a protection with an ambiguous path. If a path
+    matches route A, but an upstream could read it as a path of route B, it is rejected unless A has all of B's
+    protections.
     """
     limits = default_limits if route.rate_limits is None else route.rate_limits
     guards = access_guards_of(route) | {("rate_limit", name) for name in limits}
@@ -77,7 +78,7 @@ def check_table(
     added = {}
     for index, route in routes.items():
         if sum(matcher is not None for matcher in (route.path, route.exact, route.template, route.regex)) != 1:
-            continue  # check_route_shape reports this error.
+            continue  # Skip a route that does not have exactly one path matcher. check_route_shape reports that error.
         try:
             add_rule(builder, index, route, set())
             added[index] = route

@@ -18,7 +18,7 @@ class Statsd(Section):
     renamed_keys = {"every": "interval"}
 
     address: Annotated[SocketAddress, AfterValidator(_port)]
-    """UDP address of statsd, such as `127.0.0.1:8125`. A string in place of the mapping sets this key."""
+    """UDP address of statsd, such as `127.0.0.1:8125`. `statsd: ADDRESS` is short for `statsd: {address: ADDRESS}`."""
     prefix: Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]*$", max_length=100)] = "fastcore"
     """Prefix for all metric names."""
     interval: Timeout = 10_000

@@ -18,7 +18,9 @@ class GatewayTls(Tls):
 
 
 def upstream_context(tls: ClientTls, http2: bool = False) -> ClientContext:
-    """Return the context for connections to an upstream. Raises ValueError and OSError."""
+    """Return the TLS client context for an upstream. Raises ValueError for invalid settings, OSError for file
+    errors.
+    """
     client_certificate = tls.certificate
     return ClientContext(
         ca_certs=read(tls.ca_file) if tls.ca_file else None,

@@ -23,7 +23,8 @@ def _url(value: str) -> str:
 
 def _header_value(value: SecretStr) -> SecretStr:
     text = expand_references(value.get_secret_value()).strip()
-    if not (text.isascii() and text.isprintable()):  # The HTTP client would log the value when it rejects it.
+    # Reject an invalid header value here. The exporter's HTTP client would otherwise log it, and it may be a secret.
+    if not (text.isascii() and text.isprintable()):
         raise ValueError("a header value must consist of printable ASCII characters")
     return SecretStr(text)
 

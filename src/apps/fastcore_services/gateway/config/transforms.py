@@ -77,7 +77,7 @@ def _with_references(value: str) -> str:
 
 
 def _mask_literals(value: str) -> str:
-    """Mask a template that contains literal text, which may be a secret. One with only placeholders is not masked."""
+    """Return a header or query template for display, or a mask if it contains literal text, which may be a secret."""
     return masking.MASK if any(part.kind == "literal" and part.text for part in parse_template(value)) else value
 
 
@@ -186,7 +186,9 @@ class SecurityHeaders(Section):
 
 class Redirect(Section):
     to: Template
-    """Redirect URL, such as `https://{request.host}{request.path}`. A string in place of the mapping sets this key."""
+    """Redirect URL, such as `https://{request.host}{request.path}`. `redirect: URL` is short for `redirect: {to:
+    URL}`.
+    """
     status: Literal[301, 302, 303, 307, 308] = 302
     """Redirect status. 301 and 308 are permanent; 307 and 308 preserve the method."""
     query: bool = True

@@ -65,11 +65,15 @@ class Service(Revoker, CacheService, Protocol):
         ...
 
     def limits(self) -> dict[str, Any]:
-        """Return the settings, routes and counters of each rate limit, and the usage of the key table."""
+        """Return the settings, routes and counters of each rate limit, and how full the table of per-client counters
+        is.
+        """
         ...
 
     def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
-        """Reset one key of a rate limit, and return whether it had any usage.
+        """Restore the full quota of `key`, such as {"ip": "192.0.2.7"}, under the rate limit `name`.
+
+        Returns whether any of that quota had been used.
 
         Raises:
             KeyError: The limit does not exist.
@@ -166,7 +170,8 @@ class _Control:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         except OSError as error:
             raise falcon.HTTPServiceUnavailable(
-                description=f"the key was reset on this machine only: {error}"
+                description=f"the key was reset on this machine only: {error}; retry when Redis is reachable to reset "
+                "the rate limit on all gateways"
             ) from None
         resp.media = {"name": name, "key": key, "had_usage": had_usage}
 

@@ -79,7 +79,8 @@ class AuthViews:
         selector = {key: document[key] for key in (*kinds, "provider") if key in document}
         if len(selector[kinds[0]]) > VALUE_LENGTH_MAX:
             raise falcon.HTTPBadRequest(description=f"{kinds[0]} must have at most {VALUE_LENGTH_MAX} characters")
-        audited = {key: value for key, value in selector.items() if key != "token"}  # The token is a secret.
+        # Leave the token out of the audit log, because it is a secret.
+        audited = {key: value for key, value in selector.items() if key != "token"}
         details(req).update(revoked=kinds[0], **audited)
         try:
             seconds = parse_duration(document["for"]) / 1000 if "for" in document else None
@@ -87,7 +88,9 @@ class AuthViews:
         except ValueError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         except KeyError:
-            raise falcon.HTTPBadRequest(description="unknown auth provider") from None
+            raise falcon.HTTPBadRequest(
+                description="unknown auth provider: `provider` must be one of the names that GET /auth lists"
+            ) from None
         except TableFullError:
             raise falcon.HTTPError(507, description="the revocation table is full until some entries expire") from None
         except TableBusyError:

@@ -17,13 +17,15 @@ from fastcore_services.gateway.config.model import Gateway, Route, Upstream
 log = logging.getLogger("fastcore.gateway")
 
 SECTION = "gateway.cache"
-TAG_SLOTS = 1 << 18  # Takes 4 MB. Tags that hash to the same slot are purged together.
+# Size of the hash table for purging cached responses by tag (4 MB). Purging a tag also purges any other tag that hashes
+# to the same slot.
+TAG_SLOTS = 1 << 18
 HEAD_BYTES = 64 << 10  # Space for the response headers in a cache entry.
 SHARDS = 16
 ITEM_MAX_BYTES = 1 << 30
 
-# Route settings that are left out of the route's cache identity, because they do not affect the stored response.
-# Response transforms run on every cache hit.
+# Route settings that `route_id` does not hash into the cache key, because they do not affect the stored response. This
+# includes response transforms, which are applied after a response is read from the cache.
 NOT_IN_ROUTE_ID = frozenset(
     {"name", "priority", "mirror", "timeouts", "limits", "rate_limits", "importance", "access_log", "retries"}
     | {"retry_any_method", "response_headers", "security_headers", "compress", "cors"}
@@ -49,7 +51,8 @@ def open_cache(settings: Gateway, region: Region, maybe_yield: Callable[[], None
         if item > cache.item_max:
             raise ValueError(f"raising cache.max_body above {cache.item_max - HEAD_BYTES} bytes needs a restart")
         return cache
-    shards = max(1, min(SHARDS, memory // (3 * item)))  # An entry must fit into half of a shard.
+    # Use fewer cache shards if responses can be large, because an entry must fit into half of one shard.
+    shards = max(1, min(SHARDS, memory // (3 * item)))
     # Allow larger entries than are needed now, so that a reload can raise `max_body`.
     item_max = max(item, min(memory // (3 * shards), ITEM_MAX_BYTES))
     try:
@@ -59,18 +62,21 @@ def open_cache(settings: Gateway, region: Region, maybe_yield: Callable[[], None
     except ValueError:
         if SECTION not in region.sections():
             raise
-        return SharedCache(region, section=SECTION)  # Another worker has just created it.
+        # Another worker created the shared cache at the same time, so attach to that one.
+        return SharedCache(region, section=SECTION)
     except RegionError as error:
         log.error("cache: %s; response caching is disabled until the next restart", error)
         return None
 
 
 def route_id(route: Route, upstream: Upstream, key_parameters: list[str]) -> bytes:
-    """Return the route's part of its cache keys, which is the same in every worker and across reloads.
+    """Return a hash of the route's settings for use in cache keys. It is the same in all workers and across reloads.
 
-    It changes with the route's conditions, access rules, request transforms and cache settings, and with the addresses
-    and TLS settings of its upstream. It also changes with `key_parameters`, the query parameters that hold API keys:
-    purges ignore those, so they would miss entries that were tagged before the change.
+    Changing the route's conditions, access rules, request transforms or cache settings, or its upstream's addresses or
+    TLS settings, changes the hash and so invalidates the route's cached responses.
+
+    `key_parameters` names the query parameters that hold API keys. They are hashed too, because purging by URL ignores
+    these parameters, and would not find responses that were cached under a different list.
     """
     route_settings = {name: value for name, value in route if name not in NOT_IN_ROUTE_ID}
     addresses = sorted(str(target.address) for target in upstream.targets)
@@ -79,7 +85,10 @@ def route_id(route: Route, upstream: Upstream, key_parameters: list[str]) -> byt
 
 
 def _unmasked(value: object) -> object:
-    """Convert a setting for JSON. Unlike model_dump, keep secrets, which may be all that tells two routes apart."""
+    """Convert a setting to a JSON-serializable value, without masking secrets.
+
+    The result is hashed into cache keys, and two routes that differ only in a secret must not share cached responses.
+    """
     if isinstance(value, SecretStr):
         return value.get_secret_value()
     return dict(value) if isinstance(value, BaseModel) else str(value)

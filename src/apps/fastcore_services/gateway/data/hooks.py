@@ -31,7 +31,8 @@ log = logging.getLogger("fastcore.gateway")
 
 
 Step = tuple[str, Callable[[Any], Any]]
-#: `hooks.timeout` does not apply to these steps, because they may wait for the transforms of other clients.
+# The JSON transform steps. They are exempt from `hooks.timeout`, because they run on shared threads and may be queued
+# after the transforms of other requests.
 JSON_STEPS = ("request_json", "response_json")
 
 
@@ -51,7 +52,7 @@ class Pipeline:
     seconds: float
     steps: list[Step]
     fallback: "Pipeline | None"
-    """Runs on the original message if `steps` fail."""
+    """The pipeline to run on the unmodified request or response if one of `steps` fails. None means no fallback."""
 
 
 class HookRunner:
@@ -70,7 +71,8 @@ class HookRunner:
             reason: metrics.counter(f"{prefix}_hook_failures", "Failed hook calls by reason", reason=reason)
             for reason in ("raised", "timeout")
         }
-        # Any call may open a socket, so the limit on open files bounds the running calls of each hook.
+        # Limit the concurrent calls of each hook to an eighth of the open-file limit, because each call may open a
+        # socket.
         permits = raise_file_limit() // 8
         self._permits: dict[str, gevent.lock.Semaphore] = defaultdict(lambda: gevent.lock.Semaphore(permits))
         self._wakeup = gevent.event.Event()
@@ -92,7 +94,8 @@ class HookRunner:
         first, last = self._steps(hooks.on_request) + request_json, response_json + self._steps(hooks.on_response)
         if not first and not last:
             return None
-        # `on_failure: pass` skips a failed hook, but must never skip a JSON transform.
+        # With `on_failure: pass`, a message is forwarded even if its hook fails. JSON transforms may remove sensitive
+        # fields, so they must still run in that case, as a fallback pipeline.
         falls_back = hooks.on_failure == "pass" and bool(requests or responses)
         return RouteHooks(
             request=self._register(first, hooks.timeout, request_json if falls_back else None),
@@ -110,7 +113,11 @@ class HookRunner:
         return self._editors.setdefault(transforms.model_dump_json(), JsonEditor(transforms, self._json_threads.run))
 
     def _register(self, steps: list[Step], timeout: int, fallback: list[Step] | None) -> int | None:
-        """Return the number under which the engine calls `steps`. Routes with the same steps share it."""
+        """Register a pipeline of hooks and JSON transforms, and return the ID by which the proxy engine invokes it.
+
+        Identical pipelines share an ID. Returns None if `steps` is empty. `timeout` is in milliseconds, and `fallback`
+        lists the steps to run instead if one of `steps` fails.
+        """
         if not steps:
             return None
         key = (tuple(steps), timeout, None if fallback is None else tuple(fallback))
@@ -152,7 +159,7 @@ class HookRunner:
             log.warning("hook %s took longer than %g s", pipeline.name, pipeline.seconds)
         except Exception as error:
             self._failures["raised"].inc()
-            # Log one line instead of a traceback, because every request may fail.
+            # Log one line instead of a traceback, because a broken hook can fail on every request and flood the log.
             frame = traceback.extract_tb(error.__traceback__)[-1]
             description = f"{type(error).__name__}: {error}"
             log.error("%s failed at %s:%s: %s", pipeline.name, frame.filename, frame.lineno, description)

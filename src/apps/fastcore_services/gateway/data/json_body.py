@@ -23,13 +23,18 @@ JSON_TYPE = re.compile(r"application/(?!x-www-form-urlencoded)([\w.!#$&^+-]+\+)?
 OTHER_CHARSET = re.compile(r"""charset(?!=("?)(utf-?8|us-ascii|iso-8859-1)\1[ \t]*(;|$))""")
 # Non-JSON media types in which an upstream may return the same data through content negotiation.
 OTHER_DATA_TYPE = re.compile(r"(application|text)/(?!xhtml)([^;]*[+.-])?(xml|yaml|csv|msgpack|cbor|bson)\b")
-#: Whitespace, byte order marks and the separator of RFC 7464 may precede a document.
+# Matches the start of a JSON object or array, after any whitespace, byte order mark or record separator (RFC 7464).
 CONTAINER_START = re.compile(rb"[\s\x1e\xef\xbb\xbf\xfe\xff]*[\[{]")
 ANY_MEMBER = re.compile(rb'"\s*:')
 
 
 class JsonEditor:
-    """Applies one `request_json` or `response_json` setting. `run(transform, document)` executes each transform."""
+    """Transforms JSON bodies according to a route's `request_json` or `response_json` setting.
+
+    Args:
+        run: Called as `run(transform, document)`, and must return `transform(document)`. It lets the caller move the
+            work to a thread.
+    """
 
     def __init__(
         self, transforms: JsonTransforms, run: Callable[[Callable[[bytes], bytes], bytes], bytes] = operator.call
@@ -106,11 +111,13 @@ class JsonEditor:
         return True
 
     def _may_need_transform(self, body: bytes) -> bool:
-        """Return whether a document in another format could have a member that the transform removes or renames."""
+        """Return whether a non-JSON body, such as XML, may contain a field that the JSON transform would remove or
+        rename.
+        """
         return self._projects or self._any_name.search(body.replace(b"\0", b"")) is not None
 
     def _contains_json(self, body: bytes) -> bool:
-        """Return whether a body that is not one valid document has JSON in it, as NDJSON, JSONP or an HTML view do."""
+        """Return whether a body that failed to parse as JSON appears to embed JSON, as NDJSON, JSONP or HTML can."""
         # Remove NUL bytes, so that ASCII characters are also recognized in a UTF-16 or UTF-32 body.
         text = body.replace(b"\0", b"")
         return bool(self._named_member.search(text) or (CONTAINER_START.match(text) and ANY_MEMBER.search(text)))

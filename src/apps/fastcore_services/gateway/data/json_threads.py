@@ -11,9 +11,10 @@ SMALL_BYTES_MAX = 64 << 10
 
 
 class JsonThreads:
-    """One thread for small documents and one for large ones, so that the former never wait for the latter.
+    """Runs JSON transforms on two threads, one for small and one for large documents, so that small ones are not
+    delayed.
 
-    A parsed document can be thirty times larger than its text. Each thread holds one at a time.
+    Using only two threads also limits memory, because a parsed document can be thirty times larger than its text.
     """
 
     def __init__(self) -> None:

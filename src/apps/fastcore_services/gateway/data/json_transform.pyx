@@ -62,7 +62,7 @@ cdef struct Name:
 
 cdef struct Node:
     Text text  # Source text of a scalar.
-    const Name *name  # NULL unless the parent is an object
+    const Name *name  # The member name of this value, or NULL if its parent is not a JSON object.
     Node *first
     Node *next
     uint8_t kind
@@ -72,8 +72,8 @@ cdef struct Node:
 cdef struct Token:
     const Name *name
     int64_t index
-    # An object listing the member names that the configured JSON Pointers use at this position, in their exact case.
-    # NULL allows any case.
+    # The accepted spellings of member names at this level, stored as the keys of a JSON object. A member that matches
+    # `name` only when case is ignored must be listed here, or the document is rejected. NULL disables the check.
     const Node *spellings
 
 
@@ -112,10 +112,11 @@ cdef int fail_out_of_memory() except -1 with gil:
 @cython.final
 @cython.internal
 cdef class Tree:
-    """Owns texts and the nodes that point into them."""
+    """Parses and edits JSON documents. Its arena owns the parsed nodes and the source text that they point into."""
 
     cdef fc_arena arena
-    # Start of the text being parsed. It ends with NUL, which no rule of the grammar accepts.
+    # Start of the JSON text being parsed. The text ends with NUL, which is invalid in JSON, so the parser stops there
+    # without bounds checks.
     cdef const uint32_t *start
     cdef const uint32_t *at
     cdef size_t length  # Upper bound on the serialized length.
@@ -208,7 +209,11 @@ cdef class Tree:
         return self.reject_duplicates(parent, count) if parent.kind == OBJECT and count > 1 else 0
 
     cdef int reject_duplicates(self, const Node *parent, size_t count) except -1 nogil:
-        """Parsers disagree on which duplicate counts. Unlike hashing, sorting cannot be slowed by colliding names."""
+        """Raise ValueError if two of the `count` members of the JSON object `parent` have the same name.
+
+        Duplicates are unsafe because parsers disagree on which one wins. They are found by sorting, because an attacker
+        could slow down a hash table with colliding names.
+        """
         cdef const Name **names = <const Name **>self.allocate(count, sizeof(Name *))
         cdef const Node *member = parent.first
         cdef size_t i
@@ -233,7 +238,7 @@ cdef class Tree:
         return name
 
     cdef int skip_string(self) except -1 nogil:
-        """Return whether the string contains escapes."""
+        """Advance past a JSON string, validating it, and return whether it contains backslash escapes."""
         cdef bint has_escapes = False
         self.expect(c'"')
         while not self.accept(c'"'):
@@ -276,10 +281,13 @@ cdef class Tree:
     # --- operations ---
 
     cdef int apply(self, const Operation *operation, size_t position, Node *node) except -1 nogil:
-        """Apply the tokens of `operation` from `position` on to `node`."""
+        """Follow the operation's JSON Pointer from `node`, starting at segment `position`, and apply it to each
+        match.
+        """
         cdef const Token *token = &operation.tokens[position]
         cdef Node *element = node.first
-        # A projection keeps the objects, arrays and nulls along a selected path. A null counts as an absent object.
+        # `project` keeps only the selected values, so mark the objects and arrays that lead to them as kept too. A null
+        # in place of such an object is also kept.
         if operation.action == PROJECT and node.kind != SCALAR:
             node.projected |= ON_PATH
         if node.kind == ARRAY and token.index == NOT_AN_INDEX:
@@ -312,7 +320,11 @@ cdef class Tree:
         return 0
 
     cdef int rename(self, Node *parent, Node **link, const Name *name) except -1 nogil:
-        """Replace the member called `name` with the one at `link`, or else move that one to the end."""
+        """Rename the member `link[0]` of the JSON object `parent` to `name`.
+
+        If a member called `name` exists, the renamed one replaces it. Otherwise the renamed one becomes the last
+        member.
+        """
         cdef Node *member = link[0]
         self.grow(name.quoted.length)
         link[0] = member.next
@@ -323,7 +335,7 @@ cdef class Tree:
         return 0
 
     cdef int copy_value(self, Node *target, const Node *source) except -1 nogil:
-        """Make a deep copy, which a later operation can change."""
+        """Deep-copy the JSON value `source` into `target`, so that later edits of `target` do not affect `source`."""
         cdef Node **link = &target.first
         target.kind, target.text, target.first = source.kind, source.text, NULL
         source = source.first
@@ -361,7 +373,10 @@ cdef inline bint is_same(const Name *a, const Name *b) noexcept nogil:
 
 
 cdef bint is_same_ignoring_case(const Name *a, const Name *b) noexcept nogil:
-    """Compare as Go, .NET and Java do, one character at a time. U+017F and U+212A equal `s` and `k`."""
+    """Return whether two member names are equal ignoring case, compared per character as in Go, .NET and Java.
+
+    For example, the long s (U+017F) equals `s`, and the Kelvin sign (U+212A) equals `k`.
+    """
     cdef size_t i
     if a.decoded.length != b.decoded.length:
         return False
@@ -389,7 +404,7 @@ cdef int read_hex(const uint32_t *digits) noexcept nogil:
 
 
 cdef uint32_t short_escape(uint32_t letter) noexcept nogil:
-    """Return the character for which a backslash and `letter` stand, or 0."""
+    """Decode the letter of a JSON backslash escape, such as `n` for newline. Return 0 if the escape is invalid."""
     cdef const char *letters = b'"\\/bfnrt'
     cdef const char *characters = b'"\\/\b\f\n\r\t'
     cdef const char *found = strchr(letters, letter) if letter < 0x80 else NULL
@@ -418,7 +433,10 @@ cdef Text unescape(Text text, uint32_t *decoded) noexcept nogil:
 
 
 cdef Node **find_member(const Node *parent, const Name *name) noexcept nogil:
-    """Return the link to the member called `name`, or else the empty link after the last member."""
+    """Return the address of the linked-list pointer to the member `name` of the JSON object `parent`.
+
+    If there is no such member, return the address of the NULL pointer that ends the list.
+    """
     cdef Node **link = <Node **>&parent.first
     while link[0] != NULL and not is_same(link[0].name, name):
         link = &link[0].next
@@ -426,7 +444,11 @@ cdef Node **find_member(const Node *parent, const Name *name) noexcept nogil:
 
 
 cdef Node **find_child(Node *parent, const Token *token) except? NULL nogil:
-    """Return the link to the child that `token` selects. It is empty if that child can be appended, and otherwise NULL."""
+    """Return the address of the linked-list pointer to the child that the JSON Pointer segment `token` selects.
+
+    If the child is missing but can be appended, return the address of the NULL pointer that ends the list. If it cannot
+    be appended, because `parent` is a scalar or the array index is too large, return NULL.
+    """
     cdef Node **link = &parent.first
     cdef Node *member = parent.first
     cdef int64_t index = 0
@@ -445,7 +467,7 @@ cdef Node **find_child(Node *parent, const Token *token) except? NULL nogil:
 
 
 cdef void prune(Node *parent) noexcept nogil:
-    """Remove the nodes that no `project` pointer has marked."""
+    """Remove the descendants of `parent` that the `project` setting (the list of fields to keep) did not select."""
     cdef Node **link = &parent.first
     while not parent.projected & WHOLE and link[0] != NULL:
         if link[0].projected:
@@ -461,7 +483,7 @@ cdef inline uint32_t *write_text(uint32_t *output, Text text) noexcept nogil:
 
 
 cdef uint32_t *write_value(uint32_t *output, const Node *node) noexcept nogil:
-    """Write the compact text of `node`, and return its end."""
+    """Write `node` to `output` as JSON without whitespace, and return the position after the last character."""
     cdef const Node *child = node.first
     if node.kind != ARRAY and node.kind != OBJECT:
         return write_text(output, node.text)

@@ -88,7 +88,8 @@ class DataPlane:
             header_bytes=settings.limits.header_bytes,
             headers=settings.limits.headers,
             url_bytes=settings.limits.url_bytes,
-            body_bytes=0,  # Each route has its own limit, which may exceed the global one.
+            # Disable the proxy-wide body size limit. Each route enforces its own, which may exceed `limits.body_bytes`.
+            body_bytes=0,
             requests_per_connection=settings.limits.requests_per_connection,
             connections=settings.limits.connections,
             buffer_bytes=settings.limits.buffer_bytes,
@@ -217,7 +218,10 @@ class DataPlane:
         return {**self._limits.view(), **({"redis": self._quotas.view} if self._quotas else {})}
 
     def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
-        """Reset one key of a rate limit. Raises OSError, after resetting it locally, if Redis is unreachable."""
+        """Restore the full quota of `key`, such as a client IP, under rate limit `name`. Return whether any was used.
+
+        Raises OSError if Redis is unreachable. The quota has then been reset on this machine only.
+        """
         had_usage, shared = self._limits.reset(name, key), self._limits.shared_key(name, key)
         if shared is None or self._quotas is None:
             return had_usage
@@ -244,7 +248,9 @@ class DataPlane:
     # --- Internals ---
 
     def _pending_first_checks(self) -> list[str]:
-        """Return a not-ready message for each upstream with unchecked targets. After start-up, the list is empty."""
+        """Return a /readyz message for each upstream whose targets still await their first health check after
+        start-up.
+        """
         pending = [
             f"upstream {member.engine.name}: not checked yet: {', '.join(unknown)}"
             for member in (self._upstreams if self._is_starting else ())
@@ -254,7 +260,9 @@ class DataPlane:
         return pending
 
     def _apply_settings(self, settings: Gateway, maybe_yield: YieldCallback) -> None:
-        """Build and activate the routes and upstreams. All steps that can fail run before the commit."""
+        """Build the routes and upstreams for `settings`, and activate them. If building fails, the old ones stay
+        active.
+        """
         if any(map(engine_health, settings.upstreams.values())):
             self._share_health()
         if (cache := open_cache(settings, self._region, maybe_yield)) is not None and self.cache is None:
@@ -302,11 +310,13 @@ class DataPlane:
             self._shares_health = True
             try:
                 self.proxy.use_region(self._region)
-            except RegionError as error:  # After an upgrade (USR2), the region may have another version's layout.
+            except RegionError as error:
+                # After a live upgrade (SIGUSR2), the inherited shared memory may have the layout of another fastcore
+                # version.
                 log.error("health: upstream state is not shared between workers until the next restart: %s", error)
 
     def _start_quota_client(self, settings: Gateway) -> None:
-        """Start the Redis quota client when the first shared limit appears. It runs until the worker exits."""
+        """Start the Redis client for rate limits that are shared between gateways, unless it is already running."""
         if self._quotas is None:
             # Imported lazily because the redis package is optional.
             from fastcore_services.gateway.ratelimit.quota_client import QuotaClient

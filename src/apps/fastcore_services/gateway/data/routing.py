@@ -124,8 +124,8 @@ class RouteFactory:
         for index, route in enumerate(settings.routes):
             name = route_name(index, route)
             engines = tuple((dependencies.upstream(used), settings.upstreams[used]) for used in upstreams_of(route))
-            # Unchanged routes and upstreams keep their identity. Routes with auth are always rebuilt, because their
-            # providers may have changed.
+            # Look up the previously built route by id(): a reload reuses the settings object of an unchanged route.
+            # Routes with auth are always rebuilt, because their auth providers may have changed.
             entry = before.get(id(route))
             if entry is None or entry[1] != name or entry[2] != engines or route.auth is not None:
                 engine_route = _engine_route(settings, index, route, dependencies)

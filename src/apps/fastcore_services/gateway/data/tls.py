@@ -1,4 +1,4 @@
-"""The gateway's TLS in one worker: metrics of the listeners' context, and TLS for health checks."""
+"""TLS support in a gateway worker: metrics for client-facing TLS, and TLS connections for upstream health checks."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from fastcore_services.common.runtime.tls import TlsWatcher
 
 
 class ListenerTls(TlsWatcher):
-    """The context of the data plane's TLS listeners, with metrics."""
+    """Holds the TLS context for client connections, and publishes handshake and certificate metrics."""
 
     def __init__(self, settings: Tls, protocols: tuple[str, ...], region: Region, metrics: Metrics, prefix: str):
         self._metrics, self._prefix = metrics, prefix

@@ -1,7 +1,7 @@
 """Sets up one worker's rate limits in shared memory and reports their state.
 
-The proxy engine enforces the limits. A reload recreates them on the same table, so unchanged limits keep their usage.
-So does an upgrade, because the new master inherits the shared region.
+The proxy engine enforces the limits. Their counters are in shared memory, so a limit whose settings are unchanged keeps
+its counts across configuration reloads and live upgrades.
 """
 
 import logging

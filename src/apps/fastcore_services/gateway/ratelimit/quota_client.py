@@ -1,7 +1,10 @@
-"""Leases units of shared rate limits from Redis, with one round trip for all waiting requests of a worker.
+"""Reserves quota from Redis for rate limits that are shared between gateways.
 
-Each lease includes extra units. Their number doubles if a key needs more before its lease expires, and halves
-otherwise. A busy key therefore costs about one Redis call per lease, and a quiet key takes only the units that it uses.
+One round trip serves all waiting requests of a worker. It also reserves extra quota, which later requests can use for a
+short time (a lease) without calling Redis. The extra amount doubles if a rate limit key uses it up before the lease
+expires, and halves otherwise. A busy key therefore costs about one Redis call per lease, and a quiet key wastes no
+quota.
+
 While Redis is unreachable, requests do not wait: `on_redis_error` applies, and one greenlet tries to reconnect.
 """
 
@@ -32,7 +35,8 @@ log = logging.getLogger("fastcore.gateway")
 
 TRACKED_KEYS_MAX = 65536
 UNITS_MAX = 1 << 18  # Maximum number of rate limit units that one call to Redis reserves for future requests.
-# Maximum time for which a rejection by Redis is cached. It bounds how long a reset by another gateway goes unnoticed.
+# Maximum time for which an "over the limit" reply from Redis is cached. If another gateway resets the limit's counter,
+# this gateway notices within this time.
 REJECTION_TTL_NS = 1_000_000_000
 
 
@@ -46,7 +50,7 @@ class QuotaClient:
         self._timeout = settings.timeout / 1000
         self._client = _client(settings)
         self._extra: LRUCache[tuple[bytes, bytes], tuple[int, int]] = LRUCache(TRACKED_KEYS_MAX)
-        """The expiry time and the number of extra units of each key's last lease."""
+        """Maps (limit name, key) to (expiry in monotonic nanoseconds, amount) of the quota last reserved in advance."""
         self._wakeup = gevent.event.Event()
         self.queue = QuotaQueue(
             reactor,
@@ -84,8 +88,9 @@ class QuotaClient:
             # Wake up periodically, because another worker may have marked Redis unreachable.
             self._wakeup.wait(self._settings.retry_interval / 1000)
             self._wakeup.clear()
-            # The epoch changes whenever Redis is marked reachable or unreachable. Read it before take() reads the usage
-            # of the keys, so that a change in between is detected.
+            # `epoch` counts how often Redis was marked unreachable or reachable, and is odd while it is unreachable.
+            # Read it before taking the batch, so that an outage that makes the batch's usage counts stale is always
+            # detected.
             epoch = self.queue.epoch
             batch = self.queue.take()
             try:
@@ -94,7 +99,9 @@ class QuotaClient:
             finally:
                 batch.done()
             if self.queue.unreachable:
-                self.queue.take().done()  # Release the requests queued in the meantime. No more will be queued.
+                # Resume the requests that began waiting for Redis during the last call. New requests do not wait while
+                # Redis is unreachable.
+                self.queue.take().done()
                 self._await_redis()
 
     def _request_units(self, requests: list[QuotaRequest], epoch: int) -> None:
@@ -124,7 +131,8 @@ class QuotaClient:
             self._mark_unreachable(error, epoch)
             return
         if self.queue.epoch != epoch:
-            return  # The replies are stale: this machine fell back to local counting in the meantime.
+            # Discard the replies: during the call, another worker marked Redis unreachable, so they may be out of date.
+            return
         for request, reply in zip(requests, replies, strict=True):
             apply_reply(request, reply, started, self._settings.timeout * 1_000_000)
 
@@ -133,7 +141,8 @@ class QuotaClient:
         if not request.lease:
             return needed
         until, extra = self._extra.get((request.name, request.key), (0, 0))
-        # Lease at most a quarter of the burst in advance, to leave units for other machines.
+        # Reserve at most a quarter of the rate limit's burst for future requests, so that other gateways still get
+        # quota.
         max_extra = min(UNITS_MAX, request.burst // 4) // request.cost * request.cost
         extra = min(2 * extra + needed, max_extra) if now < until else extra // 2 // request.cost * request.cost
         self._extra[request.name, request.key] = (now + request.lease, extra)
@@ -167,10 +176,10 @@ class QuotaClient:
 
 
 def apply_reply(request: QuotaRequest, reply: list[int], started: int, timeout: int) -> None:
-    """Grant or refuse a quota request according to Redis's reply. All times are in nanoseconds.
+    """Grant or refuse a request for rate limit quota according to Redis's reply. All times are in nanoseconds.
 
-    The lease counts from `started`, when the request was sent. Redis charged the units later, so they are always used
-    within one lease period of being charged.
+    Granted quota expires `request.lease` (or `timeout`, if that is 0) after `started`, the time at which the call to
+    Redis began. Counting from the start of the call ensures that a slow reply cannot extend the quota's validity.
     """
     units, debt_s, debt_n, wait_s, wait_n = reply
     debt = debt_s * NS + debt_n

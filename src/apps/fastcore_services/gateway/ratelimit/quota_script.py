@@ -1,12 +1,13 @@
-"""The Redis script for shared rate limits. One call grants a batch of units for one key.
+"""The Lua script that grants quota in Redis for rate limits that are shared between gateways.
 
-The script implements GCRA on Redis's clock. A key holds its theoretical arrival time as "seconds:nanoseconds" and
-expires shortly after that time. Times are pairs because Lua has only doubles. The suffix "r" marks a key that was
-reset, for which the usage that gateways report is ignored.
+The script implements the generic cell rate algorithm (GCRA) on Redis's clock. A Redis key holds GCRA's theoretical
+arrival time as "seconds:nanoseconds", and expires shortly after that time. Times are split into two numbers because
+Lua's doubles are not precise enough for nanosecond timestamps.
 
-Each call reports the key's usage as last known to the gateway. This restores the state after Redis loses its data, and
-adds the usage that was counted locally during an outage. If the key exists, the maximum reply delay is subtracted from
-the reported usage. Otherwise every call would advance the state by one round trip.
+With each call, the gateway reports how much quota it knows to be used, and the script keeps the higher of the stored
+and reported values. This restores the state after Redis loses its data or was unreachable. A report is slightly out of
+date when it arrives, so if the key exists, the gateway's Redis timeout is subtracted from it. Otherwise, network delay
+would be counted as usage. Reports are ignored if the stored value ends in "r", which marks an operator's reset.
 """
 
 import hashlib
@@ -95,10 +96,10 @@ def _pipeline(client: Any, calls: list[tuple[bytes, list[int]]]) -> list[Any]:
 
 
 def reset_key(client: Any, key: bytes, span_ns: int) -> bool:
-    """Clear a rate limit key in Redis for all gateways, and return whether it had any usage.
+    """Clear a rate limit key in Redis for all gateways, and return whether any of its quota had been used.
 
-    For at least `span_ns`, the refill time of a full burst, the script ignores the usage that gateways report for the
-    key.
+    Gateways normally write the usage that they remember back to Redis, which would undo the reset. That is disabled for
+    this key for at least `span_ns`, the nanoseconds that a fully used quota takes to refill.
     """
     before = client.set(key, b"0:0r", ex=span_ns // NS + 2, get=True)
     return before not in (None, b"0:0r")

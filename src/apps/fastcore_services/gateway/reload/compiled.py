@@ -97,13 +97,18 @@ def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Com
 
 
 def _check_revocations(path: str, history: str | None) -> None:
-    """Refuse an unreadable revocation file or a missing directory. Revoked credentials would be accepted otherwise."""
+    """Raise InvalidSettingsError if the revocation file at `path` is unreadable or its directory is missing.
+
+    A missing directory is allowed if the gateway will create it along with `history`, the config history directory.
+    """
     try:
         RevocationFile(path).check()
     except OSError as error:
         is_missing = isinstance(error, FileNotFoundError)
         if is_missing and history and FilePath(history).resolve().is_relative_to(FilePath(error.filename).resolve()):
-            return  # The gateway creates `reload.directory` and its parents before any worker starts.
+            # The missing directory is `reload.directory` or one of its parents, which the gateway creates before
+            # workers start.
+            return
         raise InvalidSettingsError(
             f"auth.revocations: cannot read {error.filename or path}: {error.strerror}"
         ) from None
@@ -125,7 +130,10 @@ def verify_revocations_move(old: Gateway, new: Gateway) -> None:
 
 
 def _check_access_log(path: str) -> None:
-    """Check that the access log can be opened. The same failure in a starting worker would stop the service."""
+    """Raise InvalidSettingsError if the access log cannot be opened.
+
+    This is checked during validation, because a worker that fails to open the log at start-up stops the whole gateway.
+    """
     if path in ("off", "-", "/dev/stdout"):
         return
     try:

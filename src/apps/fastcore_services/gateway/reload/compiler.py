@@ -81,7 +81,9 @@ class Compiler:
                 ):
                     response = self._exchange((operation, text, self._file, self._flags))
             except BaseException:
-                self._kill_process()  # The pipe may contain a partial response.
+                # Kill the validation process, because the next call could otherwise read the rest of this call's
+                # response.
+                self._kill_process()
                 raise
             self._idle_timer = gevent.spawn_later(IDLE_SECONDS, self._kill_process)
         if isinstance(response, InvalidSettingsError):

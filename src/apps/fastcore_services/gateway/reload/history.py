@@ -74,7 +74,9 @@ class Entry:
 
 class _AnyReleaseUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> type[Compiled]:
-        return Compiled  # The pickle contains only this class, but other fastcore versions define it in other modules.
+        # Ignore the pickled module path. The file always holds a `Compiled`, but another fastcore version may have
+        # defined that class in a different module.
+        return Compiled
 
 
 class History:
@@ -104,8 +106,9 @@ class History:
             except OSError as error:
                 if self.current() != entry:
                     raise
-                # The index was replaced and only its fsync failed. Continue, because the workers already use the new
-                # index, and a restart reads the config file instead of the history.
+                # The new index.json is in place and only its fsync failed, so log the error and continue. Workers
+                # already see the new file, and losing it in a crash is harmless because a restart reads the config
+                # file.
                 log.error(
                     "reload.directory: %s; a power cut may remove configuration number %d from the history",
                     error,
@@ -158,7 +161,10 @@ class History:
         return compiled
 
     def load_text(self, number: int) -> str:
-        """Return the YAML of configuration `number`, even if another release recorded it. Raises like `load`."""
+        """Return the YAML text of configuration `number`, even if another fastcore version saved it.
+
+        Raises KeyError if the configuration is missing or unreadable.
+        """
         try:
             with (self.directory / f"{number:d}.settings").open("rb") as file:
                 return str(_AnyReleaseUnpickler(file).load().text)
@@ -247,7 +253,10 @@ class History:
 
 
 def private_history() -> History:
-    """Create an in-memory history that is deleted on exit, and remove those left by killed processes."""
+    """Create a config history in a temporary, memory-backed directory that is deleted when this process exits.
+
+    Also removes such directories that killed gateways have left behind.
+    """
     owner = os.getpid()
     history = History(create_process_directory(PREFIX, memory_directory()))
 

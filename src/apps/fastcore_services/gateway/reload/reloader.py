@@ -43,14 +43,18 @@ from fastcore_services.gateway.time_slicing import TimeSlicer
 
 log = logging.getLogger("fastcore.gateway")
 
-PROPAGATION_SECONDS = 5.0  # How long a change waits for all workers to apply it before responding.
-RELOAD_SECONDS = 60.0  # How long a change waits for the master to commit or refuse a reload.
+# How long an admin request that changes the configuration waits for all workers to apply the change.
+PROPAGATION_SECONDS = 5.0
+# How long an admin request that changes the configuration waits for the master process to accept or refuse the reload.
+RELOAD_SECONDS = 60.0
 POLL_SECONDS = 5.0  # Polling interval for file systems without change notifications, such as NFS.
 RETRY_SECONDS = 1.0
 CONTROL_SETTINGS = ("control_token", "control_hosts", "audit_log")  # Changing these rebuilds the control plane.
 TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 WORKER_POLL_SECONDS = 0.005
-TIME_SLICE_SECONDS = 0.0001  # Maximum delay for requests during a reload. Applying 5,000 routes takes 50 ms in total.
+# A reload yields to the event loop after this much work, so that requests are still served. Applying 5,000 routes in
+# one step would block them for 50 ms.
+TIME_SLICE_SECONDS = 0.0001
 
 
 class Reloader:
@@ -126,7 +130,8 @@ class Reloader:
     def roll_back(self, number: int, *, by: str, save: bool = True) -> dict[str, Any]:
         """Apply the text of an earlier configuration, as `put` does. Raises KeyError if it is not in the history."""
         text = in_thread(self._history.load_text, number)
-        if is_empty(text):  # The gateway started without a config file.
+        # An empty text means that the gateway started without a config file, so restore the default settings.
+        if is_empty(text):
             text = "{}\n"
         return self._change(text, f"rollback to {number}", by, save, None)
 
@@ -170,7 +175,9 @@ class Reloader:
         started = time.monotonic()
         file = Path(self._config_source.file).resolve() if save and self._config_source.file is not None else None
         try:
-            if is_empty(text):  # A failed template or download would otherwise remove every route.
+            # Reject an empty config. It usually comes from a failed deployment script, and applying it would remove
+            # every route.
+            if is_empty(text):
                 raise InvalidSettingsError("the settings must not be empty; send {} to use the defaults")
             if self._plane.settings.control_token is None:
                 self._compiler.check_unprivileged(text, self._active().text)
@@ -207,16 +214,19 @@ class Reloader:
         }
 
     def _active(self) -> Compiled:
-        """Return the active configuration. This worker may still run an older one."""
+        """Return the newest configuration in the shared history, which this worker may not have applied yet."""
         try:
             return in_thread(self._history.load, (self._history.current() or self._config_source.entry).number)
         except KeyError:  # The history entry is unreadable, for example because another fastcore version wrote it.
             return self._config_source.compiled
 
     def _verify_change(self, compiled: Compiled, *, has_file: bool) -> list[str]:
-        """Return the changed settings that need new workers. Raises InvalidSettingsError or NeedsReloadError.
+        """Check that the configuration `compiled` can be applied, and return the changed settings that need new
+        workers.
 
-        The master would refuse the same changes, but a refusal can keep a stock gunicorn master busy for a long time.
+        Raises InvalidSettingsError or NeedsReloadError if it cannot. The master process repeats these checks, but
+        failing here avoids a refused reload, which can block the master for a long time when run by the `gunicorn`
+        command.
         """
         old, new = self._active().general_settings(), compiled.general_settings()
         restart_keys = changes_needing_new_workers(old, new)
@@ -288,7 +298,9 @@ class Reloader:
         os.kill(os.getppid(), signal.SIGHUP)
 
     def _reload_master(self, compiled: Compiled, restart_keys: list[str]) -> Entry | None:
-        """Have the master reload the config file. Return the new entry, or None if the outcome is not known in time.
+        """Send SIGHUP to the master process, so that it reloads the config file and starts new workers.
+
+        Returns the new config history entry, or None if the master has not finished within RELOAD_SECONDS.
 
         Raises:
             InvalidSettingsError: The master refused the reload.
@@ -303,8 +315,8 @@ class Reloader:
                 raise InvalidSettingsError(reason)
             if (entry := self._history.current()) != checked:
                 checked = entry
-                # Use the active history entry only if it has the same configuration text. Otherwise it comes from an
-                # earlier SIGHUP.
+                # A new configuration became active. Check that it is the one requested here, because the master may
+                # have been finishing an earlier reload.
                 if self._active().text == compiled.text:
                     return entry
         return None
@@ -360,7 +372,8 @@ class Reloader:
                 return
             in_thread(sync_files, [str(file)])
             compiled = self._compiler.compile(text)
-            if self._history.last_fingerprint() == fingerprint:  # The master has just read the same file after a HUP.
+            # Skip this version of the config file, because the master process has just loaded it after a SIGHUP.
+            if self._history.last_fingerprint() == fingerprint:
                 return
             if restart_keys := self._verify_change(compiled, has_file=True):
                 self._start_workers(restart_keys)
@@ -385,13 +398,19 @@ class Reloader:
                 gevent.sleep(RETRY_SECONDS)
                 continue
             self._number.set(self.number if self._metrics.is_leader() else 0)
-            with contextlib.suppress(TimeoutError):  # Wake up periodically, because the leader may have changed.
+            # Wake up periodically to refresh the config number gauge. Only the leader worker sets it, and the leader
+            # can change.
+            with contextlib.suppress(TimeoutError):
                 wait_read(watch.fileno(), timeout=POLL_SECONDS)
             if watch.read() is None:  # The history directory was deleted, so the gateway is shutting down.
                 return
 
     def _catch_up(self) -> bool:
-        """Try to apply the newest history entry. Return False if there is no new one. Raises transient OSErrors."""
+        """Try to apply the newest configuration in the shared history. Return False if this worker has already tried
+        it.
+
+        A lack of memory or file descriptors raises OSError, so that the caller can retry. Other failures are logged.
+        """
         entry = self._history.current()
         if entry is None or entry.number <= self._last_attempted:
             return False

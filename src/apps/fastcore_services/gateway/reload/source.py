@@ -28,6 +28,7 @@ class ConfigSource:
             return self
         compiled = self.history.load(entry.number)
         settings, route_cache = compiled.settings(self.route_cache, no_yield)
-        if changes_needing_new_workers(self.settings, settings):  # The master is about to replace this worker.
+        # The newest settings cannot be applied to this worker. Keep the old ones until the master replaces the worker.
+        if changes_needing_new_workers(self.settings, settings):
             return self
         return replace(self, entry=entry, compiled=compiled, settings=settings, route_cache=route_cache)

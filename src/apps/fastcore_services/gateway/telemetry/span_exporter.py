@@ -123,7 +123,9 @@ def main() -> None:
             lost = 0 if sent is SpanExportResult.SUCCESS else len(batch)
             try:
                 os.write(1, json.dumps({"sent": len(batch) - lost, "lost": lost}).encode() + b"\n")
-            except BrokenPipeError:  # The worker has exited. Its successor's exporter sends the remaining spans.
+            except BrokenPipeError:
+                # The parent worker has exited. Another worker will start a new exporter, which sends the remaining
+                # spans.
                 return
         if len(batch) == BATCH_SIZE:
             continue

@@ -53,7 +53,9 @@ class Tracer:
         try:
             with contextlib.suppress(TimeoutError), gevent.Timeout(FLUSH_SECONDS, TimeoutError()):
                 if self._process is None and self._metrics.is_leader():
-                    self._start()  # No exporter has run yet, and no other worker would send the queued spans.
+                    # Start an exporter process just to flush the queued spans. None is running, and only the leader
+                    # worker starts one.
+                    self._start()
                 if self._process is not None and self._process.poll() is None:
                     self._process.stdin.close()
                     self._reader.get()
@@ -69,7 +71,10 @@ class Tracer:
                 gevent.sleep(RESTART_SECONDS)
 
     def _export_while_leader(self) -> str | None:
-        """Run one exporter. Return the reason if it fails, or None once another worker has become the leader."""
+        """Run the span exporter process for as long as this worker is the leader (the worker elected to export spans).
+
+        Returns an error description if the process fails, or None once another worker has become the leader.
+        """
         try:
             self._start()
             while not gevent.wait([self._reader], LEADER_POLL_SECONDS):
@@ -83,7 +88,10 @@ class Tracer:
             return str(error)
 
     def _start(self) -> None:
-        """Start an exporter. `stop` may interrupt this, so `_process` is set only after the settings were sent."""
+        """Start the span exporter process and send it its settings.
+
+        `_process` is set last, so that if `stop` interrupts this method, it never sees a process that has no settings.
+        """
         settings = self._settings
         options = {
             "region": self._region.fd,
@@ -98,7 +106,8 @@ class Tracer:
         )
         process.send_settings(options)
         self._process = process
-        # The reader has its own greenlet so that `stop` never interrupts it, which would lose a partly read line.
+        # Read the exporter's output in a separate greenlet. `stop` kills the current one, which could lose a partly
+        # read line.
         self._reader = gevent.spawn(self._read_reports, process)
 
     def _read_reports(self, process: Any) -> object:

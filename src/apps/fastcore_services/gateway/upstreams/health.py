@@ -22,7 +22,9 @@ from fastcore_services.gateway.upstreams.probe_common import CheckFailedError
 
 log = logging.getLogger("fastcore.gateway")
 
-LEASE_RENEWAL_SECONDS = 1.0  # Seconds between renewals of the health check lease, which lasts three times as long.
+# A worker must hold an upstream's lease to run its health checks. It renews the lease at this interval, and loses it
+# after three intervals without a renewal.
+LEASE_RENEWAL_SECONDS = 1.0
 
 
 def engine_health(upstream: UpstreamModel) -> Health | None:

@@ -81,7 +81,9 @@ class _Probe:
         if status != "0":
             raise CheckFailedError(f"grpc-status {status or 'missing'}: {self._headers.get('grpc-message', '')}"[:200])
         if self._body[5:] != SERVING:
-            raise CheckFailedError("the gRPC service is not serving")
+            raise CheckFailedError(
+                "the gRPC service is not serving: its health check returned a status other than SERVING"
+            )
 
 
 def _grpc_request(service: str) -> bytes:

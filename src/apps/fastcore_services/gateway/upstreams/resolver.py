@@ -86,7 +86,7 @@ class Resolver:
 
     @property
     def unresolved(self) -> list[str]:
-        """The host names that have never been resolved."""
+        """The targets whose host names have not yet been resolved successfully."""
         return [
             str(target.address)
             for target in self._upstream.targets

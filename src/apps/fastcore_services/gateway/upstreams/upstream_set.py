@@ -21,7 +21,8 @@ from fastcore_services.gateway.reload.compiled import YieldCallback
 from fastcore_services.gateway.upstreams.health import HealthChecker, HealthReporter, engine_health
 from fastcore_services.gateway.upstreams.resolver import Resolver
 
-RESOLVER_SETTINGS = ("targets", "resolve_interval")  # Changing only these settings replaces just the resolver.
+# If a reload changes only these settings of an upstream, it keeps its connections and gets a new DNS resolver.
+RESOLVER_SETTINGS = ("targets", "resolve_interval")
 
 
 @dataclass(slots=True)
@@ -80,7 +81,9 @@ class UpstreamSet:
                 self._retired.add(member.engine)
             elif id(member.resolver) not in resolvers:
                 member.resolver.stop()
-                replacement.resolver.start()  # Started only now, so that targets change together with the routes.
+                # Start the new DNS resolver here and not in `prepare`, because starting it changes the targets of a
+                # live upstream.
+                replacement.resolver.start()
 
     def cancel(self, prepared: Mapping[str, ManagedUpstream]) -> None:
         """Discard the prepared upstreams, and stop those that `prepare` created."""
