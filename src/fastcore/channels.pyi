@@ -35,10 +35,15 @@ class Position(NamedTuple):
     slot: int
 
 class ChannelsError(Exception):
-    """The channel or reader table is full, or the shared memory section is incompatible."""
+    """The limit on channels or on reading processes was reached, or the shared memory has an incompatible layout."""
 
 def section_size(*, ring: int | None = None, channels: int | None = None) -> int:
-    """Return the number of bytes that a Channels object with these options needs in a Region."""
+    """Return the number of bytes of shared memory that a Channels object with these options needs.
+
+    Args:
+        ring: Size of the message ring buffer in bytes.
+        channels: Maximum number of channels.
+    """
 
 @final
 class Channels:
@@ -66,9 +71,9 @@ class Channels:
     def history(self) -> SharedCache | None: ...
     @property
     def reader_id(self) -> int | None:
-        """This process's index (0 to 63) among the readers of the shared ring buffer.
+        """This process's index (0 to 63) among the processes that read published messages from shared memory.
 
-        None if no `fastcore.fanout.Fanout` is attached.
+        The value is None unless this process has an open `fastcore.fanout.Fanout` for these channels.
         """
     @property
     def reader_count(self) -> int:
@@ -78,7 +83,7 @@ class Channels:
         """The maximum message size in bytes, including the WebSocket frame header."""
     @property
     def ring(self) -> tuple[int, int]:
-        """The ring buffer's size and the total amount ever written to it, as a tuple of byte counts."""
+        """A tuple (capacity in bytes, total bytes ever written) for the ring buffer that carries published messages."""
     def publish(
         self,
         channel: str | Buffer,
@@ -100,33 +105,43 @@ class Channels:
         """Send a message to all subscribers of a channel.
 
         Args:
-            before: The message. If `after` is given, the message is `before`, the decimal offset, then `after`.
-            history: The number of publications that the channel's history keeps.
-            ttl: Seconds for which the history keeps them.
-            entry: The numbers of leading and trailing bytes of the message that the history omits.
+            before: The message. If `after` is given, the message consists of `before`, then the message's offset (its
+                sequence number in the channel) in decimal, then `after`.
+            history: The number of recent messages that the channel keeps for clients that reconnect.
+            ttl: Seconds for which those messages are kept.
+            entry: The numbers of bytes to trim from the start and the end of the copy that is stored in the history.
             delay: Milliseconds for which delivery may be delayed to batch the message with others.
-            version: The message is sent only if this exceeds the channel's last version with the same `version_epoch`.
-            offset: With `epoch`, the position assigned by an external engine, which then also keeps the history.
-            publisher: The user whose share of the history the message occupies. A full history evicts from the largest
-                share.
-            anonymous: The publisher can choose its name freely, so all anonymous publishers count as one share.
+            version: The message is sent only if `version` exceeds the last one published with the same `version_epoch`.
+            offset: With `epoch`, the stream position assigned by an external broker such as Redis. That broker then
+                also keeps the history.
+            publisher: The user that the stored message is accounted to. When the history is full, it evicts messages of
+                the user that occupies the most space.
+            anonymous: True if the `publisher` name is not authenticated. All such publishers are accounted as one user.
 
         Returns:
             The channel's new position, or None if `version` is outdated.
 
         Raises:
             ValueError: The message is too large for the ring buffer.
-            ChannelsError: The channel table is full.
-            TimeoutError: A process that holds the channels' lock is not running.
+            ChannelsError: The maximum number of channels has been reached.
+            TimeoutError: Another process has stalled while holding the channels' lock.
         """
     def position(self, channel: str | Buffer) -> Position:
-        """Return the channel's current Position, including its latest offset and epoch."""
+        """Return the channel's Position, which includes its last message's sequence number (offset) and stream ID
+        (epoch).
+        """
     def entries(self, channel: str | Buffer, epoch: int, first: int, last: int) -> list[bytes] | None:
-        """Return the history entries with offsets `first` to `last` inclusive, or None if any is unavailable."""
+        """Return the channel's stored messages with offsets `first` to `last` inclusive, or None if any is unavailable.
+
+        `epoch` identifies the message stream that the offsets belong to. Take it from `Position.epoch`.
+        """
     def reset_history(self, channel: str | Buffer) -> None:
-        """Discard the channel's history and restart it at offset 0 in a new epoch."""
+        """Discard the channel's stored messages and restart its message numbering at offset 0 with a new epoch (stream
+        ID).
+        """
     def set_position(self, channel: str | Buffer, offset: int, epoch: int) -> None:
-        """Set the channel's offset and epoch to values assigned by an external engine such as Redis.
+        """Set the channel's offset (last message number) and epoch (stream ID) to those of an external broker such as
+        Redis.
 
         Subscribers at any other position are considered to have missed messages.
         """

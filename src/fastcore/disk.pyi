@@ -125,9 +125,12 @@ class SimDisk(Disk):
         """Simulate a power loss and restart. Any unsynced data may be lost, and open files then fail with EIO."""
     @property
     def power_off(self) -> bool:
-        """Whether the simulated power loss configured by `crash_at` has occurred."""
+        """Whether the simulated disk has lost power, which happens at the operation number given as `crash_at`."""
     def flip(self, name: str, bit: int) -> None:
-        """Flip one bit in both the cached and durable contents of a file. Raises ValueError if it is out of range."""
+        """Simulate corruption by inverting bit number `bit` of the file `name`. The change survives `crash()`.
+
+        Raises ValueError if the bit is beyond the end of the file.
+        """
     def stats(self) -> SimStats:
         """Return the disk's operation and fault counters as SimStats."""
 
@@ -149,7 +152,11 @@ class File:
     def truncate(self, size: int) -> None:
         """Set the file's length to `size` bytes."""
     def sync(self) -> None:
-        """Make written data durable (fdatasync). Do not retry after an error: a retry can succeed despite lost data."""
+        """Flush written data to disk with fdatasync.
+
+        Do not retry after an error. The kernel may have discarded the data, so a second call can succeed without
+        writing it.
+        """
     def size(self) -> int:
         """Return the file's length in bytes."""
     def close(self) -> None:

@@ -101,17 +101,23 @@ class Fanout:
             RuntimeError: Clients are still connected, or this was called from a fan-out callback.
         """
     def listen(self, channel: str | Buffer, callback: Callable[[bytes], object]) -> int:
-        """Call `callback(data)` for each new message on `channel`, for messaging between processes.
+        """Call `callback(data)` for each new message on `channel`. Use this to receive messages from other processes.
 
         Returns:
-            The channel's slot, for `unlisten`.
+            The channel's slot (its index in the channel table). Pass it to `unlisten` to remove the callback.
         """
     def unlisten(self, slot: int) -> None:
-        """Remove the callback that `listen` registered for the channel in `slot`, if any."""
+        """Remove a callback that was registered with `listen`, if any. `slot` is the number that `listen` returned."""
     def subscribers(self, slot: int) -> list[Any]:
-        """Return the sessions of this process's subscribers to a channel. `slot` is the channel's `Position.slot`."""
+        """Return the session object of each client in this process that subscribes to a channel.
+
+        `slot` identifies the channel. It is a field of the Position that `Client.subscribe` returns.
+        """
     def count(self, slot: int) -> int:
-        """Return the number of this process's subscribers to a channel. `slot` is the channel's `Position.slot`."""
+        """Return the number of clients in this process that subscribe to a channel.
+
+        `slot` identifies the channel. It is a field of the Position that `Client.subscribe` returns.
+        """
     def stats(self) -> dict[str, int]:
         """Return the fan-out's statistics.
 
@@ -156,7 +162,9 @@ class Client:
     def send(self, data: Buffer, *, binary: bool = False) -> bool:
         """Send a bytes-like message to this client. Returns False if it is closing or has exceeded its queue limit."""
     def subscribe(self, channel: str | Buffer) -> Position:
-        """Subscribe to `channel` and return its current Position. Delivery starts only with `follow`.
+        """Subscribe to `channel` and return the channel's current Position.
+
+        No messages are delivered until you call `follow(position.slot, position.ring)`.
 
         Raises:
             ConnectionError: The client has disconnected.
@@ -170,8 +178,9 @@ class Client:
             offset: Publications up to this stream offset are skipped.
         """
     def unsubscribe(self, slot: int) -> bool:
-        """Unsubscribe from the channel whose `Position.slot` is `slot`. Returns False if the client was not
-        subscribed.
+        """Unsubscribe from a channel. Return False if the client was not subscribed.
+
+        `slot` identifies the channel. It is a field of the Position that `subscribe` returned.
         """
     def close(self, code: int = 1000, reason: str = "") -> None:
         """Start the closing handshake; `session.closed` is called when it ends. `reason` is truncated to 123 bytes."""
@@ -180,7 +189,10 @@ class Client:
     def resume(self) -> None:
         """Resume reading after `pause`."""
     def pong(self) -> bool:
-        """Record an application-level pong. Returns False if no ping was outstanding."""
+        """Record that the client replied to a keepalive ping with an ordinary message instead of a Pong frame.
+
+        Returns False if no ping was awaiting a reply.
+        """
     @property
     def closing(self) -> bool:
         """Whether the connection is closed or closing.

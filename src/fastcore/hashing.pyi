@@ -80,7 +80,10 @@ def crc32c(data: Buffer, value: int = 0) -> int:
     """Return the CRC-32C (Castagnoli, RFC 3720) of a bytes-like object, continuing from the checksum `value`."""
 
 def crc32c_mask(value: int) -> int:
-    """Mask a checksum for storage next to its data, as LevelDB does. See fc/base/crc32c.h."""
+    """Return a reversibly scrambled form of a CRC for storage, as LevelDB does. `crc32c_unmask` reverses it.
+
+    Stored CRCs are masked because a CRC is weak over data that itself contains plain CRCs.
+    """
 
 def crc32c_unmask(value: int) -> int:
     """Recover the original checksum from the result of `crc32c_mask`."""
@@ -220,15 +223,20 @@ class BoundedLoad:
     def acquire(self, key: str | Buffer) -> _Node:
         """Choose a node for `key`, increment its load and return it. Raises LookupError if there are no nodes."""
     def release(self, node: _Node) -> None:
-        """Decrement the load of `node`.
+        """Report that one unit of work that `acquire` assigned to `node` has finished, decrementing the node's load.
 
         Raises:
             KeyError: The node is unknown.
             ValueError: The node's load is already 0.
         """
     def capacity(self, node: _Node) -> int:
-        """Return the node's load limit for the next `acquire`: ceil(factor * (total + 1) * its share by weight)."""
+        """Return the load (number of unreleased `acquire` calls) at which the next `acquire` would skip `node`.
+
+        The limit is ceil(factor * (total load + 1) * node weight / sum of all weights).
+        """
     def load(self, node: _Node) -> int:
-        """Return the current load of `node`. Raises KeyError if the node is unknown."""
+        """Return the number of times that `node` was acquired and not yet released. Raises KeyError if it is
+        unknown.
+        """
     def loads(self) -> dict[_Node, int]:
         """Return a dict that maps each node to its load, which is its number of unreleased `acquire` calls."""

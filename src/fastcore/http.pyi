@@ -48,7 +48,11 @@ class ProtocolError(Exception):
     def __init__(self, message: str, *, code: str, status: int, offset: int) -> None: ...
 
 class RemoteProtocolError(ProtocolError):
-    """The peer violated the protocol. `offset` is relative to the start of the message or of the body data fed."""
+    """The peer sent invalid HTTP.
+
+    `offset` is the position of the invalid byte. It counts from the start of the message or, for an error in the body,
+    from the first body byte in the current `feed` call.
+    """
 
 class LocalProtocolError(ProtocolError):
     """The caller used the parser in a state that does not allow the call. `status` is 500."""
@@ -141,7 +145,10 @@ class Request(Message):
 
 @final
 class Response(Message):
-    """A parsed status line and its headers. No EndOfMessage follows an interim (1xx) response, except for 101."""
+    """A parsed status line and its headers.
+
+    For an interim (1xx) response other than 101, the parser emits no EndOfMessage event.
+    """
     @property
     def status(self) -> int:
         """The status code as an int."""
@@ -158,7 +165,11 @@ class Data:
 
 @final
 class EndOfMessage:
-    """The message is complete. `trailers` are as received: never merge them into the headers (RFC 9110 6.5.1)."""
+    """An event that marks the end of an HTTP message.
+
+    `trailers` holds the fields sent after a chunked body, unfiltered. Do not merge them into the headers (RFC 9110
+    6.5.1).
+    """
     @property
     def trailers(self) -> Headers: ...
 

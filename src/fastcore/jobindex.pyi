@@ -127,11 +127,17 @@ class JobIndex:
     ) -> Job | None:
         """Return the Job that `claim` would take next without removing it, or None if no job is due."""
     def next_run_at(self, queues: str | Iterable[str]) -> int | None:
-        """Return the earliest `run_at` in the given unpaused queues, or None if they are empty. O(1) per queue."""
+        """Return the earliest due time of any job in `queues`, in milliseconds, or None if there is no job.
+
+        Paused queues are ignored. Takes O(1) per queue.
+        """
     def queues(self) -> list[str]:
         """Return the names of all queues, including empty ones."""
     def depth(self, queue: str, now: SupportsIndex) -> Depth:
-        """Count the queue's jobs that are due and not yet due at `now`, as a Depth. O(log n) per priority."""
+        """Return Depth(ready, delayed): how many of the queue's jobs are due and not yet due at `now`, in milliseconds.
+
+        Takes O(log n) for each priority level in use.
+        """
     def page(
         self,
         queue: str,
@@ -155,9 +161,9 @@ class JobIndex:
             ValueError: The cursor is invalid, or both `due` and `not_due` are given.
         """
     def pause(self, queue: str) -> None:
-        """Exclude a queue from claims until `resume` is called. Creates the queue if necessary."""
+        """Stop `claim` from returning this queue's jobs until `resume` is called. Creates the queue if necessary."""
     def resume(self, queue: str) -> None:
-        """Allow claims from a paused queue again. Does nothing if the queue is not paused."""
+        """Let `claim` return jobs from a paused queue again. Does nothing if the queue is not paused."""
     def paused(self, queue: str) -> bool:
         """Return whether the queue is paused."""
     def set_weight(self, queue: str, weight: SupportsIndex) -> None:

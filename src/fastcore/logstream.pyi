@@ -33,15 +33,18 @@ HELPER_VARIABLE: Final[str]
 def install(*, helper: bool = False, supervised: bool = False, burst_wait: float | None = None) -> None:
     """Make `sys.stdout`, `sys.stderr` and the stream, file and syslog handlers of `logging` non-blocking.
 
-    This also applies to future handlers and to forked children. Call it again after replacing the handler of SIGABRT.
-    Do not call it in a command whose output is its result, because lines may be dropped.
+    The change also applies to future handlers and to forked children. Call `install` again after replacing the SIGABRT
+    handler, so that buffered lines are still written on abort. Lines may be dropped if the output is slow, so do not
+    use this in a command whose output must be complete.
 
     Args:
-        helper: Add this process's drops to the count of its parent, and inherit its `reserve_capacity`.
-        supervised: This process runs jobs, and its parent always reads its standard error. Both standard streams
-            then block unless they refer to the original standard output, so that a job can capture them.
-        burst_wait: If the output accepts a whole buffer within this many seconds, a faster writer waits for it and
-            loses no lines. None keeps the current value, which is initially 0.1.
+        helper: Set this in a child process to add its dropped lines to its parent's count. If the parent has called
+            `reserve_capacity`, the child does too.
+        supervised: Set this in a process that runs jobs and whose parent always reads its standard error. Only writes
+            to the original standard output are then non-blocking. Other writes are synchronous, so that a job can
+            redirect and capture its own output.
+        burst_wait: When the buffers are full, a write waits instead of dropping lines, provided that the output accepts
+            a whole buffer within this many seconds. None keeps the current value, which is initially 0.1.
     """
 
 def reserve_capacity() -> None:
@@ -60,9 +63,10 @@ def drain() -> None:
     """
 
 def publish_drops(metrics: Metrics) -> None:
-    """Add the lines dropped since the last call to `fastcore_log_lines_dropped_total` in `metrics`.
+    """Add the number of log lines dropped since the last call to `fastcore_log_lines_dropped_total` in `metrics`.
 
-    A process shares its count with its forks and helpers, so any one of them can publish the drops of all.
+    The count is shared with forked children and with children that call `install(helper=True)`, so only one of these
+    processes needs to call this function.
     """
 
 class LineWriter(io.BufferedIOBase):

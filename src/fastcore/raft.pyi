@@ -226,7 +226,10 @@ class Member:
         Returns None if nothing has changed, or if too many earlier saves are still in progress.
         """
     def saved(self, number: int) -> None:
-        """Report that every `Save` up to `number` is on disk, so that the messages that depend on them can be sent."""
+        """Report that the changes returned by `to_save` are on disk, up to the one whose `Save.number` is `number`.
+
+        Raft messages that had to wait for those changes can then be sent.
+        """
     def entries(self, first: int, last: int) -> list[Entry]:
         """Return the log entries from index `first` to `last`, inclusive.
 

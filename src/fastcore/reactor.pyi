@@ -62,7 +62,7 @@ class Reactor:
     def start(self) -> None:
         """Attach to the running asyncio loop or, if there is none, to this thread's gevent hub."""
     def stop(self) -> None:
-        """Detach from the host loop. Connections stay open but are not serviced."""
+        """Detach from the gevent or asyncio loop. Connections stay open, but their events are no longer processed."""
     def call_later(self, seconds: float, function: Callable[..., object], *args: object) -> Timer:
         """Call `function(*args)` once after `seconds`, with millisecond resolution. Returns a cancellable Timer."""
     def stats(self) -> dict[str, int]:
@@ -84,7 +84,9 @@ class Timer:
 
 @disjoint_base
 class Transport:
-    """The TLS state of a connection that is moving from one owner to another."""
+    """Holds a connection's TLS session while the connection is handed over, as from an HTTP server to a WebSocket
+    handler.
+    """
 
 class Protocol:
     """Base class for connection callbacks. A Server creates one instance per connection."""
@@ -99,7 +101,10 @@ class Protocol:
     def drained(self) -> None:
         """Called when a full output queue has fallen to its low watermark. Override it to resume writing."""
     def deadline_passed(self) -> bool | None:
-        """Handle the expiry of `Connection.set_deadline`. Return True to keep the connection; otherwise it is reset."""
+        """Called when the deadline set with `Connection.set_deadline` expires.
+
+        Return True to keep the connection open. Otherwise, the connection is reset.
+        """
     def connection_lost(self, exc: BaseException | None) -> None:
         """Handle the end of the connection.
 
@@ -201,7 +206,8 @@ def connection_limit(*, proxied: bool = False) -> int:
     """
 
 def descriptor_share() -> int:
-    """Return the unit in which file descriptors are reserved: 1/16 of the limit on open files, at most 1,024.
+    """Return 1/16 of the process's limit on open files, but at most 1,024.
 
-    Client connections leave four such units free for storage, logs, admin ports, peers and upstreams.
+    Servers reject new clients as needed to keep four times this many file descriptors available for storage, logs,
+    admin ports, cluster peers and upstream connections.
     """

@@ -141,17 +141,20 @@ class SharedCache:
         """The number of independently locked partitions."""
     @property
     def block(self) -> int:
-        """The allocation unit in bytes."""
+        """The size in bytes of the blocks in which the cache allocates memory for entries."""
     @property
     def tag_slots(self) -> int:
-        """The number of slots in the tag hash table."""
+        """The size of the hash table that `invalidate_tag` uses. Tags that share a slot are invalidated together."""
     @overload
     def get(self, key: Buffer, default: None = None, *, now: float | None = None) -> bytes | None:
         """Return the value for `key` as bytes, or `default` if it is missing or stale."""
     @overload
     def get(self, key: Buffer, default: _D, *, now: float | None = None) -> bytes | _D: ...
     def get_many(self, keys: Iterable[_K], *, now: float | None = None) -> dict[_K, bytes]:
-        """Return a dict of the fresh values among `keys`, which must be hashable."""
+        """Look up several keys and return a dict of key to value. Missing and stale entries are omitted.
+
+        The keys must be hashable, so use bytes rather than bytearray.
+        """
     def find(self, key: Buffer, *, now: float | None = None) -> Entry | None:
         """Return the Entry for `key` with its metadata and age, even if it is stale. Return None if it is missing."""
     def set(
@@ -249,10 +252,10 @@ class SharedCache:
         estimate of its length in bytes. See `set` for the other arguments.
         """
     def stamp(self, tags: Iterable[str | Buffer] = ()) -> bytes:
-        """Return a token that records the current invalidation state of `tags` and of the whole cache.
+        """Return a token that lets `set` detect invalidations that happen while a value is being computed.
 
-        Call this before reading the source data and pass the token to `set`, so that an invalidation between the two
-        calls also applies to the new entry.
+        Call this method before reading the source data, then pass the token as `set(..., stamp=token)`. If one of
+        `tags` is invalidated or the cache is cleared between the two calls, the new entry is invalidated too.
         """
     def invalidate_tag(self, tag: str | Buffer, *, soft: bool = False) -> None:
         """Invalidate all entries with `tag`, or mark them as stale if `soft` is true. O(1) and non-blocking.
@@ -262,17 +265,17 @@ class SharedCache:
     def clear(self) -> None:
         """Invalidate all entries in O(1) without blocking. Later writes reuse their memory."""
     def expire(self, *, now: float | None = None) -> int:
-        """Free expired and invalidated entries and the unfinished writes of dead processes.
+        """Free expired and invalidated entries, and the unfinished writes of dead processes.
 
-        Eviction does this lazily, so calling it is only necessary for exact statistics.
+        The cache also frees them whenever it needs space, so this call is only necessary to make `stats` exact.
 
         Returns:
             The number of entries freed.
         """
     def release(self, pid: int) -> None:
-        """Free the locks and unfinished writes of the dead process `pid`, for example in gunicorn's child_exit.
+        """Free the locks and unfinished writes of the dead process `pid`, for example in gunicorn's child_exit hook.
 
-        This is optional, because other processes also detect dead owners.
+        The call is optional, because the other processes also detect that a lock's owner has died.
         """
     def stats(self) -> Stats:
         """Return the cache's Stats, aggregated over all processes."""

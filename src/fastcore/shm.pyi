@@ -14,7 +14,9 @@ class SectionInfo(NamedTuple):
     size: int
 
 class RegionError(RuntimeError):
-    """The region is full, has a conflicting section, or is not a compatible fastcore region."""
+    """A shared memory region is full, has an incompatible format, or already has the named section with another
+    layout.
+    """
 
 @final
 class Region:
@@ -65,7 +67,9 @@ class Region:
         """The region's size in bytes, or 0 if it is closed."""
     @property
     def used(self) -> int:
-        """The number of bytes allocated to sections and their directory, including untouched pages."""
+        """The number of bytes allocated in the region, including its table of sections and pages that were never
+        accessed.
+        """
     @property
     def closed(self) -> bool:
         """Whether the region has been closed."""

@@ -83,9 +83,10 @@ class TimerWheel:
         This scans the timers in one slot of the wheel. See `next_wakeup` for an O(1) alternative.
         """
     def next_wakeup(self) -> float | None:
-        """Return a lower bound for the next deadline in O(1), or None if the wheel is empty.
+        """Return a time that is no later than the next deadline, or None if there are no timers. Takes O(1).
 
-        An event loop that sleeps until this time wakes up early at most ten times per deadline.
+        The result is an estimate: an event loop that sleeps until then and calls `advance` may find nothing due. That
+        happens at most ten times per deadline.
         """
     def clear(self) -> None:
         """Cancel every timer."""

@@ -195,7 +195,10 @@ class Log:
             CorruptionError: Iteration reached a damaged record.
         """
     def step(self) -> bool:
-        """Run one unit of background work, or return False if none is pending. Requires `threaded=False`."""
+        """Perform the log's next pending disk operation, and return False if there was none.
+
+        This is only for logs opened with `threaded=False`, which have no background thread to do their I/O.
+        """
     @property
     def durable(self) -> int:
         """The position up to which all records are synced to disk."""
@@ -211,10 +214,13 @@ class Log:
     def closed(self) -> bool:
         """Whether the log is closed."""
     def close(self) -> None:
-        """Sync all records, wake all waiters and release the directory and every file descriptor, also those of open
-        iterators. In a forked child, this releases nothing.
+        """Sync all records to disk and close the log.
 
-        Raises the LogError that kept a record from becoming durable; the log is closed nevertheless.
+        Waiting callers are woken, the directory is unlocked, and all file descriptors are closed, including those of
+        open iterators. In a forked child, the log is only marked as closed.
+
+        Raises:
+            LogError: Some records could not be synced. The log is closed nevertheless.
         """
     def __enter__(self) -> Self: ...
     def __exit__(

@@ -1,4 +1,5 @@
-/* Computes the memtable space that a batch needs in each keyspace, and end keys for unbounded range deletions. */
+/* Computes the memtable space that a batch needs in each keyspace. For a range deletion without an upper bound,
+ * it also chooses a concrete bound. */
 #include <errno.h>
 #include <stdlib.h>
 

@@ -171,7 +171,7 @@ class Node:
         other nodes.
         """
     def set_wrong_cluster(self, wrong: bool) -> None:
-        """Set whether this node belongs to the wrong cluster. While it does, commands on keys fail with CLUSTERDOWN."""
+        """Set whether this node's cluster ID conflicts with its peers'. If so, key commands fail with CLUSTERDOWN."""
     def is_connected(self, id: int) -> bool:
         """Return whether this node has a connection to the node with ID `id`."""
     def set_peer(self, id: int, address: str, port: int) -> None:
@@ -197,7 +197,7 @@ class Node:
     def exclude_member(self, number: int, id: int) -> None:
         """Make the local replica of Raft group `number` ignore the member `id`, as if that node were down."""
     def drop_group(self, number: int) -> None:
-        """Delete this node's replica of a group. The node must no longer be a voter."""
+        """Delete this node's replica of Raft group `number`. The node must no longer be a voter in that group."""
     @property
     def stored_groups(self) -> list[int]:
         """The numbers of the groups that have data in the directory, whether open or not."""
@@ -221,11 +221,11 @@ class Node:
         have responded recently, and `ready` those that have caught up.
         """
     def change_members(self, number: int, voters: Collection[int], learners: Collection[int] = ()) -> None:
-        """Start a configuration change. It is complete when `groups()` no longer reports `changing`.
+        """Start changing the members of Raft group `number`. `groups()` reports `changing` until the change is done.
 
         Raises:
             BlockingIOError: This node is not the group's leader, or another change is in progress.
-            ValueError: The configuration is invalid.
+            ValueError: The member list is invalid.
         """
     def transfer_leadership(self, number: int, to: int) -> None:
         """Start transferring a group's leadership to voter `to`. Raises the same errors as `change_members`."""
@@ -255,7 +255,10 @@ class Node:
         done.
         """
     def stop(self) -> None:
-        """Close all connections and the log, or write a snapshot in memory mode. Blocks; raises OSError on failure."""
+        """Close all connections and the write-ahead log. With write="memory", save a final snapshot.
+
+        Blocks until the data is on disk, and raises OSError if it cannot be written.
+        """
     @property
     def id(self) -> str:
         """The node's ID as 40 hexadecimal digits. It is fixed for the lifetime of the data directory."""
@@ -269,10 +272,13 @@ class Node:
         """Return a histogram of all log fsyncs, as a mapping from approximate seconds to a count."""
 
 def crdt_merge(first: bytes, first_horizon: int, second: bytes, second_horizon: int) -> bytes:
-    """Merge two replicas' states of a leaderless key; see fc/kv/crdt.h. An empty state means that the key is absent.
+    """Merge two replicas' serialized CRDT values of one key, and return the result. b"" means that the key is absent.
+
+    Each `*_horizon` is the timestamp up to which that replica has purged its tombstones. Older data that the replica
+    lacks counts as deleted; see fc/kv/crdt.h.
 
     Raises:
-        ValueError: A state is malformed, or they have different kinds.
+        ValueError: A value is malformed, or the two have different CRDT types.
     """
 
 def crdt_is_permanent(state: bytes) -> bool:
@@ -286,13 +292,13 @@ def create_log(path: str | PathLike[str], position: int) -> int:
 
 @final
 class LogScan:
-    """Reads the write-ahead log in a directory, also past damage. It writes nothing and takes no lock.
+    """Reads the write-ahead log in a directory, skipping damaged parts. It writes nothing and takes no lock.
 
     Attributes:
         damage: The file, the offset and a description of each damaged place.
         first: The position at which the oldest segment starts.
         end: The position after the last intact record.
-        beyond: A position that no segment reaches.
+        beyond: A log position past the end of all segment files.
         torn_bytes: The size of an incomplete last write.
 
     Raises:
@@ -332,9 +338,9 @@ class RaftJournal:
 
 @final
 class Replay:
-    """Rebuilds the keys of one group, or of a standalone node (group 0), from a snapshot and log entries.
+    """Rebuilds the keys of one Raft group, or of a standalone node (group 0), from a snapshot and log entries.
 
-    An entry that crashes or hangs a server does the same here, so use it in a separate process.
+    Use this class in a child process: a log entry that crashes or hangs the server also crashes or hangs the replay.
     """
     def __new__(cls, group: int) -> Replay: ...
     def load(self, path: str | PathLike[str]) -> dict[str, int]:
@@ -347,12 +353,12 @@ class Replay:
     def apply(self, entry: bytes) -> bool:
         """Apply a log entry. Return False if it is malformed or has an unknown command; it may be partly applied."""
     def status(self) -> dict[str, int]:
-        """Return the numbers of `applied` write commands, of `keys`, and of `watch_failures` in transactions."""
+        """Return a dict of counts: `applied` (write commands), `keys`, and `watch_failures` (aborted transactions)."""
     def metadata(self) -> bytes | None:
         """Return the encoded cluster metadata, which is stored in Raft group 0, or None if there is none."""
     def save(self, path: str | PathLike[str], position: int, voter: int = 0) -> None:
-        """Write a snapshot at a log position into the directory `path`. Raises OSError.
+        """Write the rebuilt keys into the directory `path` as a snapshot at log position `position`. Raises OSError.
 
         Args:
-            voter: The only member of the Raft group that will start from it. 0 means a standalone node.
+            voter: The node ID to record as the Raft group's only member, or 0 for a standalone node.
         """

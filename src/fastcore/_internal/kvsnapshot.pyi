@@ -28,7 +28,7 @@ class SnapshotReader:
             For each node index, the encoded requests and their number.
         """
     def verify(self) -> bool:
-        """Verify the next block. Return False at the end of an intact file."""
+        """Check the next block of the snapshot for damage. Return True, or False at the end of an intact file."""
     @property
     def position(self) -> int:
         """The number of bytes read so far."""

@@ -1,4 +1,4 @@
-"""Fast checks for task arguments that are plain JSON and need no type tags."""
+"""Fast checks of whether task arguments are plain JSON values, which can be serialized without type information."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -7,7 +7,7 @@ MAX_DEPTH: int
 TAG: str
 
 def is_plain(value: object) -> bool:
-    """Return whether JSON and MessagePack both restore `value` with the same types, and it contains no type tag."""
+    """Return whether `value` survives a JSON or MessagePack round trip and lacks the reserved dict key "$fastcore"."""
 
 def are_plain(values: Iterable[object]) -> bool:
     """Return whether `is_plain` holds for each of `values`."""
@@ -20,7 +20,7 @@ def has_shape(value: object, shape: Any) -> bool:
     """
 
 def have_shapes(values: Iterable[object], shapes: tuple[Any, ...]) -> bool:
-    """Return whether each of `values` has the shape at the same index. A value without a shape never matches."""
+    """Return whether `has_shape(values[i], shapes[i])` holds for all values. False if there are too few `shapes`."""
 
 def have_plain_shapes(values: Sequence[object], shapes: tuple[Any, ...], min_count: int) -> bool:
-    """Return whether there are at least `min_count` values, and both `have_shapes` and `are_plain` hold."""
+    """Return whether `values` has at least `min_count` items, all plain JSON and of the types given in `shapes`."""

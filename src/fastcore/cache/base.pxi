@@ -270,8 +270,6 @@ cdef class Cache:
             self.flights.succeed(key, flight, value)
         return value
 
-    # Removal
-
     def __setitem__(self, key, value):
         store(self, key, value, None, 0, NULL)
 

@@ -179,8 +179,8 @@ cdef int init_gcra(fc_gcra *gcra, quota) except -1:
 cdef int check_times(uint64_t tat_ns, uint64_t now_ns) except -1:
     if now_ns >= FC_GCRA_TIME_MAX or tat_ns >= 2 * FC_GCRA_TIME_MAX:
         raise ValueError(
-            f"now_ns {now_ns} or tat_ns {tat_ns} is out of range; now_ns must be below 2**62 and tat_ns below "
-            "2**63"
+            f"now_ns {now_ns} or tat_ns {tat_ns} is out of range; now_ns must be below 2**62 and "
+            "tat_ns, the theoretical arrival time, below 2**63"
         )
     return 0
 

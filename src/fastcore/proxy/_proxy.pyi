@@ -366,17 +366,21 @@ class HookCall:
     def proceed(self) -> None:
         """Forward the message unchanged."""
     def change(self, head: bytes, body: bytes = b"") -> None:
-        """Forward the message with a new head and, if the body was buffered, a new body.
+        """Forward the request or response with new headers and, if its body was buffered, a new body.
 
-        `head` includes the final empty line. The call fails if its framing headers do not match the body.
+        `head` holds the start line, the headers and the final empty line. The hook counts as failed if Content-Length
+        or Transfer-Encoding does not match the body.
         """
     def respond(self, head: bytes, body: bytes = b"") -> None:
-        """Respond to the request instead of forwarding it. `head` excludes the final empty line."""
+        """Respond to the client instead of forwarding the request.
+
+        `head` holds the status line and headers, without the final empty line.
+        """
     def fail(self) -> None:
         """Report that the hook failed. The request then fails too, unless the route sets `fail_open`."""
     @property
     def function(self) -> int:
-        """The hook's ID, as given in RouteHooks."""
+        """The ID of the hook function to run: the route's `RouteHooks.request` or `RouteHooks.response`."""
     @property
     def cancelled(self) -> bool:
         """Whether the client's request has already ended, so that the hook's result would be discarded."""
@@ -467,10 +471,11 @@ class Upstream:
     def tracks_health(self) -> bool:
         """Whether the upstream was created with health settings."""
     def health(self) -> dict[str, Any]:
-        """Return the upstream's health state, or an empty dict if health is not tracked.
+        """Return the upstream's health state as a dict, which is empty if health is not tracked.
 
-        `opened`, `stopped` and `denied` count this worker's breaker openings, breaker rejections and retries denied by
-        the budget. `breaker` and `checker_pid` are present if those features are enabled.
+        The counters are per worker: `opened` (times that the circuit breaker opened), `stopped` (requests that it
+        rejected) and `denied` (retries over the retry budget). If those features are enabled, `breaker` is the
+        breaker's state and `checker_pid` is the worker that runs the health checks.
         """
     def touch(self) -> None:
         """Keep this upstream's health state in shared memory from expiring. Call this at least every 30 seconds."""
@@ -575,7 +580,10 @@ class Proxy:
         """
     hooks: Hooks | None
     def use_hooks(self, hooks: Hooks) -> None:
-        """Set the queue for hook calls. Call this after `use_metrics` and before `set_routes`."""
+        """Set the queue that passes requests and responses to Python hooks.
+
+        Call this after `use_metrics` and before `set_routes`.
+        """
     def use_region(self, region: Region) -> None:
         """Share the health state of subsequently created upstreams with the other processes that use `region`."""
     def use_quotas(self, queue: QuotaQueue) -> None:
@@ -650,7 +658,9 @@ class Proxy:
     def reopen_log(self) -> None:
         """Reopen the access log after rotation. On failure, raise OSError and keep using the old file."""
     def close_log(self) -> None:
-        """Write the buffered lines and close the log. Waits up to five seconds, or one if the output is stalled."""
+        """Flush and close the access log. Waits up to five seconds for the flush, or one second if no write
+        succeeds.
+        """
     def log_stats(self) -> dict[str, int] | None:
         """Return the counts of accepted and dropped lines and the last write's errno, or None if no log is open."""
     def drain(self) -> None:

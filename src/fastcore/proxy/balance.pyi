@@ -46,4 +46,7 @@ class Balancer:
     def active(self, target: int) -> int:
         """Return the number of requests in flight to `target`."""
     def latency_ns(self, target: int, *, now_ns: int = 0) -> float:
-        """Return the peak EWMA latency of `target`, or 0.0 if it has never been measured."""
+        """Return the latency estimate of `target` in nanoseconds, or 0.0 if it has never been measured.
+
+        The estimate is a moving average that rises immediately on a slow response and then decays (peak EWMA).
+        """

@@ -81,12 +81,14 @@ class Limit:
         It omits the value of `max_concurrent`, so requests in flight stay counted when that value changes.
         """
     def quota_and_lease(self) -> tuple[Quota, int]:
-        """Return the quota to enforce in Redis, and the lease: the nanoseconds for which a machine may hold unused
-        units.
+        """Return (quota to enforce, lease duration in nanoseconds).
 
-        The rate limit (GCRA) must admit at most burst + rate * t units in any time t. Because a machine can use its
-        units late, the burst is reduced by the units that accrue during one lease, but at most by half. If a lease
-        would cover less than one unit or 5 ms, its duration is 0 and every request goes to Redis.
+        For a distributed limit, each machine reserves quota from Redis in advance and may spend it until the lease
+        ends. Spending it late could exceed the configured burst, so the returned burst is reduced by the quota that
+        accrues during one lease, at most by half.
+
+        The lease is 0 if the limit is not distributed, or if a lease would be under 5 ms or leave too small a burst for
+        one request. A distributed limit then queries Redis for every request.
         """
     def shared_name(self) -> str:
         """Return the limit's name in Redis. It includes a hash of the settings, so changing them resets the usage."""

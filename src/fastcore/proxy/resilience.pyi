@@ -50,7 +50,13 @@ class Outlier:
 
 @dataclass(frozen=True)
 class RetryBudget:
-    """Limits retries to `percent` of the requests plus `per_second`. Up to `burst` unused retries accumulate."""
+    """A cap on retries, so that they cannot overload a failing upstream.
+
+    Attributes:
+        percent: Retries allowed, as a percentage of requests.
+        per_second: Additional retries allowed per second, regardless of traffic.
+        burst: Maximum number of unused retries that can be saved up.
+    """
 
     percent: int = 20
     per_second: int = 10

@@ -124,7 +124,7 @@ class Encoder:
             except ValuePathError as error:
                 raise error.inside(key) from None
         if not is_object and all(type(key) is str and key != TAG for key, _ in pairs):
-            # All keys have become plain strings, as instances of str subclasses do when encoded. The dict can therefore
+            # Encoding turns str subclasses into plain strings, and no other key type remains. The dict can therefore
             # be sent as a JSON object, unless two keys became equal.
             is_object = len(dict(pairs)) == len(pairs)
         return dict(pairs) if is_object else self._tag("dict", pairs)

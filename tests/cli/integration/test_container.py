@@ -180,7 +180,7 @@ def test_fastcore_up_restarts_after_a_kill_reaps_orphans_rotates_logs_and_stops(
 @pytest.mark.parametrize(
     ("arguments", "ready"),
     [
-        ("kv cluster --nodes=1 --data={volume}", "grep 'Ctrl-C stops' {volume}/../container.log"),
+        ("kv cluster --nodes=1 --data={volume}", "grep 'Ctrl-C to stop' {volume}/../container.log"),
         ("tasks-grpc", port_open(7421)),
     ],
     ids=["kv-cluster", "tasks-grpc"],

@@ -159,7 +159,7 @@ def test_request_in_flight_finishes_after_signal(
 
 
 @pytest.mark.full
-def test_put_config_moves_the_admin_port_and_refuses_a_taken_one_without_replacing_workers(
+def test_put_config_moves_the_admin_port_only_if_the_new_port_is_free(
     start: Start, upstream: RawUpstream, tmp_path: Path
 ) -> None:
     port, control, moved = free_ports(3)
@@ -284,7 +284,7 @@ def test_reload_to_an_unavailable_address_is_refused(start: Start, tmp_path: Pat
     data = f"data: {tmp_path / 'jobs'}\n"
     settings = f"{data}listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{grpc}\n"
     broker = start("tasks", settings, control, "-b", f"127.0.0.1:{control}", "--log-level", "info", "--preload")
-    broker.wait_log(f"] INFO gRPC on 127.0.0.1:{grpc}")
+    broker.wait_log(f"] INFO serving gRPC on 127.0.0.1:{grpc}")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         broker.file.write_text(f"{data}listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{taken.getsockname()[1]}\n")
         broker.refuse_reload("is in use")

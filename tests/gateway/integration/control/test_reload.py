@@ -496,7 +496,7 @@ def test_startup_removes_history_directory_of_killed_gateway(
     assert directory.is_dir()  # Checked before the kill, because afterwards any other test's gateway may remove it.
     os.killpg(killed.process.pid, signal.SIGKILL)
     killed.process.wait(SECONDS)
-    with pytest.raises(AssertionError, match="ended with -9"):
+    with pytest.raises(AssertionError, match="exited with status -9"):
         killed.stop()
     start_gateway(ROUTES.format(**targets))
     assert not directory.exists()

@@ -380,7 +380,7 @@ def test_failed_node_that_applied_a_log_entry_skipped_by_the_others_must_be_repl
         client.exists("poison")
     assert kv_command("status", "-c", first.file).returncode == 1
     failed.stop()
-    assert "no replica here of group(s) 1" in kv_command("repair", "--force-new-cluster", "-c", failed.file).stdout
+    assert "has no replica of group(s) 1" in kv_command("repair", "--force-new-cluster", "-c", failed.file).stdout
     assert kv_command("repair", "--replace", "-c", failed.file).returncode == 0
     failed.start()
     assert_replicas_match(cluster)

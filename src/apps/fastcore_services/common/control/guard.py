@@ -34,7 +34,7 @@ MONITORING_PATHS = frozenset({"/metrics", "/status", "/statistics", "/config", "
 
 @dataclass(frozen=True, slots=True)
 class DataPlaneAuth:
-    """The credentials that a service requires on its client port. The control plane must not let users bypass them."""
+    """Records that the client port requires credentials. The admin API reaches the same data, so it needs them too."""
 
     password: SecretStr | None
     """The client password, which also protects the control plane if `control_token` is not set. None if clients

@@ -110,7 +110,11 @@ def _start_store(name: str, master: int) -> None:
 def _verify_peer(connection: socket.socket) -> None:
     _, user, _ = CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))
     if user != os.geteuid():
-        raise PermissionError(errno.EPERM, f"the fd store's socket is held by user {user}, not by user {os.geteuid()}")
+        raise PermissionError(
+            errno.EPERM,
+            f"a process of user {user} listens on the fd store's socket, but this worker runs as user "
+            f"{os.geteuid()}; stop that process",
+        )
 
 
 def _send(connection: socket.socket, contents: StoreContents) -> None:

@@ -61,7 +61,7 @@ def data_files(path: Path) -> list[str]:
 
 
 def check_format(path: Path) -> None:
-    """Raise RepairError unless `path` is a key-value node's directory with snapshots of this version."""
+    """Raise RepairError if `path` is not a key-value data directory, or has a snapshot in another release's format."""
     found = directories.identify(path)
     if found is not directories.Format.KV:
         contents = found.value if found else "no data"

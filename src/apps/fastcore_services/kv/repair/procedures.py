@@ -330,9 +330,9 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
         if not (options.allow_empty_groups or options.dry_run):
             flags = "".join(f"--merge {shlex.quote(str(other.path.absolute()))} " for other in others)
             raise RepairError(
-                f"nothing was changed, because there is no replica here of {missing}.\n"
+                f"nothing was changed, because this directory has no replica of {missing}.\n"
                 "Stop the other surviving nodes, copy their data directories to this machine, and add --merge DIR for "
-                "each. If no replica has survived, give up these keys with "
+                "each. If no replica has survived, accept the permanent loss of those keys with "
                 f"{repair_command(diagnosis.path, f'--force-new-cluster {flags}--allow-empty-groups')}"
             )
         description.append(f"LOST: all keys of {missing}. There is no replica here; see --merge.")

@@ -44,12 +44,12 @@ def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int =
 
 
 def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
-    """Return the nodes that should store each Raft group, by adjusting the groups' current target nodes.
+    """Return the nodes that should store each Raft group, starting from the current assignment.
 
     Running the function again on its own result changes nothing.
 
     Each node gets its share by weight, rounded up or down. No node has more than one replica of a group, and no zone
-    more than `zone_limit`. If there are fewer usable nodes than replicas, unusable voters stay listed, because a group
+    more than `zone_limit`. If there are too few healthy nodes, a group keeps its current voters, because a group
     of three with one member down can regain its fault tolerance, and a group of two cannot.
     """
     usable = {node.id: node for node in cluster.usable()}

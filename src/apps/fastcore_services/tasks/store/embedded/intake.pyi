@@ -11,7 +11,10 @@ from fastcore.lsm import Keyspace
 
 @final
 class Intake:
-    """Enqueues simple jobs into one keyspace and one index. Callers must pass valid UTF-8."""
+    """Parses, stores and indexes pushed jobs in C, if they use only the basic options in fc/proto/jobtext.h.
+
+    Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8.
+    """
     def __init__(self, jobs: Keyspace, ready: JobIndex) -> None: ...
     def push(self, texts: list[bytes], now: int) -> tuple[dict[str, int], list[int]] | None:
         """Enqueue the simple jobs in `texts` (one JSON object each), and leave the others to the general Python parser.
