@@ -148,7 +148,7 @@ routes:
         ),
         (
             "{path: /a, upstream: hello, rewrite: {strip_prefix: /b}}",
-            "3:43: routes[0].rewrite.strip_prefix: paths of this",
+            "3:43: routes[0].rewrite.strip_prefix: strip_prefix must be a prefix of the route's path: paths of this",
         ),
         (
             "{path: /, upstream: hello, rewrite: {host: 'a b'}}",
