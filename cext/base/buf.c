@@ -18,8 +18,8 @@
 
 static const uint32_t class_bytes[CLASSES] = {4096, 16384, 65536};
 
-/* A slab is aligned to its size, so masking a block's address yields its slab. This header occupies the first block.
- * For the large class that wastes 64 KB of address space, but only one page of memory. */
+/* Header of a slab, stored in its first block. A slab is aligned to its size, so masking a block's address yields the
+ * header. With 64 KB blocks the header wastes that much address space, but only one page of memory. */
 typedef struct slab {
     struct slab *next, *prev; /* Links in the partial or unused list. A fully allocated slab is in neither. */
     fc_buf *free;
@@ -28,7 +28,7 @@ typedef struct slab {
     uint32_t fresh; /* Index of the first never-allocated block. Lazy initialization avoids touching pages. */
 } slab;
 
-/* The slabs of one size class. Allocation prefers partial slabs, so that unused ones can be unmapped. */
+/* The slabs of one buffer size. Allocation prefers partly used slabs, so that empty ones can be unmapped. */
 typedef struct slab_class {
     slab *partial, *unused;
     uint32_t unused_len, unused_low; /* The current number of unused slabs, and its minimum since the last trim. */

@@ -28,7 +28,8 @@ static FILE *open_in(const char *directory, const char *name)
     return snprintf(path, sizeof path, "%s/%s", directory, name) < (int)sizeof path ? fopen(path, "re") : NULL;
 }
 
-/* Return the file's first or second word if it is a positive number, and 0 for anything else, such as "max" or -1. */
+/* Read word number `word` (0 or 1) of a cgroup file as a positive number. Returns 0 for anything else, such as "max" or
+ * -1. */
 static uint64_t read_number(const char *directory, const char *name, int word)
 {
     char words[2][32] = {"", ""}, *end;
@@ -127,7 +128,7 @@ static void visit_mounts(search *s, const char *path, bool v2)
 static uint64_t smallest_limit(const char *root, const char *controller, uint64_t (*read_limit)(const char *))
 {
     search s = {root, controller, read_limit, UNLIMITED};
-    /* Some sandboxes provide the files in the usual places without a matching entry in /proc. */
+    /* Check the default mount point first, because some sandboxes have cgroup files there that /proc does not list. */
     char v1_mount[32];
     snprintf(v1_mount, sizeof v1_mount, "/%s", controller);
     visit_ancestors(&s, DEFAULT_MOUNT, v1_mount);

@@ -31,7 +31,8 @@
 #define TAIL_BYTES (8 * 1024)
 #define NOTICE_MAX 256 /* Space after each buffer for the line that reports drops. */
 #define SHARED_PIPE_BYTES (256 * 1024)
-/* Maximum write to a shared pipe or socket. A longer one could use the space reserved for another process. */
+/* Maximum bytes per write to a pipe or socket that other processes also log to. A longer write could fill its kernel
+ * buffer and block them. */
 #define SHARED_WRITE_MAX (16 * 1024)
 
 struct fc_logfile {
@@ -47,7 +48,7 @@ struct fc_logfile {
     char *filling, *writing;
     size_t used, size;
     bool has_thread, closing, detached;
-    bool torn; /* A failed write stopped inside a line. Only the current writer uses it. */
+    bool torn; /* A failed write left an incomplete line in the output. Accessed only by the thread that is writing. */
     /* The writer thread has lines to write. No other thread writes to `fd` until it clears this flag. */
     _Atomic bool pending;
     _Atomic bool skip_to_tail;    /* fc_logfile_drain is near its deadline, so only the newest lines are written. */
@@ -88,8 +89,8 @@ static bool reserves_capacity(const fc_logfile *log)
     return log->reserve_capacity && (S_ISFIFO(log->type) || S_ISSOCK(log->type));
 }
 
-/* Return whether this process may write without using the space reserved for other processes. A socket polls as
- * writable only while it is at most a quarter full, and pipes get the same limit here. */
+/* Return whether a write would leave enough of a shared pipe's or socket's buffer free for other processes. Writes are
+ * allowed while the buffer is at most a quarter full; for a socket, poll() applies that limit itself. */
 static bool has_capacity(const fc_logfile *log)
 {
     if (!reserves_capacity(log))
@@ -163,7 +164,7 @@ static int write_all(fc_logfile *log, const char *p, size_t n, size_t *done)
     return 0;
 }
 
-/* --- the thread --- */
+/* Writer thread */
 
 /* Swap the buffers and write the filled one. The lock is held on entry and on return, but not during the write. */
 static void write_buffer(fc_logfile *log)
@@ -461,8 +462,8 @@ bool fc_logfile_put(fc_logfile *log, const char *line, size_t n)
     return fits;
 }
 
-/* Write as much as the output accepts without blocking, and return the number of bytes written. The writer thread
- * retries after errors and reports them. */
+/* Write as much as the output accepts without blocking, and return the number of bytes written. Errors are ignored
+ * here, because the writer thread retries the remaining bytes and reports any failure. */
 static size_t write_directly(fc_logfile *log, const char *text, size_t n)
 {
     size_t done = 0;

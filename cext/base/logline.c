@@ -8,7 +8,8 @@ static _Atomic bool json_enabled;
 
 void fc_logline_use_json(bool enabled) { json_enabled = enabled; }
 
-/* This avoids gmtime_r, whose lock would stay held in the child if another thread forked at the same moment. */
+/* Format a Unix time as an ISO 8601 date and time in UTC. gmtime_r is not used, because its internal lock would stay
+ * held in a child that another thread forks during the call. */
 static void format_date(char *text, size_t capacity, time_t seconds)
 {
     static const int month_days[] = {31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};

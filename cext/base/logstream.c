@@ -66,8 +66,9 @@ static void prune(void)
     }
 }
 
-/* Return a key that is equal for descriptors of one regular file that write at the same position. Standard output and
- * standard error are assumed to share their offset (2>&1), because containers usually forbid kcmp(2). */
+/* Return an ID for the file offset that `fd` writes at, so that descriptors with a shared offset can share a log
+ * buffer. Standard output and standard error are assumed to share theirs (2>&1), because containers usually forbid
+ * checking with kcmp(2). */
 static int offset_key(int fd)
 {
     if (fcntl(fd, F_GETFL) & O_APPEND)

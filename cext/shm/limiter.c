@@ -10,8 +10,8 @@
 /* Marks an entry as a claim, that is, an unfinished insertion. The state's other bits hold the claim's serial
  * number. */
 #define CLAIM (1ull << 63)
-/* An insertion considers the second bucket only if the first has at most this many free entries. Most lookups then end
- * in the first bucket, and few bucket pairs fill up. */
+/* A new key goes into the first of its two hash buckets while that has more than this many free entries. Most lookups
+ * then need only one bucket, and it remains rare for both to be full. */
 #define SPARE 2u
 
 struct fc_limiter_entry {
@@ -81,7 +81,7 @@ int fc_limiter_open(fc_limiter *l, void *base, uint64_t size, uint64_t keys, con
                       .mask = buckets_for(keys) - 1,
                       .keys = keys,
                       .key = h->key,
-                      .when_full = full};
+                      .on_table_full = full};
     return 0;
 }
 
@@ -207,8 +207,9 @@ static outcome insert(fc_limiter *l, const bucket_pair *w, uint64_t fingerprint,
     return resolve_claim(w, fingerprint, e[chosen], claim, state) ? DONE : RETRY;
 }
 
-/* Finish an insertion that a dead or slow process began. The claim's serial number is used as the initial state: it
- * counts as expired, and it is unique, which avoids an ABA problem (invariant 3 in limiter.h). */
+/* Finish an insertion that a dead or slow process began. The entry's initial state is the insertion's serial number.
+ * Read as a timestamp, that is long past, so the key starts with its full quota. It is also unique, so an outdated
+ * compare-and-swap cannot match it (the ABA problem). */
 static void help_resolve(const bucket_pair *w, uint64_t fingerprint, fc_limiter_entry *e, uint64_t claim)
 {
     resolve_claim(w, fingerprint, e, claim, claim & ~CLAIM);
@@ -229,7 +230,7 @@ static uint64_t time_until_free(const bucket_pair *w, uint64_t now_ns)
 static void apply_full_policy(fc_limiter *l, const bucket_pair *w, uint64_t now_ns, fc_gcra_result *result)
 {
     __atomic_fetch_add(&l->full, 1, __ATOMIC_RELAXED);
-    if (l->when_full == FC_LIMITER_FULL_CLOSED) {
+    if (l->on_table_full == FC_LIMITER_FULL_CLOSED) {
         result->allowed = false;
         result->remaining = 0;
         result->retry_ns = result->reset_ns = time_until_free(w, now_ns);

@@ -33,7 +33,7 @@ typedef struct family {
     uint8_t unit_len, type;
     fc_hist_layout layout;
     uint32_t scale;
-    /* Index of the first value of the series that collects all label sets beyond the series limit. */
+    /* Cell index of the {overflow="true"} series, which counts all label sets that no longer fit. */
     uint32_t overflow;
     uint32_t first, last; /* Linked list of series, as 1-based indexes. */
 } family;
@@ -165,7 +165,8 @@ static bool ends_with(fc_slice s, const char *tail, size_t n)
 
 static int check_def(const fc_metrics_family_def *d)
 {
-    /* A family foo_count beside a histogram foo would expose the same sample name twice. */
+    /* These suffixes are reserved because the exporter appends them: a metric named foo_count would clash with the
+     * count of a histogram named foo. */
     static const char *const reserved[] = {"_total", "_count", "_sum", "_bucket", "_created"};
     if (!is_identifier(d->name, FC_METRICS_NAME, true))
         return FC_METRICS_ENAME;
@@ -277,7 +278,8 @@ int fc_metrics_family(fc_metrics *m, const fc_metrics_family_def *d)
     return same_kind(m, i, d);
 }
 
-/* FNV-1a: label texts are short and come from configuration, so speed and flooding are no concern. */
+/* Hash a series' family and labels with FNV-1a. Labels are short and come from configuration, so neither speed nor hash
+ * flooding is a concern. */
 static uint32_t hash_of(uint32_t family_no, fc_slice labels)
 {
     uint32_t hash = 2166136261u ^ family_no;
@@ -382,8 +384,8 @@ static bool swap_owner(slot *s, uint32_t from, uint32_t to)
     return __atomic_compare_exchange_n(&s->pid, &from, to, false, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED);
 }
 
-/* Free the slot of a dead process. The caller owns the slot meanwhile, so another process can finish if the caller dies
- * too. */
+/* Free the worker slot of a dead process. During the cleanup the slot holds the caller's PID, so that another process
+ * can take over if the caller dies too. */
 static void free_slot(fc_metrics *m, uint32_t i, uint32_t dead)
 {
     slot *s = &AT(m, slots, slot)[i];

@@ -18,8 +18,8 @@ typedef struct head {
     char pad3[56];
 } head;
 
-/* Return the sequence word that precedes a record. Record n may be written when the word is n, and read when it is n +
- * 1. The reader then sets it to n + slots. */
+/* Return the state counter of the slot for record `number`. It equals `number` while the slot is writable, and number +
+ * 1 once the record is readable. The reader then sets it to number + slots, the slot's next record. */
 static uint64_t *sequence_of(const fc_records *q, uint64_t number)
 {
     return (uint64_t *)((char *)q->base + sizeof(head) + (number & (q->slots - 1)) * q->stride);

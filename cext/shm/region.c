@@ -51,7 +51,8 @@ int fc_region_create(fc_region *r, uint64_t size)
     int fd = memfd_create("fastcore-region", MFD_CLOEXEC | MFD_ALLOW_SEALING);
     if (fd < 0)
         return FC_REGION_ESYS;
-    /* A memfd has mode 0777 by default. /proc already restricts access to it, so errors are ignored. */
+    /* Tighten the memfd's default mode of 0777. Failure is harmless, because other users could reach the file only
+     * through /proc, which denies them access. */
     (void)fchmod(fd, 0600);
     if (ftruncate(fd, (off_t)size) != 0 || fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL) != 0 ||
         map(r, fd, size) != 0) {

@@ -77,7 +77,7 @@ void fc_cache_stamp_now(const fc_cache *c, fc_cache_stamp *stamp)
 
 static uint32_t slot_of(const fc_cache *c, fc_slice tag)
 {
-    /* Remix the hash, so that a tag's slot reveals nothing about the location of an equal key. */
+    /* Mix the hash once more, so that a tag and a cache key with the same text get unrelated table positions. */
     return cache_scale((uint32_t)(fc_hash_mix(fc_hash(&c->options.key, tag.p, tag.n)) >> 32), c->options.tag_slots);
 }
 
@@ -106,8 +106,8 @@ void fc_cache_invalidate(fc_cache *c, fc_slice tag, bool soft)
 {
     cache_tag *t = &cache_tags_of(c)[slot_of(c, tag)];
     uint64_t *latest = &cache_head_of(c)->generation;
-    /* Raise the cache-wide generation `latest` to this tag slot's. The slot can be ahead after a live upgrade from an
-     * older fastcore version, which counted generations per slot. */
+    /* Ensure that the cache-wide invalidation counter `latest` is at least this tag's counter. It can be lower after a
+     * live upgrade from a fastcore version that had only per-tag counters. */
     atomic_max(latest, __atomic_load_n(&t->now, __ATOMIC_ACQUIRE));
     uint64_t generation = __atomic_add_fetch(latest, 1, __ATOMIC_ACQ_REL);
     atomic_max(&t->now, generation);

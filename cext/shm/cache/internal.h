@@ -18,7 +18,7 @@ typedef struct cache_head {
     uint32_t version;
     fc_pidlock lock; /* Held during initialization. */
     fc_cache_options options;
-    uint64_t generation; /* The highest generation given to any tag slot. */
+    uint64_t generation; /* Cache-wide counter of tag invalidations. */
     char pad0[2 * FC_CACHE_LINE - 24 - sizeof(fc_cache_options)];
     uint64_t epoch;
     char pad1[FC_CACHE_LINE - 8];
@@ -28,8 +28,9 @@ typedef struct cache_head {
     } counts[CACHE_STRIPES];
 } cache_head;
 
-/* Invalidation state of the tags that hash to one slot. Every invalidation sets `now` to a new cache-wide generation.
- * One that removes entries, instead of marking them stale, also sets `hard`. */
+/* Invalidation state of the tags that hash to one slot. `now` is the value of the cache-wide invalidation counter at
+ * their latest invalidation. `hard` is its value at the latest one that removed entries instead of marking them
+ * stale. */
 typedef struct cache_tag {
     uint64_t now, hard;
 } cache_tag;
@@ -54,7 +55,9 @@ typedef struct cache_queue { /* The entries of one tenant, in the order of inser
 typedef struct cache_shard {
     uint64_t lock; /* Acquisition count << 32 | owner's thread ID. The ID is 0 when unlocked. */
     char pad0[FC_CACHE_LINE - 8];
-    uint64_t epoch; /* If this differs from the cache's epoch, all entries of the shard are invalid. */
+    /* The number of cache clears that this shard has processed. While it lags behind, all entries of the shard are
+     * invalid. */
+    uint64_t epoch;
     char pad1[FC_CACHE_LINE - 8];
     /* The lock protects the remaining fields. Statistics read them without it. */
     uint32_t free;          /* Head of the free block list. */
@@ -240,7 +243,8 @@ uint32_t cache_lookup(const fc_cache *c, const cache_shard *s, uint64_t hash, fc
 void cache_remove(fc_cache *c, cache_shard *s, uint32_t first);
 /* Free the unfinished insertions of dead processes. Returns whether there were any. */
 bool cache_sweep_records(fc_cache *c, cache_shard *s);
-/* Hide an entry by making its odd version even. Concurrent calls increment the version only once. */
+/* Make an entry invisible to readers by advancing its version from odd (readable) to even. Concurrent calls advance it
+ * only once. */
 void cache_hide(cache_meta *meta, uint64_t version);
 
 #endif

@@ -1,6 +1,8 @@
-/* Shard lock. The lock word is acquisition count << 32 | thread ID. Unlike with fc_pidlock, the count lets a waiter
- * that timed out detect whether the lock has been released since. Thread IDs make the lock work between threads too,
- * and kill(tid, 0) accepts them. */
+/* Per-shard lock of the shared cache.
+ *
+ * The lock word holds an acquisition count in its high 32 bits and the owner's thread ID in the low 32 bits. The count
+ * tells a waiter that timed out whether the lock has been released since. A thread ID, unlike a PID, also excludes
+ * other threads of the owner's process, and kill(tid, 0) can still check that the owner is alive. */
 #include <sched.h>
 #include <unistd.h>
 

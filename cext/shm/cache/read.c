@@ -91,7 +91,8 @@ static match_result match_entry(const fc_cache *c, const cache_shard *s, const c
                             .value_at = cache_value_at(e->tags, e->key_len, e->meta_len),
                             .cursor_block = b,
                             .version = version};
-    if (!__atomic_load_n(&meta->visited, __ATOMIC_RELAXED)) /* Only the first hit dirties the cache line. */
+    /* Write the flag only if it changes, so that repeated hits do not invalidate other CPUs' caches. */
+    if (!__atomic_load_n(&meta->visited, __ATOMIC_RELAXED))
         __atomic_store_n(&meta->visited, 1, __ATOMIC_RELAXED);
     return MATCH;
 }

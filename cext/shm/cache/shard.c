@@ -97,8 +97,8 @@ void cache_remove(fc_cache *c, cache_shard *s, uint32_t b)
  * that entry. Otherwise choose the tenant that uses the most blocks. */
 static cache_queue *choose_queue(const fc_cache *c, cache_shard *s, uint64_t now)
 {
-    /* The largest eviction queue among regular tenants ([0]) and among guests, whose IDs start at FC_CACHE_GUESTS
-     * ([1]). */
+    /* largest[0] tracks the biggest eviction queue of a regular tenant, and largest[1] that of a guest (anonymous)
+     * tenant. */
     cache_queue *largest[2] = {&s->queues[0], &s->queues[FC_CACHE_GUESTS]};
     uint32_t guest_blocks = 0;
     for (uint32_t tenant = 0; tenant <= s->last_tenant; tenant++) {

@@ -21,7 +21,8 @@ typedef struct fc_channels_slot {
     uint64_t last_offset;
     uint64_t readers;
     uint64_t used_ms;
-    uint32_t epoch; /* Identifies the channel's current sequence of offsets; 0 if the slot is free. */
+    /* Random ID that changes whenever the channel's message numbering restarts. 0 if the slot is free. */
+    uint32_t epoch;
     uint32_t version_epoch;
     uint64_t version;
     uint64_t history_until_ms : 48; /* When the latest publication in the history expires. */

@@ -24,8 +24,8 @@ static uint16_t tenant_of(const fc_channels *c, const fc_publication *p)
     return (uint16_t)(first + hash % (end - first));
 }
 
-/* Store a publication in the history and delete the entry that it displaces. This is safe before the commit, because
- * readers never request an offset that the channel has not reached. */
+/* Store a message in the channel's history, and delete the oldest one if the history is full. Readers cannot see the
+ * new entry early, because they request it only after the caller has advanced the channel's offset. */
 static void store_history(const fc_channels *c, const channels_slot *s, const fc_publication *p, uint64_t offset,
                           fc_slice payload, uint64_t now_ms)
 {

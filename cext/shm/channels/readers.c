@@ -124,7 +124,9 @@ void channels_wake(const fc_channels *c, uint64_t readers, uint32_t max_delay_ms
 {
     for (; readers; readers &= readers - 1) {
         uint32_t index = (uint32_t)__builtin_ctzll(readers), *word = &c->head->readers[index].max_delay_ms;
-        uint32_t old = __atomic_load_n(word, __ATOMIC_SEQ_CST); /* This load must follow the store to `written`. */
+        /* This load must be ordered after the publisher's update of the ring's write position, or a reader could miss
+         * the message. */
+        uint32_t old = __atomic_load_n(word, __ATOMIC_SEQ_CST);
         while (max_delay_ms < old)
             if (__atomic_compare_exchange_n(word, &old, max_delay_ms, false, __ATOMIC_SEQ_CST, __ATOMIC_SEQ_CST)) {
                 notify_reader(c, index);

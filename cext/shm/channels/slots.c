@@ -6,8 +6,8 @@
  * single 16-slot bucket), so two overflow buckets keep the table usable up to 75%. */
 #define CHOICES 2u
 #define BUCKETS (2u * CHOICES)
-/* A subscription may evict a channel that has history only if more than this many slots in its hash buckets are
- * evictable. */
+/* Number of a new channel's candidate slots that stay reserved for existing message history. Subscribing cannot evict
+ * the channels in them; only publishing can. */
 #define HISTORY_RESERVE (BUCKETS * WAYS / 4u)
 
 static void apply_intent(const fc_channels *c)
@@ -82,8 +82,8 @@ static channels_slot *find_free(const fc_channels *c, const uint64_t id[2], uint
     return free;
 }
 
-/* Choose a channel to evict from `slots`, a random sample of the table: the least recently used one of the tenant
- * (publisher) that owns the most. Anonymous publishers are first compared as a single tenant. */
+/* Choose a channel to evict from `slots`: find the publisher that owns the most of them, and return its least recently
+ * used one. All anonymous publishers count as one when they are compared with the others. */
 static channels_slot *oldest_of_largest_tenant(channels_slot *const *slots, uint32_t count)
 {
     uint8_t held[FC_CACHE_TENANTS] = {0};

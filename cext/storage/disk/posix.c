@@ -17,9 +17,9 @@
 
 /* Bytes of writeback that may be in flight before a writer blocks (2 ms at 2 GB/s). */
 #define WRITEBACK_WINDOW_BYTES (4u << 20)
-/* Size of each write that fills a file with zeros. Linux sizes a page cache folio by the write that creates it, and
- * ext4 visits all of the folio's blocks on each later write. With 1 MiB folios, that took a quarter of the time of a
- * small append. */
+/* Size of each write when a file is filled with zeros. Larger writes create larger page cache units (folios), and ext4
+ * walks a whole folio on every later write to it. With 1 MiB writes, that walk took a quarter of the time of a small
+ * append. */
 #define ZERO_WRITE_BYTES (64u << 10)
 
 typedef struct posix_disk {
@@ -191,7 +191,8 @@ static int posix_read(fc_file *f, void *buf, size_t n, uint64_t offset)
     return 0;
 }
 
-/* A short read means either an uncached page or end of file. The next read distinguishes them. */
+/* Read from the page cache without blocking. A short read means either an uncached page or the end of the file, so the
+ * loop reads again to find out which. */
 static int posix_read_nowait(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
     HOLD_DESCRIPTORS(f->disk);
@@ -211,7 +212,7 @@ static int posix_read_nowait(fc_file *f, void *buf, size_t n, uint64_t offset)
     return 0;
 }
 
-/* Continuing after a short write or EINTR is safe, because neither is a failed write. */
+/* Write all `n` bytes, continuing after short writes and EINTR. */
 static int posix_write(fc_file *f, const void *buf, size_t n, uint64_t offset)
 {
     for (const char *p = buf; n > 0;) {
@@ -238,8 +239,8 @@ static int posix_writeback(fc_file *f, uint64_t offset, uint64_t n)
                                                                                                             : 0;
 }
 
-/* fallocate reports ENOSPC early, but leaves unwritten extents whose first write would force a journal commit. Writing
- * zeros avoids that. */
+/* Extend the file to `size` and fill the new part with zeros. fallocate alone reserves the space, but the first write
+ * to each extent would then force a file system journal commit. */
 static int posix_allocate(fc_file *f, uint64_t size)
 {
     struct stat before;
@@ -372,7 +373,8 @@ int fc_disk_open(const char *path, bool create, fc_disk **out)
     }
     *d = (posix_disk){.disk = {&posix_ops}, .dir = dir};
     pthread_mutex_init(&d->files_lock, NULL);
-    /* Sync the parent of any empty directory, because its creator may have died between mkdir and that sync. */
+    /* An empty directory may be new, even if this call did not create it. Sync its parent, so that the directory
+     * survives a power loss. */
     int error = create && posix_list(&d->disk, "", stop_at_first_name, NULL) <= 0 ? sync_parent(dir) : 0;
     if (error) {
         posix_close(&d->disk);

@@ -183,7 +183,7 @@ static int sim_make_dir(fc_disk *disk, const char *text)
     return unlock_disk(d, error);
 }
 
-/* Copy the names and unlock first, because the callback may call back into the disk. */
+/* List a directory. The callback runs on a copy of the names without the disk's lock, so that it may use the disk. */
 static int sim_list(fc_disk *disk, const char *directory, fc_disk_name_fn fn, void *ctx)
 {
     sim_disk *d = lock_disk(disk);
@@ -276,7 +276,7 @@ static int sim_read(fc_file *f, void *buf, size_t n, uint64_t offset)
     return unlock_disk(d, available == n ? 0 : FC_DISK_SHORT);
 }
 
-/* A simulated page cache miss is not counted as a fault. */
+/* Simulate a non-blocking read, which randomly misses the page cache. Misses are not counted as injected faults. */
 static int sim_read_nowait(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
     sim_disk *d = lock_for_file(f, false);

@@ -20,7 +20,7 @@ typedef struct queue {
     uint64_t bytes;
 } queue;
 
-/* A block recently evicted from the small queue: its fingerprint and the eviction clock. */
+/* Record of a recently evicted block: part of its hash, and the shard's eviction count at that time. */
 typedef struct ghost {
     uint32_t fingerprint, when;
 } ghost;
@@ -134,7 +134,8 @@ static uint64_t hash_of(const fc_cached_file *f, uint32_t i) { return fc_hash_mi
 
 static shard *shard_of(const fc_block_cache *c, uint64_t hash) { return &c->shards[hash >> 48 & c->shard_mask]; }
 
-/* The store is atomic because fc_block_cache_get reads the slot without the lock to prefetch. */
+/* Set a file's pointer to a cached block. The write is atomic, because fc_block_cache_get also reads the pointer
+ * without the lock. */
 static void set(fc_block **slot, fc_block *b) { __atomic_store_n(slot, b, __ATOMIC_RELAXED); }
 
 static void push(shard *s, uint8_t which, fc_block *b)

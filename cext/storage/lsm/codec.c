@@ -7,7 +7,8 @@
 /* Zstandard level. Level 3 would double compaction CPU time and shrink tables by only a few percent. */
 #define ZSTD_LEVEL 1
 
-/* C has no conversion from an object pointer to a function pointer; POSIX promises that the bits are the same. */
+/* Look up `name` in the library and store it in the function pointer at `function`. memcpy is used because ISO C
+ * forbids casting dlsym's result to a function pointer. */
 static bool load_symbol(void *library, const char *name, void *function)
 {
     void *p = library ? dlsym(library, name) : NULL;

@@ -130,8 +130,8 @@ static void level_seek(fc_iter *it, fc_slice user, uint64_t tag)
         return;
     fc_iter_seek(li->inner, user, tag);
     update_current(li);
-    /* A table's key range may end at the target key only because a range tombstone ends there. The key's entries are
-     * then in the next table. */
+    /* Continue in the next table if it starts at the target key. The previous table can list that key as its largest
+     * without containing it, if one of its range tombstones ends there. */
     while (!li->it.valid && li->it.error == 0 && li->i + 1 < li->l->n &&
            fc_key_compare(smallest(li->l, li->i + 1), user) <= 0 && switch_table(li, li->i + 1)) {
         fc_iter_seek(li->inner, user, tag);

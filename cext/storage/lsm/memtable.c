@@ -58,8 +58,9 @@ void fc_memtable_free(fc_memtable *m)
 
 uint64_t fc_memtable_bytes(const fc_memtable *m) { return fc_skiplist_bytes(&m->list) + LOAD(&m->arena_used); }
 
-/* Return the worst-case bytes needed to add `more` range tombstones to `n` existing ones. As the tombstone sets merge,
- * new tombstones are copied once per set size, and existing ones at most twice. */
+/* Return the worst-case bytes needed to add `more` range tombstones to `n` existing ones. Tombstones are stored in
+ * sorted sets that are merged by copying, and old copies are never freed. A new tombstone is copied at most
+ * RANGE_SETS_MAX times, and an existing one at most twice. */
 static uint64_t range_bytes(uint64_t n, uint64_t more)
 {
     uint64_t copies = 2 * n + more * RANGE_SETS_MAX;
@@ -225,8 +226,8 @@ void fc_memtable_prefetch(const fc_memtable *m, const fc_slice *keys, size_t n)
     fc_skiplist_prefetch(&m->list, keys, n);
 }
 
-/* Range tombstones are kept in sets that merge like the digits of a binary counter. Return the size of the set that
- * adding one tombstone creates, and set *kept to the number of old sets left unmerged. */
+/* Return the size of the sorted set that adding one range tombstone creates. Sets of equal size merge repeatedly (1 +
+ * 1, 2 + 2, ...). *kept receives the number of old sets that stay unmerged. */
 static size_t merged_set_size(const mem_ranges *old, size_t *kept)
 {
     size_t n = 1;

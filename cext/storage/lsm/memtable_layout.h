@@ -27,7 +27,9 @@ struct fc_memtable {
     fc_skiplist list;
     char *arena;
     uint64_t bytes_max, arena_size;
-    uint64_t *slots; /* Hash index. High 32 bits: hash; low 32 bits: head word offset. 0 is empty. */
+    /* Hash index. Each slot has 32 bits of a key's hash (high half) and the offset of its skip list value (low half),
+     * or is 0 if empty. */
+    uint64_t *slots;
     uint64_t slot_mask;
     uint32_t index_full; /* Set once the hash index is full. Later keys are only in the skip list. */
     fc_hash_key hash_key;
@@ -37,7 +39,8 @@ struct fc_memtable {
     fc_memtable_stats stats;
 };
 
-/* A head word has the newest version's reference in its low 32 bits and the key length in its high 32 bits. */
+/* Decode a key's head word, its value in the skip list: the low 32 bits refer to the key's newest version, and the high
+ * 32 bits are the key's length. */
 static inline uint32_t mem_newest(uint64_t head) { return (uint32_t)head; }
 static inline uint32_t mem_key_n(uint64_t head) { return (uint32_t)(head >> 32); }
 

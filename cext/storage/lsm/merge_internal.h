@@ -4,8 +4,8 @@
 
 #include "fc/storage/merge.h"
 
-/* Seek all sources that are older than the range tombstone `cover` past its interval, in the current direction.
- * REQUIRES: the iterator is valid. */
+/* Skip the keys that the range tombstone `cover` deletes: each source that has only older data seeks past the deleted
+ * range, in the current direction. REQUIRES: the iterator is valid. */
 void merge_skip(fc_iter *merge, const fc_range_cover *cover);
 
 #endif

@@ -6,8 +6,11 @@
 /* Number of overwritten, deleted or too new entries to step over before a seek is cheaper. */
 #define STEPS_MAX 16u
 
-/* An iterator over the entries that one snapshot sees. It resumes at the first entry >= (at, at_tag), or in reverse at
- * the last entry before that. Tag 0 sorts after all versions of a key, and UINT64_MAX before them. */
+/* An iterator over the entries that one snapshot sees.
+ *
+ * The key `at` and `at_tag` (sequence number and type) save its position. Forward iteration resumes at that position,
+ * and reverse iteration just before it. An at_tag of 0 lies after all versions of the key, and UINT64_MAX before
+ * them. */
 typedef struct view {
     fc_view v;
     /* The merging iterator or, for a single source without range tombstones, that source's own iterator. */
@@ -18,7 +21,7 @@ typedef struct view {
     fc_range_cover cover;
     bytes at, found, value; /* `found` and `value` hold the current entry in reverse iteration. */
     uint64_t at_tag;
-    bool at_end; /* Reverse iteration starts at the end instead of at `at`. */
+    bool at_end; /* Reverse iteration starts from the last key instead of the saved position. */
     bool backwards;
     uint32_t run;     /* Entries skipped in this call. */
     uint32_t covered; /* Consecutive entries covered by a range tombstone. */

@@ -43,8 +43,9 @@ bool table_get_properties(fc_slice in, fc_table_properties *p, fc_hash_key *hash
 
 /* Open tables */
 
-/* The decoded index block. Separator i is >= all keys in block i and < all keys in block i + 1. `words` holds the 8
- * bytes after each separator's common prefix, for a cache-friendly search. */
+/* The decoded index block, with one separator key per data block. Separator i is >= all keys in block i and < all keys
+ * in block i + 1. For a fast search, `words` holds the first 8 bytes of each separator after the prefix that all of
+ * them share. */
 typedef struct table_index {
     uint32_t n;
     size_t common; /* Length of the prefix that all index keys share. */

@@ -7,8 +7,8 @@
 #include "table_format.h"
 
 #define READ_PIECE (64u << 10) /* Bytes per read. One bad sector loses at most this much data. */
-/* Maximum block length to try when searching for the next block after corruption. If four times the largest block seen
- * is greater, that is the limit instead. */
+/* After corruption, the search for the next block tries lengths up to this value or four times the largest block seen,
+ * whichever is greater. */
 #define SEARCH_BYTES (64u << 10)
 /* Smallest possible block: an empty entry, one restart point and the restart count. */
 #define BLOCK_MIN (3 + FC_TAG_BYTES + 8)

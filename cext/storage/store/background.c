@@ -183,7 +183,8 @@ static int flush_step(fc_store *s)
     return wanted ? store_flush_step(s) : 0;
 }
 
-/* The seed randomizes the order of tasks, to simulate thread scheduling. */
+/* Run one step of a background task. If options.seed is set, the task is chosen at random, to simulate thread
+ * scheduling in tests. */
 int fc_store_step(fc_store *s)
 {
     static int (*const steps[])(fc_store *) = {log_step, flush_step, store_compact_step, store_free_versions};

@@ -41,8 +41,8 @@ static int extend_end(store_batch_usage *usage, fc_slice key)
         memcpy(usage->end.p, key.p, key.n);
     usage->end.p[key.n] = '\0';
     usage->end.n = key.n + 1;
-    /* A key of maximum length cannot be extended, so increment it. This cannot overflow, because batches reject the
-     * all-0xFF key. */
+    /* Appending a zero byte would exceed the maximum key length, so increment the key's last byte below 0xFF instead.
+     * Such a byte exists, because batches reject the all-0xFF key. */
     if (key.n == FC_KEY_MAX) {
         usage->end.n = key.n;
         while ((uint8_t)usage->end.p[usage->end.n - 1] == 0xFF)
@@ -91,8 +91,8 @@ static int add_usage(store_batch_usage *usage, const fc_batch_item *item)
 
 bool store_replay_skips(const store_keyspace *ks, uint64_t seq) { return ks == NULL || seq <= ks->recovered_seq; }
 
-/* Compute the memtable space that the batch needs in each keyspace. Decoding is skipped if the batch uses one keyspace
- * and has no unbounded range deletion, because it already records its size. */
+/* A batch tracks its own total size, so its operations need decoding only if it spans several keyspaces or has a range
+ * deletion without an end key. */
 int store_prepare_batch(fc_store *s, const fc_batch *b, uint64_t seq)
 {
     fc_batch_item item;

@@ -199,7 +199,7 @@ static int step(fc_store *s)
     return error < 0 ? error : 1;
 }
 
-/* A flush can be retried after these errors, because it discards the partial table and writes a new one. */
+/* Flushes and compactions can be retried after these errors, because each attempt writes new table files. */
 bool store_error_is_transient(int error)
 {
     return error == -ENOSPC || error == -ENOMEM || error == -EMFILE || error == -ENFILE;

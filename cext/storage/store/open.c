@@ -72,8 +72,8 @@ static int random_key(fc_store *s)
     return 0;
 }
 
-/* Return 1 if there is a store, 0 if there is none, or an error. Tables or a log without CURRENT are a damaged store.
- */
+/* Return 1 if the directory holds a store, 0 if not, or an error. Table or WAL files without a CURRENT file give
+ * FC_STORE_ECORRUPT. */
 static int find_store(fc_disk *disk, fc_damage *damage)
 {
     bool any = false;
@@ -124,8 +124,8 @@ static int open_log(fc_store *s, fc_damage *damage)
     }
     if (error < 0)
         return error == FC_WAL_ELOCKED ? FC_STORE_ELOCKED : error == FC_WAL_EFORMAT ? FC_STORE_EFORMAT : error;
-    /* log_begin is 0 only for a new store or a checkpoint, which had no WAL. Make it nonzero, so that the next manifest
-     * records that a WAL must exist. */
+    /* A replay position of 0 means that the store has no WAL yet (it is new, or a checkpoint). The WAL exists now, so
+     * use 1; a later open then reports a missing WAL as corruption. */
     if (s->log_begin == 0)
         s->log_begin = 1;
     return store_check_log_range(s, damage);

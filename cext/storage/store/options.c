@@ -39,7 +39,8 @@ bool store_options_valid(const fc_store_options *o)
            o->log_bytes_max > 0;
 }
 
-/* Keyspace options in on-disk order. They are stored after their count, so future versions can append more. */
+/* Keyspace options in on-disk order. The encoding starts with the number of options, so future versions can append
+ * more. */
 #define OPTION_NUMBERS(o)                                                                                  \
     {(o)->memtable_bytes, (o)->memtables_max, (o)->table_bytes,      (o)->level0_tables, (o)->level_bytes, \
      (o)->level_factor,   (o)->block_bytes,   (o)->restart_interval, (o)->filter_bits,   (o)->codec}

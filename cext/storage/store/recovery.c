@@ -227,7 +227,8 @@ static int bad_record(fc_damage *damage, fc_wal_pos pos, const char *what)
     return FC_STORE_ECORRUPT;
 }
 
-/* Operations from consecutive WAL records, replayed together so that memtable prefetches overlap. */
+/* Operations from consecutive WAL records. Replaying them as one batch is faster, because their memtable nodes can be
+ * prefetched together. */
 typedef struct replay_buffer {
     char *p;
     size_t n, cap;

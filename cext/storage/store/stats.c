@@ -67,7 +67,6 @@ int fc_store_get_keyspace_stats(fc_store *s, uint32_t keyspace, fc_store_keyspac
     return 0;
 }
 
-/* An empty `end` extends the range to each table's largest key. */
 uint64_t fc_store_bytes_between(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice end)
 {
     store_version *v = pin_version(s, keyspace);

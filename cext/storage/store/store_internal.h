@@ -19,12 +19,13 @@
 
 #define STORE_NAME 32u        /* Buffer size for a table file name. */
 #define STORE_RECORD_BATCH 1u /* WAL record type of a write batch. */
-/* Type of an empty WAL record with which older versions marked a clean stop. Replay ignores it. */
+/* Type of the empty WAL record that older fastcore versions wrote on a clean shutdown. Replay ignores it. */
 #define STORE_RECORD_CLOSED 2u
-#define STORE_RECORD_HEAD 12u               /* Batch header size: sequence number and operation count. */
-#define STORE_STEP_BYTES (256u << 10)       /* Input processed per flush or compaction step. */
-#define STORE_MANIFEST_HEADROOM 65536       /* Extra free disk space required to create a manifest. */
-#define STORE_MANIFEST_BYTES_MAX (4u << 20) /* The manifest is rotated at this size plus twice its initial size. */
+#define STORE_RECORD_HEAD 12u         /* Batch header size: sequence number and operation count. */
+#define STORE_STEP_BYTES (256u << 10) /* Input processed per flush or compaction step. */
+#define STORE_MANIFEST_HEADROOM 65536 /* Extra free disk space required to create a manifest. */
+/* The manifest is rewritten once it is this many bytes larger than twice its initial size. */
+#define STORE_MANIFEST_BYTES_MAX (4u << 20)
 
 /* Property IDs for FC_EDIT_NUMBER and FC_EDIT_BYTES. These values are stored on disk. */
 enum {
@@ -99,7 +100,7 @@ typedef struct store_keyspace {
      * reading needs any one. */
     store_key cursors[FC_STORE_LEVELS];
     uint64_t debt; /* Estimated pending compaction bytes. Accessed atomically. */
-    /* The compaction picker must examine this version. Guarded by the store's `lock`. */
+    /* The keyspace has changed since it was last checked for compaction work. Guarded by the store's `lock`. */
     bool needs_compaction_check;
     /* Value of the snapshot release counter (fc_store.releases) at the last compaction check. Guarded by the store's
      * `lock`. */
@@ -162,8 +163,9 @@ struct fc_store {
     fc_block_cache *cache;
     fc_wal *log;
     fc_hash_key hash_key;
-    bool replaying;        /* WAL replay is running; there are no other writers yet. */
-    bool replay_unflushed; /* The disk is full, so replay keeps more than memtables_max memtables. */
+    bool replaying; /* WAL replay is running; there are no other writers yet. */
+    /* The disk is too full to flush, so WAL replay may exceed the limit on the number of memtables. */
+    bool replay_unflushed;
 
     pthread_mutex_t checkpointing, manifest_lock, writers, lock;
 
@@ -200,8 +202,8 @@ struct fc_store {
     uint64_t releases;
     store_version *garbage; /* Unreferenced versions waiting to be freed. Guarded by the store's `lock`. */
     fc_wal_pos log_begin;   /* WAL replay position recorded in the manifest. Guarded by the store's `lock`. */
-    /* During a checkpoint, memtables from this position on are not flushed. Otherwise 0. Guarded by the store's
-     * `lock`. */
+    /* While a checkpoint is being taken, its WAL position: newer memtables must not be flushed yet. Otherwise 0.
+     * Guarded by the store's `lock`. */
     fc_wal_pos flush_barrier;
     size_t stalls;       /* Number of stalled keyspaces. Guarded by the store's `lock`. */
     fc_wal_pos log_full; /* WAL position at which the buffer filled up, or 0. Accessed atomically. */
@@ -345,8 +347,9 @@ void store_keyspace_remove(fc_store *s, store_keyspace *ks);
 /* Manifest updates, defined in version_install.c */
 
 uint64_t store_new_number(fc_store *s);
-/* Log a change to the manifest and apply it, like LevelDB's LogAndApply. After FC_STORE_ENOKEYSPACE or -ENOSPC the
- * added tables are unreferenced; after other errors the manifest may refer to them. */
+/* Record a change in the manifest and then apply it, like LevelDB's LogAndApply. After FC_STORE_ENOKEYSPACE or -ENOSPC
+ * the caller may delete the new table files. After any other error it must keep them, because the manifest may refer to
+ * them. */
 int store_install(fc_store *s, store_keyspace *ks, const store_change *c);
 /* Replace `k` with a copy of `s`. Returns 0 or -ENOMEM. */
 int store_key_set(store_key *k, fc_slice s);
@@ -388,7 +391,8 @@ typedef struct store_pressure {
     double log;                                /* Fraction of the WAL buffer that is unsynced. */
 } store_pressure;
 
-/* Estimate the compaction bytes caused by one full level 0. A backlog of this size is normal. */
+/* Estimate how many bytes compaction must write to merge a full level 0. Write throttling treats a backlog of this size
+ * as normal. */
 uint64_t store_normal_debt(const fc_store_keyspace_options *o);
 /* Return the throttling delay in nanoseconds for a write of `bytes` bytes. */
 uint64_t store_write_delay(uint64_t bytes, const store_pressure *p);
@@ -420,16 +424,18 @@ int store_await_flushed(fc_store *s, store_keyspace *ks, uint64_t seq);
 
 int store_start(fc_store *s);
 void store_end(fc_store *s);
-/* Make the store read-only with a sticky error, and return `error`. */
+/* Make the store read-only until it is reopened, recording `error` as the cause. Returns `error`. */
 int store_fail(fc_store *s, int error);
-/* Return FC_STORE_ECLOSED, the sticky error, or 0. REQUIRES: s->lock is held. */
+/* Return FC_STORE_ECLOSED, the error that made the store read-only, or 0 if it is writable. REQUIRES: s->lock is
+ * held. */
 int store_state(const fc_store *s);
 /* Return whether `error` is a temporary lack of disk space, memory or file descriptors. */
 bool store_error_is_transient(int error);
 /* Translate a table error into the corresponding FC_STORE_* error. */
 int store_error_of(int error);
 void store_record_damage(fc_store *s, const fc_damage *damage);
-/* Return false after a simulated crash, when the files may belong to a reopened store and must not be touched. */
+/* Return whether this store still owns its files. That ends when it stops, or when the simulated disk of a test
+ * crashes. */
 bool store_alive(fc_store *s);
 /* Wait for background progress, or run one step in single-threaded mode. Returns 0, an error, or 1 if no step could
  * run. REQUIRES: s->lock is held; it is released temporarily. */

@@ -33,8 +33,8 @@ static void edit_cursor(fc_edit *e, uint32_t keyspace, unsigned level, fc_slice 
 
 fc_wal_pos store_log_needed(fc_store *s, const store_mem *without)
 {
-    /* Start from the end of the WAL: every unflushed record belongs to a memtable, and the loop below accounts for
-     * those. Never pass the durable position, because later positions may be reused after a crash. */
+    /* Find the oldest WAL position of any unflushed memtable, or the end of the WAL if there is none. The result must
+     * not exceed the synced position, because a crash can discard later records and reuse their positions. */
     fc_wal_pos durable = fc_wal_durable(s->log), needed = LOAD(&s->log_end);
     needed = durable < needed ? durable : needed;
     for (size_t i = 0; i < s->keyspaces_n; i++) {
@@ -120,7 +120,8 @@ static int rotate_manifest(fc_store *s)
     return 0;
 }
 
-/* Append an edit. All errors are fatal except ENOSPC while writing the edit, whose partial record is invalid. */
+/* Append an edit to the manifest. An error makes the store read-only, unless the disk filled up before the edit was
+ * completely written; recovery ignores such a partial record. */
 static int append(fc_store *s, const fc_edit *edit)
 {
     uint64_t before = fc_manifest_bytes(s->manifest);

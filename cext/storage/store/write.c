@@ -4,8 +4,8 @@
 #include "fc/ds/skiplist.h"
 #include "store_internal.h"
 
-/* How often a conditional write releases the `writers` mutex to load a key from disk into the cache. After that it
- * reads with the mutex held, because a block that never stays cached would cause endless retries. */
+/* Maximum number of times that a conditional write releases the `writers` mutex to load a key from disk into the cache.
+ * It then reads from disk with the mutex held, because a block that never stays cached would cause endless retries. */
 #define EXPECT_TRIES 3u
 #define PREFETCH_THRESHOLD (4u << 20) /* Smaller memtables fit in the CPU cache and need no prefetching. */
 

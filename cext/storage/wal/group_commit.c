@@ -71,7 +71,8 @@ static void buffer_record(fc_wal *w, uint8_t type, const fc_slice *pieces, size_
     w->active->end = w->next;
 }
 
-/* Unlock before signaling. The log thread preempts this one on the same core and would block on the lock. */
+/* Release w->lock, and then wake the log thread if a commit is due. In the opposite order, the woken thread could
+ * preempt this one only to block on the lock. */
 static void unlock_and_wake(fc_wal *w, bool has_work)
 {
     bool wakes = has_work && !w->writing && w->active->n >= w->awaited;
@@ -190,7 +191,8 @@ static void notify_durable(fc_wal *w, fc_wal_pos durable, int error)
         w->options.on_durable(w->options.ctx, durable, error);
 }
 
-/* Write one chunk of the buffer. The last is followed by zeros, in the space reserved for the end marker. */
+/* Write the part of the buffer that belongs to one segment. The last part is followed by zeros, by which recovery
+ * recognizes the end of the log. */
 static int write_piece(fc_file *file, const wal_buffer *b, size_t i)
 {
     const wal_piece *piece = &b->pieces[i];

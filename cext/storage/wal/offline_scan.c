@@ -143,8 +143,8 @@ static uint32_t get32(const char *p)
            (uint32_t)(uint8_t)p[3] << 24;
 }
 
-/* Read a segment header. A corrupt header is reported, but its salt is still tried, since a wrong salt validates no
- * records. Another format version gives FC_WAL_EFORMAT. */
+/* Read a segment header. A corrupt header is reported, but the scan still uses its checksum salt: if that is damaged
+ * too, the records merely fail their checksums. Returns FC_WAL_EFORMAT for an unsupported format version. */
 static int read_header(fc_wal_scan *s, size_t i, fc_wal_damage_fn fn, void *ctx)
 {
     wal_extent *e = &s->segments[i];
@@ -165,7 +165,7 @@ static int read_header(fc_wal_scan *s, size_t i, fc_wal_damage_fn fn, void *ctx)
     return error == FC_WAL_EFORMAT ? error : 0;
 }
 
-/* Record the position of an invalid record and start resynchronizing. */
+/* Record the position of an invalid record, and start searching for the next valid one. */
 static void start_resync(fc_wal_scan *s, size_t i, uint64_t offset)
 {
     s->searching = true;

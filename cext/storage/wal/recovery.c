@@ -214,8 +214,8 @@ static int rewrite_range(fc_file *file, const wal_segment *s, uint64_t from, uin
     return error;
 }
 
-/* Sync the recovered log, which may be only in the page cache after a process crash. Rewrite the last batch first,
- * because a failed sync leaves its pages clean but unwritten. */
+/* Sync the recovered log, which may be only in the page cache after a process crash. The last group commit is written
+ * again first: if its fsync failed, Linux marked the pages clean, and another fsync alone would skip them. */
 static int sync_all(fc_wal *w, const log_end *end)
 {
     int error = fc_disk_sync_dir(w->disk, "");
@@ -236,8 +236,9 @@ static int sync_all(fc_wal *w, const log_end *end)
     return error;
 }
 
-/* Delete later segments, newest first, and zero the torn tail. Otherwise its records could reappear once new appends
- * reach them. */
+/* Remove the incomplete write that a crash left after the end of the log: delete later segments, newest first, and zero
+ * its records in the last one. Otherwise those records could become part of the log again once new appends reach
+ * them. */
 static int truncate_torn_tail(fc_wal *w, const log_end *b)
 {
     char name[WAL_NAME];
@@ -316,8 +317,8 @@ static int resume(fc_wal *w, bool state_damaged)
     return error == 0 ? sync_all(w, &end) : error;
 }
 
-/* If the reserved disk space (the ballast file) was in use before the restart, keep the rest of it for urgent
- * appends. */
+/* If the disk was full before the restart and the log was using its reserved space, keep accepting only urgent appends
+ * until that reserve is allocated again. */
 static void restore_reserve(fc_wal *w)
 {
     w->urgent_only = w->state_file.state.urgent_only && w->options.ballast && !w->ballast;

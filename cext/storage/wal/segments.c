@@ -166,7 +166,8 @@ static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
     return error;
 }
 
-/* Return an error after a simulated crash, so that the stale log opens no more files. */
+/* Return an error if the simulated disk of a test has crashed since this log was opened. The log must then open no more
+ * files. */
 static int check_alive(fc_wal *w)
 {
     int64_t size = fc_file_size(w->lock_file);
@@ -231,8 +232,8 @@ static bool is_obsolete(const fc_wal *w, size_t i)
     return end <= w->truncate_before && end <= w->durable;
 }
 
-/* Return whether to release the oldest segment now. Unless the disk is full, one obsolete segment is kept as the next
- * spare. This avoids zero-filling, which doubled the bytes written and delayed syncs. */
+/* Return whether to recycle or delete the oldest segment now. Unless the disk is full, one obsolete segment is kept for
+ * reuse, because filling a new file with zeros doubles the bytes written and delays syncs. */
 static bool should_release_oldest(const fc_wal *w)
 {
     return is_obsolete(w, 0) && (!w->spare || is_obsolete(w, 1) || w->full || w->urgent_only);
@@ -249,9 +250,9 @@ static void update_urgent_only(fc_wal *w)
         w->urgent_only = false;
 }
 
-/* Recycle or delete the oldest segment. Each removal is synced before the next, and a failed one stays in the list, so
- * a crash cannot leave a gap. The segment is unlisted before reuse, so readers report truncation instead of
- * corruption. */
+/* Recycle or delete the oldest segment. Segments are removed strictly in order, with a directory sync after each, so a
+ * crash cannot leave a gap. The segment leaves w->segments before its file is reused, so a reader that is still in it
+ * reports truncation instead of corruption. */
 static int release_oldest(fc_wal *w)
 {
     char name[WAL_NAME];

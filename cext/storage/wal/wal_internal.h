@@ -57,8 +57,8 @@ struct fc_wal {
     wal_buffer *active; /* Receives appends. The log thread owns the other buffer during a commit. */
     bool writing;       /* wal_commit is in progress. */
     bool syncing;       /* wal_commit is syncing, so fc_wal_write may write concurrently. */
-    /* Set once fc_wal_write has been used. Writes may then run during an fsync, so the position `batch` must not pass
-     * `durable`. */
+    /* Set once fc_wal_write has been used, which can write during an fsync. From then on, `batch` advances only after
+     * the fsync completes. */
     bool overlaps;
     fc_wal_pos write_wanted; /* Position up to which fc_wal_write has asked the log thread to write. */
     /* The delayed group commit starts once this many bytes are buffered. 0 if no commit is being delayed. */
@@ -73,7 +73,7 @@ struct fc_wal {
     /* Set while the positions [durable, written) await a sync. They lie in the segment unsynced_e. */
     bool unsynced;
     wal_extent unsynced_e;
-    uint64_t sync_at_ns; /* Deadline for syncing lazy records. */
+    uint64_t sync_at_ns; /* Monotonic time by which records with a deferred sync (FC_WAL_LAZY) must be synced. */
     uint64_t salts;      /* RNG state for segment salts. */
 
     wal_segment *segments; /* Oldest first. Only the newest have open files. */
@@ -105,7 +105,8 @@ void wal_request_sync(fc_wal *w, fc_wal_pos pos);
 bool wal_write_inline(fc_wal *w);
 /* Fail the log permanently with `error`, unless it has already failed. REQUIRES: w->lock is held. */
 void wal_fail(fc_wal *w, int error);
-/* Wake waiting threads and signal the watches that are due. REQUIRES: w->lock is held. */
+/* Wake the threads that wait for the log, and signal the eventfd of each watch whose position was reached. REQUIRES:
+ * w->lock is held. */
 void wal_progress(fc_wal *w);
 
 /* Functions defined in segments.c. Call them without holding w->lock, unless noted. */

@@ -27,12 +27,15 @@
 
 typedef struct fc_adaptive_options {
     uint32_t initial, minimum, maximum;
-    double smoothing;          /* Weight of each new limit estimate, in (0, 1]. */
-    double tolerance;          /* Ratio of latency to baseline that does not yet count as queueing; at least 1. */
+    /* Weight of a newly computed concurrency limit when it is averaged with the old one, in (0, 1]. */
+    double smoothing;
+    /* Latency up to this multiple of the baseline (unloaded) latency does not lower the limit. At least 1. */
+    double tolerance;
     uint32_t baseline_windows; /* Number of windows in the baseline average; at least 1. */
     uint32_t window_samples;   /* Minimum number of requests per window. */
     uint64_t window_ns;        /* Minimum duration of a window. */
-    uint64_t probe_ns;         /* Interval between baseline probes; 0 disables them. */
+    /* Interval at which the limit briefly drops to `minimum` to measure the unloaded latency. 0 disables this. */
+    uint64_t probe_ns;
 } fc_adaptive_options;
 
 /* Default options. They follow Netflix's library, except for its limits of 20..200, which suit Java thread pools. */
@@ -55,7 +58,7 @@ typedef struct fc_adaptive {
     uint64_t begin_ns, sum_ns;
     uint32_t samples, drops, peak;
     bool started;
-    /* State of the baseline probe. */
+    /* Set while the limit is held at its minimum to measure the unloaded latency. */
     bool probing;
     uint64_t probed_ns;
 } fc_adaptive;

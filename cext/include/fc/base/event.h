@@ -37,7 +37,7 @@ typedef enum fc_event_level {
 typedef struct fc_event {
     fc_event_level level;
     int64_t group;    /* The Raft group, or FC_EVENT_NO_GROUP. */
-    uint64_t dropped; /* The number of dropped events that this warning reports; otherwise 0. */
+    uint64_t dropped; /* For the warning about a queue overflow, the number of events that were dropped. Otherwise 0. */
     char text[FC_EVENT_TEXT_MAX];
 } fc_event;
 
@@ -45,8 +45,8 @@ typedef struct fc_event {
  * dropped and counted. The last part of the queue is reserved for errors. */
 void fc_event_log(fc_event_level level, int64_t group, const char *format, ...)
     __attribute__((cold, format(printf, 3, 4)));
-/* Move the oldest event to `event`, or return false if there is none. Dropped events are reported by a final warning.
- */
+/* Move the oldest queued event to `event`, or return false if there is none. If the queue overflowed, the last event
+ * returned is a warning with the number of dropped events. */
 bool fc_event_take(fc_event *event);
 
 /* Write the queued events and this message directly to the log's file descriptor, then abort. Allocates no memory. */

@@ -20,8 +20,9 @@
 
 typedef struct fc_hist_layout {
     uint8_t sub;      /* Each power-of-two range of values is split into 2^sub buckets. From 0 to 6. */
-    uint8_t min_log2; /* Values below 2^min_log2 use the linear buckets. */
-    uint8_t max_log2; /* The overflow bucket starts at 2^max_log2. Above sub and min_log2, and at most 63. */
+    uint8_t min_log2; /* Values below 2^min_log2 go into buckets of equal width. */
+    /* Values from 2^max_log2 up share the last bucket. Must exceed `sub` and `min_log2`, and be at most 63. */
+    uint8_t max_log2;
 } fc_hist_layout;
 
 /* Layout for latencies in microseconds: 1 us to 67 s, 4 buckets per octave (error <= 25%). */

@@ -20,7 +20,8 @@
 /* Initialize the log streams, and arrange for their buffers to be written at exit. Call this once, before the other
  * functions. The number of dropped lines is added to `*dropped`. */
 void fc_logstream_init(uint64_t *dropped);
-/* Drain the buffers on SIGABRT, before the current handler runs. Call it again after replacing that handler. */
+/* Install a SIGABRT handler that writes the buffered log lines and then runs the previous handler. Call this again
+ * whenever other code installs its own SIGABRT handler. */
 void fc_logstream_catch_abort(void);
 /* Leave free space in every current and future log pipe or socket, so that other processes that write to it do not
  * block (see fc_logfile_reserve_capacity). */

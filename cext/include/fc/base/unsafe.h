@@ -31,7 +31,7 @@ typedef enum fc_unsafe_step {
     /* Injected bug: commit an earlier term's entry by counting replicas. */
     FC_UNSAFE_RAFT_COUNTS_OLD_TERMS,
     FC_UNSAFE_RAFT_ENTRY_NOT_SAVED, /* Injected bug: acknowledge entries before they are durable. */
-    /* Injected bug: count the leader's entries before they are durable. */
+    /* Injected bug: count the leader's own copy of an entry towards the quorum before that copy is durable. */
     FC_UNSAFE_RAFT_LEADER_NOT_SAVED,
     FC_UNSAFE_RAFT_PREV_LOG_UNCHECKED, /* Injected bug: skip the AppendEntries consistency check. */
     FC_UNSAFE_RAFT_CONFLICT_KEPT,      /* Injected bug: keep entries that conflict with the leader's. */
@@ -53,7 +53,8 @@ typedef enum fc_unsafe_step {
     FC_UNSAFE_RAFT_TRANSFER_UNCOMMITTED, /* Injected bug: transfer leadership with uncommitted proposals. */
     /* Injected bug: commit regular entries before a quorum has synced them. */
     FC_UNSAFE_RAFT_COMMIT_WITHOUT_SYNC,
-    /* Injected bug: acknowledge unsynced entries before the boot ID is durable. */
+    /* Injected bug: acknowledge unsynced entries before saving the kernel's boot ID, by which a restart detects a power
+     * loss. */
     FC_UNSAFE_RAFT_BOOT_ID_NOT_SAVED,
     FC_UNSAFE_RAFT_VOTES_AFTER_POWER_LOSS, /* Injected bug: vote right after a power loss. */
     /* Injected bug: keep a follower's match_index after its power loss. */
@@ -61,9 +62,11 @@ typedef enum fc_unsafe_step {
     /* Injected bug: end power-loss recovery before the log is restored. */
     FC_UNSAFE_RAFT_RECOVERED_TOO_EARLY,
     FC_UNSAFE_RAFT_STALE_HEARTBEAT_COMMITS, /* Injected bug: trust a commit index sent before a power loss. */
-    /* Injected bug: refuse votes for this node's own timeout instead of the leader's lease duration. */
+    /* Injected bug: after contact with the leader, withhold votes only for this node's election timeout, which may be
+     * shorter than the leader's lease. */
     FC_UNSAFE_RAFT_OWN_TIMEOUT,
-    FC_UNSAFE_RAFT_PROMISE_FORGOTTEN, /* Injected bug: lose the leader's lease duration on restart. */
+    /* Injected bug: after a restart, forget how long the leader's lease requires this node to withhold votes. */
+    FC_UNSAFE_RAFT_PROMISE_FORGOTTEN,
     FC_UNSAFE_RAFT_STEPS,
 } fc_unsafe_step;
 

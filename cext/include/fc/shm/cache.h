@@ -60,7 +60,7 @@
  * memory is divided fairly. */
 #define FC_CACHE_GUESTS 512u
 #define FC_CACHE_NEVER UINT64_MAX
-/* Default lock timeout: three time slices, enough for a preempted owner to resume. */
+/* Default lock timeout (10 ms, about three scheduler time slices), long enough for a preempted lock owner to resume. */
 #define FC_CACHE_WAIT_NS 10000000ull
 
 enum {
@@ -92,7 +92,8 @@ typedef struct fc_cache {
     uint64_t shards_at, stride;          /* Offset of the first shard, and bytes per shard. */
     uint64_t index_at, meta_at, data_at; /* Offsets within a shard. */
     uint64_t wait_ns;                    /* Lock timeout. The caller may change it. */
-    /* Value of each shard's lock at the last timeout. A writer does not wait again while it is unchanged. */
+    /* Each shard's lock word when waiting for it last timed out. While it is unchanged, the same owner is still stuck,
+     * so writers fail immediately. */
     uint64_t stuck[FC_CACHE_SHARDS_MAX];
 } fc_cache;
 
@@ -176,8 +177,9 @@ int fc_cache_set(fc_cache *c, const fc_cache_new *n, bool absent_only, uint64_t 
 /* Delete the key. Returns 1 if a fresh or stale entry existed, otherwise 0. On FC_CACHE_EBUSY, the entry is still
  * hidden from readers. */
 int fc_cache_delete(fc_cache *c, fc_slice key, uint64_t now);
-/* Update an entry's expiry times, for example after revalidation. An optional stamp with the same tags also refreshes
- * the tag generations. Returns 1 if updated, 0 if absent, or a negative error code. */
+/* Update an entry's expiry times, for example after revalidation. If `stamp` is not NULL, it must have the entry's
+ * tags; tag invalidations from before the stamp then no longer make the entry stale. Returns 1 if updated, 0 if absent,
+ * or a negative error code. */
 int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t keep_until, const fc_cache_stamp *stamp,
                    uint64_t now);
 /* Claim the right to refresh a stale or missing key until `until`. A missing key gets a placeholder that the next set

@@ -72,7 +72,8 @@ typedef struct fc_channels {
 typedef struct fc_channels_position {
     uint64_t offset; /* Offset of the last publication; 0 if there is none or history is disabled. */
     uint64_t ring;   /* The ring's write position at the time of the call. */
-    uint32_t epoch;  /* Identifies the channel's current sequence of offsets. 0 only if the channel does not exist. */
+    /* Random ID that changes whenever the channel's message numbering restarts. 0 if the channel does not exist. */
+    uint32_t epoch;
     uint32_t slot;
 } fc_channels_position;
 
@@ -86,9 +87,12 @@ typedef struct fc_publication {
     uint32_t history;    /* Number of publications to retain; 0 disables history and offsets. */
     uint64_t history_ms; /* TTL of the history entry. */
     uint32_t delay_ms;   /* How long readers may delay delivery for batching. */
-    uint64_t version;    /* If non-zero, publish only if this exceeds the last version of the same version_epoch. */
+    /* Publisher-defined version, or 0. The message is skipped if the channel already had an equal or higher version
+     * with the same version_epoch. */
+    uint64_t version;
     uint32_t version_epoch;
-    uint64_t offset; /* An externally assigned offset within `epoch`; 0 assigns the next offset. */
+    /* The message's sequence number if an external broker assigned one, or 0 to use the channel's next number. */
+    uint64_t offset;
     uint32_t epoch;
     /* Identity of the publisher; empty for the server itself. When memory is full, the publisher that uses the most
      * loses history first. */
@@ -126,8 +130,9 @@ int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, 
                         fc_channels_position *position);
 /* Discard the channel's history by starting a new epoch at offset 0. Returns 0 or FC_CHANNELS_EBUSY. */
 int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms);
-/* Set the position of a channel whose offsets are assigned externally. Subscribers at another position are notified of
- * a gap (ops->gap in fc/net/fanout.h). Returns 0 or a negative error code. */
+/* Set the latest offset and the epoch of a channel whose messages an external broker numbers. Subscribers at a
+ * different position are told that they missed messages (ops->gap in fc/net/fanout.h). Returns 0 or a negative error
+ * code. */
 int fc_channels_set_position(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms);
 
 /* Append the history entry at `offset` to `out`. Returns 1, or 0 if the entry is unavailable or does not fit. */

@@ -75,8 +75,9 @@ static inline uint64_t fc_gcra_units(const fc_gcra *q, uint64_t ns)
     return units < q->burst ? (uint64_t)units : q->burst;
 }
 
-/* Evaluate a request against the state `tat` (0 for a new key), fill in the result and return the new state. `now_ns`
- * must be below FC_GCRA_TIME_MAX. A cost of 0 is always allowed. */
+/* Decide whether to allow a request, fill in `result`, and return the key's new state. The state `tat` (theoretical
+ * arrival time) is when the key's bucket is full again, or 0 for a new key. `now_ns` must be below FC_GCRA_TIME_MAX. A
+ * cost of 0 is always allowed. */
 static inline uint64_t fc_gcra_decide(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost,
                                       fc_gcra_result *result)
 {

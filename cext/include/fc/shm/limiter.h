@@ -62,7 +62,7 @@ typedef struct fc_limiter {
     uint64_t mask; /* Number of buckets minus 1. */
     uint64_t keys;
     fc_hash_key key;
-    fc_limiter_full when_full;
+    fc_limiter_full on_table_full;
     uint64_t full;      /* Number of this process's requests that found no free entry. */
     uint64_t reclaimed; /* Number of expired entries that this process reused. */
 } fc_limiter;
@@ -87,7 +87,7 @@ uint64_t fc_limiter_size(uint64_t keys);
 int fc_limiter_open(fc_limiter *l, void *base, uint64_t size, uint64_t keys, const fc_hash_key *key,
                     fc_limiter_full full);
 
-/* Evaluate a request, and charge `cost` if it is allowed. Returns false if the table was full and l->when_full
+/* Evaluate a request, and charge `cost` if it is allowed. Returns false if the table was full and l->on_table_full
  * determined the result. */
 bool fc_limiter_hit(fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
                     fc_gcra_result *result);
@@ -105,7 +105,8 @@ void fc_limiter_refund(const fc_limiter *l, const fc_gcra *quota, uint64_t finge
 /* Delete the key's entry. Returns true if it existed and had not expired. */
 bool fc_limiter_reset(const fc_limiter *l, uint64_t fingerprint, uint64_t now_ns);
 /* Atomically replace the key's state with next(state, ctx), where state is 0 for a missing key. `next` is called again
- * after a lost race. For tables with a custom state format (fc/shm/allowance.h). Returns false if the table is full. */
+ * if another process changes the state meanwhile. Use this for tables with their own state format, such as
+ * fc/shm/allowance.h. Returns false if the table is full. */
 bool fc_limiter_update(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t (*next)(uint64_t word, void *ctx),
                        void *ctx);
 /* Scan the table and count all entries, the unexpired ones, and those that are still being inserted (claims). */

@@ -29,7 +29,7 @@
 
 typedef struct fc_pick_table {
     const fc_table_meta *meta;
-    uint64_t keys;        /* Distinct user keys. If 0 (unknown), old versions do not count as garbage. */
+    uint64_t keys;        /* Number of distinct user keys, used to estimate overwritten entries. 0 if unknown. */
     uint64_t last_expiry; /* Latest expiry time. If 0 (unknown), first_expiry is used. */
     bool busy;            /* The table is already being compacted. */
 } fc_pick_table;
@@ -79,9 +79,9 @@ void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *o
                            unsigned *base_level);
 /* Estimate the bytes that compaction must write to bring all levels within their targets. Used for write throttling. */
 uint64_t fc_compaction_debt(const fc_pick_level *levels, const fc_pick_options *options);
-/* Pick the next compaction: in the level that most exceeds its target, the table with the lowest overlap ratio to the
- * next level, favoring tombstones. Returns 0 (see out->reason) or -ENOMEM. REQUIRES: compactions of busy tables were
- * picked from the same levels. */
+/* Pick the next compaction from the level that most exceeds its target size. Prefers tables that overlap little of the
+ * next level or have many tombstones. Returns 0 or -ENOMEM; out->reason is FC_PICK_NOTHING if there is no work.
+ * REQUIRES: tables marked `busy` belong to compactions that were picked from these same `levels`. */
 int fc_compaction_pick(const fc_pick_level *levels, const fc_pick_options *options, fc_pick *out);
 /* Pick a manual compaction of the tables in `level` that overlap [begin, end). An empty `end` is unbounded. In the last
  * level, only tables with garbage are picked. Below level 0 the input size is limited; call again from the largest
@@ -125,8 +125,8 @@ typedef struct fc_compaction_counts {
 } fc_compaction_counts;
 
 /* Start a compaction. Takes ownership of the source iterators, even on failure. `ranges` lists all input range
- * tombstones, whose keys must stay valid until close. Returns NULL if out of memory. REQUIRES: later snapshots are at
- * least as new as all inputs. */
+ * tombstones, whose keys must stay valid until close. Returns NULL if out of memory. REQUIRES: any snapshot that is
+ * taken after this call sees all input entries. */
 fc_compaction *fc_compaction_open(const fc_source *sources, size_t n, const fc_range *ranges, size_t ranges_n,
                                   const fc_compaction_options *options);
 /* Process about `bytes` bytes of input. Returns 1 if more remains, 0 once all outputs are synced (the caller must still

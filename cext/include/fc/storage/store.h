@@ -172,7 +172,8 @@ enum {
  * combines FC_WRITE_* values. Returns 0, or an error with nothing applied. */
 int fc_store_write(fc_store *s, const fc_batch *b, unsigned flags, fc_write_result *result);
 /* Wait for a write stall to end. Returns 0, -ETIMEDOUT, a transient flush error such as -ENOSPC (flushes are retried
- * every second), or the sticky error. Without threads, runs the background work itself. */
+ * every second), or the error that made the store read-only. Without background threads, the call flushes on the
+ * calling thread. */
 int fc_store_wait_writable(fc_store *s, uint64_t timeout_ns);
 /* Return the store's WAL, for waiting until a write is durable. */
 fc_wal *fc_store_log(fc_store *s);

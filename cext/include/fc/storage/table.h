@@ -55,8 +55,9 @@ typedef struct fc_table_options {
     /* Secret key of the Bloom filter's hash function. If it differs from fc_lookup.hash_key, lookups cannot reuse their
      * precomputed hash. */
     fc_hash_key hash_key;
-    uint64_t id;    /* Table ID, usually the file number. */
-    uint32_t owner; /* Keyspace ID, for repair without a manifest. */
+    uint64_t id; /* Table ID, usually the file number. */
+    /* ID of the table's keyspace. It is stored in the file, so that repair can work without a manifest. */
+    uint32_t owner;
 } fc_table_options;
 
 /* Defaults: 8 KiB blocks, restart interval 16, 10 filter bits, no compression. */
@@ -95,7 +96,7 @@ int fc_table_add_range(fc_table_writer *w, const fc_range *range);
 uint64_t fc_table_writer_bytes(const fc_table_writer *w);
 /* Write the last block, metadata and footer. Slices in `properties` (optional) are valid until the writer is closed. */
 int fc_table_finish(fc_table_writer *w, fc_table_properties *properties);
-/* Sync the table file. Returns 0, -EINVAL before fc_table_finish, or the sticky error. */
+/* Sync the table file. Returns 0, -EINVAL before fc_table_finish, or the first error of any call on this writer. */
 int fc_table_writer_sync(fc_table_writer *w);
 /* Close the file, finished or not, and free the writer. */
 void fc_table_writer_close(fc_table_writer *w);

@@ -75,7 +75,7 @@ typedef struct fc_wal_options {
     bool threaded;             /* Use background threads instead of fc_wal_step. Default: true. */
     bool must_exist;           /* The caller knows that a log was created here; finding none is FC_WAL_ECORRUPT. */
     fc_wal_report *recovery;   /* If not NULL, receives the recovery results of fc_wal_open, even if opening fails. */
-    uint64_t salt_seed;        /* Seed for segment salts. 0 uses system randomness. */
+    uint64_t salt_seed;        /* Seed for the random salt in each segment's checksums. 0 uses system randomness. */
     /* Optional callback that the log thread calls with the durable position or an error. */
     void (*on_durable)(void *ctx, fc_wal_pos durable, int error);
     void *ctx;
@@ -115,7 +115,7 @@ struct fc_wal_report {
  * up to the corruption. On other errors, *out is not set. */
 int fc_wal_open(fc_disk *disk, const fc_wal_options *options, fc_wal **out);
 /* Sync pending records, stop the threads, wake waiters and release the lock file. Readers and reports keep working;
- * other calls fail with FC_WAL_ECLOSED. Returns the sticky error, or 0. Idempotent. */
+ * other calls fail with FC_WAL_ECLOSED. Returns the error that permanently failed the log, or 0. Idempotent. */
 int fc_wal_stop(fc_wal *w);
 /* Stop the log if necessary and free it. Returns the error that permanently failed the log, or 0. */
 int fc_wal_close(fc_wal *w);
@@ -129,8 +129,8 @@ enum {
         /* Defer the sync as FC_WAL_LAZY does, and also do not wake the log thread. The caller must write the record by
          * calling fc_wal_write. */
     4,
-    /* Ignore record_bytes_max, up to 512 MiB, and enlarge the segment if needed. No space is reserved for that, so the
-     * log fails if the disk is full. */
+    /* Allow a record of up to 512 MiB regardless of record_bytes_max, enlarging its segment if needed. The extra disk
+     * space is not reserved in advance, so a full disk fails the log permanently. */
     FC_WAL_OVERSIZE = 8,
 };
 
@@ -161,8 +161,8 @@ fc_wal_pos fc_wal_written(const fc_wal *w);
 fc_wal_pos fc_wal_end(fc_wal *w);
 /* Return the error that permanently failed the log, or 0 if there was none. */
 int fc_wal_error(fc_wal *w);
-/* Wait until `pos` is durable. Returns 0, the sticky error, FC_WAL_ECLOSED, or -EINVAL if `pos` exceeds fc_wal_end().
- * Without threads, commits on the calling thread. */
+/* Wait until `pos` is durable. Returns 0, the error that permanently failed the log, FC_WAL_ECLOSED, or -EINVAL if
+ * `pos` exceeds fc_wal_end(). Without background threads, the calling thread writes and syncs. */
 int fc_wal_wait(fc_wal *w, fc_wal_pos pos);
 /* Wait like fc_wal_wait, but return -ETIMEDOUT after `timeout_ns`. */
 int fc_wal_wait_for(fc_wal *w, fc_wal_pos pos, uint64_t timeout_ns);

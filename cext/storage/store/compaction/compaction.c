@@ -124,7 +124,7 @@ bool compact_overlaps_below(const fc_compaction *c, fc_slice from, fc_slice to)
 
 /* Entry filtering */
 
-/* Return the stripe's range tombstone fragment that covers `key`, or NULL. Keys must be passed in ascending order. */
+/* Return the range tombstone in `s` that covers `key`, or NULL. Successive calls must pass ascending keys. */
 static const fc_range *covering_fragment(stripe *s, fc_slice key)
 {
     while (s->read_index < s->n && fc_key_compare(s->fragments[s->read_index].end, key) <= 0)
@@ -134,8 +134,8 @@ static const fc_range *covering_fragment(stripe *s, fc_slice key)
                : NULL;
 }
 
-/* Seek past a range tombstone after more than STEPS_MAX covered entries. This is valid only in the oldest snapshot
- * stripe, where no snapshot can see the covered data. */
+/* Seek past a range tombstone once it has deleted more than STEPS_MAX consecutive entries, and return whether a seek
+ * happened. REQUIRES: no open snapshot predates the tombstone, so no reader needs the skipped entries. */
 static bool skip_deleted_range(fc_compaction *c, const fc_range *fragment)
 {
     if (++c->covered <= STEPS_MAX)

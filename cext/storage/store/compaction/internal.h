@@ -5,8 +5,8 @@
 #include "fc/storage/compaction.h"
 #include "storage/lsm/bytes.h"
 
-/* A snapshot stripe. Stripe i holds sequence numbers in (snapshots[i - 1], snapshots[i]]; the last one is unbounded.
- * Only the newest version of a key in each stripe is visible to any reader. */
+/* A snapshot stripe: the sequence numbers between two consecutive snapshots, (snapshots[i - 1], snapshots[i]]. The last
+ * stripe has no upper bound. Readers can see only the newest version of a key in each stripe. */
 typedef struct stripe {
     size_t number;
     fc_range *fragments; /* Sorted, disjoint range tombstone fragments. */
@@ -28,7 +28,7 @@ struct fc_compaction {
     bytes key; /* User key of the previous entry. */
     bool key_known, key_written;
     size_t key_stripe;
-    uint32_t covered; /* Consecutive entries covered by a range tombstone in the oldest stripe. */
+    uint32_t covered; /* Number of consecutive entries that a range tombstone has deleted. */
 
     fc_table_writer *writer; /* Writer of the current output, or NULL. */
     fc_compaction_output *outputs;

@@ -37,8 +37,8 @@ static int keep_properties(fc_compaction_output *out, const fc_table_properties 
     return 0;
 }
 
-/* Write the stripe's range tombstones, clipped to [c->from, to). A NULL `to` is unbounded. A clipped fragment continues
- * in the next output. */
+/* Write the range tombstones of `s` to the current output table, clipped to its key range [c->from, to). A NULL `to` is
+ * unbounded. The part of a tombstone beyond `to` goes into the next table. */
 static int write_ranges(fc_compaction *c, stripe *s, const fc_slice *to)
 {
     for (; s->write_index < s->n; s->write_index++) {

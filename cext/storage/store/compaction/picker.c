@@ -5,11 +5,14 @@
 
 /* A table is worth compacting once 1/2 of its entries are garbage. */
 #define GARBAGE_DIVISOR 2u
-/* A level is added when its target reaches level_bytes / 3, so the base level holds 0.3 to 3.3 times level_bytes. In
- * test_compaction_picker.c (25 to 250 times level_bytes of data), this gave the lowest write amplification, 11 to 14. A
- * divisor of 10 gave 14.2, and 1 gave 13.8 with jobs of 10 times level_bytes. */
+/* A level comes into use when its target size reaches level_bytes divided by this value. The first level below level 0
+ * then holds 0.3 to 3.3 times level_bytes.
+ *
+ * In test_compaction_picker.c (25 to 250 times level_bytes of data), 3 gave the lowest write amplification, 11 to 14. A
+ * divisor of 10 gave 14.2. A divisor of 1 gave 13.8, with single compactions as large as 10 times level_bytes. */
 #define BASE_LEVEL_DIVISOR 3u
-/* Input limit of a manual job, in units of level_factor * table_bytes. It bounds the delay to level 0 compactions. */
+/* Maximum input size of one manual compaction job, in units of level_factor * table_bytes. Jobs run one at a time, so a
+ * larger one would delay urgent level 0 compactions. */
 #define MANUAL_INPUT_FACTOR 2u
 
 /* --- levels ------------------------------------------------------------------------------------------------------- */
@@ -141,8 +144,8 @@ static fc_pick_reason garbage_reason(const fc_pick_table *t, const fc_pick_optio
 {
     const fc_table_meta *m = t->meta;
     uint64_t dropped = count_garbage(t, o, bottom), expired_entries = count_expired(t, o);
-    /* A range tombstone with no deeper data survives only while a snapshot needs it. Once none does, compact the table,
-     * because the tombstone may cover a lot of data. */
+    /* Compact a bottommost table that has range tombstones as soon as no snapshot predates it. Even one such tombstone
+     * may free a lot of data. */
     bool ranges = bottom && m->ranges && m->last_seq <= o->oldest_snapshot;
     if (ranges || (dropped && dropped * GARBAGE_DIVISOR >= m->entries))
         return FC_PICK_DELETIONS;

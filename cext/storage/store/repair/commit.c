@@ -12,7 +12,8 @@
 #include "repair.h"
 
 #define LOG_ALIGN 4096u
-/* Sequence numbers to skip after WAL loss, so that versions already returned to clients are not reused. */
+/* Number of sequence numbers to skip after WAL records were lost. Clients may have seen the lost numbers as key
+ * versions, so they must not be reused. */
 #define SEQ_GAP (1ull << 32)
 
 static int move_log(fc_store_repair *r)

@@ -50,7 +50,8 @@ static int open_tables(fc_store_repair *r, repair_merge *m)
     return 0;
 }
 
-/* Assign each table to the first sorted run that ends before its smallest key. */
+/* Group the tables into runs of non-overlapping tables. Each table joins the first run that ends before its smallest
+ * key. */
 static int chain(repair_merge *m)
 {
     size_t *chain_of = malloc((m->n + 1) * sizeof *chain_of), *last = malloc((m->n + 1) * sizeof *last), at = 0;

@@ -124,7 +124,7 @@ int repair_writer_end(fc_store_repair *r, uint32_t keyspace, uint32_t level, fc_
 
 /* Discovering the store's contents */
 
-/* Reset the inventory, because a manifest's first record holds the full state. */
+/* Discard the state read from older manifests. Called before a manifest's first record, which holds the full state. */
 static void reset_inventory(void *ctx) { inventory_clear(ctx); }
 
 static int apply_catalog_item(void *ctx, const fc_edit_item *item)
@@ -155,8 +155,8 @@ static bool on_disk(const fc_store_repair *r, uint64_t number)
     return false;
 }
 
-/* Return whether listed tables are missing while unlisted ones exist. This suggests that the manifest's last edits were
- * corrupted and mistaken for a torn tail. */
+/* Return whether the manifest lists tables that are missing while the disk has tables that it does not list. That
+ * suggests that its last edits were corrupted, and then ignored as an incomplete write. */
 static bool manifest_is_stale(const fc_store_repair *r)
 {
     bool missing = false, unknown = false;
@@ -221,7 +221,7 @@ static int queue_listed_tables(fc_store_repair *r)
         for (size_t k = 0; k < ks->n; k++) {
             int error = add_item(r, ks->id, ks->tables[k].level, ks->tables[k].meta.number, &ks->tables[k]);
             if (error < 0)
-                return error; /* Out of memory. Keys not yet moved stay owned by the inventory. */
+                return error; /* Out of memory. The inventory still owns the tables that were not queued. */
             ks->tables[k].bounds = NULL;
         }
         ks->n = 0;
@@ -274,7 +274,8 @@ static int begin(fc_store_repair *r)
         error = queue_listed_tables(r);
     if (error == 0 && r->report.manifest_lost)
         error = queue_unlisted_tables(r);
-    /* A lost hash key can be replaced by a new one, because existing tables store their own. */
+    /* If the key of the Bloom filter hash was lost, generate a new one. Existing tables stay readable, because each
+     * stores the key that it was built with. */
     if (error == 0 && !r->inventory.hash_key_known) {
         if (getrandom(r->inventory.hash_key, sizeof r->inventory.hash_key, 0) < 0)
             error = -errno;
