@@ -18,5 +18,5 @@ def get_include() -> str:
     path = os.path  # Use os.path, because importing pathlib would add 10 ms to start-up.
     here = path.dirname(path.abspath(__file__))
     installed = path.join(here, "include")
-    # A source checkout has the headers in cext/include. A symlink would not survive every way of copying the tree.
+    # An installed package contains the headers. In a source checkout, they are in cext/include instead.
     return installed if path.isdir(installed) else path.join(path.dirname(path.dirname(here)), "cext", "include")

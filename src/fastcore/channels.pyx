@@ -200,9 +200,7 @@ cdef class Channels:
         return position_from(&position) if rc else None
 
     def position(self, channel):
-        """Return the channel's Position, which includes its last message's sequence number (offset) and stream ID
-        (epoch).
-        """
+        """Return the Position of the channel's latest message, including its sequence number (`offset`)."""
         cdef fc_slice name
         cdef fc_channels_position position
         cdef bytes held = name_of(channel, &name)
@@ -234,8 +232,9 @@ cdef class Channels:
         return found
 
     def reset_history(self, channel):
-        """Discard the channel's stored messages and restart its message numbering at offset 0 with a new epoch (stream
-        ID).
+        """Discard the channel's stored messages and restart its message numbering from 0.
+
+        The channel gets a new `Position.epoch`, which tells clients that their old message numbers are invalid.
         """
         cdef fc_slice name
         cdef bytes held = name_of(channel, &name)
@@ -244,10 +243,13 @@ cdef class Channels:
             fail(rc, f"channel {channel!r}")
 
     def set_position(self, channel, uint64_t offset, uint32_t epoch):
-        """Set the channel's offset (last message number) and epoch (stream ID) to those of an external broker such as
-        Redis.
+        """Make the channel's message numbering match that of an external broker such as Redis.
 
         Subscribers at any other position are considered to have missed messages.
+
+        Args:
+            offset: The sequence number of the broker's latest message.
+            epoch: The broker's ID for the stream, which changes whenever the numbering restarts.
         """
         cdef fc_slice name
         cdef bytes held = name_of(channel, &name)

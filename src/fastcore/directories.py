@@ -47,8 +47,7 @@ LOG_FILE = r"[0-9a-f]{16}\.wal|wal\.state"
 FIRST_SEGMENT = "0000000000000000.wal"
 FIRST_RECORD = slice(32, 48)  # The byte range of the first record's header in a write-ahead log segment.
 HEAD_BYTES = 64
-# The subdirectory in which `fastcore store restore` stages its files. The restore moves the file named CURRENT into the
-# data directory last, so the restore is unfinished as long as that file is missing there.
+# The subdirectory in which `fastcore store restore` collects files before it moves them into the data directory.
 RESTORING = "restore.incomplete"
 
 

@@ -94,7 +94,7 @@ cdef class Disk:
 
     cdef fc_disk *handle(self) except NULL:
         if self.d == NULL or self.close_requested:
-            raise ValueError("the disk is closed")
+            raise ValueError("the disk is closed; a Disk object cannot be used after close()")
         return self.d
 
     cdef void pin(self) noexcept:
@@ -315,7 +315,7 @@ cdef class SimDisk(Disk):
 
     @property
     def power_off(self):
-        """Whether the simulated disk has lost power, which happens at the operation number given as `crash_at`."""
+        """Whether the simulated disk has lost power. `crash_at` schedules a power loss, and `crash()` ends it."""
         return fc_disk_sim_off(self.handle())
 
     def flip(self, name, bit):

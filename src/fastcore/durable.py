@@ -21,8 +21,8 @@ __all__ = ["append_line", "create", "make_directory", "remove", "rename", "repla
 StrPath = str | os.PathLike[str]
 
 LINKS_MAX = 40  # Linux's limit on nested symbolic links.
-# The extended attributes that a replaced file keeps. Other security.* attributes are excluded, because they are
-# signatures of the old contents.
+# Prefixes of the extended attributes that are copied when a file is replaced. Other `security.*` attributes are not
+# copied, because they can hold signatures of the old contents.
 PRESERVED_ATTRIBUTES = ("user.", "system.", "security.selinux")
 
 
@@ -53,8 +53,8 @@ def make_directory(path: StrPath, mode: int = 0o700) -> None:
     Path(path).mkdir(mode, parents=True, exist_ok=True)
     directory, status = Path(path), Path(path).stat()
     while True:
-        # Skip directories that this user cannot write to. The user cannot have created a subdirectory there, so there
-        # is nothing to sync.
+        # Sync each ancestor directory, because mkdir may have added an entry to it. That is impossible if this user
+        # cannot write to the directory, so skip those.
         if os.access(directory, os.W_OK, effective_ids=True):
             sync(directory)
         directory, child = directory / "..", status
@@ -211,8 +211,8 @@ def _copy_access_rights(source: Path, fd: int) -> None:
     The order of the steps ensures that no other user gains access in between.
     """
     old, new = source.stat(), os.fstat(fd)
-    # fchown may fail for a user other than root. The failure is ignored when no user loses access as a result: if the
-    # old owner is root, or if the old group had the same permissions as all other users.
+    # Copy the group and then the owner. Both may fail unless this process is root. Ignore a failure that takes access
+    # away from no one: the old owner is root, or the old group has the same permissions as all other users.
     group_matters = (old.st_mode >> 3) & 0o7 != old.st_mode & 0o7
     for differs, ids, matters in (
         (old.st_gid != new.st_gid, (-1, old.st_gid), group_matters),

@@ -120,7 +120,7 @@ cdef class Fanout:
         self.f = fc_fanout_new(reactor.loop, &channels.c, &OPS, <void *>self, <uint64_t>(budget * 1e9))
         if self.f is NULL:
             fc_channels_leave(&channels.c)
-            raise MemoryError("no memory for the fan-out's state")
+            raise MemoryError("out of memory while creating the Fanout object")
         if latency is not None:
             fc_fanout_measure(self.f, latency.metrics.row() + latency.cell)
         if compress is not None:
@@ -143,7 +143,7 @@ cdef class Fanout:
         self.stop()
 
     def __dealloc__(self):
-        self.stop()   # Stopping is safe: each client holds a reference to the fan-out, so no client is left.
+        self.stop()   # No client can still be connected here, because each Client holds a reference to its Fanout.
 
     cdef void stop(self) noexcept:
         # A forked child must not modify the epoll set that it shares with its parent.
@@ -159,7 +159,10 @@ cdef class Fanout:
 
     cdef int check_slot(self, uint32_t slot) except -1:
         if slot > self.channels.c.slots_mask:
-            raise ValueError(f"channel slot {slot} is out of range; it must be at most {self.channels.c.slots_mask}")
+            raise ValueError(
+                f"channel slot {slot} is out of range; it must be an index into the channel table, from 0 to "
+                f"{self.channels.c.slots_mask}"
+            )
         return 0
 
     def listen(self, channel, callback):
@@ -201,13 +204,18 @@ cdef class Fanout:
         return fc_fanout_subscribers(self.require_open(), slot)
 
     def stats(self):
-        """Return the fan-out's statistics.
+        """Return a dict of message delivery statistics for this process.
 
-        The counters are deliveries, sends (socket writes), bytes, messages (received), lagged (times that a client fell
-        behind), overrun and process_overruns (times that the ring overwrote messages unread by a client or by this
-        process), and slow and ping_timeouts (clients closed for those reasons).
-
-        The gauges are clients, lagging, topics and subscriptions.
+        Returns:
+            deliveries: Channel messages delivered to clients.
+            sends, bytes: Socket writes, and the bytes that they sent.
+            messages: Messages received from clients.
+            lagged: Times that a client fell behind the publishers.
+            overrun: Times that a client missed messages because the shared ring buffer overwrote them.
+            process_overruns: Times that this whole process missed messages for that reason.
+            slow, ping_timeouts: Clients disconnected for reading too slowly, or for not replying to a ping.
+            clients, lagging: The current numbers of connected clients and of clients that are behind.
+            topics, subscriptions: The current numbers of subscribed channels and of subscriptions to them.
         """
         return fc_fanout_stats_of(self.require_open())[0]
 
@@ -299,12 +307,14 @@ cdef class Client:
         return position_from(&position)
 
     def follow(self, uint32_t slot, uint64_t ring, uint64_t offset=0):
-        """Start delivering the messages of a subscribed channel to this client.
+        """Start delivering a channel's messages to this client, which must already have subscribed to it.
 
         Args:
-            slot: The channel's `Position.slot`, as returned by `subscribe`.
-            ring: The position in the shared ring buffer at which delivery starts, usually `Position.ring`.
-            offset: Publications up to this stream offset are skipped.
+            slot: Identifies the channel. Pass the `slot` field of the result of `subscribe`.
+            ring: The byte position in the shared message buffer at which delivery starts. Usually the `ring` field of
+                the result of `subscribe`.
+            offset: Skip messages with a sequence number up to this one, for example because the client already has
+                them.
         """
         if self.open:
             self.fanout.reactor.sync_clock()
@@ -372,9 +382,7 @@ cdef class Client:
 
     @property
     def lag_bytes(self):
-        """How far this client is behind in the ring buffer that all channels share, in bytes. 0 if it is not
-        lagging.
-        """
+        """The number of bytes published, on any channel, that this client has yet to catch up on. Normally 0."""
         if not self.lagging:
             return 0
         return fc_channels_written(&self.fanout.channels.c) - self.box.client.cursor

@@ -162,7 +162,7 @@ cdef class BoundedLoad:
     cdef fc_bounded bounds
     # Maps node names to indexes in `bounds.load`. `sync_nodes` updates it after the set of nodes changes.
     cdef dict index_by_name
-    # For each removed node, by name, the number of `acquire` calls that have not been released yet.
+    # Maps each removed node's name to its remaining load: work that it was assigned and has not finished.
     cdef dict removed_loads
     cdef uint64_t version
     cdef int sync_nodes(self) except -1

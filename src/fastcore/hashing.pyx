@@ -299,7 +299,9 @@ cdef class Placement:
         """Return the node that owns `key`. Raises LookupError if there are no nodes."""
         cdef uint32_t number = self.find(self.locate(key), NULL)
         if number >= self.count:
-            raise LookupError("cannot look up a key: the placement has no nodes; add a node first")
+            raise LookupError(
+                "cannot look up a key: no nodes have been configured for consistent hashing; add a node first"
+            )
         return self.names[number]
 
     def lookup_n(self, key, n):
@@ -388,7 +390,10 @@ cdef class Placement:
             if self.version != version:
                 raise RuntimeError("the set of nodes changed while distribution() was iterating over keys")
             if number >= self.count:
-                raise LookupError("cannot look up a key: the placement has no nodes; add a node first")
+                raise LookupError(
+                    "cannot look up a key: no nodes have been configured for consistent hashing; add a node "
+                    "first"
+                )
             counts[number] += 1
         return dict(zip(self.names, counts))
 
@@ -673,9 +678,7 @@ cdef class BoundedLoad:
         free(self.bounds.load)
 
     cdef int sync_nodes(self) except -1:
-        """If nodes were added, removed or changed, rebuild the array of per-node load counters for the new node
-        indexes.
-        """
+        """Rebuild the per-node load counters if the set of nodes has changed since the last call."""
         cdef Placement placement = self.placement
         cdef uint64_t *loads
         cdef uint64_t total = 0
@@ -706,7 +709,9 @@ cdef class BoundedLoad:
         self.sync_nodes()
         cdef uint32_t number = self.placement.find(position, &self.bounds)
         if number >= self.placement.count:
-            raise LookupError("cannot look up a key: the placement has no nodes; add a node first")
+            raise LookupError(
+                "cannot look up a key: no nodes have been configured for consistent hashing; add a node first"
+            )
         return number
 
     def lookup(self, key):
@@ -753,9 +758,7 @@ cdef class BoundedLoad:
         return int(fc_bounded_capacity(&self.bounds, self.index_by_name[name]))
 
     def load(self, node):
-        """Return the number of times that `node` was acquired and not yet released. Raises KeyError if it is
-        unknown.
-        """
+        """Return how often `node` was acquired and not yet released. Raises KeyError for an unknown node."""
         self.sync_nodes()
         name = encoded_name(node)
         if name in self.removed_loads:

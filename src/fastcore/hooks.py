@@ -204,9 +204,7 @@ class Request(_Message):
 
     @property
     def method(self) -> str:
-        """The HTTP method. It is read-only, because retries, caching and response framing depend on the client's
-        method.
-        """
+        """The HTTP method. Hooks cannot change it, because retries, caching and response framing depend on it."""
         return self._method
 
     @property

@@ -126,7 +126,7 @@ cdef class Headers:
 
 
 cdef class Message:
-    # The C parser's result. Its offsets are relative to `headers.text`, and its `fields` array is owned by `headers`.
+    # The parsed start line and headers. Strings are stored as offsets into the raw bytes in `headers.text`.
     cdef fc_http1_head head
     cdef readonly Headers headers
     cdef readonly int head_bytes

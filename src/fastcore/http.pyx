@@ -442,14 +442,17 @@ cdef class Parser:
 
     # --- methods that subclasses must implement ---------------------------------------------------------------------
     cdef int parse(self, const char *p, size_t n, size_t seen) except? -3:
-        """Try to parse the message head at `p` into self.head."""
+        """Parse the start line and headers in the `n` bytes at `p` into `self.head`.
+
+        `seen` is the number of those bytes that an earlier, incomplete attempt has already scanned. Returns the number
+        of bytes parsed, FC_HTTP1_PARTIAL or FC_HTTP1_ERROR.
+        """
         raise NotImplementedError
 
     cdef int begin(self, const char *p, Py_ssize_t n, list events) except -1:
-        """Append a Request or Response to `events` for the start line and headers just parsed from the `n` bytes at
-        `p`.
+        """Append a Request or Response event to `events`, and prepare the parser to read the message's body.
 
-        Also set `state` for reading the body, and `next_state` for the input after this message.
+        The `n` bytes at `p` are the start line and headers that were just parsed.
         """
         raise NotImplementedError
 
@@ -463,7 +466,7 @@ cdef class Parser:
                                    status=self.error_status(error), offset=offset)
 
     cdef int parse_section(self, const char *p, size_t n, size_t seen) except? -3:
-        """Parse the head or trailer section at `p` and return its length, or FC_HTTP1_PARTIAL."""
+        """Parse the headers or trailers at `p`. Return their length in bytes, or FC_HTTP1_PARTIAL if incomplete."""
         cdef fc_http1_limits limits
         cdef int end
         if self.state == TRAILERS:
@@ -498,7 +501,10 @@ cdef class Parser:
         return message
 
     cdef Py_ssize_t feed_head(self, const char *p, Py_ssize_t n, list events) except -1:
-        """Consume head or trailer bytes, buffering them in `pending` until complete. Returns the bytes consumed."""
+        """Parse up to `n` more bytes of a message's headers or trailers, and return how many were consumed.
+
+        Incomplete input is buffered in `self.pending`.
+        """
         cdef Py_ssize_t seen = PyByteArray_GET_SIZE(self.pending), total, capacity
         cdef int end
         if seen == 0 and not self.limits.flags & FC_HTTP1_LENIENT_OBS_FOLD:
@@ -574,7 +580,7 @@ cdef class Parser:
             self.state = TRAILERS
         return at
 
-    # --- the connection ---------------------------------------------------------------------------------------------
+    # --- Parsing a connection's byte stream ---
     cdef int run(self, const char *p, Py_ssize_t n, list events) except -1:
         cdef Py_ssize_t at = 0
         while at < n:

@@ -107,9 +107,7 @@ cdef fc_job_order order_of(str order) except *:
 
 @cython.final
 cdef class QueueNumbers:
-    """A C array of the numeric IDs that the job index has assigned to a list of queue names. Unknown names are
-    omitted.
-    """
+    """A list of queue names, converted to a C array of the job index's queue IDs. Unknown queues are omitted."""
 
     cdef uint32_t *numbers
     cdef size_t n
@@ -233,9 +231,7 @@ cdef class JobIndex:
         return <uint32_t>number
 
     cdef object name_of(self, uint32_t queue):
-        """Return the name of the queue with this number. Names are cached to avoid creating a str for every returned
-        job.
-        """
+        """Return the name of the queue whose numeric ID is `queue`, creating its str object only once."""
         cdef fc_slice bytes = fc_jobindex_name(self.index, queue)
         while len(self.names) <= queue:
             self.names.append(None)
@@ -412,8 +408,8 @@ cdef class JobIndex:
                 if not claimed:
                     raise
                 break
-            # Creating the Job triggered garbage collection, and a __del__ method modified the index. `job` may be
-            # invalid now, so select the next job again.
+            # Allocating the Job can trigger garbage collection, which can run a __del__ method that modifies the index.
+            # In that case `job` may be invalid, so discard the result and select the next job again.
             if self.changes != before:
                 claimed.pop()
                 found = numbers_of(self, names)
@@ -561,7 +557,7 @@ cdef class JobIndex:
         return fc_jobindex_drop_queue(self.index, <uint32_t>number)
 
     def purge(self, n=1000):
-        """Free the memory of up to `n` jobs of dropped queues, and return how many remain to be freed."""
+        """Free the memory of up to `n` jobs whose queue was deleted by `drop`, and return how many remain."""
         cdef uint64_t maximum = bounded_int(n, 0xFFFFFFFFFFFFFFFF, "n")
         self.changes += 1
         return fc_jobindex_purge(self.index, maximum)

@@ -119,7 +119,7 @@ cdef class Keyspace:
         self.now_ms = call.now_ms
         if self.out.failed:
             self.out.failed = False
-            raise MemoryError("no memory for the reply")
+            raise MemoryError("no memory for the reply to the Redis command")
         return None if would_block else self.out.p[:self.out.n]
 
     @property

@@ -127,8 +127,8 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
                 replaced[id(original)] = stream = wrap(original, False)
                 if supervised:
                     stream.buffer._only_output = identify(1)
-                    # With `supervised`, writes to stderr bypass the log buffer that normally assembles whole lines.
-                    # Enable line buffering so that a line is not split across several writes.
+                    # In this mode, writes to stderr go directly to the descriptor. Enable line buffering so that a line
+                    # is not split across several writes.
                     if name == "stderr":
                         stream.reconfigure(line_buffering=True, write_through=original.write_through)
                 setattr(sys, f"__{name}__", stream)
@@ -212,8 +212,8 @@ class LineWriter(io.BufferedIOBase):
         self.mode = getattr(buffer, "mode", "wb")
         self.raw = getattr(buffer, "raw", buffer)
         self._size = 0  # The size of the file once the buffered lines are written.
-        # If set, the (device, inode) of the only output that gets non-blocking writes. While the descriptor is
-        # redirected elsewhere, writes block.
+        # If set, writes are non-blocking only while the descriptor refers to the file with this (device, inode). After
+        # a redirection to another file, they block.
         self._only_output = None
         # The stream for blocking writes, created on first use. Its lock keeps different threads' lines from
         # interleaving.
@@ -277,10 +277,10 @@ class LineWriter(io.BufferedIOBase):
         return self._owns_file and self._file.seekable()
 
     def seek(self, offset, whence=os.SEEK_SET):
-        """Wait for buffered lines, then change the position.
+        """Wait until the buffered lines are written, then change the file position.
 
-        `tell` and a seek to the end only return the size, including buffered lines. They must not wait, because
-        RotatingFileHandler calls them for every record.
+        Two cases do not wait, because RotatingFileHandler uses them for every record: `tell()` and a seek to the end.
+        Both return the size that the file will have once the buffered lines are written.
         """
         if offset or whence == os.SEEK_SET:
             self._drain()

@@ -328,9 +328,10 @@ cdef class Member:
                       s.snapshot_index, s.durable_index)
 
     def to_save(self):
-        """Return the next state and log change to write to disk, as a `Save`. Call `saved` once it is durable.
+        """Return a `Save` with the Raft state and log entries that the caller must write to disk next.
 
-        Returns None if nothing has changed, or if too many earlier saves are still in progress.
+        Call `saved(save.number)` once they are synced. Returns None if nothing has changed, or if too many earlier
+        writes are still unconfirmed.
         """
         cdef fc_raft_save s
         if not fc_raft_to_save(self.r, &s):

@@ -72,7 +72,8 @@ cdef class Reactor:
         self.pid = os.getpid()
 
     def __dealloc__(self):
-        # Freeing the loop is safe: servers, timers and connections hold references to the reactor, so none is left.
+        # Nothing can still be using the loop, because every server, timer and connection holds a reference to the
+        # reactor.
         if self.loop is not NULL:
             fc_loop_free(self.loop)
 
@@ -125,11 +126,15 @@ cdef class Reactor:
         return t
 
     def stats(self):
-        """Return the loop's statistics.
+        """Return a dict of the event loop's statistics.
 
-        The counters are wakeups, batches, events, timers, budget_exhausted, rejected (connections), accept_errors and
-        fd_shortages (upstream connections for which no descriptor was free). accept_errno is the last accept error.
-        buffers_mapped and buffers_in_use are in bytes.
+        Returns:
+            wakeups, batches, events, timers: Counts of loop runs, epoll batches, I/O events and timer expirations.
+            budget_exhausted: Times that the loop yielded because it had run for `budget` seconds.
+            rejected: Incoming connections that were rejected.
+            accept_errors, accept_errno: The number of failed accept calls, and the errno of the last one.
+            fd_shortages: Upstream connections for which no file descriptor was free.
+            buffers_mapped, buffers_in_use: Bytes of I/O buffers that are allocated, and that are in use.
         """
         cdef fc_loop_stats s = self.loop.stats
         return {"wakeups": s.wakeups, "batches": s.batches, "events": s.events, "timers": s.timers,
@@ -191,9 +196,7 @@ cdef void on_timer(fc_timer *timer, void *ctx) noexcept with gil:
 
 
 cdef class Transport:
-    """Holds a connection's TLS session while the connection is handed over, as from an HTTP server to a WebSocket
-    handler.
-    """
+    """Holds a connection's TLS session while it passes between owners, such as from HTTP to WebSocket."""
 
     def __dealloc__(self):
         if self.state is not NULL:
@@ -286,7 +289,7 @@ cdef class Connection:
         return bool(self.closing or self.box.conn.dead)
 
     def pause_reading(self):
-        """Stop calling `data_received` until `resume_reading`, which applies back-pressure to the peer."""
+        """Stop reading from the socket until `resume_reading` is called. Pausing applies back-pressure to the peer."""
         fc_conn_pause(&self.box.conn)
 
     def resume_reading(self):
@@ -600,10 +603,10 @@ def connection_limit(*, proxied=False):
 
 
 def descriptor_share():
-    """Return 1/16 of the process's limit on open files, but at most 1,024.
+    """Return the unit in which file descriptors are reserved: 1/16 of the open file limit, but at most 1,024.
 
-    Servers reject new clients as needed to keep four times this many file descriptors available for storage, logs,
-    admin ports, cluster peers and upstream connections.
+    Servers reject new clients as needed to keep four such units available for storage, logs, admin ports, cluster peers
+    and upstream connections.
     """
     return fc_fd_share()
 

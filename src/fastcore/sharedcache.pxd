@@ -128,9 +128,9 @@ cdef class SharedCache:
     # Store the entry `n` and return 1. Return 0 if the cache could not accept the entry, or if `absent_only` is set and
     # the key already has a fresh value. Raises ValueError if the entry is too large.
     cdef int store(self, const fc_cache_new *n, bint absent_only, uint64_t now) except -1
-    # Fill and return `stamp_buffer`. A stamp records the current versions of an entry's tags, so that the cache can
-    # detect a later invalidation of any of them. The stamp is computed from `tags`, or copied from `stamp` (a result of
-    # SharedCache.stamp). Returns NULL if neither is given.
+    # Store the versions of an entry's invalidation tags in `stamp_buffer` and return it, or NULL if there are none. The
+    # cache compares them later to detect that a tag was invalidated. Pass either `tags`, to use their current versions,
+    # or `stamp`, to use versions saved earlier by SharedCache.stamp().
     cdef fc_cache_stamp *stamp_of(self, object tags, object stamp, fc_cache_stamp *stamp_buffer) except? NULL
     cdef int put(self, object key, object value, object ttl, object tags, object stale, object flags, object meta,
                  object stamp, object now, bint absent_only) except -1

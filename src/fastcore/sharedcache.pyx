@@ -139,10 +139,9 @@ cdef uint64_t deadline_after(uint64_t now, object seconds, str name) except? 0:
 
 
 cdef uint64_t stale_deadline(uint64_t fresh_until, object stale) except? 0:
-    """Return the time, in nanoseconds, at which an entry is removed: `stale` seconds after its TTL ends at
-    `fresh_until`.
+    """Return the time in nanoseconds until which an expired entry is kept.
 
-    If `stale` is None, return FC_CACHE_NEVER.
+    That is `stale` seconds after the expiry time `fresh_until`, or FC_CACHE_NEVER if `stale` is None.
     """
     cdef double span
     if stale is None:
@@ -360,7 +359,9 @@ cdef class SharedCache:
 
     @property
     def tag_slots(self) -> int:
-        """The size of the hash table that `invalidate_tag` uses. Tags that share a slot are invalidated together."""
+        """The size of the hash table of invalidation tags. Invalidating a tag also affects tags that collide with
+        it.
+        """
         return self.c.options.tag_slots
 
     def get(self, key, default=None, *, now=None):

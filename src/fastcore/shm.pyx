@@ -17,9 +17,7 @@ SectionInfo.__doc__ = "A section's offset from the start of its region and its s
 
 
 class RegionError(RuntimeError):
-    """A shared memory region is full, has an incompatible format, or already has the named section with another
-    layout.
-    """
+    """A shared memory region is full or incompatible, or a section of it exists with a different layout."""
 
 
 cdef int fail(int64_t error, str subject) except -1:
@@ -37,9 +35,7 @@ cdef int fail(int64_t error, str subject) except -1:
 
 
 cdef class _View:
-    """Exposes a section of shared memory to a memoryview, and prevents the region from being closed while the view
-    exists.
-    """
+    """Exposes a section of shared memory to a memoryview, and keeps the region open while the view exists."""
 
     cdef Region region
     cdef char *start
@@ -50,7 +46,8 @@ cdef class _View:
         self.stride = 1
 
     def __getbuffer__(self, Py_buffer *buffer, int flags):
-        # PyBuffer_FillInfo is not used, because it would leak the reference to None that Cython stores in buffer.obj.
+        # Fill in the buffer by hand. Cython has already stored a reference to None in `buffer.obj`, which
+        # PyBuffer_FillInfo would overwrite without releasing.
         buffer.buf = self.start
         buffer.obj = self
         buffer.len = self.size
@@ -158,9 +155,7 @@ cdef class Region:
 
     @property
     def used(self) -> int:
-        """The number of bytes allocated in the region, including its table of sections and pages that were never
-        accessed.
-        """
+        """The number of bytes of the region that are allocated to its sections and its header."""
         self.check_open()
         return fc_region_used(&self.r)
 

@@ -24,7 +24,7 @@ class TimerWheelFullError(RuntimeError):
 
 @cython.final
 cdef class _WheelLink:
-    """A weak reference to a wheel. All its timers share one, including those that have fired or been cancelled."""
+    """A weak reference to a TimerWheel, shared by its Timer objects so that they can detect its deallocation."""
 
 
 @cython.final
@@ -237,9 +237,10 @@ cdef class TimerWheel:
 
     @property
     def now(self):
-        """The wheel's current time, rounded down to a whole tick.
+        """The time up to which the wheel has advanced, rounded down to a whole tick.
 
-        If `advance` stopped at its `limit`, this is the deadline of the last item returned.
+        This is normally the latest time passed to `advance`. If that call stopped early because it had collected
+        `limit` items, it is the deadline of the last of those items.
         """
         return self.time(self.wheel.now)
 

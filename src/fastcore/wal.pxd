@@ -146,7 +146,8 @@ cdef class Log:
     cdef uint32_t record_bytes_max
     # The last used entry of `notifiers`, cached to avoid a dictionary lookup on each wait.
     cdef HubNotifier notifier
-    cdef object notifiers         # WeakKeyDictionary from hub to HubNotifier.
+    # A WeakKeyDictionary that maps each gevent hub to the HubNotifier that wakes its greenlets.
+    cdef object notifiers
 
     cdef int put(self, fc_slice data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1
     cdef int put_object(self, object data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1

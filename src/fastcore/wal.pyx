@@ -129,7 +129,7 @@ cdef int invalid = errno.EINVAL
 cdef int no_memory = errno.ENOMEM
 
 
-# --- the C log -------------------------------------------------------------------------------------------------------
+# --- Ownership of the C write-ahead log ---
 
 # Fork generation: the number of forks between the process that loaded this module and the current one.
 cdef uint32_t generation = 0
@@ -233,7 +233,7 @@ cdef fc_wal_pos position_of(object position) except? 1:
     return position
 
 
-# --- greenlets that wait ---------------------------------------------------------------------------------------------
+# --- Waiting for durability under gevent ---
 
 @cython.final
 cdef class Waiter:
@@ -302,13 +302,11 @@ cdef class HubNotifier:
             self.io.stop()
 
     def ready(self):
-        """Wake the greenlets whose log records are now on disk. The gevent hub calls this when the eventfd is
-        readable.
-        """
+        """Wake the greenlets whose log records are now on disk. gevent calls this when the eventfd is readable."""
         cdef uint64_t count
         cdef Waiter waiter
-        # FC_WAL_NOTHING exceeds every log position. A forked child keeps this value, so all its waiters wake up and
-        # raise ForkedError.
+        # Waiters up to position `reached` are woken. It starts at the maximum value and stays there in a forked child,
+        # so that all waiters in the child wake up and raise ForkedError.
         cdef fc_wal_pos reached = FC_WAL_NOTHING
         hub = self.hub()
         if self.core.generation == generation:
@@ -356,7 +354,7 @@ cdef class HubNotifier:
         return fc_wal_state(self.core.w, pos)
 
 
-# --- the log ---------------------------------------------------------------------------------------------------------
+# --- The public Log class ---
 
 cdef enum:
     # Appends up to this size keep the GIL, because releasing it costs more than the copy.
@@ -656,7 +654,8 @@ cdef class Log:
         if core.generation != generation:
             return
         if self.owns_disk:
-            core.disk.close()  # Closing is deferred until `stop` below releases the log's reference to the disk.
+            # This only marks the Disk for closing. It stays usable until `stop` below has shut the log down.
+            core.disk.close()
         error = run_blocking(core.threaded, lambda: stop(core))
         # Drop the gevent notifiers, so that each one closes its eventfd once its last waiting greenlet returns.
         self.notifier = self.notifiers = None

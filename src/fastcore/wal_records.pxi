@@ -44,8 +44,9 @@ cdef class Records:
         return error
 
     cdef object fetch(self):
-        """Read the next records into `self.batch`. Set `self.finished` at the end of the log, and also `self.error` on
-        failure.
+        """Read the next records into `self.batch`.
+
+        Sets `self.finished` at the end of the log or on failure. A failure is stored in `self.error`, not raised.
         """
         cdef RecordSpan found[BATCH_RECORDS]
         cdef fc_wal_record record

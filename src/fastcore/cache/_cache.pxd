@@ -5,7 +5,7 @@ from fastcore.cache.singleflight cimport Flight, SingleFlight
 
 
 cdef struct Slot:  # Hash index slot: open addressing, linear probing, no tombstones.
-    # Upper 32 bits of the key's hash after `tag_of` has randomized it. Its top bits select the first slot to probe.
+    # A 32-bit hash of the key, computed by `tag_of`. Its top bits select the first slot to probe.
     uint32_t tag
     uint32_t entry  # Entry index, or 0 if the slot is empty.
 
@@ -14,12 +14,13 @@ cdef struct Entry:  # Sized and aligned to 64 bytes, so that an item occupies on
     Py_hash_t hash
     PyObject *key  # Owned reference, or NULL in a free entry.
     PyObject *value  # Owned reference.
-    # Time at which the item expires, by the cache's timer. Only TTLCache uses `at`, `sooner`, `later` and `heap_index`.
+    # The time at which the item expires, as measured by the cache's timer. An LRUCache does not use it.
     double at
     uint32_t older, newer  # Links of the LRU list. `newer` also links free and removed entries.
     uint32_t before, after  # Links of the insertion-order list.
     uint32_t sooner, later  # Indexes of the previous and next entry in the list that is sorted by expiry time.
-    # Position in `Table.heap` plus 1, or 0 if the entry's expiry is tracked in the sorted list (`sooner`, `later`).
+    # This entry's position in the expiry min-heap (`Table.heap`) plus 1, or 0 if it is in the sorted expiry list
+    # instead.
     uint32_t heap_index
 
 
@@ -27,7 +28,8 @@ cdef struct Cursor:  # The range of entries that an active iterator has yet to v
     uint32_t at  # Next entry to visit, or 0 when exhausted.
     uint32_t last  # Last entry to visit.
     Cursor *next
-    # Address of the pointer to this cursor in the `Table.cursors` list, or NULL if the cursor is not in that list.
+    # Address of the pointer that leads to this cursor in the table's linked list of cursors, which allows unlinking in
+    # O(1). NULL if the cursor is not in the list.
     Cursor **link
 
 
@@ -37,7 +39,8 @@ cdef struct Chain:  # A list of removed entries whose keys and values have not b
 
 cdef struct Table:
     Slot *slots
-    Entry *entries  # The first 64-byte-aligned address in `block`.
+    # The array of cache entries. It starts at the first 64-byte-aligned address in the allocation `block`.
+    Entry *entries
     void *block
     double *sizes  # Item sizes by entry index. Allocated only if the cache has a `getsizeof` function.
     # Min-heap of entry indexes by expiry time, for items that have their own TTL or expire before an item stored
@@ -46,7 +49,8 @@ cdef struct Table:
     Cursor *cursors
     # Incremented on insertion and removal, so that a lookup can detect that a key's `__eq__` modified the table.
     uint64_t version
-    uint64_t limit  # Entry count implied by maxsize. Keeps the array from growing more than needed.
+    # The number of items that fit in `maxsize` if each has size 1. Used to avoid allocating too many entries.
+    uint64_t limit
     double current  # Total size of all items.
     uint32_t mask, shift
     uint32_t capacity  # Number of allocated entries.
@@ -54,8 +58,8 @@ cdef struct Table:
     uint32_t free  # Head of the free list, or 0.
     uint32_t used
     uint32_t heap_used, heap_capacity
-    # Number of lists of removed entries (Chain) that are still being released. The arrays must not be freed until it is
-    # 0.
+    # Nonzero while the keys and values of removed entries are being released. Their finalizers may call clear(), which
+    # must not free the table's arrays during that time.
     uint32_t held_chains
     bint sized, timed
 

@@ -197,7 +197,9 @@ for kind in (Cache, LRUCache, TTLCache):
     (<PyTypeObject *>kind).tp_clear = clear_garbage
 
 MutableMapping.register(Cache)
-try:   # cachetools.cached(info=True) reports maxsize only for instances of cachetools.Cache.
+# Register as a virtual subclass of cachetools.Cache, because cachetools.cached(info=True) reports `maxsize` only for
+# instances of that class.
+try:
     from cachetools import Cache as _CachetoolsCache
 except ImportError:
     pass

@@ -9,7 +9,8 @@ cdef enum:                    # Flags for the methods that a Python subclass ove
     POPITEM = 32
     EXPIRE = 64
 
-cdef object NULL_CONTEXT = nullcontext()   # Returned by `frozen_time` in an LRUCache, which has no timer.
+# A no-op context manager. An LRUCache has no timer, so it uses this where a TTLCache freezes its timer.
+cdef object NULL_CONTEXT = nullcontext()
 
 cdef dict OVERRIDABLE = {
     "__missing__": MISSING, "__getitem__": GETITEM, "__setitem__": SETITEM, "__delitem__": DELITEM,
@@ -135,7 +136,7 @@ cdef class Cache:
     # Insertion
 
     cdef int measure(self, object value, double *size) except -1:
-        """Store `getsizeof(value)` in `size`. Return 1 if it fits in the cache, or 0 if it exceeds maxsize."""
+        """Store `getsizeof(value)` in `size`. Return 1 if the value fits in the cache, or 0 if it exceeds maxsize."""
         found = (<object>self).getsizeof(value)
         try:
             size[0] = found
@@ -242,8 +243,10 @@ cdef class Cache:
                 raise flight.error
 
     cdef object compute_and_store(self, Flight flight, object key, object fn, object ttl):
-        """Call `fn` and cache its result under `key`. The other callers that wait on `flight` for this key receive the
-        result even if caching it fails.
+        """Call `fn`, cache its result under `key` and return it.
+
+        `flight` tracks the concurrent callers that wait for the same key. They receive the result even if caching
+        fails.
         """
         cdef int64_t i
         try:

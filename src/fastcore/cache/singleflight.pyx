@@ -135,17 +135,17 @@ cdef class SingleFlight:
         self.in_flight = {}
 
     cdef Flight join(self, object key, bint *first):
-        """Return the running computation for `key`, or register a new one.
+        """Return the running computation for `key`, or register and return a new one.
 
-        `first[0]` is set to whether it is new. If so, the caller must compute the value and then call `succeed` or
-        `fail`.
+        For a new computation, `first[0]` is set to true. The caller must then compute the value and report the outcome
+        with `succeed` or `fail`.
         """
         cdef Flight new_flight = Flight(), flight = None
         while True:
             flight = self.in_flight.setdefault(key, new_flight)
-            # Use the computation registered for this key if it is the new one or is still running in this process.
-            # Otherwise it is stale, so replace it: it was inherited through fork, or it finished but could not be
-            # unregistered because the key's `__eq__` raised.
+            # Stop if the registered computation is the new one, or is still running in this process. Any other is stale
+            # and is replaced below. A stale computation was inherited through fork, or was left behind because the
+            # key's `__eq__` raised during its removal.
             if flight is new_flight or (flight.state == RUNNING and flight.process == new_flight.process):
                 break
             self.in_flight[key] = new_flight

@@ -1,6 +1,6 @@
 # The lookup and insertion primitives used by all mapping methods.
 
-cdef enum:                    # Flags for `store`.
+cdef enum:                    # Bit flags for the `flags` argument of store().
     KEEP = 1                  # Do not replace an unexpired item.
     LENIENT = 2               # Ignore an oversized value instead of raising.
 
@@ -14,8 +14,8 @@ cdef enum:
 cdef inline int64_t seek(Cache self, object key) except -1:
     """Return the entry index for `key`, or 0 if it is missing or expired."""
     cdef double now = 0
-    # A user-supplied timer must be read before the lookup, because it could modify the cache and invalidate the result.
-    # The built-in clock cannot, so it is read afterwards (`late`), and only if the key was found.
+    # Read a user-supplied timer before the lookup, because its Python code could modify the cache and invalidate the
+    # entry index. The built-in clock has no side effects, so it is read after the lookup, and only on a hit.
     cdef bint late = self.t.timed and self.clock.native
     cdef Py_hash_t hash
     cdef int64_t i
@@ -56,7 +56,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
     if t.timed:
         now = self.clock.read()
         at = now + self.ttl_units(ttl)
-        if isnan(at):   # The sum of -inf and inf is NaN.
+        if isnan(at):   # The expiry time is NaN if the current time and the TTL are infinities of opposite sign.
             raise ValueError("the time must not be NaN, but the timer's value plus the ttl is NaN")
         if self.overrides & EXPIRE:
             self.purge_expired()
@@ -123,8 +123,8 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         kept[0] = t.entries[i].value
         Py_INCREF(<object>kept[0])
     if old_value != NULL:
-        # Releasing the old value may run a finalizer that clears the cache. A nonzero `held_chains` stops clear() from
-        # freeing the entry array, which still holds the removed entries listed in `expired` and `evicted`.
+        # Releasing the old value may run a finalizer that calls clear(). Incrementing `held_chains` stops clear() from
+        # freeing the entry array, which is still needed below to release the expired and evicted items.
         t.held_chains += 1
         Py_XDECREF(old_key)
         Py_DECREF(<object>old_value)

@@ -78,7 +78,7 @@ cdef extern from *:
     double coarse_tick() noexcept
 
 cdef enum:
-    END = 0                    # The sentinel entry of all lists.
+    END = 0                    # Index of the dummy entry that marks both ends of each circular linked list.
     FIRST = 1
     CAPACITY_MIN = 8
     # Up to this many entries, the hash index has four slots per entry, to reduce collisions. Larger tables use two,
@@ -313,7 +313,10 @@ cdef void remove(Table *t, uint32_t i, Chain *chain) noexcept:
 
 
 cdef void remove_all(Table *t, Chain *chain) noexcept:
-    """Move all entries to `chain`, which must be empty, least recently used first."""
+    """Remove all entries from the table and put them in the empty list `chain`, least recently used first.
+
+    The caller must then release their keys and values.
+    """
     if t.used == 0:
         return
     chain.head = t.entries[END].newer
@@ -328,7 +331,7 @@ cdef void remove_all(Table *t, Chain *chain) noexcept:
 
 
 cdef uint64_t drop_expired(Table *t, double now, uint64_t max_count, Chain *chain) noexcept:
-    """Move up to `max_count` expired entries to `chain` in deadline order and return their number."""
+    """Move up to `max_count` expired entries from the table to the list `chain`, earliest first. Return how many."""
     cdef uint64_t n = 0
     cdef uint32_t i
     while n < max_count:
@@ -390,7 +393,7 @@ cdef inline void reuse(Table *t, uint32_t i, PyObject *key, Py_hash_t hash, PyOb
 
 
 cdef inline void free_entry(Table *t, uint32_t i) noexcept:
-    """Return a removed entry to the free list. The caller has taken over its references."""
+    """Put entry `i` on the free list. The caller must release the key and value that the entry held."""
     t.entries[i].key = NULL
     t.entries[i].value = NULL
     t.entries[i].newer = t.free
@@ -432,8 +435,8 @@ cdef int grow(Table *t) except -1:
     cdef uint64_t capacity = max(2 * <uint64_t>t.capacity, <uint64_t>CAPACITY_MIN)
     cdef void *moved
     cdef Entry *entries
-    # Allocate one spare entry, because a new item is inserted before the evicted one is released. The array may grow
-    # beyond that if callers still hold removed entries that they have not released.
+    # Limit the array to `maxsize` entries plus the sentinel and one spare, which holds a new item until the evicted
+    # item is released. If the array already has that size and is full, let it double.
     if t.limit + FIRST + 1 > t.capacity:
         capacity = min(capacity, t.limit + FIRST + 1)
     if capacity > ENTRIES_MAX:
@@ -471,9 +474,7 @@ cdef int grow_heap(Table *t) except -1:
 
 
 cdef inline int reserve(Table *t) except -1:
-    """Allocate space for one more item, so that inserting it (`add`) and setting its expiry (`schedule`) cannot
-    fail.
-    """
+    """Allocate space for one more item, so that the next insertion cannot run out of memory halfway."""
     if t.free == 0 and t.filled >= t.capacity:
         grow(t)
     if t.timed and t.heap_used >= t.heap_capacity:

@@ -27,8 +27,7 @@ cdef extern from "<sys/mman.h>" nogil:
 CAPACITY = 65536
 
 cdef enum:
-    # Maximum number of limiters in one RateLimits object. It is the size of a stack array; known uses need at most
-    # five.
+    # Maximum number of limiters in one RateLimits object, which keeps their state in a stack array of this size.
     LIMITS_MAX = 16
     INLINE = 512     # Tuple keys that encode to at most this many bytes need no allocation.
 
@@ -128,7 +127,7 @@ cdef tuple as_tuple(RateLimitResult result):
 cdef inline object seconds(uint64_t ns):
     if ns >> 53 == 0:
         return PyFloat_FromDouble(ns / NS)
-    # Above 2**53, divide as Python ints. Converting to a double first would round twice.
+    # A double cannot hold more than 2**53 nanoseconds exactly, so divide as Python ints to avoid losing precision.
     return INFINITE if ns == FC_GCRA_NEVER else <object>ns / 1_000_000_000
 
 
@@ -187,7 +186,7 @@ cdef int check_times(uint64_t tat_ns, uint64_t now_ns) except -1:
 
 @cython.final
 cdef class Gcra:
-    """Stateless GCRA arithmetic for one Quota, for callers that store the state themselves."""
+    """The generic cell rate algorithm (GCRA) for one Quota, for callers that store each key's state themselves."""
 
     cdef fc_gcra gcra
     cdef readonly object quota
@@ -223,9 +222,13 @@ cdef class Gcra:
         return make_result(&a, True)
 
     def by_policy(self, bint allowed, double retry_after=0.0):
-        """Return a fallback result with `enforced` False, for use when the state is unavailable.
+        """Return a RateLimitResult for a request that could not be checked, for example because Redis is down.
 
-        If `allowed`, it reports the full limit as remaining. Otherwise it reports a wait of `retry_after` seconds.
+        The result's `enforced` attribute is False.
+
+        Args:
+            allowed: Whether to allow the request. If true, the result reports the full quota as remaining.
+            retry_after: The wait in seconds to report for a rejected request.
         """
         cdef fc_gcra_result a
         if not 0 <= retry_after < 1e9:
@@ -240,7 +243,7 @@ cdef class Gcra:
 cdef struct Part:
     const char *p
     Py_ssize_t n
-    int kind         # Index into RateLimiter.keys: 0 for str, 1 for bytes, 2 for int.
+    int kind         # The type of the key: 0 for str, 1 for bytes, 2 for int.
     long long small
 
 
@@ -289,7 +292,7 @@ cdef class RateLimiter:
         section: Name of the section in `region`.
         capacity: Number of active keys that the table can hold, at 32 bytes each. Keys with a fully replenished quota
             need no space. All users of a section must pass the same value.
-        when_full: Whether new keys are allowed ("open") or rejected ("closed") while the table is full.
+        on_table_full: Whether new keys are allowed ("open") or rejected ("closed") while the table is full.
 
     Raises:
         ValueError: An argument is out of range.
@@ -306,7 +309,7 @@ cdef class RateLimiter:
         str name not None="",
         str section not None="limiter",
         uint64_t capacity=CAPACITY,
-        str when_full not None="open",
+        str on_table_full not None="open",
     ):
         cdef fc_hash_key random
         cdef bytes seed = os.urandom(16), scope
@@ -320,8 +323,8 @@ cdef class RateLimiter:
         self.size = fc_limiter_size(capacity)
         if self.size == 0:
             raise ValueError(f"capacity must be between 1 and {FC_LIMITER_KEYS_MAX}, not {capacity}")
-        if when_full not in WHEN_FULL:
-            raise ValueError(f"when_full must be 'open' or 'closed', not {when_full!r}")
+        if on_table_full not in WHEN_FULL:
+            raise ValueError(f"on_table_full must be 'open' or 'closed', not {on_table_full!r}")
         if region is None:
             self.base = <char *>mmap(
                 NULL, self.size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0
@@ -333,7 +336,7 @@ cdef class RateLimiter:
             self.base = region.address(section, self.size, 0)
             self.region = region
         memcpy(&random, PyBytes_AS_STRING(seed), 16)
-        cdef int error = fc_limiter_open(&self.table, self.base, self.size, capacity, &random, WHEN_FULL[when_full])
+        cdef int error = fc_limiter_open(&self.table, self.base, self.size, capacity, &random, WHEN_FULL[on_table_full])
         if error == FC_LIMITER_EBUSY:
             raise TimeoutError(
                 f"shared memory section {section!r}: another live process holds the lock of the limiter table"
@@ -397,9 +400,9 @@ cdef class RateLimiter:
         return make_result(&a, enforced)
 
     def peek(self, key, cost=1, now=None):
-        """Return a RateLimitResult for a request without charging it.
+        """Check whether the limit would allow `cost` units for `key`, without using any quota.
 
-        `allowed` and `retry_after` are as for `hit`. The other fields describe the current state.
+        Returns a RateLimitResult whose `remaining` and `reset_after` describe the quota as it is now.
         """
         cdef fc_gcra_result a
         cdef uint64_t fingerprint = self.fingerprint_of(key), units = cost_of(cost)
@@ -420,7 +423,7 @@ cdef class RateLimiter:
         )
 
     def counts(self, now=None):
-        """Return usage statistics for the whole table. This scans the table, at about 1 ms per 10 MB."""
+        """Return statistics on the keys that the limiter tracks. This scans its hash table, at about 1 ms per 10 MB."""
         cdef fc_limiter_counts found
         fc_limiter_count(&self.table, fc_monotonic_ns() if now is None else time_of(now), &found)
         return Counts(self.table.keys, found.live, self.table.full, self.table.reclaimed)
@@ -564,9 +567,7 @@ cdef class RateLimits:
         return make_results(limits, n)
 
     def peek(self, key, cost=1, now=None):
-        """Check whether each limit would allow `cost` units for `key`, without using any quota. Returns
-        RateLimitResults.
-        """
+        """Return whether each limit would allow `cost` units for `key`, as RateLimitResults. No quota is used."""
         return RateLimitResults([limiter.peek(key, cost, now) for limiter in self.limiters])
 
     def test(self, key, cost=1, now=None):

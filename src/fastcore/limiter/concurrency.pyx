@@ -15,7 +15,7 @@ __all__ = ["MAX_PERMITS", "AdaptiveLimiter", "ConcurrencyLimiter", "LimitExceede
 cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 
-# Default number of permit slots (4 KB), which leaves headroom for raising the limit later.
+# The default upper bound for a ConcurrencyLimiter's `limit`. This many permits take 4 KB of shared memory.
 MAX_PERMITS = 1024
 
 # The process ID is cached and refreshed after fork, because a system call would dominate the cost of each request.
@@ -270,9 +270,7 @@ cdef class AdaptiveLimiter:
 
     @property
     def probing(self):
-        """Whether a probe is running: the limit is temporarily lowered to `minimum` to measure the latency without
-        load.
-        """
+        """Whether the limit is temporarily lowered to `minimum`, in order to measure the latency without load."""
         return self.a.probing
 
     def acquire(self, now=None):

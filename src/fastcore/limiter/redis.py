@@ -37,13 +37,16 @@ UNAVAILABLE_ERRORS = (
     OSError,
 )
 
-# KEYS: one state key per quota.
+# The Lua script that checks and updates a key's quotas atomically in Redis.
+#
+# KEYS: one Redis key per quota.
 #
 # ARGV: the operation (hit, peek or reset); the current time ("" for Redis's clock); extra TTL in seconds; the tolerated
-# backward clock step in seconds; then the charge and the burst duration for each key.
+# backward clock step in seconds. Then, for each quota, the time it takes to replenish this request's cost and the time
+# it takes to replenish a full burst.
 #
-# Reply: 1 if all quotas allow the request, then each key's time until full replenishment before the request. Times are
-# pairs of seconds and nanoseconds unless noted.
+# Reply: 1 if all quotas allow the request, else 0. Then, for each quota, the time until it would be full without this
+# request. Times are pairs of seconds and nanoseconds unless noted.
 _SCRIPT = LUA_FUNCTIONS
 _SCRIPT += """
 local now_s, now_n = arg(2)
@@ -339,7 +342,7 @@ class RedisRateLimits(_Limits):
         return RateLimitResults(results)
 
     def peek(self, key: Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
-        """Check whether each quota would allow `cost` units for `key`, without using any of them."""
+        """Check whether each quota would allow `cost` units for `key`, without consuming any units."""
         results = self._results("peek", key, cost, now)
         if results is None:
             self.degraded += 1
@@ -351,9 +354,7 @@ class RedisRateLimits(_Limits):
         return self.peek(key, cost, now).allowed
 
     def reset(self, key: Key, now: float | None = None) -> bool:
-        """Restore all of the key's quotas in Redis and in the local fallback limiter. Return True if it had used
-        any.
-        """
+        """Restore the key's quotas in Redis and in the local fallback limiter. Return True if any was in use."""
         existed = self._reset(key, now)
         return (self.local is not None and self.local.reset(key)) or existed
 

@@ -165,7 +165,7 @@ cdef extern from "fc/storage/store.h" nogil:
     const char *fc_store_strerror(int error)
 
 
-# This function and its callback run with the GIL held.
+# Declared without `nogil`, because the callback of fc_store_keyspaces creates Python objects.
 cdef extern from "fc/storage/store.h":
     void fc_store_keyspaces(fc_store *s, void (*fn)(void *ctx, uint32_t id, fc_slice name) noexcept, void *ctx)
 
@@ -186,8 +186,9 @@ cdef class Core:
     cdef str display_path
     cdef object clock            # User-supplied clock, or None.
     cdef uint64_t clock_ms       # Most recent reading of `clock`.
-    cdef fc_batch scratch        # Reused for single writes; protected by the GIL.
-    # Write delay that the store requested to let compaction catch up, and that no writer has slept for yet.
+    # A write batch that put() and delete() reuse to avoid an allocation. The GIL protects it.
+    cdef fc_batch scratch
+    # Nanoseconds that writers still have to sleep. The store requests such delays to let compaction catch up.
     cdef uint64_t pending_delay_ns
     cdef uint64_t resume_ns      # Monotonic time until which throttled writers sleep.
 
@@ -207,7 +208,7 @@ cdef struct Lookup:
 
 cdef struct Work:
     fc_pool_job job              # Must be first: the pool's job pointer is cast to Work.
-    void *object                 # The owning Job.
+    void *object                 # The Python Job object that contains this struct.
     int kind, error
     fc_read read
     bint reading
@@ -233,8 +234,8 @@ cdef class Job:
     cdef Work work
     cdef HubNotifier notifier
     cdef object keepalive        # Keeps the memory that `work` points to alive.
-    # The iterator or batch that the job uses. It is set only if the waiting greenlet was killed; the job then clears
-    # the object's `busy` flag on completion.
+    # If the greenlet that waited for this job was killed, the iterator or write batch that the job still uses. The job
+    # marks it as available again on completion. Otherwise None.
     cdef Exclusive resource
     cdef list waiters            # gevent Waiter objects.
     cdef bint done
@@ -243,7 +244,7 @@ cdef class Job:
     cdef void finish(self) noexcept
 
 
-# Delivers completed pool jobs to one gevent hub.
+# Wakes the greenlets of one gevent event loop (hub) when their I/O thread pool jobs complete.
 cdef class HubNotifier:
     cdef Core core
     cdef fc_pool_completion_queue c
@@ -261,8 +262,10 @@ cdef class HubNotifier:
 cdef class Scheduler:
     cdef Core core
     cdef Log log
-    cdef HubNotifier notifier         # Cached notifier of the most recently used hub.
-    cdef object notifiers         # WeakKeyDictionary from hub to HubNotifier.
+    # The last used entry of `notifiers`, cached to avoid a dictionary lookup on each wait.
+    cdef HubNotifier notifier
+    # A WeakKeyDictionary that maps each gevent hub to the HubNotifier that wakes its greenlets.
+    cdef object notifiers
 
     cdef HubNotifier notifier_for(self, object hub)
     cdef int run(self, Job job) except -1
@@ -317,7 +320,8 @@ cdef class Store(Writer):
 cdef class WriteBatch(Exclusive):
     cdef Writer writer
     cdef fc_batch c
-    cdef list expected           # Keys passed to expect(), for ConflictError.key.
+    # The keys whose versions the batch checks, kept so that a ConflictError can name the key that failed.
+    cdef list expected
     cdef bint transaction
     cdef Durability level
 
@@ -341,7 +345,8 @@ cdef class Iterator(Exclusive):
     cdef int anchor
     cdef bytes target
     cdef bytes first, last       # First and last keys of `items`.
-    cdef int view_at             # Whether the C iterator is at the first or the last of `items` (a VIEW_* value).
+    # Where the underlying C iterator stands: on the first prefetched entry, on the last, or unknown (VIEW_*).
+    cdef int view_at
     cdef bint ended              # The C iterator has reached the end of the range.
     cdef Py_ssize_t chunk
     cdef char *key               # Copy of the last key that the iterator read.

@@ -44,9 +44,8 @@ TABLES = "tables"
 # cross filesystems.
 CHECKPOINT = "backup.leaving"
 COPY_BYTES = 1 << 20
-# Number of bytes at the end of a table file (its index and properties) that are hashed, with the file's size and
-# modification time, to name it in a backup. The table number alone is not unique, because a restored store and its
-# original can write different tables under the same number.
+# A backed-up table file is named after a hash of its size, its modification time and this many bytes from its end. Its
+# original name is not unique enough: a restored store and its original can use the same name for different tables.
 TAIL_BYTES = 64 << 10
 
 StrPath = str | os.PathLike[str]
@@ -360,9 +359,8 @@ def purge(path: StrPath, *, keep: int) -> list[int]:
     numbers = _backup_numbers(root)
     with _locked(root):
         removed = numbers[:-keep]
-        kept = [
-            _read_metadata(root, number) for number in numbers[-keep:]
-        ]  # Fail on damaged metadata before removing anything.
+        # Read the metadata first, so that nothing is removed if a backup that should be kept is damaged.
+        kept = [_read_metadata(root, number) for number in numbers[-keep:]]
         for number in removed:
             (root / str(number)).rename(root / f"{number}.gone")
         durable.sync(root)

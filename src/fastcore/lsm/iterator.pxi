@@ -11,7 +11,7 @@ cdef enum:
 cdef enum:
     AT_START
     AT_END
-    AT_TARGET                 # Just before the first key >= target.
+    AT_TARGET                 # The iterator is positioned just before the first key >= the key passed to seek().
 
 cdef enum:
     VIEW_UNKNOWN
@@ -98,10 +98,10 @@ cdef class Iterator(Exclusive):
         return (<tuple>item)[0] if self.include_value else item
 
     cdef bytes begin(self, bint forward):
-        """Move the C iterator to the first entry to prefetch, by stepping if it is adjacent and otherwise by seeking.
+        """Move the underlying C iterator to the start of the next chunk of entries to prefetch.
 
-        A seek can land on a key that must not be included, such as the last one already fetched. Returns that key,
-        which the caller must skip, or None.
+        Returns a key that the caller must skip, or None. Skipping is needed because a seek is inclusive, and can land
+        on the last key of the previous chunk.
         """
         cdef fc_view *v = self.view
         cdef bytes skip = None
@@ -166,8 +166,8 @@ cdef class Iterator(Exclusive):
         cdef size_t used = 0
         cdef Py_ssize_t n = 0, max_entries
         cdef int this_end = VIEW_LAST if forward else VIEW_FIRST
-        # The first and last keys fetched are needed to resume the scan. They must be copied separately unless the
-        # returned items include their keys with no prefix stripped.
+        # Resuming the scan later requires the first and last key of this chunk. They can be taken from the fetched
+        # items if those contain complete keys. Otherwise they are copied separately.
         cdef bint has_full_keys = self.include_key and self.strip == 0
         if self.items:
             if self.view_at != this_end:
@@ -225,9 +225,7 @@ cdef class Iterator(Exclusive):
         return n
 
     cdef Py_ssize_t fetch(self, bint forward) except -1:
-        """Prefetch the next entries in the given direction into `items`, and return their number (0 at the end of the
-        range).
-        """
+        """Prefetch the next or previous chunk of entries into `items`. Return their number, or 0 at the end."""
         self.reader.core.use()
         if self.scan == NULL:
             raise ClosedError(errno.EBADF, "the iterator is closed", self.reader.core.display_path)

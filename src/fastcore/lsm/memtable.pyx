@@ -73,7 +73,7 @@ cdef uint64_t snapshot_of(Memtable table, object at) except? 0:
     return at
 
 
-# --- the table -------------------------------------------------------------------------------------------------------
+# --- Memtable and its iterator ---
 
 @cython.final
 cdef class Memtable:

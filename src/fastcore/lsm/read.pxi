@@ -68,7 +68,10 @@ cdef class Reader:
     # --- single keys
 
     cdef int lookup(self, bytes key, fc_read *r, fc_value *v) except? -1:
-        """Look up `key` and return 1 if found, or 0. On 1, the caller must release `v` and end the read `r`."""
+        """Look up `key`. Return 1 and store its value in `v`, or return 0 if the key does not exist.
+
+        After a result of 1, the caller must call fc_value_release(v) and fc_read_end(r).
+        """
         cdef fc_store *s = self.core.use()
         cdef fc_snapshot *snapshot = NULL
         cdef int found
@@ -87,8 +90,9 @@ cdef class Reader:
         return found
 
     cdef int lookup_on_disk(self, bytes key, fc_read *r, fc_value *v) except? -1:
-        """Finish a lookup that needs disk I/O. If this raises, the caller must not end the read `r`: a pool thread may
-        still be using it, and the pool job ends it.
+        """Repeat a lookup with disk I/O allowed, in the thread pool under gevent. Return the result of fc_read_get.
+
+        If this method raises, the caller must not call fc_read_end(r), because a pool thread may still be using `r`.
         """
         cdef Job job
         cdef int found

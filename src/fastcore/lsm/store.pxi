@@ -210,7 +210,9 @@ cdef class Store(Writer):
         keyspace_options(&o, options)
         error = run_blocking(core.threaded, lambda: find_keyspace(core, encoded, &o if options else NULL, create, &id))
         if error == -errno.EINVAL:
-            raise ValueError("keyspace options are out of range or inconsistent (see fc/storage/store.h)")
+            raise ValueError(
+                "keyspace options are out of range or inconsistent; see fc/storage/store.h for the valid ranges"
+            )
         if error == FC_STORE_ENOKEYSPACE:
             raise KeyspaceError(errno.ENOENT,
                 f"keyspace {name!r} does not exist; available keyspaces are {', '.join(self.keyspaces())}",
@@ -331,10 +333,14 @@ cdef class Store(Writer):
         return None if self.core.disk is None else self.core.disk.path
 
     def close(self):
-        """Sync all writes, wake all waiters and release the directory and every file descriptor. Open iterators and
-        snapshots become unusable. In a forked child, this releases nothing.
+        """Sync all writes to disk and close the store.
 
-        Raises the error that kept a write from becoming durable; the store is closed nevertheless."""
+        Waiting callers are woken, the directory is unlocked, and open iterators and snapshots become unusable. In a
+        forked child, the store is only marked as closed.
+
+        Raises:
+            StoreError: Some writes could not be synced. The store is closed nevertheless.
+        """
         cdef Core core = self.core
         if core.closed or core.s == NULL:
             return
@@ -407,8 +413,9 @@ cdef int make_checkpoint(Core core, bytes directory):
 
 
 cdef object checkpoint_to_path(Core core, str path):
-    """Create a checkpoint in a temporary directory and rename it to `path`. Returns 0, a C error code or an
-    exception.
+    """Create a checkpoint in a temporary directory and rename it to `path`.
+
+    Returns 0 on success. On failure, returns a negative C error code or an exception object for the caller to raise.
     """
     cdef str directory = f"{STAGING_PREFIX}{next(staging_ids)}"
     cdef str staging = os.path.join(os.path.abspath(core.display_path), directory)

@@ -37,8 +37,8 @@ cdef enum:
     # A throttled writer sleeps only once its delays add up to this value, because a shorter sleep has more overhead
     # than the write itself.
     MIN_SLEEP_NS = 200000
-    # If a throttled writer sleeps too long, up to this much is deducted from later delays. Event loops oversleep by
-    # about 1 ms.
+    # If a throttled writer sleeps longer than requested, up to this many nanoseconds of the excess are deducted from
+    # later delays. Event loops typically oversleep by 1 ms.
     CREDIT_NS = 2000000
 
 cdef int again = errno.EAGAIN
@@ -225,7 +225,10 @@ cdef class Job:
 @cython.final
 @cython.no_gc_clear
 cdef class HubNotifier:
-    """Delivers completed pool jobs to one gevent hub, which watches the eventfd only while jobs are pending."""
+    """Wakes the greenlets of one gevent event loop (hub) when their I/O thread pool jobs complete.
+
+    Pool threads signal an eventfd, which the hub watches only while jobs are pending.
+    """
 
     def __cinit__(self, Core core not None, object hub):
         self.c.event_fd = -1
@@ -339,9 +342,7 @@ cdef class Scheduler:
             raise
 
     cdef int wait_written(self, fc_wal_pos pos) except -1:
-        """Block until the write-ahead log up to position `pos` has been written to the operating system, without
-        fsync.
-        """
+        """Block until the write-ahead log up to position `pos` has been passed to write(2). Does not fsync."""
         cdef fc_wal *log = fc_store_log(self.core.s)
         cdef int error
         with nogil:

@@ -5,7 +5,8 @@ cdef enum:
     GIL_COPY_MAX = 8192
 
 
-cdef tuple LEVEL_NAMES = ("memory", "written", "flushed")   # Indexed by Durability.
+# The valid values of the `durability` argument, in the order of the Durability enum.
+cdef tuple LEVEL_NAMES = ("memory", "written", "flushed")
 
 
 cdef Durability level_of(object durability, bint sync) except? MEMORY:

@@ -1,6 +1,8 @@
-# Cython API. Once per process, after fork:
-#     cdef uint64_t *row = metrics.row()
-# On the hot path, using the instruments' cell indexes:
+# Declarations that let other Cython modules record metrics without Python calls.
+#
+# Each process calls `metrics.row()` once, after fork, to get its array of metric values. A counter's or histogram's
+# `cell` attribute is its index in that array:
+#
 #     fc_metrics_add(row, counter.cell, 1)
 #     fc_hist_record(histogram.layout, row + histogram.cell, microseconds)
 cimport cython

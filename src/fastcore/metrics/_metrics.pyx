@@ -80,7 +80,12 @@ cdef fc_metrics_limits limits_for(object series_max, object slots_max) except *:
 
 
 def section_size(*, series_max: int = SERIES_MAX, slots_max: int = SLOTS_MAX) -> int:
-    """Return the number of bytes that Metrics with these limits reserves in a Region. Pages are committed on use."""
+    """Return the number of bytes of shared memory that a Metrics registry with these limits reserves.
+
+    Args:
+        series_max: Maximum number of time series.
+        slots_max: Maximum number of live processes that record values.
+    """
     cdef fc_metrics_limits limits = limits_for(series_max, slots_max)
     return fc_metrics_size(&limits)
 
@@ -222,9 +227,7 @@ cdef class Metrics:
 
     @property
     def series_count(self) -> int:
-        """The number of time series defined, excluding the catch-all series that are used once a series limit is
-        reached.
-        """
+        """The number of time series defined so far, excluding the automatic `{overflow="true"}` series."""
         return fc_metrics_series_count(&self.m)
 
     @property
@@ -277,8 +280,9 @@ cdef class Metrics:
         return instrument
 
     def claim(self) -> int:
-        """Reserve this process's worker slot (its own set of metric values), if it has none, and return the slot's
-        index.
+        """Reserve a slot in shared memory for this process's metric values, and return the slot's index.
+
+        Does nothing more if the process already has a slot. Recording a value calls this method automatically.
 
         Raises:
             RuntimeError: All slots are in use.
@@ -303,9 +307,10 @@ cdef class Metrics:
         return fc_metrics_is_leader(&self.m) != 0
 
     def collect(self) -> list[Family]:
-        """Return a snapshot of all metrics, summed over workers, in definition order.
+        """Return a snapshot of all metrics, summed over all processes, in definition order.
 
-        The catch-all series for labels beyond the series limit are omitted while they are unused.
+        A metric's `{overflow="true"}` series, which collects label combinations beyond `series_max`, is included only
+        once it has a value.
         """
         cdef fc_metrics_family_info f
         cdef fc_metrics_series_info s
@@ -468,8 +473,8 @@ cdef class HistogramValue:
     def quantile(self, double q) -> float:
         """Estimate the quantile `q` (0 to 1), or return 0 if the histogram is empty.
 
-        Within the range of the histogram's Layout, the estimate is never too low, and its relative error is at most `2
-        ** -Layout.sub`.
+        For values within the histogram's range, the estimate is never too low, and is too high by at most the width of
+        one bucket.
         """
         return fc_hist_quantile(self.layout, <const uint64_t *><const char *>self.cells, q) / <double>self.scale
 

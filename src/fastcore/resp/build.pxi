@@ -75,10 +75,9 @@ cdef inline void put_value(Reader reader, PyObject *value) noexcept:
 
 
 cdef inline size_t take_strings(Reader reader, fc_resp_token *t, size_t n) noexcept:
-    """Append the consecutive bulk strings at the start of the `n` tokens in `t` to the list being built, and return
-    their count.
+    """Convert a run of bulk string tokens and append them to the current list. Return how many were converted.
 
-    This is a fast path for the most common kind of reply, an array of strings.
+    The run starts at `t[0]` and has at most `n` tokens. This is a fast path for arrays of strings.
     """
     cdef PyObject *values
     cdef PyObject *value

@@ -1,7 +1,7 @@
 # Reply parsing, for clients.
 
 cdef enum:
-    TOKENS = 64         # Tokens per parser call (3 KB of stack).
+    TOKENS = 64         # Maximum number of RESP tokens that one call of the C parser returns. They take 3 KB of stack.
     LIST_PREALLOC_MAX = 4096
 
 cdef enum Codec:
@@ -203,7 +203,7 @@ cdef class Reader:
         if maxbuf is None:
             maxbuf = MAXBUF
         if not 0 <= maxbuf < 2**63:
-            raise ValueError("maxbuf value out of range")
+            raise ValueError(f"maxbuf value out of range: it must be None or from 0 to 2**63 - 1 bytes, not {maxbuf}")
         self.maxbuf = maxbuf
 
     def getmaxbuf(self):

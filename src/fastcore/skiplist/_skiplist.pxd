@@ -114,8 +114,8 @@ cdef class SharedSkipList:
     cdef KeyCodec codec
     cdef Region region
     cdef str name
-    # 0 unless this object acquired the write lock. In that case it is the process's fork count (`forks`) plus 1. The
-    # count differs in a forked child, which therefore does not mistake itself for the writer.
+    # Records that this object holds the write lock: the process's fork count plus 1 if it does, and 0 otherwise. A
+    # plain flag would make a forked child believe that it holds its parent's lock.
     cdef unsigned int writing
     cdef char *buffer
     cdef size_t capacity

@@ -387,7 +387,8 @@ cdef class _Iterator:
     cdef SkipList list
     cdef fc_skiplist_cursor c
     cdef uint64_t changes
-    # The last key returned, or initially the start of the range. It is the `missing` sentinel if there is neither.
+    # The key from which iteration resumes: the last key returned or, before the first item, the start of the range. If
+    # the range has no start, it is initially the `missing` sentinel.
     cdef object last
     cdef bytes stop    # The encoded end of the range, or None.
     cdef bint started, inclusive, begin_inclusive, reverse

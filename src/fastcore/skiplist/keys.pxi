@@ -55,7 +55,10 @@ cdef int kind_of(object key) except -1:
 cdef int kind_named(object kind) except -1:
     if kind in KINDS[1:]:
         return KINDS.index(kind)
-    raise TypeError(f"the key type must be int, float, str, bytes, tuple or a tuple of the first four, not {kind!r}")
+    raise TypeError(
+        "the key type must be int, float, str, bytes, tuple or a tuple of element types such as (int, str), "
+        f"not {kind!r}"
+    )
 
 
 cdef uint64_t word_of_int(object key) except? 1:

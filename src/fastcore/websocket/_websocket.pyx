@@ -103,8 +103,7 @@ cdef class FrameParser:
                 except MemoryError:
                     fc_ws_fail(parser, FC_WS_NO_MEMORY, ev.at)
                     raise
-                # Emit an event for the payload, unless it is empty and neither starts a message nor ends a frame. Such
-                # empty payloads occur when the decompressor needs more input.
+                # Skip an empty payload in the middle of a frame, which occurs when the decompressor needs more input.
                 if payload is not None and (payload or ev.first or ev.frame_last):
                     ev.first |= self.assemble
                     events.append(message_event(&ev, payload))
@@ -196,7 +195,7 @@ cdef class FrameParser:
         """The total number of bytes consumed so far."""
         return self.reader.parser.at
 
-    # --- for Cython -------------------------------------------------------------------------------------------------
+    # --- Zero-copy interface for Cython subclasses ---
     cdef int feed_in_place(self, char *p, size_t n) except -1:
         cdef fc_ws_parser *parser = &self.reader.parser
         cdef fc_ws_result result

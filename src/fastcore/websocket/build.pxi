@@ -312,9 +312,10 @@ cdef class Encoder:
             fc_grow_reset(&out, 0)
 
     def prepared(self, PreparedMessage message not None, *, bint compress=True):
-        """Return the frame for a PreparedMessage. Server encoders with equal parameters share one bytes object.
+        """Return the WebSocket frame for a PreparedMessage, which is a message encoded once for many connections.
 
-        Sending a shared compressed frame resets this encoder's compression context, which does not include that frame.
+        On a server, the frame is cached and shared between connections. If it is compressed, this encoder resets its
+        own compression history, which would otherwise no longer match the peer's.
         """
         cdef bytes result
         if self.client:

@@ -45,8 +45,8 @@ REGION_BYTES = "FASTCORE_REGION_BYTES"
 # Environment variable for the maximum number of processes that record metrics. It must be at least twice the worker
 # count, because old and new workers overlap during a reload.
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
-#: Seconds for which a client may send no part of a request body, or read no part of a response. 0 means no limit.
-#: gunicorn's `timeout` is not used, because it is the worker's heartbeat.
+# Names of the environment variables that set the timeouts, in seconds, for a client that stops sending its request body
+# or stops reading the response. 0 disables a timeout.
 BODY_TIMEOUT = "FASTCORE_BODY_TIMEOUT"
 WRITE_TIMEOUT = "FASTCORE_WRITE_TIMEOUT"
 CLIENT_TIMEOUT_SECONDS = 60.0  # Same as nginx's client_body_timeout and send_timeout.
@@ -115,10 +115,10 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     @classmethod
     def use_region(cls, existing: Region | None) -> None:
-        """Set up the shared memory region, with the metrics and the reload handoff state in it, as class attributes.
+        """Set the class attributes that all workers share: `region` (shared memory), `metrics` and `handoff`.
 
         Args:
-            existing: The region to use. None creates a new one.
+            existing: The shared memory region to use. None creates a new one.
         """
         FastcoreWorker.region = existing or Region(int(os.environ.get(REGION_BYTES, DEFAULT_SIZE)))
         processes = None if existing else int(os.environ.get(REGION_PROCESSES, SLOTS_MAX))
@@ -234,8 +234,9 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.reactor.start()
         listeners: list[socket.socket] = list(self.sockets)
         self.service = getattr(self.wsgi, "fastcore_service", None)
-        # Raise the open file limit only if the application has a `fastcore_service` or worker_connections is above its
-        # default. An ordinary WSGI application may use select(2), which fails for descriptors above 1023.
+        # Raise the open file limit only where many connections are expected: in a fastcore service, or if
+        # worker_connections was increased. An ordinary WSGI application may use select(2), which fails for descriptors
+        # above 1023.
         if self.service is not None or self.cfg.worker_connections > self.cfg.settings["worker_connections"].default:
             raise_file_limit()
         rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)

@@ -94,7 +94,7 @@ cdef class WSGIServer:
     """
     cdef readonly Reactor reactor
     cdef object application, hub, run_callback, greenlet, getcurrent
-    cdef readonly uint64_t requests      # Total received on all listeners.
+    cdef readonly uint64_t requests      # Number of requests received on all listeners.
     cdef uint64_t max_requests
     cdef object limit_reached, before, after, error_log, trusted, drained_callback
     cdef dict base
@@ -178,10 +178,9 @@ cdef class WSGIServer:
 
         Args:
             tls: A fastcore.tls.ServerContext, if clients must use TLS.
-            admin: The listener serves health checks, and uses reserved file descriptors that other clients cannot
-                exhaust.
-            borrow: An admin listener also uses free client descriptors, until the reactor needs them for other
-                connections.
+            admin: Use file descriptors that are reserved for admin ports, so that health checks still connect when
+                ordinary clients have used up theirs.
+            borrow: With `admin`, also use the descriptors meant for ordinary clients while those do not need them.
         """
         cdef Listener l = Listener.__new__(Listener)
         sock.setblocking(False)

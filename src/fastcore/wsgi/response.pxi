@@ -195,7 +195,7 @@ cdef class Request:
         if waiting is not None:
             self.server.run_callback(waiting.switch)
 
-    # --- Greenlet body ---
+    # --- Running the application in the request's greenlet ---
 
     def __call__(self):
         cdef WSGIServer server = self.server
@@ -217,8 +217,8 @@ cdef class Request:
                     if close is not None:
                         close()
         except ClientDisconnectedError as error:
-            # If this request is still active, its client has not disconnected. The exception then came from elsewhere
-            # in the application and is handled like any other application error.
+            # If this request's client is still connected, the exception is about some other connection. Treat it as an
+            # ordinary application error.
             if self.req is not NULL:
                 self.handle_exception(environ)
             else:
@@ -420,7 +420,7 @@ cdef class Request:
     # --- Output ---
 
     cdef char *reserve(self, size_t n) except NULL:
-        """Return `n` contiguous bytes of output buffer. Fill them and then call commit()."""
+        """Return a pointer to `n` free bytes in the output buffer. Write to them, then call commit() to send them."""
         if self.req is NULL:
             raise ClientDisconnectedError(self.failure or "cannot send response data: the request has already ended")
         self.sync_clock()
@@ -584,7 +584,7 @@ cdef class Request:
         duplicate = os.dup(fd)
         if fc_http_send_file(self.req, duplicate, offset, left) < 0:
             os.close(duplicate)
-            raise MemoryError("cannot grow the output queue")
+            raise MemoryError("cannot grow the output queue for the response: out of memory")
         self.sent += left
         if self.chunked:
             self.put_bytes(b"\r\n", 2)
