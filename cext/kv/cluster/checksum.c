@@ -13,7 +13,7 @@
 /* A log entry with this value in its random seed field asks all replicas to compute a checksum. */
 #define CHECKSUM_MARK UINT64_C(0x6d75736b63656863)
 #define STEP_BYTES 32768u
-#define SLICE_NS 500000u /* Length of one work slice, after which the loop serves clients for PAUSE_MS. */
+#define SLICE_NS 500000u /* Time spent on checksums before the event loop serves clients for PAUSE_MS. */
 #define PAUSE_MS 2u
 
 int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
@@ -22,14 +22,14 @@ int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
     char entry[ENTRY_HEADER_BYTES] = {0};
     if (!sh || !sh->replica.is_leader || sh->checksum.running_index || sh->checksum.proposed_index > sh->committed)
         return -EAGAIN;
-    if (sh->queued) /* Queued script writes already have a timestamp, so they must be logged first. */
+    if (sh->queued) /* Wait until queued script writes are logged, so that log timestamps stay in order. */
         return -EAGAIN;
     fc_put64(entry, kvs_clock_ms(s));
     fc_put64(entry + 8, CHECKSUM_MARK);
     if (fc_raft_group_propose(sh->replica.group, entry, sizeof entry, 0, &sh->checksum.proposed_index))
         return -EAGAIN;
-    /* Order later reads after this entry. Otherwise its commit would be taken as proof of leadership for reads that
-     * arrived after it was proposed (see is_committed in shard.c). */
+    /* Make reads that arrive from now on wait behind this entry. A commit proves leadership only to reads that arrived
+     * before the entry was proposed (see is_committed in shard.c). */
     sh->last_proposed = sh->checksum.proposed_index;
     return 0;
 }

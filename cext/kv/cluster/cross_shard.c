@@ -163,7 +163,7 @@ static void join_ranges(client *c, const fc_command *command, const fc_slice *ar
         values |= arg_is(args[i], "withvalues");
         backwards |= arg_is(args[i], "rev");
         if (arg_is(args[i], "limit") && i + 1 < argc && !arg_number(args[++i], &limit))
-            limit = 0; /* The command itself reports the invalid limit. */
+            limit = 0; /* Running the command on the first shard below reports the invalid LIMIT. */
     }
     size_t last = 0;
     for (shard *sh = next_served(c, 1); sh && !all.failed; sh = next_served(c, sh->number + 1)) {

@@ -50,7 +50,8 @@ void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
     if (!s->host || number >= FC_KV_GROUPS_MAX)
         return;
     shard *sh = s->shards[number];
-    if (!sh && !(sh = kvs_shard_new(s, number))) /* The log may contain a group that has no shard. */
+    /* A group may exist only in the Raft log. Create a temporary shard to delete it through. */
+    if (!sh && !(sh = kvs_shard_new(s, number)))
         return;
     kvs_snapshot_cancel(sh);
     kvs_replica_drop(sh);
@@ -61,7 +62,8 @@ void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
 uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from)
 {
     const shard *sh = shard_next(s, from);
-    uint64_t logged = s->host ? fc_raft_host_next_group(s->host, from) : 0; /* The Raft host numbers groups from 1. */
+    /* The Raft host's group numbers are the server's group numbers plus one. */
+    uint64_t logged = s->host ? fc_raft_host_next_group(s->host, from) : 0;
     uint32_t number = logged && logged <= FC_KV_GROUPS_MAX ? (uint32_t)logged - 1 : FC_KV_GROUPS_MAX;
     return sh && sh->number < number ? sh->number : number;
 }

@@ -226,7 +226,7 @@ bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc
     const fc_leaderless *store = s->leaderless->store;
     if (!store)
         return false;
-    if (!command) /* Some commands exist only for leaderless keys. */
+    if (!command) /* A command that the server does not know may be specific to leaderless keys, such as SIBLINGS. */
         return argc > 1 && fc_leaderless_space_of(store, args[1]);
     if (as_server_command(command))
         return false;

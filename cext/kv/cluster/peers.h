@@ -8,7 +8,7 @@
 typedef struct node_view {
     uint64_t id;
     char name[41];
-    const char *host; /* NULL means the address that the client connected to. */
+    const char *host; /* Advertised host, or NULL if clients should use the address that they connected to. */
     uint16_t port;    /* Client port; 0 if not known yet. */
     bool is_self, up;
     uint32_t leader_count, replica_count; /* Numbers of data groups that the node leads and hosts. */

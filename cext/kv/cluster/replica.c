@@ -46,7 +46,9 @@ static void on_read_index(fc_raft_pending_read *reading, int error)
     replica *r = &sh->replica;
     uint64_t number = request->number;
     free(request);
-    if (error || number < r->first_round) /* on_leader_changed has already replied to this round's clients. */
+    /* Ignore a ReadIndex round that failed or began before the last leader change. on_leader_changed replies to its
+     * clients. */
+    if (error || number < r->first_round)
         return;
     if (number == r->first_round) {
         r->is_leader = true;
@@ -153,7 +155,7 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
         replay_entry(sh, e);
     kvs_checksum_if_requested(sh, e);
     if (e->index == sh->checksum.proposed_index && !sh->error)
-        /* This entry has no local batch of commands, but reads may be waiting for its commit. */
+        /* A checksum request has no client commands, but reads queued behind it can now run. */
         kvs_shard_commit(sh, e->index);
     if (sh->s->held_first)
         kvs_clients_release_held(sh->s);
@@ -183,7 +185,7 @@ static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *positi
     }
 }
 
-/* Nothing is needed here, because Raft commits every entry within a second. */
+/* Does nothing: Raft commits every entry within a second without being asked. */
 static void request_commit(kv_log *log, uint64_t position) { (void)log, (void)position; }
 
 static void compact(kv_log *log, uint64_t position)
@@ -228,8 +230,7 @@ int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
                                     .heartbeat_ms = o->election_ms < 800 ? o->election_ms / 8 : 100,
                                     .election_ms = o->election_ms,
                                     .stall_ms = o->stall_ms,
-                                    /* Enable leader leases. Only reads with the consistency level FC_KV_LEASE use
-                                     * them. */
+                                    /* Used only by reads with the consistency level FC_KV_LEASE. */
                                     .lease = true,
                                     .peers_max = PEERS_MAX,
                                     .log = FC_WAL_OPTIONS,
@@ -290,7 +291,9 @@ void kvs_replica_drop(shard *sh)
 {
     server *s = sh->s;
     fc_raft_host_delete_group(s->host,
-                              RAFT_NUMBER(sh)); /* After a restart, the log can have a group that is not open. */
+                              /* Delete the group even if it is not open, because the Raft log may still contain it
+                               * after a restart. */
+                              RAFT_NUMBER(sh));
     /* Mark the shard as failed, so that callbacks that are still pending do nothing. */
     sh->error = -ENOENT;
     if (sh->replica.is_leader)

@@ -8,7 +8,7 @@
 typedef struct replica {
     kv_log log;
     fc_raft_group *group;    /* NULL until the group is opened. */
-    uint64_t leader;         /* 0 if unknown. */
+    uint64_t leader;         /* Node ID of the group's leader, or 0 if unknown. */
     uint64_t leader_lost_ms; /* Loop time since which no leader has been known. */
     bool is_leader;          /* This node is the leader and has applied all entries of earlier terms. */
     uint64_t rounds;         /* ReadIndex rounds started so far. */
@@ -32,7 +32,7 @@ bool kvs_replica_is_electing(const shard *sh);
 void kvs_notify_metadata_changed(server *s);
 
 typedef struct replica_checksum {
-    /* Index of this leader's last checksum request. No later write may be applied before it. */
+    /* Log index of this leader's last checksum request. Later writes are not applied until that entry commits. */
     uint64_t proposed_index;
     uint64_t running_index; /* Log index at which the running checksum was started, or 0 if none is running. */
     uint64_t index, value;  /* Log index and value of the last completed checksum. */

@@ -99,13 +99,14 @@ static bool has_replica(const slot_group *g, uint64_t id)
     return false;
 }
 
-/* Returns whether the node has only just started, so that the cluster agent may not have set the placement yet. */
+/* Returns whether the node started so recently that it may not know yet which nodes serve which slots. */
 static bool is_starting(const server *s)
 {
     return fc_loop_now_ms(s->loop) < s->started_ms + 2 * (uint64_t)s->settings.election_ms;
 }
 
-/* A lease read must not see speculatively applied writes, because they may still be lost. */
+/* Returns whether the leader may serve a read under its lease. It may not while it has applied uncommitted writes,
+ * because those may still be lost. */
 static bool lease_holds(const shard *sh) { return shard_is_committed(sh) && fc_raft_group_lease(sh->replica.group); }
 
 exec_mode kvs_cluster_exec_mode(client *c, const shard *sh, bool writes, fc_kv_read read)
@@ -126,8 +127,8 @@ exec_mode kvs_cluster_exec_mode(client *c, const shard *sh, bool writes, fc_kv_r
     return kvs_replica_is_electing(sh) ? EXEC_WAIT : EXEC_REDIRECT;
 }
 
-/* Returns the group's leader. If that is unknown and this node has no replica, returns a node that has one. Returns
- * NULL if there is no suitable node. */
+/* Returns the node to which clients of Raft group `number` are redirected, or NULL. This is the leader or, if the
+ * leader is unknown and this node does not host the group, any node that hosts it. */
 static const peer_info *redirect_target(server *s, uint32_t number)
 {
     const slot_group *g = &s->groups[number];

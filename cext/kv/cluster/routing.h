@@ -9,7 +9,7 @@ typedef struct slot_group {
     uint16_t first, last;
     uint8_t replica_count; /* 0 if the group does not exist. */
     uint64_t replicas[FC_KV_REPLICAS_MAX];
-    uint64_t leader, term; /* As last announced by the leader; 0 if unknown. */
+    uint64_t leader, term; /* The group's leader and Raft term, as last announced; 0 if unknown. */
 } slot_group;
 
 typedef struct route {

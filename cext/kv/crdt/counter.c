@@ -73,9 +73,9 @@ static actor_entry join(actor_entry a, actor_entry b)
     return a;
 }
 
-/* Return the counter entry `p`, marked as deleted if the other replica must have deleted it. A deletion is inferred if
- * that replica has seen all updates up to the timestamp `horizon`, including `p`, but no longer has `p`. `other` is
- * that replica's entry for the same actor (possibly restored by a delayed message), or NULL. */
+/* Detect a deletion whose tombstone the other replica has already purged. That replica has seen all updates up to the
+ * timestamp `horizon`, so if it lacks the older entry `p`, `p` is returned marked as deleted. `other` is that replica's
+ * entry for the same actor, or NULL. */
 static actor_entry apply_horizon(actor_entry p, const actor_entry *other, uint64_t horizon)
 {
     return p.time <= horizon && (!other || other->time < p.time) ? delete_entry(p) : p;
@@ -113,13 +113,13 @@ static uint64_t latest(fc_slice body)
     return time;
 }
 
-/* Return the counter entry of the writer stamp.actor. If all its increments were deleted, return a new entry that
- * starts from zero, because the old one may have been purged and then restored with an outdated sum by a delayed
- * message.
+/* Return the counter entry to which the writer stamp.actor adds its next increment.
  *
- * Merging requires that entries with the same deleted_time have the same deleted_sum. The restart preserves this,
- * because the deletion's timestamp lies between the old and the new increment, and the deleting actor resets its own
- * sum. */
+ * If all of the writer's increments were deleted, the entry restarts from zero. Its stored sum cannot be trusted: the
+ * entry may have been purged and then restored by a delayed message.
+ *
+ * Merging requires that equal values of deleted_time imply equal values of deleted_sum. Restarting from zero is safe,
+ * because the new deleted_time is later than all of the writer's previous increments. */
 static actor_entry own_entry(fc_slice body, fc_stamp stamp)
 {
     for (actor_entry p; next_entry(&body, &p);)

@@ -3,7 +3,7 @@
 
 typedef struct node node;
 struct node {
-    fc_hint hint; /* The part of the node that callers see. */
+    fc_hint hint; /* The public part of the queue entry, which fc_hints_pop returns. */
     uint64_t hash;
     node *older, *newer;
     node *chained;

@@ -10,8 +10,8 @@
 
 typedef struct member {
     fc_slice text;
-    /* Encoded IDs of the updates that added the member, followed by the rest of the state. Empty if the member is
-     * absent. */
+    /* Starts at the member's zero-terminated list of dots (IDs of the updates that added it), and extends to the end of
+     * the encoded state. Empty if the member is absent. */
     fc_slice dots;
 } member;
 
@@ -22,8 +22,8 @@ bool crdt_put_text(fc_grow *out, fc_slice text);
 bool crdt_put_dot(fc_grow *out, fc_stamp dot);
 /* Return the encoded causal context at the start of `body`, and advance `body` past it. */
 fc_slice crdt_split_context(fc_slice *body);
-/* Extend the causal context `seen` from the writer's previous update in `body` up to `stamp`, so that the writer's
- * history has no gap. */
+/* Add to the causal context `seen` the time range from the writer's previous update in the state `body` up to its new
+ * update `stamp`. The writer's ranges are then adjacent, and merge into one. */
 void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp);
 
 #endif

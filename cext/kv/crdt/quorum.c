@@ -18,8 +18,8 @@ fc_quorum_status fc_quorum_tally(uint32_t n, uint32_t needed, uint32_t yes, uint
     return n < needed + no ? FC_QUORUM_FAILED : FC_QUORUM_WAIT;
 }
 
-/* Merge the replicas' responses into `merged`, using `spare` as scratch space. Each step uses the highest stability
- * horizon (fc/kv/horizon.h) of the responses merged so far. */
+/* Merge the CRDT states of all `responses` into `merged`, using `spare` as scratch space. Returns 0 or an FC_CRDT_E*
+ * code. */
 static int merge_responses(const fc_crdt_side *responses, uint32_t count, fc_grow *merged, fc_grow *spare)
 {
     uint64_t horizon = 0;

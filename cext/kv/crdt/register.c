@@ -1,5 +1,5 @@
-/* Last-writer-wins register, encoded as time, actor, expiry and value. When a merge infers that another replica has
- * deleted a value (apply_horizon), the tombstone gets that value's timestamp, and wins the tie. */
+/* Last-writer-wins register, encoded as timestamp, writer ID, expiry and value. If a tombstone and a value have the
+ * same timestamp and writer, the tombstone wins. */
 #include "fc/kv/hlc.h"
 #include "internal.h"
 
@@ -46,9 +46,9 @@ static int compare(const content *a, const content *b)
     return crdt_compare_bytes(a->value, b->value);
 }
 
-/* Return the register value `c`, or a tombstone if the other replica must have deleted it. A deletion is inferred if
- * that replica has seen all updates up to the timestamp `horizon`, including `c`, but no longer has `c`. `other` is
- * that replica's value, or NULL. */
+/* Detect a deletion whose tombstone the other replica has already purged. That replica has seen all updates up to the
+ * timestamp `horizon`, so if it lacks the older value `c`, a tombstone is returned instead of `c`. `other` is that
+ * replica's value, or NULL. */
 static content apply_horizon(content c, const content *other, uint64_t horizon)
 {
     if (c.time <= horizon && (!other || other->time < c.time))

@@ -22,8 +22,8 @@ static fc_slice *sorted(const fc_slice *members, uint32_t *count)
     return all;
 }
 
-/* Add the existing dots of `members` to the delta's context. A removal thereby cancels the additions that it has
- * observed, and an addition replaces them with a single dot. */
+/* Add to the causal context `seen` the IDs (dots) of the updates that added `members` to the set `body`. Merging a
+ * delta with this context cancels those earlier additions. */
 static void add_dots_of(context *seen, fc_slice body, const fc_slice *members, uint32_t count)
 {
     crdt_split_context(&body);

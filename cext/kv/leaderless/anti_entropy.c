@@ -39,7 +39,8 @@ static void end(sync_session *c)
     *c = (sync_session){0};
 }
 
-/* Complete an anti-entropy session. It may advance the stability horizon only now that the merged keys are durable. */
+/* Complete an anti-entropy session once the keys fetched from the peer are durable. Only then may the session count
+ * towards purging tombstones (fc/kv/horizon.h). */
 static void on_durable(leaderless *a, const wait *w)
 {
     sync_peer *q = leaderless_find_peer(w->partition, w->node);
@@ -156,9 +157,9 @@ void leaderless_on_tree_response(leaderless *a, uint64_t from, fc_slice text)
 
 /* --- keys of a leaf ----------------------------------------------------------------------------------------------- */
 
-/* Reconcile the local keys that sort before `remote_key` (all remaining ones if NULL), which the peer lacks. The peer
- * has seen every update up to the timestamp `horizon`, so it must have deleted the older ones, and they are deleted
- * here too. Returns 0 or an error. */
+/* Process the local keys that the peer's response skipped: those that sort before `remote_key`, or all remaining ones
+ * if it is NULL. The peer has seen every update up to the timestamp `horizon`, so if it lacks an older value, that
+ * value was deleted, and it is deleted here too. Returns 0 or an error. */
 static int merge_before(leaderless *a, sync_session *c, leaf_scan *local, int *more, const fc_slice *remote_key,
                         uint64_t horizon)
 {
@@ -220,8 +221,9 @@ void leaderless_on_leaf_response(leaderless *a, uint64_t from, fc_slice text)
 
 /* --- responder ---------------------------------------------------------------------------------------------------- */
 
-/* Return whether to respond to an anti-entropy request from node `from`. A replica responds only to registered peers,
- * so a response proves to a new replica that tombstones are being kept for it (fc/kv/horizon.h, rule 3). */
+/* Return whether to respond to an anti-entropy request from node `from`. A replica responds only to nodes in its peer
+ * list, for which it keeps tombstones. A new replica relies on this to know when it may start writing (fc/kv/horizon.h,
+ * rule 3). */
 static bool should_respond(const partition *p, uint64_t from)
 {
     return !p->is_replica || leaderless_find_peer((partition *)p, from);
@@ -237,7 +239,8 @@ void leaderless_on_tree_request(leaderless *a, uint64_t from, fc_slice text)
     if (p->tree)
         fc_hash_tree_children(p->tree, (uint32_t)level, (uint32_t)node_index, hashes);
     leaderless_save_clock(a);
-    uint64_t time = a->durable_time; /* Report only a time that survives a restart (fc/kv/horizon.h, rule 5). */
+    /* Report the persisted clock value, so that this node cannot issue an earlier timestamp after a restart. */
+    uint64_t time = a->durable_time;
     char bytes[HASHES_BYTES];
     for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
         memcpy(bytes + 8 * i, &(uint64_t){fc_le64(hashes[i])}, 8);

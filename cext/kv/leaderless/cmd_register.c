@@ -37,7 +37,8 @@ static bool parse_expiry(command_call *t, fc_slice text, bool seconds, bool abso
     int64_t v, unit = seconds ? 1000 : 1, now = absolute ? 0 : (int64_t)t->a->wall_ms;
     if (!fc_arg_number(text, &v))
         PUT_ERROR(t->out, "ERR value is not an integer or out of range");
-    else if (v <= 0 || v > (INT64_MAX >> 17) / unit) /* The result must fit in an HLC timestamp after `now` is added. */
+    else if (v <= 0 || v > (INT64_MAX >> 17) / unit)
+        /* Reject expiry times that would overflow a hybrid logical clock timestamp. */
         PUT_ERROR(t->out, "ERR invalid expire time");
     else
         *until_ms = (uint64_t)(v * unit + now);

@@ -29,8 +29,8 @@ static void run_siblings(command_call *t)
         fc_resp_put_blob(t->out, value.p, value.n);
 }
 
-/* Advance the clock past the client's causal context. Replies with an error and returns false if it is too far
- * ahead. */
+/* Advance this node's clock past the timestamps in the client's causal context `seen`. If they are too far in the
+ * future, reply with an error and return false. */
 static bool observe(command_call *t, fc_slice seen)
 {
     int error = fc_hlc_observe(&t->a->clock, t->a->wall_ms, fc_siblings_latest(seen));

@@ -1,7 +1,7 @@
 /* Hinted handoff: writes that a replica missed are sent when it reconnects, and kept until it acknowledges them. */
 #include "internal.h"
 
-/* Bytes that precede the user's key in a hint's key: one, for the index of its key prefix in options.spaces. */
+/* Length of the header of a hint's key. The header is one byte: the index of the key's prefix in options.spaces. */
 #define HEAD 1u
 
 static void ensure_queue(leaderless *a, node *n)
@@ -27,7 +27,8 @@ static void send_hint(leaderless *a, node *n, fc_hint *hint)
 {
     const fc_slice key = {hint->key.p + HEAD, hint->key.n - HEAD};
     const partition *p = leaderless_partition_of(&a->spaces[(uint8_t)hint->key.p[0]], key);
-    if (!leaderless_is_replica(p, n->id)) { /* The node is no longer a replica. Anti-entropy covers the current ones. */
+    /* Drop the hint if its target no longer replicates the key. Anti-entropy updates the new replicas. */
+    if (!leaderless_is_replica(p, n->id)) {
         fc_hint_free(hint);
         return;
     }

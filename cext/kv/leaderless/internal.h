@@ -42,8 +42,8 @@ typedef struct sync_peer {
     uint64_t id;
     uint64_t next_sync_ms; /* Time of the next anti-entropy session. */
     uint64_t wall_ms;      /* The peer's wall clock in the last session, or 0 if there was none since startup. */
-    /* An anti-entropy session with this peer has completed. If this node is handing off the partition, it means that
-     * the peer has fetched the data. */
+    /* Whether this node has fetched the peer's data or, if this node is giving up the partition, whether the peer has
+     * fetched this node's data. */
     bool synced;
 } sync_peer;
 
@@ -67,7 +67,7 @@ struct space {
     const fc_leaderless_space *settings;
     uint32_t id;   /* Keyspace ID in the local store. */
     uint32_t name; /* Identifies the key prefix in peer messages; a hash of its settings. */
-    /* This key prefix's ID in messages from nodes that use the other cluster secret during a secret rotation. */
+    /* The value of `name` under the alternate cluster secret, accepted during secret rotation. */
     uint32_t alternate_name;
     /* Commands that other nodes forward for this key prefix are rejected. Set by fc_leaderless_adjust. */
     bool refused;
@@ -81,8 +81,8 @@ bool leaderless_is_replica(const partition *p, uint64_t id);
 bool leaderless_is_connected(const leaderless *a, uint64_t id);
 /* Return the read or write quorum, capped at the number of replicas. */
 uint32_t leaderless_quorum_of(const partition *p, bool writes);
-/* Record a completed, durable anti-entropy session with peer `id`. `handing_off` means that the peer is not a replica.
- */
+/* Record that the partition's data from peer `id` has been fetched and is durable. `handing_off` means that the peer no
+ * longer replicates the partition and is waiting to delete its copy. */
 void leaderless_peer_synced(leaderless *a, partition *p, uint64_t id, bool handing_off);
 void leaderless_placement_tick(leaderless *a);
 void leaderless_on_handoff_offer(leaderless *a, uint64_t from, fc_slice text);
@@ -142,14 +142,15 @@ void leaderless_durability_tick(leaderless *a);
 /* --- message.c ---------------------------------------------------------------------------------------------------- */
 
 typedef enum message_kind {
-    MSG_READ = 1, /* Fields: request ID, partition, key. */
+    MSG_READ = 1, /* Requests a key's CRDT state. Fields: request ID, partition, key. */
     /* Response to a read. Fields: request ID, success flag, stability horizon (fc/kv/horizon.h), CRDT state. */
     MSG_READ_RESPONSE,
-    MSG_MERGE,         /* Fields: request ID (0 for no response), partition, key, delta. */
+    MSG_MERGE,         /* Replicates a write. Fields: request ID (0 for no response), partition, key, CRDT delta. */
     MSG_MERGE_ACK,     /* Acknowledges that a CRDT state was merged. Its only field is the request ID. */
-    MSG_FORWARD,       /* Fields: request ID, RESP version, arguments. */
-    MSG_FORWARD_REPLY, /* Fields: request ID, RESP reply. */
-    MSG_TREE_REQUEST,  /* Fields: request ID, partition, tree level, tree node. */
+    MSG_FORWARD,       /* Forwards a command. Fields: request ID, RESP version, arguments. */
+    MSG_FORWARD_REPLY, /* Reply to a forwarded command. Fields: request ID, RESP reply. */
+    /* Requests the child hashes of a Merkle tree node. Fields: request ID, partition, level, node. */
+    MSG_TREE_REQUEST,
     /* Response with the children of a Merkle tree node. Fields: request ID, handoff flag, logical time, low watermark
      * (fc/kv/horizon.h), wall clock, child hashes. */
     MSG_TREE_RESPONSE,
@@ -199,7 +200,7 @@ struct command {
     bool forwarded; /* Another node forwarded the command, so it must not be forwarded again. */
     const command_def *def;
     partition *partition;
-    fc_leaderless_reply_fn on_reply; /* NULL once the reply has been sent. */
+    fc_leaderless_reply_fn on_reply; /* Reply callback; NULL once the reply has been sent. */
     bool replying;                   /* The reply callback is running, and may submit another command. */
     void *ctx;
     uint64_t tried;         /* Bitmask of the replicas that the command was forwarded to. */
@@ -329,8 +330,8 @@ typedef struct sync_session {
     uint64_t until_ms;
     partition *partition;
     uint64_t peer;
-    /* The peer's logical clock, and the timestamp up to which it had all updates, when this anti-entropy session
-     * started. */
+    /* Reported by the peer at the start of the session: `time` is its hybrid logical clock, and `low` is the timestamp
+     * up to which it has every replica's updates. */
     uint64_t time, low;
     bool handing_off;
     uint32_t level; /* Tree level of the pending request; LEVELS for a leaf. */
@@ -357,8 +358,8 @@ struct fc_leaderless {
     uint64_t durable_time;  /* Latest persisted timestamp. After a restart, the clock resumes at or after it. */
     uint64_t clock_save_ms; /* Earliest time to persist the clock again. */
     uint64_t now_ms, wall_ms, ready_ms;
-    /* Monotonic time from which wall_ms can be trusted, because the server has compared it with a peer's clock by then;
-     * 0 if not known yet. */
+    /* Monotonic time by which this node's wall clock has been checked against a peer's. Expired values are not purged
+     * before then. 0 until a peer connects. */
     uint64_t wall_checked_ms;
     uint64_t last_id;
     node nodes[FC_LEADERLESS_NODES];

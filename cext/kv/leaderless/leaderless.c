@@ -124,7 +124,7 @@ static int open_store(leaderless *a, fc_disk *disk, fc_leaderless_error *detail)
     fc_store_options options = FC_STORE_OPTIONS;
     fc_damage damage = {0};
     options.defaults.memtable_bytes = 16u << 20;
-    options.log.segment_bytes = 16u << 20; /* The WAL allocates three segments at once. */
+    options.log.segment_bytes = 16u << 20; /* Keep segments small, because the WAL preallocates three of them. */
     options.log.record_bytes_max = 8u << 20;
     options.log.buffer_bytes_max = 16u << 20;
     const fc_store_options *o = a->options.store ? a->options.store : &options;

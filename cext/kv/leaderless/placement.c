@@ -106,8 +106,9 @@ static void choose_replicas(const leaderless *a, partition *p)
         p->replicas[i] = ids[order[i].node];
 }
 
-/* A former replica may have writes that no other node has, so it stays an anti-entropy peer until its handoff is
- * complete. A new replica synchronizes with all nodes, because it does not know the former replicas. */
+/* Return whether node `n` is an anti-entropy peer for partition `p`, whose previous state is `before`. Current replicas
+ * always are. A former replica stays one until its data has been fetched. While this node is joining the partition, all
+ * nodes are peers, because any of them may be a former replica. */
 static bool is_sync_peer(const partition *before, const partition *p, const node *n)
 {
     if (leaderless_is_replica(p, n->id))
@@ -158,7 +159,8 @@ static void schedule_anti_entropy(leaderless *a, uint64_t peer)
         }
 }
 
-/* Move a node's record and its hints out of the current list, or return a new record. */
+/* Return the state of node `id` for a new node list, taking ownership of its queued hints. An unknown node gets an
+ * empty state. */
 static node take_node(leaderless *a, uint64_t id)
 {
     node *old = leaderless_find_node(a, id), n = {.id = id};

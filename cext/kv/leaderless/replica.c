@@ -18,8 +18,10 @@
 #define PURGE_INDEX 0x80u
 #define SWEEP_MS 100u
 #define SWEEP_KEYS 128u
-#define CLOCK_KEY ((fc_slice){"\0clock", 6}) /* Cannot collide with a key prefix, which never starts with NUL. */
-/* Cannot collide with other metadata keys: 0xFF is neither a partition number nor valid UTF-8. */
+/* Metadata key of the persisted clock. It starts with NUL, so it cannot collide with a configured key prefix. */
+#define CLOCK_KEY ((fc_slice){"\0clock", 6})
+/* Suffix of the metadata key that stores a prefix's quorum settings. It cannot collide with other metadata keys,
+ * because 0xFF is neither a partition number nor valid UTF-8. */
 #define QUORUM_SUFFIX "\xff"
 #define END_OF_TIME (UINT64_MAX / FC_HLC_MS)
 
@@ -87,7 +89,8 @@ int leaderless_save_partition(leaderless *a, partition *p)
 {
     fc_batch b = {0};
     leaderless_encode_partition(&b, p);
-    put_clock(a, &b); /* The clock must stay ahead of observed peer times after a restart (fc/kv/horizon.h, rule 3). */
+    /* Save the clock too, so that after a restart it is still ahead of all timestamps received from peers. */
+    put_clock(a, &b);
     int error = write_batch(a, &b);
     if (!error)
         p->saved_horizon = p->horizon.horizon;
@@ -120,8 +123,8 @@ static int store_state(leaderless *a, partition *p, fc_slice key, fc_slice befor
 }
 
 /* Return the earliest wall clock among this node and the partition's peers, in Unix milliseconds, or 0 if one is
- * unknown. Purging an expired value deletes it on all replicas, so it must have expired by all their clocks. The
- * stability horizon is no proof of that, because one wrong clock can move it into the future. */
+ * unknown. A value is purged only once it has expired by this time, so that one fast clock cannot delete it early on
+ * all replicas. */
 static uint64_t earliest_wall_clock(const leaderless *a, const partition *p)
 {
     uint64_t earliest_ms = a->wall_checked_ms && a->now_ms >= a->wall_checked_ms ? a->wall_ms : 0;

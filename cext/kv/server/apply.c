@@ -64,7 +64,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     uint32_t argc;
     fc_slice *args = kvs_batch_args(s, b, it, &argc);
     size_t from = s->out.n;
-    if (!args) /* Abort, because skipping a logged command would make this replica diverge. */
+    if (!args) /* Out of memory. Abort, because skipping a logged command would make this replica diverge. */
         fc_out_of_memory(0);
     if (!it->command->run) {
         if (!c->conn.dead)
@@ -113,7 +113,8 @@ static void run_transaction(shard *sh, const batch *b, const item *it)
 
 void kvs_batch_run_transaction(shard *sh, const batch *b) { run_transaction(sh, b, b->items); }
 
-/* Writes the error for a rejected command. In a cluster, a command that certainly had no effect is redirected. */
+/* Writes the error reply for a rejected command. In a cluster, a command that never reached the log is safe to retry,
+ * so its client gets a redirect instead of `reason`. */
 static void put_rejection(server *s, const batch *b, const item *it, const char *reason)
 {
     if (s->host && (!reason || !it->logged))
@@ -197,12 +198,13 @@ static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_cal
     return 0;
 }
 
-/* Applies the commands between two offsets of an entry. */
+/* Applies the commands between the byte offsets `from` and `to` of a log entry. Returns 0, or -1 if the entry is
+ * malformed. */
 static int replay(shard *sh, const char *entry, size_t from, size_t to)
 {
     const char *p = entry + from, *end = entry + to, *prefetched = p;
     uint64_t now_ms = fc_get64(entry);
-    uint32_t in_transaction = 0; /* commands of a transaction that are still to come */
+    uint32_t in_transaction = 0; /* Number of commands that remain in the current transaction. */
     bool skips = false;
     fc_memory_limits memory = {0, 0};
     while (p < end) {

@@ -54,7 +54,6 @@ fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t a
     return args;
 }
 
-/* No size check is needed here, because dispatch.c limits the pending bytes before each request. */
 bool kvs_batch_begin_entry(server *s, batch *b)
 {
     if (b->entry.len)

@@ -29,7 +29,8 @@ typedef struct item {
     uint8_t kind;
     bool logged;
     bool script; /* The command needs the Lua interpreter. */
-    /* ITEM_TRANSACTION: the watched keys are known to be unchanged, so their versions are not encoded. */
+    /* For a transaction: WATCH has already been checked, so the versions of the watched keys are not stored or checked
+     * again. */
     bool watches_checked;
 } item;
 
@@ -50,7 +51,7 @@ typedef struct batch {
     fc_grow unlogged;    /* Arguments of commands that are not logged: reads and server commands. */
     item *items;
     uint32_t count, capacity;
-    size_t accounted_bytes;  /* This batch's share of server.waiting_bytes. */
+    size_t accounted_bytes;  /* Bytes of this batch that have been added to server.waiting_bytes. */
     fc_kv_write write;       /* The strictest durability requested by any write in the batch. */
     bool grows;              /* Some command may need more memory and disk space. */
     fc_memory_limits memory; /* Memory limits recorded in the log entry; zero if there are none. */
@@ -60,10 +61,12 @@ typedef struct batch {
      * the scripts saw. */
     bool effects;
     bool on_follower; /* The batch was started on a follower, so all of its reads accept stale data. */
-    uint32_t first;   /* Index of the first item still in this batch. Earlier items have moved to another batch. */
+    /* Index of the first unprocessed item. Script execution moves the items before it to its output batch. */
+    uint32_t first;
 } batch;
 
-#define ENTRY_TARGET_BYTES (1u << 20) /* An entry of this size takes no more commands. */
+#define ENTRY_TARGET_BYTES (1u << 20) /* Once a log entry reaches this size, further commands go into the next entry. \
+                                       */
 #define ENTRY_HEADER_BYTES 16u        /* An entry starts with a timestamp and a random seed. */
 /* Bit in a logged command's argument count that marks it as the retry of a blocked command (fc_call.waited). */
 #define ENTRY_WAITED (1u << 31)
@@ -91,8 +94,8 @@ static inline fc_call entry_call(const char *entry, size_t at, uint64_t index)
 /* Appends a copy of item `it` of batch `from`, whose encoded arguments end at `end`. Returns false if memory is
  * exhausted. */
 bool kvs_batch_add_copy(batch *b, const batch *from, const item *it, const char *end);
-/* Appends the result and reply of the script request `it`. Call it right after appending the script's writes and
- * Pub/Sub messages. Returns false if memory is exhausted. */
+/* Appends a finished script to the batch: `it` is the original request, and `result` locates the script's writes and
+ * Pub/Sub messages, which must have been appended just before. Returns false if memory is exhausted. */
 bool kvs_batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply);
 script_result kvs_batch_result(const batch *b, const item *it);
 /* Appends a command. Returns false, without adding it, if memory is exhausted. */

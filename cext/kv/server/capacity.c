@@ -45,16 +45,18 @@ uint64_t kvs_memory_capacity(void)
     uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE), mapped = mapped_pages() * page;
     uint64_t bytes = smaller((uint64_t)sysconf(_SC_PHYS_PAGES) * page, fc_cgroup_memory_limit(""));
     bytes = smaller(bytes, smaller(resource_limit(RLIMIT_AS, mapped), resource_limit(RLIMIT_DATA, mapped)));
-    return bytes / 4 * 3; /* The rest is for buffers, snapshots and the allocator. */
+    return bytes / 4 * 3; /* Leave a quarter of the memory for buffers, snapshots and allocator overhead. */
 }
 
-/* One log entry may allocate half of the node's free memory. That share halves again for each other shard with pending
- * batches, because their growth is not known yet. The returned limits are at least 1, since 0 means unlimited. */
+/* Returns the memory limits for the shard's next log entry. The entry may allocate half of the node's free memory,
+ * halved again for every other shard that has pending writes, because those may need memory too. A limit of 0 means
+ * unlimited, so a shard without free memory gets 1. */
 fc_memory_limits kvs_shard_memory_limits(const shard *sh)
 {
     const server *s = sh->s;
     uint64_t own = fc_keyspace_stats_of(sh->keyspace).bytes, others = 0, busy = 0;
-    if (s->host && sh->number == 0) /* A full node must still be able to change the cluster metadata. */
+    /* Shard 0 stores the cluster metadata, which must stay writable when memory is full. */
+    if (s->host && sh->number == 0)
         return (fc_memory_limits){0, 0};
     FOR_SHARDS(s, other)
     if (other != sh) {

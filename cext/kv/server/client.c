@@ -24,7 +24,7 @@
 #define LINGER_MS 1000u
 #define KEEPALIVE_S 300 /* The default of tcp-keepalive in Redis. */
 #define KEEPALIVE_PROBES 3
-#define UNAUTHENTICATED_ARGS_MAX 10u /* Redis' limits before AUTH (CVE-2021-32675) */
+#define UNAUTHENTICATED_ARGS_MAX 10u /* The request limits that Redis applies before AUTH (CVE-2021-32675). */
 #define UNAUTHENTICATED_BULK_MAX 16384u
 #define UNAUTHENTICATED_OUT_MAX 16384u /* Maximum bytes of unread replies before AUTH (CVE-2025-21605). */
 #define SLICE_NS (5 * FC_NS_PER_MS)    /* Time for which one client's pipeline may run before it yields to others. */
@@ -499,7 +499,8 @@ static size_t process_requests(client *c, const char *p, size_t n)
     kvs_start_timing(s);
     uint64_t slice_end_ns = s->coarse_ns + SLICE_NS;
     while (at < n && !c->held && !c->closing) {
-        if (FC_UNLIKELY(s->coarse_ns >= slice_end_ns)) { /* kvs_record_timing updates the clock after each command. */
+        /* Yield to other clients once this client's time slice is used up. */
+        if (FC_UNLIKELY(s->coarse_ns >= slice_end_ns)) {
             kvs_client_hold(c, HELD_SLICE);
             fc_loop_later(s->loop, &c->resume);
             break;
@@ -546,7 +547,8 @@ static char *reserve_input(client *c, size_t *capacity)
         c->in_at = 0;
     }
     size_t want = !c->held && c->request.need > buffered ? c->request.need - buffered : 0;
-    /* The announced length is not trusted: the buffer at most doubles as data arrives. */
+    /* Grow the buffer by at most its current size, so that a client cannot force a large allocation just by declaring a
+     * long argument. */
     if (want > buffered + IN_BYTES)
         want = buffered + IN_BYTES;
     if (!fc_grow_reserve(&c->in, want > IN_BYTES / 4 ? want : IN_BYTES / 4))

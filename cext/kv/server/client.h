@@ -28,8 +28,8 @@ typedef struct blocked_state { /* The command on which a client is blocked. */
     fc_grow args;
     fc_timer timer;
     bool retry_pending; /* A retry of the command is in a batch. */
-    /* The client timed out or was unblocked while a retry of its command was pending. If that retry finds no data, the
-     * reply is `error`, or null if `error` is NULL. */
+    /* Set if the client timed out or was unblocked while its command was being retried. If that retry finds no data,
+     * the client stops blocking and receives `error`, or a null reply if there is no error. */
     bool last_retry;
     const char *error;
 } blocked_state;
@@ -43,7 +43,7 @@ typedef struct buffered_reply { /* A reply that completed before an earlier one.
 #define NO_SLOT UINT32_MAX
 
 struct client {
-    fc_conn conn; /* Connection callbacks find the client from this field's address. */
+    fc_conn conn;
     server *s;
     client *next, *prev;
     client *next_held; /* Next in the list of clients that are waiting to retry a request (HELD_RETRY). */
@@ -60,7 +60,7 @@ struct client {
     uint32_t reorder_capacity, reorder_count;
     size_t reorder_bytes;
     uint32_t last_shard; /* Number of the shard that received the client's last batched command. */
-    uint32_t parts;      /* Unfinished parts of a cross-shard command. */
+    uint32_t parts;      /* Number of shards that have yet to finish the current cross-shard command. */
     uint8_t held;
     uint8_t protocol;
     uint8_t reply;
@@ -73,8 +73,7 @@ struct client {
     bool transaction_failed; /* A command since MULTI was rejected. */
     bool part_failed;        /* A part of the current cross-shard command failed. */
     bool saving;             /* SAVE is waiting for snapshots. */
-    /* The server's count of failed snapshots when this client last requested one. A higher count reveals a new
-     * failure. */
+    /* The value of server.snapshot_failures when this client requested a snapshot, used to detect later failures. */
     uint32_t snapshot_failures;
     batch *transaction; /* Commands queued since MULTI. */
     uint32_t slot;      /* In a cluster, the hash slot of all watched and queued keys. */
@@ -86,9 +85,11 @@ struct client {
     uint64_t connected_ms, last_input_ms;
     /* Time by which the client must authenticate; 0 if it already has, or if there is no limit. */
     uint64_t auth_deadline_ms;
-    uint64_t *seen; /* By group number, the log index that session reads must see (CONSISTENCY AFTER). */
+    /* For each Raft group, the log index that this node must have applied before it serves the client's
+     * session-consistent reads. Set by CONSISTENCY AFTER. */
+    uint64_t *seen;
     uint32_t seen_capacity;
-    /* Deadline for this replica to catch up for a session read; 0 if no read is waiting. */
+    /* Deadline for this replica to catch up before a session-consistent read is redirected; 0 if no read is waiting. */
     uint64_t session_until_ms;
     /* Bitmask, indexed by group number modulo 64, of the Raft groups in which this client may have an uncommitted
      * write. WAIT uses it. */

@@ -84,7 +84,8 @@ void kvs_clock_tick(server *s)
 {
     node_clock *c = &s->clock;
     int64_t before = monotonic_ms(), own = wall_ms() - before;
-    if (monotonic_ms() - before > CONFIRM_WITHIN_MS) /* The process was paused between the readings. */
+    /* Discard the sample if the process was paused between reading the two clocks. */
+    if (monotonic_ms() - before > CONFIRM_WITHIN_MS)
         return;
     c->cluster_base_ms = median_base(s, own);
     int64_t error_ms =
@@ -110,7 +111,8 @@ void kvs_clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms)
     peer->sample_ms = base_ms;
     peer->sampled_ms = (uint64_t)now_ms;
     if (first) {
-        s->clock.base_ms = 0; /* Adopting the cluster's time is not reported as a jump. */
+        /* Forget the previous offset, so that switching to the cluster's time is not reported as a clock jump. */
+        s->clock.base_ms = 0;
         s->clock.read_ns = 0;
         kvs_clock_tick(s);
     }

@@ -4,7 +4,7 @@
 
 #include "shard.h"
 
-/* --- clock.c. A "base" is a wall clock minus this node's monotonic clock, so it is constant until that clock jumps. */
+/* --- clock.c ------------------------------------------------------------------------------------------------------ */
 
 typedef struct peer_clock {
     int64_t base_ms;     /* Estimate of the peer's wall clock minus the local monotonic clock. */
@@ -13,7 +13,7 @@ typedef struct peer_clock {
 } peer_clock;
 
 typedef struct node_clock {
-    uint64_t now_ms;  /* cached result of kvs_clock_ms */
+    uint64_t now_ms;  /* Cached result of kvs_clock_ms. */
     uint64_t read_ns; /* Event loop time at which now_ms was cached. */
     /* Offset from the monotonic clock to this node's wall-clock time, as of the last kvs_clock_tick; 0 if unknown. */
     int64_t base_ms;

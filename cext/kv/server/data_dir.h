@@ -4,7 +4,8 @@
 
 #include "fc/kv/kvserver.h"
 
-/* The Python service appends the `fastcore kv repair` command line to messages with this advice. */
+/* Advice in errors about a damaged data directory. The Python service detects this text and appends the `fastcore kv
+ * repair` command to run. */
 #define REPAIR_ADVICE "put the original file back if you have it"
 
 bool kvs_data_dir_has(fc_disk *disk, const char *name);

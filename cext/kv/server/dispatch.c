@@ -491,7 +491,7 @@ bool kvs_handle_request(client *c)
     uint64_t took_us;
     if (FC_LIKELY(command != NULL))
         count_of(&s->counts, command)->received++;
-    /* The arguments are rebuilt because EXEC overwrites server.args. */
+    /* Read the arguments from the request again, because EXEC reuses the server.args array for its queued commands. */
     if (kvs_record_timing(s, command, &took_us) && (args = args_of(c)))
         kvs_slowlog_add(c, command, args, argc, took_us);
     /* A server without a log applies writes immediately. Serve the clients that this command unblocked now, before

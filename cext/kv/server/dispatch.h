@@ -19,8 +19,8 @@ enum {
     CMD_NO_AUTH = 1,    /* Allowed before AUTH. */
     CMD_NOT_QUEUED = 2, /* Runs immediately inside MULTI. */
     CMD_PUBSUB_OK = 4,  /* Allowed for RESP2 subscribers. */
-    /* If the client has pending writes, the command is queued in their batch, so that the rest of its pipeline need not
-     * wait for the commit. */
+    /* The command may be queued behind the client's uncommitted writes, in the same batch, instead of pausing the
+     * client's pipeline until they commit. */
     CMD_BATCHABLE = 16,
 };
 

@@ -59,7 +59,7 @@ static int note_snapshot(void *ctx, const char *name)
     return 0;
 }
 
-/* Corruption is reported later, when the log is opened. */
+/* Ignores corruption found by the scan. Opening the log reports it later. */
 static void ignore_damage(void *ctx, const char *name, uint64_t offset, const char *what)
 {
     (void)ctx, (void)name, (void)offset, (void)what;

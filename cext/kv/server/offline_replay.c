@@ -78,7 +78,8 @@ int fc_kv_replay_load(fc_kv_replay *r, fc_disk *disk, const char *name, fc_kv_sn
     int error = kvs_snapshot_reader_open(&reader, disk, name);
     snapshot_header *header = &reader.header;
     *report = (fc_kv_snapshot_report){.applied = header->applied, .keys = header->keys, .term = header->raft.term};
-    /* Always continue after the header. If the header is corrupt, this is reported as corruption of the first block. */
+    /* Read the blocks even if the snapshot header is corrupt. The first block's checksum covers the header, so the
+     * damage is reported there. */
     header->bytes = SNAPSHOT_HEADER_BYTES;
     if (error == 0 || error == -EILSEQ)
         error = load_blocks(&reader, r->sh->keyspace, report);

@@ -70,8 +70,8 @@ static void drop(registry *r, registry_entry *p)
         kvs_registry_free(r);
 }
 
-/* Searches the shorter of the two lists, so that neither a client with many channels nor a channel with many clients
- * makes the lookup slow. */
+/* Returns the client's registration for channel or key `p`, or NULL. For speed, it searches either the client's
+ * registrations or the clients of `p`, whichever list is shorter. */
 static membership *find_membership(const client *c, registry_kind kind, const registry_entry *p)
 {
     if (p->count < c->memberships[kind].count) {

@@ -141,7 +141,8 @@ static int replay(server *s, uint64_t position, fc_kv_diagnostic *diagnostic)
     return error;
 }
 
-/* A new directory may contain a snapshot restored from another node. Rewrite it at the position of the new log. */
+/* Adopts a snapshot that was copied into a new data directory from another node. Its log position refers to that node's
+ * log, so it is saved again with this node's position. */
 static int adopt_snapshot(server *s)
 {
     s->standalone->committed = s->standalone->last_proposed = fc_wal_end(s->wal);
@@ -199,7 +200,8 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     s->disk = disk;
     s->settings = *settings;
     s->waiting_bytes_max = WAITING_BYTES_MAX;
-    if (s->waiting_bytes_max > settings->segment_bytes / 4) /* The log reserves disk space for pending writes. */
+    /* Limit pending writes to a quarter of a log segment, so that they fit in the disk space that the log reserves. */
+    if (s->waiting_bytes_max > settings->segment_bytes / 4)
         s->waiting_bytes_max = (uint32_t)(settings->segment_bytes / 4);
     s->memory_capacity = kvs_memory_capacity();
     s->announce.fn = kvs_peers_on_announce;
@@ -242,9 +244,8 @@ static void disable_fastbins(void)
 #endif
 }
 
-/* glibc gives each thread an arena, which grows by one mprotect call per page and whose free memory other threads do
- * not reuse. Keys are loaded and served by different threads, so with 1 GB of data the arenas cost one second and
- * permanently wasted 280 MB. */
+/* Limits glibc malloc to one arena. Keys are loaded by one thread and served by another, and per-thread arenas grow
+ * slowly and do not share free memory. With 1 GB of data, they added a second to startup and wasted 280 MB. */
 void fc_kvserver_use_one_heap(void)
 {
 #ifdef M_ARENA_MAX

@@ -63,7 +63,7 @@ struct fc_kvserver {
 
     const fc_command *get;
     shard *scripting;   /* The shard in which a script is running or suspended, or NULL. */
-    uint64_t coarse_ns; /* Coarse clock reading at the end of the last command. */
+    uint64_t coarse_ns; /* Time of the low-resolution monotonic clock at the end of the last command. */
 
     shard *standalone;               /* The only shard of a standalone node; NULL in a cluster. */
     shard *shards[FC_KV_GROUPS_MAX]; /* Indexed by group number. */
@@ -72,8 +72,8 @@ struct fc_kvserver {
     uint32_t spares_count;
     uint64_t waiting_bytes;     /* Total size of all pending batches. */
     uint32_t waiting_bytes_max; /* Above this limit, new writes wait until waiting_bytes falls below half of it. */
-    fc_wal *wal;                /* NULL in a cluster. */
-    fc_raft_host *host;         /* NULL on a standalone node. */
+    fc_wal *wal;                /* Write-ahead log of a standalone node; NULL in a cluster. */
+    fc_raft_host *host;         /* Runs this node's Raft groups; NULL on a standalone node. */
     struct slot_group *groups;  /* Routing table with FC_KV_GROUPS_MAX entries. */
     uint16_t *group_of;         /* Group number of each slot; 0 if the slot is unassigned. */
     peer_info peers[PEERS_MAX];
@@ -93,7 +93,7 @@ struct fc_kvserver {
     fc_kv_prefix *refused;  /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */
     uint64_t full_until_ms; /* Loop time until which the disk is assumed to be full. */
     node_clock clock;
-    uint64_t memory_capacity; /* bytes that keys may use before the process risks running out of memory */
+    uint64_t memory_capacity; /* Bytes that keys may use before the process risks running out of memory. */
     uint64_t rng;
 
     struct snapshot_writer *snapshot_writer; /* The snapshot being written, or NULL. */
@@ -109,7 +109,7 @@ struct fc_kvserver {
     uint64_t paused_until_ms; /* End of CLIENT PAUSE, or 0. */
     bool paused_all;          /* Reads are paused as well as writes. */
 
-    struct scripts *scripts;             /* NULL until the first script is loaded. */
+    struct scripts *scripts;             /* Lua interpreter and script cache; NULL until the first script is loaded. */
     struct leaderless_state *leaderless; /* NULL if no leaderless prefix is configured. */
 
     struct slowlog_entry *slowlog; /* Ring buffer of SLOWLOG entries. */

@@ -43,7 +43,8 @@ static void release_keyspace(fc_keyspace *k)
 void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
 {
     static const fc_keyspace_ops ops = {.ready = kvs_on_key_ready};
-    kvs_scripts_cancel(sh); /* The scripts' batch stays queued, and starts again on the new keyspace. */
+    /* Cancel any running script. Its request stays queued and runs again on the new keyspace. */
+    kvs_scripts_cancel(sh);
     release_keyspace(sh->keyspace);
     sh->keyspace = k;
     sh->checksum = (replica_checksum){0};
@@ -98,7 +99,7 @@ void kvs_shard_free(shard *sh)
     sh->propose.fn = on_free;
     if (!s->loop || s->stopped)
         free(sh);
-    else if (!sh->propose.queued) /* A task that is already queued will free the shard. */
+    else if (!sh->propose.queued) /* Free the shard from the event loop, by reusing its `propose` task. */
         fc_loop_later(s->loop, &sh->propose);
 }
 
@@ -199,8 +200,9 @@ static bool can_run_now(const shard *sh, const batch *b)
     return !b->entry.len && !sh->proposed && (!sh->log->ops->read_index || (b->on_follower && !sh->replica.is_leader));
 }
 
-/* Returns whether a batch may be applied before its commit. A standalone node is a quorum by itself. Snapshots and
- * checksums must cover only committed state, so speculation pauses while one is requested. */
+/* Returns whether a batch may be applied before it is committed. This needs the durability level `local`, or `quorum`
+ * on a standalone node. It is not allowed while a snapshot or checksum is requested, because those must cover only
+ * committed data. */
 static bool can_run_speculatively(const shard *sh, const batch *b)
 {
     return b->write >= (sh->s->standalone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !sh->proposed &&
@@ -252,7 +254,7 @@ static bool propose_waiting(shard *sh)
             continue;
         }
         int error = submit_to_log(sh, b);
-        if (error == -EAGAIN) /* The batch is retried later, and may grow until then. */
+        if (error == -EAGAIN) /* The log is busy. Keep the batch and propose it again later. */
             break;
         take_waiting(sh);
         if (error < 0) {
@@ -265,7 +267,8 @@ static bool propose_waiting(shard *sh)
             run_speculatively(sh, b);
             continue;
         }
-        /* The log syncs this entry lazily, but its clients are waiting for the commit, so request one. */
+        /* This entry does not trigger an fsync by itself, but its clients are waiting for the commit, so ask the log to
+         * commit it soon. */
         if (b->entry.len && b->write != FC_KV_FLUSHED && !sh->proposed)
             sh->log->ops->request_commit(sh->log, b->position);
         *sh->proposed_end = b;
@@ -334,16 +337,17 @@ static batch *take_proposed(shard *sh)
     return b;
 }
 
-/* A read need not wait for its ReadIndex round once a later entry is committed: that entry was proposed after the read
- * arrived, so its commit also proves leadership. */
+/* Returns whether batch `b` may run now that the log is committed up to `position`. A read-only batch needs proof that
+ * this node is still the leader: either its ReadIndex round has completed, or an entry proposed after it has
+ * committed. */
 static bool is_committed(const shard *sh, const batch *b, uint64_t position)
 {
     return b->position < position || (b->position == position && b->read_round <= sh->confirmed_round);
 }
 
-/* Starts a group commit delay for scripts. Only one entry with script writes is in flight at a time, so the clients of
- * the batch that just committed would narrowly miss the next entry and wait for two commits. The next entry therefore
- * waits for most of them, but no longer than the last commit took. */
+/* Briefly delays the next batch of scripts, so that more of them share a commit. The clients of the batch that just
+ * committed are about to send their next scripts; without the delay, they would just miss the next log entry and wait
+ * for two commits. The delay ends once 7/8 of them are back, and lasts no longer than the last commit took. */
 static void linger_for_clients(shard *sh, const batch *committed)
 {
     server *s = sh->s;
@@ -361,7 +365,7 @@ void kvs_shard_commit(shard *sh, uint64_t position)
         sh->committed = sh->speculative;
     while (sh->proposed && is_committed(sh, sh->proposed, position)) {
         batch *b = take_proposed(sh);
-        /* Never move `committed` backwards: a read batch can complete after a later checksum entry was applied. */
+        /* Never move `committed` backwards: a read-only batch may complete after a later log entry was applied. */
         if (b->position > sh->committed)
             sh->committed = b->position;
         sh->applied_bytes += b->entry.len;

@@ -30,14 +30,14 @@ struct shard {
     uint64_t confirmed_round; /* The last completed ReadIndex round. */
     fc_task propose;
     uint64_t effects_proposed_ns; /* Monotonic time at which script writes were last proposed to the log. */
-    /* Scripts wait for the `linger` timer so that more of them share a commit. They start early once their batch
-     * reaches this size. */
+    /* Number of queued commands at which scripts start without waiting for the rest of the group commit delay
+     * (`linger`). */
     uint32_t awaited;
     fc_timer linger;
 
     uint64_t applied;   /* Number of applied writes, which is the last write's fc_call.index. */
     uint64_t committed; /* Position of the last entry that is both committed and applied. */
-    /* Position of the last entry applied before its commit. It can be lost while it exceeds `committed`. */
+    /* Log position of the last entry that was applied before being committed. */
     uint64_t speculative;
     /* An entry that was applied before its commit may have been lost, so the keyspace is invalid and is being
      * replaced. */
@@ -45,7 +45,7 @@ struct shard {
     uint64_t applied_bytes; /* Total size of the applied entries. */
     uint64_t written_ms;    /* Timestamp of the last applied entry. */
 
-    fc_kv_entry_id *skipped; /* Entries that all replicas have agreed to ignore. */
+    fc_kv_entry_id *skipped; /* Log entries that are not applied on any replica (see fc_kvserver_skip_entry). */
     uint32_t skipped_count;
     uint64_t watch_failures; /* Replayed transactions that were aborted by WATCH. */
     /* Estimated work, in bytes, of the expensive commands (FC_COMMAND_COSTLY) accepted since a log entry was last

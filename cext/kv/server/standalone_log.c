@@ -18,7 +18,8 @@ typedef struct wal_log {
     fc_wal *wal;
     fc_wal_watch watch;
     fc_io io;
-    fc_task later; /* Polls for commits if an entry became durable before its WAL watch was set. */
+    /* Task that checks for commits when an entry became durable before a WAL notification could be requested. */
+    fc_task later;
 } wal_log;
 
 static void fail_log(shard *sh, int error)

@@ -25,7 +25,7 @@
 struct snapshot_writer {
     shard *sh;
     snapshot_header header;
-    uint64_t applied_bytes; /* shard.applied_bytes when the snapshot started. */
+    uint64_t applied_bytes; /* Total size of the log entries that had been applied when the snapshot started. */
     fc_file *file;
     fc_grow block; /* The current block, including its header. */
     uint32_t crc;
@@ -198,7 +198,7 @@ static snapshot_writer *new_writer(shard *sh)
         w->header.raft = fc_raft_group_snapshot_meta(sh->replica.group);
         w->header.position = w->header.raft.index;
     } else {
-        /* Without a Raft group, this metadata is empty unless offline replay (fc_kv_replay_save) has set it. */
+        /* A standalone snapshot has no Raft metadata, unless the repair tool has supplied it (fc_kv_replay_save). */
         w->header.raft = sh->snapshot.raft;
     }
     w->applied_bytes = sh->applied_bytes;
@@ -227,7 +227,8 @@ static int finish_writer(snapshot_writer *w)
     } else {
         fc_disk_remove(s->disk, TEMP_NAME);
         s->snapshot_failures++;
-        sh->snapshot_requested = true; /* Retry, because the Raft host does not repeat its request. */
+        /* Retry the failed snapshot later. Raft may be waiting for it, and requests it only once. */
+        sh->snapshot_requested = true;
         s->snapshot_retry_ms = fc_monotonic_ns() / FC_NS_PER_MS + RETRY_MS;
     }
     free_writer(w);

@@ -17,7 +17,7 @@ typedef struct snapshot_id {
     uint64_t position;
 } snapshot_id;
 void kvs_snapshot_name(char name[SNAPSHOT_NAME_MAX], snapshot_id id);
-/* Returns false if `name` is not that of a snapshot. */
+/* Parses a snapshot's file name into *id. Returns false for any other file name. */
 bool kvs_snapshot_parse_name(const char *name, snapshot_id *id);
 /* Removes all snapshots of a shard except `id`. The position SNAPSHOT_NONE removes all of them. */
 void kvs_snapshot_remove_others(fc_disk *disk, snapshot_id id);

@@ -97,7 +97,7 @@ int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
     if (!t)
         return -ENOMEM;
     t->sh = sh;
-    t->raft = *meta; /* Needed only for an empty snapshot, which has no header. */
+    t->raft = *meta; /* Keep the Raft metadata in case the snapshot is empty and has no header to read it from. */
     temp_name(name, sh);
     fc_disk_remove(disk, name);
     int error = fc_disk_file(disk, name, FC_FILE_CREATE, &t->file);

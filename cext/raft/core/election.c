@@ -15,9 +15,9 @@ uint32_t raft_election_timeout(const fc_raft *r)
     return raft_vote_delay(r) > r->o.election_ms ? raft_vote_delay(r) : r->o.election_ms;
 }
 
-/* Save the leader's election timeout `ms` as the time for which this follower promises to withhold votes. A shorter
- * promise may replace a longer one: a leader's timeout is constant during its term, and the leases of earlier terms
- * ended before it was elected. */
+/* Persist this follower's promise not to vote for `ms` milliseconds after each message from the leader, on which the
+ * leader's read lease relies. Lowering the value is safe: it changes only with a new leader, and the leases of earlier
+ * leaders have expired by then. */
 void raft_adopt_promise(fc_raft *r, uint64_t ms)
 {
     uint32_t promise_ms = ms < INT32_MAX ? (uint32_t)ms : INT32_MAX;
@@ -79,10 +79,9 @@ bool raft_can_campaign(const fc_raft *r)
            (latest->index > r->commit_index && r->configs_len > 1 && raft_is_voter(&latest[-1].members, r->o.id));
 }
 
-/* Ask the other voters to start an election soon, because this member is recovering from a power loss and needs a
- * leader to restore its log. Recovery gives up after ten election timeouts, and voters with a much longer timeout might
- * not campaign by then. The request is a PreVote for an empty log, which triggers on_prompt in the receivers. Their
- * responses are ignored. */
+/* Ask the other voters to start an election soon. A member that lost power needs a leader to restore its log, and waits
+ * only ten election timeouts for one; voters with a much longer timeout might not campaign by then. The request is sent
+ * as a PreVote with an empty log (see on_prompt), and the responses are ignored. */
 static void prompt_election(fc_raft *r)
 {
     const fc_raft_members *members = raft_current_config(r);
@@ -93,10 +92,9 @@ static void prompt_election(fc_raft *r)
                 0);
 }
 
-/* Bring the next election forward after a PreVote from a member with an outdated log (see prompt_election). The sender
- * may have lost committed entries in a power loss, so a member that has them should be elected before the sender gives
- * up on recovery. This applies only if there is no recent leader, and the local election timeout is longer than the
- * last leader's. */
+/* Start the next election sooner, because a member that may be recovering from a power loss has asked for a leader (see
+ * prompt_election). Does nothing if a leader was heard from recently, or if the local election timeout is no longer
+ * than the last leader's. */
 static void on_prompt(fc_raft *r)
 {
     if (raft_has_recent_leader(r) || r->o.election_ms <= raft_vote_delay(r))
@@ -171,8 +169,8 @@ void raft_handle_request_vote(fc_raft *r, const fc_raft_message *m)
     bool can_vote =
         pre_vote ? m->term > r->current_term
                  : r->voted_for == m->from || (!r->voted_for && !r->leader) || FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_TWICE);
-    /* Withhold the vote while the last leader's lease may be valid. check_term does so only for requests with a higher
-     * term, but another message may already have advanced the local term. */
+    /* Refuse to vote while the last leader's lease may still be valid. check_term applies this rule to requests from a
+     * higher term; this check covers requests from the current term. */
     bool promised = !m->is_transfer && r->voted_for != m->from && raft_has_recent_leader(r) &&
                     !FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_DURING_LEASE);
     bool vote_granted = can_vote && !promised && is_log_up_to_date(r, m) && !r->recovering;

@@ -122,7 +122,9 @@ struct fc_raft {
     uint64_t boot_id_seq;
     uint64_t last_unsynced_at;
     bool recovering;
-    bool leader_verified; /* The current leader is known to have every locally committed entry. */
+    /* This follower has confirmed that the current leader has all entries that it has committed. After a power loss, a
+     * leader may lack some. */
+    bool leader_verified;
 
     /* Volatile state on leaders. */
     progress peers[FC_RAFT_MEMBERS];
@@ -181,8 +183,8 @@ void raft_handle_vote_response(fc_raft *r, const fc_raft_message *m);
 uint32_t raft_vote_delay(const fc_raft *r);
 /* Return how long this member waits for a leader before it may campaign. */
 uint32_t raft_election_timeout(const fc_raft *r);
-/* Promise to withhold votes for `ms`, the election timeout in the leader's heartbeat. Heartbeat responses wait until
- * the promise is durable. */
+/* Promise not to vote for `ms` milliseconds after each message from the leader, which protects the leader's lease.
+ * Heartbeat responses are held back until the promise is durable. */
 void raft_adopt_promise(fc_raft *r, uint64_t ms);
 bool raft_has_recent_leader(const fc_raft *r);
 bool raft_can_campaign(const fc_raft *r);

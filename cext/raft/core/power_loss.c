@@ -38,8 +38,8 @@ bool raft_can_ack_unsynced(const fc_raft *r)
            (r->durable_seq >= r->boot_id_seq || FC_UNSAFE(FC_UNSAFE_RAFT_BOOT_ID_NOT_SAVED));
 }
 
-/* Record that the log has no unsynced entries. Writes are ordered, so when this record is durable, all earlier entries
- * are too. */
+/* Record in the persistent state that all log entries are synced, so that a reboot needs no power-loss recovery. Disk
+ * writes are ordered, so this state becomes durable only after those entries do. */
 void fc_raft_mark_clean(fc_raft *r)
 {
     if (r->boot_id <= BOOT_SYNCED)
@@ -83,7 +83,8 @@ void raft_check_recovered(fc_raft *r, const fc_raft_message *m)
         finish_recovery(r);
 }
 
-/* Discard the log, because a quorum lost entries that this member had committed and continued without them. */
+/* Handle the leader's order to discard the log. It is sent when this member has committed entries that the rest of the
+ * group lost in a power failure. */
 void raft_handle_reset_log(fc_raft *r, const fc_raft_message *m)
 {
     if (r->role != FC_RAFT_FOLLOWER || r->leader_verified || r->boot_id == BOOT_NONE || m->index > r->commit_index ||
@@ -97,8 +98,9 @@ void raft_handle_reset_log(fc_raft *r, const fc_raft_message *m)
 
 /* --- leader ------------------------------------------------------------------------------------------------------- */
 
-/* Before it lost power, the follower may have acknowledged everything up to its match_index, and any entry committed in
- * an earlier term. It must regain both before it votes again. */
+/* Reset a follower's progress if `m` reports a new power loss. The follower may not vote until it has regained every
+ * entry that it may have acknowledged: those up to its match_index, and those of earlier terms. Returns false if `m`
+ * was sent before a known power loss. */
 bool raft_check_loss_count(fc_raft *r, progress *p, const fc_raft_message *m)
 {
     if (m->loss_count == p->loss_count || FC_UNSAFE(FC_UNSAFE_RAFT_POWER_LOSS_IGNORED))
@@ -106,7 +108,7 @@ bool raft_check_loss_count(fc_raft *r, progress *p, const fc_raft_message *m)
     if (m->loss_count < p->loss_count)
         return false;
     uint64_t required = p->match_index > r->term_start_index ? p->match_index : r->term_start_index;
-    /* Only ever raise the log index that the follower must regain, even if it loses power again while recovering. */
+    /* Never lower the recovery target, even if the follower loses power again while recovering. */
     if (required > p->recovery_index)
         p->recovery_index = required;
     p->loss_count = m->loss_count;

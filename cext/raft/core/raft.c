@@ -52,7 +52,8 @@ fc_raft *fc_raft_new(const fc_raft_options *options, const fc_raft_state *state,
     r->rng = fc_hash_mix(r->o.seed ^ r->o.id);
     r->now_ms = now_ms;
     r->promise_ms = FC_UNSAFE(FC_UNSAFE_RAFT_PROMISE_FORGOTTEN) ? r->o.election_ms : state->promise_ms;
-    r->time = raft_election_timeout(r); /* Start the clock late enough that a timestamp of 0 has already expired. */
+    /* Start the clock at one election timeout, so that a last-contact time of 0 counts as timed out. */
+    r->time = raft_election_timeout(r);
     r->last_contact = FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_AT_START) ? 0 : r->time;
     if (snapshot_index != state->snapshot_index) /* Persist the initial state of a new group. */
         raft_mark_term_dirty(r);
@@ -244,8 +245,8 @@ bool fc_raft_to_save(fc_raft *r, fc_raft_save *save)
     return true;
 }
 
-/* Merge the records of saves (disk writes) that only await an fsync, so that their array does not fill up. The oldest
- * stay separate, because the next fsync may cover only them. */
+/* Merge adjacent pending disk writes that are only waiting for a deferred fsync, so that the fixed-size `saves` array
+ * does not fill up. The newest are merged first, because the next fsync may complete only the oldest. */
 static void coalesce_written_saves(fc_raft *r)
 {
     for (uint32_t i = r->saves_len; i-- > 1 && r->saves_len > FC_RAFT_SAVES / 2;) {
@@ -302,7 +303,7 @@ void fc_raft_saved(fc_raft *r, uint64_t number)
 int raft_send(fc_raft *r, fc_raft_message message, uint64_t after)
 {
     if (r->out_len == r->out_cap && !FC_ARRAY_GROW(r->out, r->out_cap, 16))
-        return FC_RAFT_ENOMEM; /* Raft tolerates this like any other lost message. */
+        return FC_RAFT_ENOMEM; /* Dropping the message is safe, because Raft tolerates message loss. */
     message.from = r->o.id;
     message.term = message.term ? message.term : r->current_term;
     r->out[r->out_len++] = (queued_message){message, after, message.unsynced};

@@ -82,7 +82,7 @@ static void leave_joint_consensus(fc_raft *r)
     }
     char text[256];
     int n = fc_raft_members_write(&next, text, sizeof text);
-    /* If out of memory, the next AppendEntries response retries this. */
+    /* If this append runs out of memory, it is retried on the next AppendEntries response. */
     leader_append(r, FC_RAFT_MEMBERSHIP, text, (size_t)n);
 }
 
@@ -106,7 +106,8 @@ static uint64_t quorum_index(const fc_raft *r)
 void raft_advance_commit_index(fc_raft *r)
 {
     uint64_t index = quorum_index(r);
-    if (index > raft_log_last_index(&r->log)) /* The configuration has no voters. */
+    /* A configuration without voters yields UINT64_MAX, and can commit nothing. */
+    if (index > raft_log_last_index(&r->log))
         return;
     if (index > r->commit_index &&
         (raft_log_term(&r->log, index) == r->current_term || FC_UNSAFE(FC_UNSAFE_RAFT_COUNTS_OLD_TERMS)))
@@ -132,7 +133,8 @@ int64_t fc_raft_propose(fc_raft *r, const char *p, size_t n, bool unsynced)
 
 /* --- leader: sending ---------------------------------------------------------------------------------------------- */
 
-/* Send a heartbeat. Round 0 only propagates the commit index and gets no response. */
+/* Send a heartbeat with the sequence number `round`. A `round` of 0 only announces the commit index, and the follower
+ * does not respond. */
 static void send_heartbeat(fc_raft *r, progress *p, uint64_t round)
 {
     p->sent_commit = p->match_index < r->commit_index ? p->match_index : r->commit_index;
@@ -335,7 +337,8 @@ int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
 void raft_handle_heartbeat(fc_raft *r, const fc_raft_message *m)
 {
     if (raft_leader_knows_losses(r, m))
-        commit_to(r, m->leader_commit); /* The leader has capped this at the follower's match_index. */
+        /* No log check is needed: the leader caps leader_commit at this follower's match_index. */
+        commit_to(r, m->leader_commit);
     raft_check_recovered(r, m);
     if (!m->round)
         return;
@@ -423,7 +426,8 @@ void fc_raft_snapshot_done(fc_raft *r, uint64_t id, uint64_t index)
         return;
     p->state = PROGRESS_PROBE;
     p->paused = p->snapshot_requested = false;
-    /* If the log was compacted further meanwhile, another snapshot follows. */
+    /* Resume replication after the snapshot. If those entries have been compacted meanwhile, replicate_to sends another
+     * snapshot. */
     p->next_index = (index > p->match_index ? index : p->match_index) + 1;
 }
 

@@ -71,7 +71,8 @@ static bool on_messages(peer *p, fc_slice content)
 {
     host *h = p->h;
     uint64_t header[2]; /* Group number and message length. */
-    /* The loop's cached time may be older than these messages, which would shorten the lease promised to the leader. */
+    /* Read the clock instead of the event loop's cached time. A stale time would let this follower vote again before
+     * the leader's lease has ended. */
     uint64_t now_ms = fc_monotonic_ns() / FC_NS_PER_MS;
     while (content.n) {
         fc_raft_message m;

@@ -48,8 +48,8 @@ static void log_leader_change(const group *g, const fc_raft_status *s)
                      g->leader, s->term);
 }
 
-/* Report a leader change. A former leader first applies all committed entries, so that those proposals are not reported
- * as having an unknown outcome. */
+/* Notify the state machine if the leader has changed. A deposed leader delays this until it has applied all committed
+ * entries, because the notification fails every proposal that is still pending. */
 static void notify_leader_change(group *g)
 {
     fc_raft_status s = fc_raft_status_of(g->r);
@@ -211,9 +211,9 @@ static void prune_marks(group *g)
     memmove(g->marks, g->marks + obsolete, g->marks_len * sizeof *g->marks);
 }
 
-/* Add a mark, which records that the entries from index `first` are stored at or after WAL position `begin`. The WAL is
- * truncated by whole segments, so a mark close to the previous one is skipped. A save of the whole log replaces all
- * earlier marks. Returns false if out of memory. */
+/* Record that the group's log entries from index `first` are stored at or after WAL position `begin`. These marks
+ * determine how much of the WAL can be deleted. A mark close to the previous one is skipped, because only whole
+ * segments are deleted. Returns false if out of memory. */
 bool raft_group_mark(group *g, uint64_t first, fc_wal_pos begin)
 {
     if (first <= g->saved.snapshot_index + 1)

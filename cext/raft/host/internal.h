@@ -86,7 +86,8 @@ const char *raft_save_entry_read(fc_raft_entry *e, const char *p, const char *en
 typedef struct save { /* A write of one group's state and entries to the WAL that is not durable yet. */
     group *g;         /* NULL if the group has been closed. */
     uint64_t number;
-    fc_wal_pos pos; /* End position in the WAL, or FC_WAL_NOTHING while in the backlog. */
+    /* WAL position at which the write ends, or FC_WAL_NOTHING while it is waiting for space in the WAL. */
+    fc_wal_pos pos;
     uint64_t since_ms;
     bool must_sync; /* Raft is waiting for the fsync. */
 } save;
@@ -95,17 +96,19 @@ typedef struct journal {
     fc_wal *wal;
     fc_wal_watch watch;
     fc_io io;
-    fc_task poll_task; /* Scheduled when an awaited WAL position has already been reached. */
-    fc_wal_pos end;    /* End position of the last appended record. */
-    save *saves;       /* FIFO queue of pending WAL writes. The oldest is saves[saves_at]. */
+    /* Task that checks for completed writes when they finished before a WAL notification could be requested. */
+    fc_task poll_task;
+    fc_wal_pos end; /* End position of the last appended record. */
+    save *saves;    /* FIFO queue of pending WAL writes. The oldest is saves[saves_at]. */
     uint32_t saves_at, saves_len, saves_cap;
-    /* Number of entries of `saves` that no longer need to be reported to the Raft core with fc_raft_written. */
+    /* Number of writes at the front of `saves` that notify_written has already processed. */
     uint32_t written;
     fc_grow record;
-    fc_grow backlog; /* Records that did not fit in the WAL. New saves wait until this is empty. */
+    fc_grow backlog; /* Records that are waiting for space in the WAL. Groups write nothing new until this is empty. */
     bool held;
     fc_wal_pos truncate_to,
-        truncate_after;      /* The WAL may be truncated before truncate_to once truncate_after is durable. */
+        /* Records before truncate_to may be deleted once the WAL is durable up to truncate_after. */
+        truncate_after;
     uint64_t truncate_at_ms; /* Time of the next truncation check. */
     size_t entry_max;
 } journal;
@@ -292,7 +295,9 @@ struct peer {
 };
 
 peer *raft_peer_get_or_create(host *h,
-                              uint64_t id); /* Find or create a peer. Returns NULL if out of memory or at peers_max. */
+                              /* Find or create the peer with node ID `id`. Returns NULL if out of memory or if
+                               * peers_max is reached. */
+                              uint64_t id);
 /* Return whether the peer's existing connection should be kept in preference to `l`. */
 bool raft_peer_prefers_existing(const peer *p, const link_t *l);
 void raft_peer_connected(peer *p, link_t *l);

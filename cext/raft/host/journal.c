@@ -148,7 +148,7 @@ void raft_journal_save(group *g)
                          "(indexes %" PRIu64 " to %" PRIu64 ")",
                          s.first, g->saved_last);
         write_save(g, &s.state, s.first, s.last, !s.must_sync);
-        if (h->stats.error) /* The save may be missing from the WAL, so it must never be reported as durable. */
+        if (h->stats.error) /* The WAL has failed and may lack this write, so never report it as durable. */
             return;
         save pending = {g, s.number, j->backlog.len ? FC_WAL_NOTHING : j->end, now_of(h), s.must_sync};
         if (!enqueue_save(j, pending))
@@ -185,7 +185,7 @@ void raft_journal_detach(group *g)
 
 /* --- completions -------------------------------------------------------------------------------------------------- */
 
-/* Notify groups of saves that need no fsync and have reached the page cache. */
+/* Notify Raft groups of their WAL writes that need no fsync and have reached the page cache. */
 static void notify_written(host *h)
 {
     journal *j = &h->journal;
@@ -327,9 +327,9 @@ static fc_wal_pos oldest(const host *h)
     return at;
 }
 
-/* Delete obsolete WAL segments once the records that supersede them are durable. To bound write amplification, groups
- * release old records only when the WAL is LOG_FACTOR times the size of the live data. On a full disk, no extra
- * segments are tolerated. */
+/* Delete obsolete WAL segments once the records that supersede them are durable. If the WAL exceeds LOG_FACTOR times
+ * the live data plus LOG_SEGMENTS spare segments (none on a full disk), the groups with the oldest records must rewrite
+ * them or take a snapshot. The threshold bounds write amplification. */
 static void truncate_wal(host *h)
 {
     journal *j = &h->journal;

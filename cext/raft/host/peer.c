@@ -49,8 +49,8 @@ static void on_retry(fc_timer *timer, void *ctx)
     }
 }
 
-/* Return whether to keep the peer's existing connection instead of the new one, `l`. A silent connection is not kept,
- * because a peer that loses power does not close its connections. */
+/* Return whether to keep the peer's existing connection instead of the new one, `l`. A connection that has received
+ * nothing for SILENT_MS is replaced, because a peer that loses power leaves its connections half-open. */
 bool raft_peer_prefers_existing(const peer *p, const link_t *l)
 {
     return p->connected && l->initiator != connects_first(p) && now_of(p->h) < p->link->last_receive_ms + SILENT_MS;
@@ -128,7 +128,8 @@ static void end_messages(peer *p)
     p->has_messages = false;
 }
 
-/* The connection identifies both nodes, so `from` and `to` are sent as the one-byte placeholder 1. */
+/* Queue a Raft message for the peer. To save space, its `from` and `to` IDs are sent as 1; the receiver restores them
+ * from the connection. */
 void raft_peer_send(peer *p, group *g, const fc_raft_message *m)
 {
     host *h = p->h;
@@ -188,8 +189,8 @@ void raft_peer_flush(peer *p)
         raft_link_close(l); /* A partial frame may have been queued, which would corrupt the stream. */
 }
 
-/* Send a keepalive if one is due, and continue any snapshot transfer. The keepalive interval does not depend on this
- * node's election timeout, because the peer may use a shorter one and disconnects after three of its own. */
+/* Send a keepalive if one is due, and continue any snapshot transfer. The keepalive interval is fixed, because the peer
+ * disconnects after three of its own election timeouts, which may be shorter than this node's. */
 void raft_peer_tick(peer *p)
 {
     host *h = p->h;

@@ -12,8 +12,8 @@ bool raft_save_head_write(fc_grow *out, const save_head *s)
         return false;
     char members[MEMBERS_MAX], *p = out->p + out->len;
     int n = fc_raft_members_write(&s->state.members, members, sizeof members);
-    /* Pack promise_ms above the `recovering` bit. Records in the older format have only that bit, so their promise_ms
-     * decodes as 0. */
+    /* One field holds `recovering` in bit 0 and promise_ms in the higher bits. Older records stored only `recovering`,
+     * so they decode with a promise_ms of 0. */
     uint64_t promise_recovers = (uint64_t)s->state.promise_ms << 1 | s->state.recovering;
     const uint64_t fields[] = {s->number,
                                s->state.current_term,

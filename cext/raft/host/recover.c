@@ -57,8 +57,8 @@ static int add(image *i, const fc_raft_entry *e, fc_wal_pos begin)
     return 0;
 }
 
-/* Store a replayed entry. If it is already present with the same term, the entries after it are kept, because a crash
- * may have interrupted a rewrite of the log after its first record. */
+/* Store a log entry read from the WAL. A duplicate (same index and term) does not truncate the entries after it: it
+ * comes from copying the log to the end of the WAL, and a crash may have left that copy incomplete. */
 static int put(image *i, uint64_t index, const fc_raft_entry *e, fc_wal_pos begin)
 {
     if (index < i->first + i->len) {
@@ -152,13 +152,15 @@ int raft_journal_recover(host *h)
     return error;
 }
 
-/* The snapshot may be ahead of the saved snapshot_index after a crash, or if it came from another node. If the log does
- * not contain the snapshot's last entry, the log is reset to start after the snapshot. */
+/* Align a group's recovered log with the state machine's snapshot, which may be newer than the log records. If the log
+ * lacks the snapshot's last entry, it is reset to start after the snapshot. Returns 0, or -EINVAL if entries are
+ * missing between the two. */
 int raft_image_reconcile(image *i, const fc_raft_snapshot_meta *snapshot)
 {
     fc_raft_state *s = &i->state;
     if (!s->snapshot_index &&
-        s->loss_count) /* The log was reset after a quorum lost power. Wait for the leader's snapshot. */
+        /* The log was discarded during power-loss recovery, so leave it empty until the leader sends a snapshot. */
+        s->loss_count)
         return 0;
     if (s->snapshot_index > 1 && snapshot->index < s->snapshot_index)
         return -EINVAL;
@@ -181,7 +183,7 @@ int raft_image_reconcile(image *i, const fc_raft_snapshot_meta *snapshot)
     uint64_t last = s->snapshot_index + i->len;
     if (s->commit_index < snapshot->index)
         s->commit_index = snapshot->index;
-    /* A crash interrupted the last write, so its commit index is beyond the recovered entries. */
+    /* If a crash interrupted the last write, the saved commit index may be beyond the recovered entries. */
     if (s->commit_index > last)
         s->commit_index = last;
     return 0;

@@ -18,7 +18,7 @@ void raft_snapshot_enqueue(group *g, uint64_t member_id)
     for (uint32_t i = 0; i < g->snapshot_waiters_len; i++)
         if (g->snapshot_waiters[i] == member_id)
             return;
-    /* The list can only be full if it includes former members. Drop the oldest. */
+    /* The wait list has one slot per member, so a full list must include removed members. Drop its oldest entry. */
     if (g->snapshot_waiters_len == FC_RAFT_MEMBERS) {
         memmove(g->snapshot_waiters, g->snapshot_waiters + 1, (FC_RAFT_MEMBERS - 1) * sizeof *g->snapshot_waiters);
         g->snapshot_waiters_len--;

@@ -64,7 +64,8 @@ typedef struct fc_stamp {
 /* One input of a merge. */
 typedef struct fc_crdt_side {
     fc_slice state;
-    uint64_t horizon; /* Stability horizon of the replica that holds this state; 0 for a delta. */
+    /* Timestamp up to which the replica that holds `state` has seen all updates (fc/kv/horizon.h); 0 for a delta. */
+    uint64_t horizon;
 } fc_crdt_side;
 
 /* --- all kinds ---------------------------------------------------------------------------------------------------- */
@@ -77,7 +78,8 @@ int fc_crdt_check(fc_slice state, fc_crdt_kind kind, uint64_t latest);
 int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, fc_grow *out);
 /* Return whether the state holds a value that is neither deleted nor expired at Unix time `now_ms`. */
 bool fc_crdt_exists(fc_slice state, uint64_t now_ms);
-/* Return whether the key can be purged, because it was deleted or had expired by the stability horizon. */
+/* Return whether the key can be removed from storage: it was deleted or had expired by `horizon`, the timestamp up to
+ * which all replicas have every update. */
 bool fc_crdt_purgeable(fc_slice state, uint64_t horizon);
 /* Return the time of the latest change in a state; 0 if it is empty. */
 uint64_t fc_crdt_latest(fc_slice state);

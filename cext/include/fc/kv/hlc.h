@@ -13,10 +13,11 @@
 
 #include "fc/base/base.h"
 
-#define FC_HLC_MS 65536u            /* Logical ticks per millisecond. */
-#define FC_HLC_MAX (UINT64_MAX / 2) /* The year 6429. Later times are invalid, so that the clock cannot wrap. */
-/* How many ticks an untrusted timestamp may be ahead of this hybrid clock while the clock is itself far ahead of wall
- * time. */
+#define FC_HLC_MS 65536u /* Logical ticks per millisecond. */
+/* Highest valid timestamp (in the year 6429), which keeps the clock from overflowing. */
+#define FC_HLC_MAX (UINT64_MAX / 2)
+/* Maximum number of logical ticks by which a client's timestamp may exceed the hybrid clock. It matters only while the
+ * hybrid clock runs ahead of the wall clock; see fc_hlc_latest. */
 #define FC_HLC_LAG (1u << 20)
 #define FC_HLC_EFUTURE (-1)
 

@@ -45,13 +45,14 @@ typedef struct fc_horizon {
 void fc_horizon_init(fc_horizon *h, uint64_t saved);
 /* Set the IDs of the other replicas. Returns false and changes nothing if there are more than FC_HORIZON_PEERS. */
 bool fc_horizon_set_peers(fc_horizon *h, const uint64_t *ids, uint32_t n);
-/* Record a completed anti-entropy session with peer `id`, which reported `time` and the low watermark `low`. Unknown
- * IDs are ignored. */
+/* Record a completed anti-entropy session with peer `id`. `time` is the peer's clock at the start of the session, and
+ * `low` is the timestamp up to which the peer had all updates. Unknown IDs are ignored. */
 void fc_horizon_synced(fc_horizon *h, uint64_t id, uint64_t time, uint64_t low);
 
 /* Return the low watermark: the timestamp up to which this replica has all updates. `time` is the local clock. */
 uint64_t fc_horizon_low(const fc_horizon *h, uint64_t time);
-/* Recompute and return the stability horizon, which never decreases. `time` is the local clock. */
+/* Recompute and return the stability horizon: the timestamp up to which all replicas have every update. It never
+ * decreases. `time` is the local clock. */
 uint64_t fc_horizon_of(fc_horizon *h, uint64_t time);
 
 #endif

@@ -119,17 +119,20 @@ typedef struct fc_kv_settings {
     fc_leaderless_space spaces[FC_LEADERLESS_SPACES];
     uint32_t spaces_count;
 
-    uint64_t id;                               /* Node ID, fixed for the life of the data directory. 0: standalone. */
-    char secret[FC_KV_PASSWORD_MAX];           /* Shared secret that authenticates other nodes. */
-    char alternate_secret[FC_KV_PASSWORD_MAX]; /* Also accepted from other nodes, unless it is empty. */
-    fc_securer *outgoing, *incoming;           /* TLS for connections to and from other nodes. NULL: plain TCP. */
-    uint32_t linger_ms;                        /* Group commit delay of the log (fc/storage/wal.h). */
-    uint32_t stall_ms;                         /* A leader whose disk stalls for this long transfers leadership. */
-    uint32_t election_ms;                      /* Raft election timeout. */
+    uint64_t id;                     /* Node ID, fixed for the life of the data directory. 0: standalone. */
+    char secret[FC_KV_PASSWORD_MAX]; /* Shared secret that authenticates other nodes. */
+    /* Second accepted secret, for rotation. May be empty. */
+    char alternate_secret[FC_KV_PASSWORD_MAX];
+    fc_securer *outgoing, *incoming; /* TLS for connections to and from other nodes. NULL: plain TCP. */
+    uint32_t linger_ms;              /* Group commit delay of the log (fc/storage/wal.h). */
+    uint32_t stall_ms;               /* A leader whose disk stalls for this long transfers leadership. */
+    uint32_t election_ms;            /* Raft election timeout. */
     fc_kv_read read;
-    const fc_kv_rule *rules; /* The first matching rule applies. The array must outlive the server. */
+    /* Per-prefix consistency levels; the first match applies. The array must outlive the server. */
+    const fc_kv_rule *rules;
     uint32_t rules_count;
-    const fc_kv_ops *ops; /* Used only in a cluster. */
+    /* Callbacks to the cluster management code; unused on a standalone node. */
+    const fc_kv_ops *ops;
     void *owner;
 } fc_kv_settings;
 
@@ -141,11 +144,13 @@ typedef struct fc_kv_stats {
     uint64_t log_bytes, syncs, sync_ns;
     uint64_t waiting;       /* Bytes of requests that are waiting for the log. */
     uint64_t peers_waiting; /* Bytes queued for sending to other nodes. */
-    uint64_t http_requests; /* connections closed because they sent HTTP to the RESP port */
-    uint64_t clock_jumps;   /* Times that the wall clock jumped, or was earlier than the log's last timestamp. */
-    int64_t clock_jump_ms;  /* the last clock jump, negative if backwards; 0 if there was none in the last hour */
-    /* Offset of the system clock from the median of all nodes' clocks, positive if ahead. 0 unless the offset is so
-     * large that the median is used instead. */
+    /* Connections closed because they sent HTTP to the RESP port. */
+    uint64_t http_requests;
+    uint64_t clock_jumps; /* Times that the wall clock jumped, or was earlier than the log's last timestamp. */
+    /* Size of the last clock jump, negative if backwards; 0 if there was none in the last hour. */
+    int64_t clock_jump_ms;
+    /* How far the system clock is ahead of the median of all nodes' clocks (negative if behind). Differences of up to 5
+     * seconds are reported as 0. */
     int64_t clock_error_ms;
     uint64_t slow;                  /* Commands recorded in SLOWLOG. */
     int error;                      /* The failure that disabled writes: -errno or an FC_WAL_E* code. 0: none. */
@@ -234,11 +239,12 @@ int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements,
  * -EINVAL if `count` exceeds FC_LEADERLESS_NODES. */
 int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count);
 
-/* How this node must treat a prefix that it or another node has configured as leaderless. */
+/* Overrides for a leaderless key prefix, used when the nodes' settings for it differ. */
 typedef struct fc_kv_prefix {
     char prefix[FC_LEADERLESS_PREFIX];
-    uint32_t r, w;   /* Read and write quorums; see fc_leaderless_adjust. */
-    char error[512]; /* Unless it is empty, this is the reply to every command on a key with the prefix. */
+    uint32_t r, w; /* Read and write quorums; see fc_leaderless_adjust. */
+    /* Error reply for all commands on keys with this prefix; empty to allow them. */
+    char error[512];
 } fc_kv_prefix;
 
 /* Replaces the policies for leaderless prefixes; initially there are none. Returns 0 or -ENOMEM. */
@@ -252,8 +258,8 @@ typedef struct fc_kv_group {
     uint64_t committed, keys, bytes;
     /* This replica's latest data checksum and the index at which it was taken. checksum_index is 0 if there is none. */
     uint64_t checksum_index, checksum;
-    /* Bit masks over `members`, set only on the leader: the members that have responded recently, and those that have
-     * also nearly caught up with the log. */
+    /* Bitmasks indexed like `members`, set only on the leader. `up` marks the members that have responded recently, and
+     * `ready` those that have also nearly caught up with the log. */
     uint32_t up, ready;
 } fc_kv_group;
 

@@ -83,12 +83,14 @@ typedef struct fc_leaderless_options {
     /* How far a client's timestamp may be ahead of the wall clock. Commands also wait this long after startup, so that
      * new timestamps exceed those of the previous run. Default: 500. */
     uint32_t ahead_ms;
-    uint64_t hint_bytes;           /* Hint memory limit per unreachable node. Default: 64 MB. */
-    uint64_t hint_age_ms;          /* Maximum age of a hint. Default: one hour. */
-    uint32_t value_bytes;          /* Maximum value size with metadata, capped at half a WAL record. Default: 4 MB. */
-    uint32_t commands_max;         /* Maximum number of commands in flight. Default: 65,536. */
-    uint64_t seed;                 /* Seed of the actor ID; must differ on each start. Default: random. */
-    const fc_store_options *store; /* NULL selects defaults that use 48 MB of disk for the WAL. */
+    uint64_t hint_bytes;   /* Hint memory limit per unreachable node. Default: 64 MB. */
+    uint64_t hint_age_ms;  /* Maximum age of a hint. Default: one hour. */
+    uint32_t value_bytes;  /* Maximum value size with metadata, capped at half a WAL record. Default: 4 MB. */
+    uint32_t commands_max; /* Maximum number of commands in flight. Default: 65,536. */
+    /* Seed for the ID that tags this node's writes; must differ on each start. Default: random. */
+    uint64_t seed;
+    /* Storage engine options. NULL selects defaults that use 48 MB of disk for the WAL. */
+    const fc_store_options *store;
     /* Send a message to another node. Messages may be lost but not reordered. `text` is valid only during the call. */
     void (*send)(void *owner, uint64_t to, fc_slice text);
     void *owner;
@@ -111,8 +113,9 @@ typedef struct fc_leaderless_stats {
     uint64_t anti_entropy_keys;     /* Keys updated by anti-entropy. */
     uint64_t rejected_messages;     /* Rejected peer messages, usually because the nodes' settings differ. */
     uint64_t leaving;               /* Partitions that this node has yet to hand off. */
-    uint64_t joining;               /* Partitions not synchronized yet; all of them until the node list is set. */
-    int error;                      /* Permanent store error that prevents writes, or 0. */
+    /* Partitions that await their initial synchronization. All do until fc_leaderless_set_nodes is called. */
+    uint64_t joining;
+    int error; /* Permanent store error that prevents writes, or 0. */
 } fc_leaderless_stats;
 
 /* Open the store and build the Merkle trees. Returns 0, -EINVAL for invalid options, -ENOMEM, or an fc/storage/store.h

@@ -88,8 +88,8 @@ typedef struct fc_raft_state {
     uint64_t current_term, voted_for, commit_index;
     uint64_t snapshot_index, snapshot_term; /* Index and term of the last compacted entry. */
     fc_raft_members members;                /* Configuration as of snapshot_index. */
-    /* ID of the machine boot during which unsynced entries were acknowledged. 1 if they have all been synced since, and
-     * 0 if there never were any. */
+    /* Used to detect a power loss: the machine's boot ID while the log has entries that were acknowledged before fsync.
+     * It is 1 once they are all synced, and 0 if there never were any. */
     uint64_t boot_id;
     uint64_t loss_count; /* Number of times that this member may have lost acknowledged entries. */
     bool recovering;
@@ -128,8 +128,8 @@ typedef enum fc_raft_message_kind {
     FC_RAFT_HEARTBEAT_RESPONSE,
     FC_RAFT_INSTALL_SNAPSHOT, /* Asks the caller to send `to` a snapshot that covers at least `index`. */
     FC_RAFT_TIMEOUT_NOW,      /* Makes the target of a leadership transfer start an election (thesis 3.10). */
-    /* Tells the recipient to reset its log, because a quorum lost an entry in a power failure that the recipient has
-     * committed. `index` and `log_term` identify that entry. */
+    /* Tells the recipient to discard its log, because it has committed an entry that the rest of the group lost in a
+     * power failure. `index` and `log_term` identify that entry. */
     FC_RAFT_RESET_LOG,
 } fc_raft_message_kind;
 
@@ -149,11 +149,10 @@ typedef struct fc_raft_message {
         uint64_t prev_log_term, last_log_term;
     };
     union {
-        /* In an AppendEntries rejection, tells the leader where to resume. It is the last log index that may match; a
-         * value above `index` is the follower's commit index instead. */
+        /* In an AppendEntries rejection, the last log index that may match the leader's log. If the follower has
+         * already committed past the rejected index, it reports its commit index here instead. */
         uint64_t hint;
-        /* In a heartbeat or TimeoutNow, the number of the recipient's power losses (its loss_count) that the leader
-         * knows of. */
+        /* In a heartbeat or TimeoutNow, how many power losses the recipient has reported to the leader so far. */
         uint64_t known_loss_count;
     };
     union {
@@ -162,11 +161,14 @@ typedef struct fc_raft_message {
          * failure. */
         uint64_t loss_count;
     };
-    uint64_t round;   /* Heartbeat round, echoed in responses. A heartbeat of round 0 gets no response. */
+    /* Heartbeat sequence number, echoed in responses; 0 if no response is needed. */
+    uint64_t round;
     fc_slice entries; /* Encoded entries of a received message. Outgoing entries are read from the log. */
     uint32_t count;
     uint8_t kind;
-    bool rejected;    /* The request failed. In a heartbeat: the recipient has not yet recovered from a power loss. */
+    /* In a response, the request was rejected. In a heartbeat, the recipient must still regain entries that it lost in
+     * a power failure. */
+    bool rejected;
     bool is_transfer; /* RequestVote: part of a leadership transfer, which overrides the leader's lease. */
     bool unsynced;    /* AppendEntries response: the entries are written but may not be synced. */
 } fc_raft_message;
@@ -273,8 +275,8 @@ typedef struct fc_raft_save {
 /* Get the state and entries that must be persisted since the last call. Returns false if nothing changed or
  * FC_RAFT_SAVES saves are in progress. Saves must be written in order, but may be pipelined. */
 bool fc_raft_to_save(fc_raft *r, fc_raft_save *save);
-/* Report that the batches of Raft state ("saves") up to sequence number `number` have reached the OS page cache. The
- * call is optional for batches with `must_sync`. */
+/* Report that the batches returned by fc_raft_to_save, up to sequence number `number`, have reached the OS page cache.
+ * The call is optional for batches with `must_sync`. */
 void fc_raft_written(fc_raft *r, uint64_t number);
 /* Report that the batches returned by fc_raft_to_save, up to sequence number `number`, have been synced to disk. */
 void fc_raft_saved(fc_raft *r, uint64_t number);

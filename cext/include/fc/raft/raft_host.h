@@ -88,7 +88,7 @@ int fc_raft_snapshot_meta_read(fc_raft_snapshot_meta *snapshot, const char *p, s
 typedef struct fc_raft_committed_entry {
     uint64_t index, term;
     fc_slice entry; /* Payload, valid only during the callback. */
-    /* This node proposed the entry. Proposals are applied in order, so it is the oldest one still pending. */
+    /* Whether this node proposed the entry. If so, it is this node's oldest pending proposal. */
     bool is_local;
 } fc_raft_committed_entry;
 
@@ -191,9 +191,9 @@ uint64_t fc_raft_host_next_group(const fc_raft_host *h, uint64_t after);
  * or entries are missing between the snapshot and the log. */
 int fc_raft_group_open(fc_raft_host *h, uint64_t number, const fc_raft_group_options *options, fc_raft_group **out);
 /* Delete a group, open or not, from this node and its WAL. Pending reads fail and snapshot transfers are aborted.
- * The call waits up to `stall_ms` for the disk, because the owner deletes the snapshot next and the group's records are
- * unusable without it. If the WAL still has the group after a crash, the owner must repeat the call.
- * REQUIRES: this node is not a voter in the group, because its voted_for is deleted too. */
+ * Blocks for up to `stall_ms` until the deletion is durable, so that the caller can then remove the group's snapshot.
+ * If the group reappears after a crash, call this again. REQUIRES: this node is no longer a voter in the group, because
+ * its recorded vote is deleted too. */
 void fc_raft_host_delete_group(fc_raft_host *h, uint64_t number);
 
 enum {

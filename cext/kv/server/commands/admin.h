@@ -15,7 +15,7 @@ void kvs_info_errorstats(server *s, info_buffer *t);
 
 typedef struct memory_usage { /* Sizes are in bytes. */
     uint64_t used, peak, resident, system;
-    double ratio; /* resident / used */
+    double ratio; /* Fragmentation ratio: resident bytes divided by used bytes. */
 } memory_usage;
 memory_usage kvs_memory_usage(server *s);
 

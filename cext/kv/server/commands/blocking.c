@@ -73,7 +73,8 @@ static void resolve_last_ids(shard *sh, const uint32_t *keys, uint32_t count, fc
 
 static void queue_retry(client *c);
 
-/* In a cluster, a new leader may have data for the client, so retry through the log once before reporting a timeout. */
+/* Handles the timeout of a blocked client. A cluster node first retries the command through the Raft log: if it has
+ * been deposed without noticing, the new leader may have data, and a timeout reply would be wrong. */
 static void on_timeout(fc_timer *timer, void *ctx)
 {
     (void)ctx;
@@ -123,7 +124,8 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
     c->blocked = w;
     s->stats.blocked++;
     kvs_client_hold(c, HELD_BLOCKED);
-    fc_conn_resume(&c->conn); /* A paused connection would not notice a disconnect. */
+    /* Keep reading from the socket, so that a disconnect is noticed while the client is blocked. */
+    fc_conn_resume(&c->conn);
     uint64_t timeout = timeout_ms(command, args, argc);
     if (timeout)
         fc_loop_timer(s->loop, &w->timer, fc_loop_now_ms(s->loop) + timeout);
@@ -146,7 +148,7 @@ void kvs_unblock_client(client *c, const char *error)
 {
     server *s = c->s;
     blocked_state *w = c->blocked;
-    if (w->retry_pending) { /* The pending retry may still succeed. */
+    if (w->retry_pending) { /* Defer the reply, because the retry that is in progress may still find data. */
         w->last_retry = true;
         w->error = error;
         return;
@@ -209,7 +211,7 @@ void kvs_retry_blocked(server *s, const fc_command *command, const fc_slice *arg
     int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
     for (int i = 0; i < n; i++) {
         registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, args[at[i]]);
-        /* Upper bound on the elements that the write adds. */
+        /* Retry at most one blocked client per element that the write can add (its arguments after the key). */
         uint32_t limit = argc - 2 < RETRIES_MAX ? argc - 2 : RETRIES_MAX;
         for (membership *m = p ? p->first : NULL; m && limit; m = m->next)
             if (!m->client->conn.peer_closed && !strcmp(m->client->blocked->command->group, command->group)) {

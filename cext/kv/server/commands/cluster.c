@@ -25,7 +25,8 @@ typedef struct group_view {
     uint32_t first, last; /* Inclusive range of hash slots. */
     const node_view *nodes[FC_KV_REPLICAS_MAX + 1];
     uint32_t count;
-    bool has_leader; /* If false, nodes[0] is a replica that can redirect clients after the election. */
+    /* Whether nodes[0] is the leader. If not, it is a follower, which redirects clients once a leader is elected. */
+    bool has_leader;
 } group_view;
 
 static const node_view *find(const node_view *all, uint32_t count, uint64_t id)
@@ -46,7 +47,8 @@ static void add_node(group_view *g, const node_view *n)
         g->nodes[g->count++] = n;
 }
 
-/* Fills *g. Returns false if the group does not exist or none of its nodes has a known address. */
+/* Fills *g with the slot range and nodes of Raft group `number`. Returns false if the group does not exist or none of
+ * its nodes has a known address. */
 static bool describe_group(server *s, const node_view *all, uint32_t count, uint32_t number, group_view *g)
 {
     *g = (group_view){0};
@@ -107,8 +109,8 @@ static void put_info(server *s)
     fc_resp_put_verbatim(&s->out, "txt", text, (size_t)n);
 }
 
-/* A node that leads no group is reported as a replica of the leader of its first group. Returns that leader, or
- * NULL. */
+/* Returns the node that CLUSTER NODES reports as the master of `n`: the leader of the first Raft group that `n`
+ * replicates. Returns NULL if `n` leads a group itself, or there is no such leader. */
 static const node_view *master_of(server *s, const node_view *all, uint32_t count, const node_view *n)
 {
     group_view g;
@@ -149,11 +151,11 @@ static void put_nodes(server *s)
     free(text.p);
 }
 
-/* Unlike in Redis, a node can lead some slots and replicate others. redis-py does not treat a node as a master once it
- * is listed as a replica, and would skip its keys in SCAN. So only nodes that lead no group are listed as replicas. */
+/* Returns whether CLUSTER SLOTS lists node `i` of a group. A follower is omitted if it leads another group, because
+ * redis-py would then treat it only as a replica and skip its keys in SCAN. */
 static bool is_listed(const group_view *g, uint32_t i) { return i == 0 || !g->nodes[i]->leader_count; }
 
-/* A null host tells the client to use the address that it connected to. */
+/* Writes one entry of the CLUSTER SLOTS reply. A null host tells the client to use the address that it connected to. */
 static void put_slots_of(fc_resp_out *out, const group_view *g)
 {
     uint32_t count = 0;

@@ -11,7 +11,8 @@
 #include "pubsub.h"
 #include "transaction.h"
 
-/* Compares in constant time for a given password length. */
+/* Returns whether the credentials are valid. The comparison time does not depend on how much of the password is
+ * correct. */
 static bool is_password(const server *s, fc_slice user, fc_slice password)
 {
     const char *expected = s->settings.password;
@@ -230,7 +231,8 @@ static size_t describe(const client *c, char *to)
     return (size_t)length < LINE_MAX_BYTES ? (size_t)length : LINE_MAX_BYTES - 1;
 }
 
-/* Returns whether the client matches a TYPE filter. No client is a master or replica connection. */
+/* Returns whether the client matches the TYPE filter of CLIENT LIST or CLIENT KILL. The types `master` and `replica`
+ * never match, because replication does not use client connections. */
 static bool is_type(const client *c, fc_slice type)
 {
     return arg_is(type, "pubsub") ? kvs_subscription_count(c) > 0

@@ -63,8 +63,8 @@ levels kvs_strictest_levels(const client *c, levels l, const fc_command *command
 
 /* --- sessions ----------------------------------------------------------------------------------------------------- */
 
-/* Records a log index that the client has seen on another node. Local reads need no tracking, because a replica's index
- * only grows. */
+/* Records that the client has seen log index `index` of Raft group `number` on another node, so that its
+ * session-consistent reads wait until this node has caught up. Returns false if memory is exhausted. */
 static bool record_seen(client *c, uint32_t number, uint64_t index)
 {
     if (number >= c->seen_capacity) {
@@ -92,7 +92,8 @@ exec_mode kvs_session_exec_mode(client *c, const shard *sh)
     return caught_up ? EXEC_LOCAL : now < c->session_until_ms ? EXEC_WAIT : EXEC_REDIRECT;
 }
 
-/* Writes a session token, `group:index,...`. It lists every local shard, and so covers all that the client has read. */
+/* Replies to CONSISTENCY SEEN with a token of the form `group:index,...`, which holds the latest log index that the
+ * client may have read in each local shard. */
 static void put_seen(client *c)
 {
     fc_grow text;

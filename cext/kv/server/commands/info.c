@@ -288,7 +288,7 @@ static void background_save(client *c, const fc_slice *args, uint32_t argc)
     (void)args, (void)argc;
     FOR_SHARDS(c->s, sh)
     sh->snapshot_requested =
-        true; /* The snapshot is deferred, because it must not start in the middle of a log entry. */
+        true; /* Only request the snapshot here, because it must not start while a log entry is being applied. */
     PUT_RAW(&c->s->out, "+Background saving started\r\n");
 }
 

@@ -25,7 +25,8 @@ static void put_flags(fc_resp_out *out, const fc_command *c)
     for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
         count += (c->flags & words[i].flag) != 0;
     bool movable = c->count_at > 0 || c->key_keyword || c->keys_keyword || c == &kvs_once_command;
-    bool pubsub = c->group && !strcmp(c->group, "pubsub"); /* redis-py uses this flag to route by channel. */
+    /* redis-py needs the `pubsub` flag to route a command by its channel name. */
+    bool pubsub = c->group && !strcmp(c->group, "pubsub");
     fc_resp_put_aggregate(out, FC_RESP_SET, count + movable + pubsub);
     for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
         if (c->flags & words[i].flag)

@@ -21,7 +21,7 @@ static inline bool has_fixed_key(const fc_command *c)
 const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t argc);
 void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call);
 
-#define ONCE_INNER 3u /* the position of the wrapped command among the arguments */
+#define ONCE_INNER 3u /* Index of the wrapped command's name in `ONCE token milliseconds command ...`. */
 #define ONCE_PREFIX "fastcore:once:"
 #define ONCE_TOKEN_MAX 512u
 

@@ -52,7 +52,8 @@ static void remove_subscriptions(client *c, const fc_slice *args, uint32_t argc,
         confirm(c, event, kind, NULL);
     while (argc == 1 && c->memberships[kind].count) {
         registry_entry *p = c->memberships[kind].first->entry;
-        char *copy = malloc(p->n + 1); /* The reply needs the name after the registry entry may have been freed. */
+        /* Copy the channel name for the reply, because unsubscribing may free the original. */
+        char *copy = malloc(p->n + 1);
         fc_slice name = {copy, copy ? p->n : 0};
         if (copy)
             memcpy(copy, p->name, p->n);

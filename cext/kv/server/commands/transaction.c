@@ -74,7 +74,8 @@ static void discard(client *c, const fc_slice *args, uint32_t argc)
     PUT_OK(&c->s->out);
 }
 
-/* Queues retries, after the whole transaction, for the clients that are blocked on keys that it writes. */
+/* Wakes the clients that are blocked on keys that transaction `b` writes. Their commands are retried after the whole
+ * transaction. */
 static void retry_blocked_clients(server *s, const batch *b)
 {
     if (s->registries[BLOCKING_KEYS].count)
@@ -86,8 +87,8 @@ static void retry_blocked_clients(server *s, const batch *b)
         }
 }
 
-/* Returns whether a read-only transaction may depend on a key whose TTL has ended since the last log entry. It must
- * then wait for a new entry, which makes the expiry permanent. */
+/* Returns whether a read-only transaction may depend on a key whose TTL has ended but whose expiry is not logged yet.
+ * The transaction must then wait for the expiry to be logged, so that the key cannot reappear after a failover. */
 static bool reads_overdue_key(client *c, shard *sh, const batch *b)
 {
     if (b->entry.len || !kvs_shard_may_have_overdue_keys(sh))

@@ -10,7 +10,8 @@ void kvs_put_wait_reply(client *c);
 bool kvs_wait_must_block(client *c, const fc_slice *args);
 void kvs_wait_end(client *c);
 static inline uint64_t group_bit(const shard *sh) { return UINT64_C(1) << sh->number % 64; }
-/* Makes the next WAIT fail for each client that wrote to this group, because only a leader can count replicas. */
+/* Called when this node stops leading the shard. The next WAIT of each client that wrote to the shard fails, because
+ * only a leader knows which replicas have those writes. */
 void kvs_wait_leadership_lost(const shard *sh);
 
 #endif
