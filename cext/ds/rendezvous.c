@@ -1,7 +1,7 @@
 #include "fc/ds/rendezvous.h"
 
-/* Rule out a node without computing a logarithm. Since -ln(u) >= 1 - u, weight / (1 - u) is an upper bound on its
- * score. */
+/* Return true if a node's score, -weight / ln(u), certainly does not exceed `best`. This avoids the logarithm: since
+ * -ln(u) >= 1 - u, the score is at most weight / (1 - u). */
 static inline bool cannot_win(double u, double weight, double best) { return weight <= best * (1 - u); }
 
 uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash, const fc_bounded *bounds)

@@ -12,10 +12,11 @@ struct fc_ring {
     fc_ring_options options;
     uint32_t nodes;
     uint32_t count;
-    unsigned shift; /* position >> shift selects the entry of `index`. */
+    unsigned shift; /* A lookup starts its search at index[position >> shift]. */
     size_t bytes;
-    uint32_t *owner;  /* Node index of each point. */
-    uint32_t *index;  /* First point at or after the start of each ring segment, plus an end sentinel. */
+    uint32_t *owner; /* Node index of each point. */
+    /* For each equal-sized arc of the ring, the first point at or after its start. A last entry holds `count`. */
+    uint32_t *index;
     uint64_t point[]; /* Positions in ascending order. */
 };
 

@@ -151,8 +151,9 @@ static void splice(fc_timer **to, fc_timer **from)
     }
 }
 
-/* Let `top` be the highest level at which the two times differ. Timers on that level and above keep their slots. All
- * other deadlines equal the old time on that level, so they move to the old time's slot there. */
+/* A timer's slot depends on the wheel's time, so rewinding must move some timers. Let `top` be the slot for a deadline
+ * at the old time. Due timers and those on lower levels are close enough to the old time to belong in `top` too. All
+ * other timers keep their slots. */
 void fc_wheel_rewind(fc_wheel *w, uint64_t now)
 {
     uint64_t old = w->now;

@@ -62,7 +62,7 @@ static bool step_gzip(fc_encoder *e, const char **p, size_t *n, char **out, size
     *n = z->avail_in;
     *out += *capacity - z->avail_out;
     *capacity = z->avail_out;
-    /* A full output buffer may or may not mean more output, so request another call. */
+    /* If the output buffer is full, zlib may have more output pending, so request another call. */
     return op == FC_ENCODE_END ? rc != Z_STREAM_END : *n > 0 || *capacity == 0;
 }
 

@@ -119,7 +119,8 @@ static const char *name_of(const char *p, const char *end, fc_slice *name)
     return p < end && *p == ':' ? p + 1 : NULL;
 }
 
-/* The scan is iterative, so that untrusted nesting cannot overflow the stack. One bit per level marks objects. */
+/* The scan is iterative, so that untrusted nesting cannot overflow the stack. The bitmap `objects` records whether each
+ * open container is an object or an array. */
 const char *fc_json_value(const char *p, const char *end, fc_slice *value)
 {
     uint64_t objects[FC_JSON_DEPTH_MAX / 64];
@@ -127,7 +128,7 @@ const char *fc_json_value(const char *p, const char *end, fc_slice *value)
     fc_slice name;
     const char *begin = p = fc_json_skip_space(p, end);
     for (;;) {
-        /* A value begins. */
+        /* Scan a scalar, or the opening bracket of an array or object. */
         p = fc_json_skip_space(p, end);
         if (p == end)
             return NULL;

@@ -107,7 +107,7 @@ FC_TARGET_SSE42 static inline __m128i load_set_sse(const uint8_t *set)
     return _mm_loadu_si128((const __m128i *)(const void *)set);
 }
 
-/* Maps each byte of x to the bit for its high nibble. */
+/* Maps each byte b of x to 1 << (b >> 4), or to 0 if b is not ASCII. */
 FC_TARGET_SSE42 static inline __m128i high_sse(__m128i x)
 {
     return _mm_shuffle_epi8(load_set_sse(set_high), _mm_and_si128(_mm_srli_epi16(x, 4), _mm_set1_epi8(15)));
@@ -246,7 +246,8 @@ void fc_scan_fill(fc_scan *scan, size_t at)
         } else {
             char last[64] = {0};
             size_t n = rest;
-            __asm__("" : "+r"(n)); /* gcc, knowing n < 64, would copy with `rep movs`, which is slower */
+            /* Hide from gcc that n < 64. It would otherwise inline memcpy as `rep movs`, which is slower. */
+            __asm__("" : "+r"(n));
             memcpy(last, p, n);
             scan_blocks(last, 1, ctl, nontoken, scan->level);
         }

@@ -85,7 +85,7 @@ extern const uint8_t fc_byte_class[256];
 
 static inline bool fc_byte_is(char c, uint8_t classes) { return (fc_byte_class[(uint8_t)c] & classes) != 0; }
 
-/* First position in [at, len) whose byte is not of the class (FC_BYTE_PATH or FC_BYTE_QUERY), or len. */
+/* Returns the first offset in [at, len) whose byte is not in `class` (FC_BYTE_PATH or FC_BYTE_QUERY), or len. */
 size_t fc_scan_target(const char *buf, size_t at, size_t len, uint8_t class, fc_scan_level level);
 
 #endif

@@ -19,7 +19,7 @@ enum {
     AFTER_F4 = 48, /* Expects 80..8F, to stay within U+10FFFF. */
 };
 
-/* Packs the transitions of all states for one input byte. REJECT is absorbing. */
+/* Builds the DFA table row for one input byte. Each argument is the next state from the state of that name. */
 #define ROW(accept, tail1, tail2, tail3, e0, ed, f0, f4)                                      \
     ((uint64_t)(accept) << ACCEPT | (uint64_t)REJECT << REJECT | (uint64_t)(tail1) << TAIL1 | \
      (uint64_t)(tail2) << TAIL2 | (uint64_t)(tail3) << TAIL3 | (uint64_t)(e0) << AFTER_E0 |   \
@@ -85,7 +85,7 @@ size_t fc_utf8_check(fc_utf8 *saved_state, const char *p, size_t n)
             if (at == n)
                 break;
         }
-        /* REJECT is absorbing, so check once per block and rescan the block to locate the error. */
+        /* The DFA never leaves REJECT, so check for it once per block, and rescan the block to locate the error. */
         size_t end = n - at < STEP ? n : at + STEP;
         uint64_t before = state;
         for (size_t i = at; i < end; i++)

@@ -47,9 +47,9 @@ static const job_queue *first_listed(const fc_jobindex *ix, const uint32_t *queu
  * always less than half the range apart. */
 static bool ahead(uint64_t pass, uint64_t other) { return (int64_t)(pass - other) > 0; }
 
-/* Among the queues with a due job, return the one with the lowest pass (its virtual time in stride scheduling), and
- * store its next pass in `*pass`. Busy queues stay within JOB_STRIDE of each other, so a queue that lags further was
- * idle, and its lag is clamped to JOB_STRIDE. */
+/* Return the queue to serve under stride scheduling: of those with a due job, the one with the lowest virtual time
+ * ("pass"). `*pass` receives its virtual time after this claim. A queue counts as at most JOB_STRIDE behind the others,
+ * so that it cannot save up credit while idle. */
 static const job_queue *lowest_pass(const fc_jobindex *ix, const uint32_t *queues, size_t n, uint64_t now,
                                     uint64_t *pass)
 {

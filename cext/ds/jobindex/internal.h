@@ -1,9 +1,15 @@
 /* Internal types and key encoding of the job index.
  *
- * A key has 11 to 19 bytes, big-endian so that memcmp orders it: queue (3), 255 - priority (1), run_at (6), a kind and
- * length byte, and the numeric ID or insertion sequence number without leading zeros. Below 2^40, the key fits the 16
- * bytes that the skip list stores inline. The value is empty for a numeric ID, and otherwise holds the tag and the
- * ID. */
+ * A job's skip list key has 11 to 19 bytes, big-endian so that memcmp orders it:
+ *
+ *     3 bytes        queue number
+ *     1 byte         255 - priority
+ *     6 bytes        run_at
+ *     1 byte         length of the next field, plus JOB_NAMED for a string ID
+ *     0 to 8 bytes   the numeric ID or, for a string ID, an insertion counter
+ *
+ * If the last field is below 2^40, the key fits the 16 bytes that the skip list stores inline. The value is empty for a
+ * numeric ID, and otherwise holds fc_job_id.tag and the ID. */
 #ifndef FC_DS_JOBINDEX_INTERNAL_H
 #define FC_DS_JOBINDEX_INTERNAL_H
 
@@ -15,9 +21,9 @@
 #include "idtable.h"
 
 #define JOB_PREFIX 10u
-#define JOB_NAMED 0x10u /* Kind byte for string IDs, which sort after numeric IDs. */
-/* In stride scheduling, a claim advances a queue by JOB_STRIDE / weight. The division is exact for weights 1 to 16;
- * other weights have an error of about 0.1%. */
+#define JOB_NAMED 0x10u /* Flag in a job's sort key that marks a string ID, so that it sorts after numeric IDs. */
+/* In stride scheduling, claiming a job advances its queue's virtual time by JOB_STRIDE / weight. The division is exact
+ * for weights 1 to 16; other weights have an error of about 0.1%. */
 #define JOB_STRIDE 720720u
 #define PURGE_STEP 4u
 
@@ -38,7 +44,7 @@ typedef struct job_queue {
     uint16_t bands, bands_capacity;
     bool paused, dropped;
     uint8_t name_len;
-    job_band *band; /* One job_band for each priority in use, highest first. */
+    job_band *band; /* The queue's jobs grouped by priority, highest first. */
     char name[];
 } job_queue;
 
@@ -50,7 +56,8 @@ struct fc_jobindex {
     job_queue **queues; /* Indexed by queue number; NULL for unused numbers. */
     uint32_t *free_numbers;
     uint32_t numbers, numbers_capacity, free_count, queue_count;
-    uint32_t first_dropped; /* Head of the list of queues to purge, as number + 1; 0 if it is empty. */
+    /* Queue number + 1 of the first dropped queue whose jobs have yet to be freed, or 0 if there is none. */
+    uint32_t first_dropped;
     idtable names, ids;
 };
 

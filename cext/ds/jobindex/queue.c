@@ -2,7 +2,7 @@
 
 #include "internal.h"
 
-/* --- bands ------------------------------------------------------------------------------------------------------ */
+/* --- bands: the jobs of one queue and priority --- */
 
 /* Return how many of the priorities in use in the queue are higher than `priority`. */
 static uint16_t rank_of(const job_queue *q, uint8_t priority)

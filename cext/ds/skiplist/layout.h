@@ -19,7 +19,7 @@
 #define SKIP_VERSION 1u
 /* Keys per block. 14 slot indexes of 4 bits and an 8-bit count fill the 64-bit `order` field. */
 #define SKIP_SLOTS 14u
-/* Maximum height. It is never reached, because each further level needs seven times as many insertions. */
+/* Maximum height of the list. Each level needs about seven times as many keys as the last, so it is never reached. */
 #define SKIP_LEVELS 16u
 #define SKIP_LONG 17u /* Length marker for keys longer than the 16-byte inline prefix. */
 /* Free chunks of up to this many 8-byte units have one free list per size. */
@@ -33,7 +33,7 @@ typedef struct skip_head {
     fc_pidlock init_lock; /* Held while the list is initialized. */
     uint64_t tag, size;
     fc_pidlock writer;
-    uint32_t dirty; /* Set while a writer holds the lock, so it remains set after a crash. */
+    uint32_t dirty; /* Set while a writer holds the lock. If the next writer finds it set, the previous one crashed. */
     uint64_t pad[3];
     /* The second cache line holds the fields that every search reads. */
     uint32_t root, generation;
@@ -46,13 +46,16 @@ typedef struct skip_head {
 
 /* An inner or leaf block. Leaves are allocated without `counts`. */
 typedef struct skip_block {
-    uint64_t order; /* Bits 4i..4i+3 hold the slot of rank i, with the free slots last. Bits 56..63 hold the count. */
+    /* The sort order: bits 4i..4i+3 hold the slot of the i-th smallest key, and the free slots follow. Bits 56..63 hold
+     * the number of keys. */
+    uint64_t order;
     uint32_t version;
     /* Neighbors on this level. `prev` may temporarily point too far left, but never too far right. */
     uint32_t next, prev;
     uint32_t level;
-    uint64_t first[SKIP_SLOTS];  /* Key bytes 0..7, big-endian and zero-padded. */
-    uint32_t refs[SKIP_SLOTS];   /* The entry in a leaf, or the child in an inner block. */
+    uint64_t first[SKIP_SLOTS]; /* Key bytes 0..7, big-endian and zero-padded. */
+    /* Offset of each slot's key-value entry (in a leaf) or child block (in an inner block). */
+    uint32_t refs[SKIP_SLOTS];
     uint64_t second[SKIP_SLOTS]; /* Key bytes 8..15. */
     uint8_t length[SKIP_SLOTS];  /* Key length up to 16, or SKIP_LONG. */
     uint8_t last;                /* Slot of the latest insertion. Only the writer uses it. */
@@ -65,7 +68,8 @@ _Static_assert(offsetof(skip_head, root) == 64 && offsetof(skip_head, free_entri
 _Static_assert(offsetof(skip_block, refs) % 8 == 0 && offsetof(skip_block, pad) + 1 == 320,
                "skip_block must match the documented layout");
 
-/* Blocks are aligned to cache lines. A search reads three lines, or five if the first key words are equal. */
+/* Size of a cache line, to which blocks are aligned, in 8-byte units. A search reads three lines of a block, or five if
+ * the first 8 key bytes do not decide it. */
 #define SKIP_LINE_UNITS 8u
 #define SKIP_LEAF_UNITS 40u
 #define SKIP_INNER_UNITS 48u
@@ -133,8 +137,8 @@ static inline skip_probe skip_probe_of(fc_slice key)
 /* Return the number of keys in the block that are less than `k`, and set `*exact` if the next key equals it. Terminates
  * and stays in bounds even if the memory changes concurrently. */
 unsigned skip_search(const fc_skiplist *l, const skip_block *b, uint64_t order, const skip_probe *k, bool *exact);
-/* Return the rank of the child that covers `k`: the last whose separator is <= k, or else the first. The first child's
- * separator is ignored, because insertions and removals can leave it too high. */
+/* Return the index, in key order, of the child block that covers `k`: the last whose separator key is <= k, or else the
+ * first. The first child's separator is ignored, because insertions and removals can leave it too high. */
 static inline unsigned skip_child(const fc_skiplist *l, const skip_block *b, uint64_t order, const skip_probe *k)
 {
     bool exact;

@@ -131,7 +131,7 @@ uint64_t fc_skiplist_count(const fc_skiplist *l) { return LOAD(&skip_head_of(l)-
 uint64_t fc_skiplist_bytes(const fc_skiplist *l) { return (uint64_t)LOAD(&skip_head_of(l)->top) * 8; }
 uint64_t fc_skiplist_bytes_used(const fc_skiplist *l) { return LOAD(&skip_head_of(l)->used); }
 
-/* A free chunk's first word holds the next ref in its low half and the chunk size in its high half. */
+/* A free chunk's first word holds the offset of the next free chunk (low 32 bits) and its own size (high 32 bits). */
 static uint32_t free_next(const fc_skiplist *l, uint32_t ref) { return (uint32_t)*skip_at(l, ref); }
 static uint64_t free_units(const fc_skiplist *l, uint32_t ref) { return *skip_at(l, ref) >> 32; }
 
@@ -155,7 +155,8 @@ void skip_reset_free_lists(fc_skiplist *l)
     h->free_leaves = h->free_inners = 0;
 }
 
-/* Unlink the free chunk that `word` links to (the list head if `word` is NULL), and free the part beyond `units`. */
+/* Take a chunk off a free list, free its part beyond `units` words, and return its offset. `word` is the link in the
+ * preceding chunk, or NULL to take the head of `list`. */
 static uint32_t split_chunk(fc_skiplist *l, uint64_t *word, uint32_t *list, uint64_t units)
 {
     uint32_t ref = word ? (uint32_t)*word : *list;
@@ -228,8 +229,8 @@ void skip_free(fc_skiplist *l, uint32_t ref, uint64_t units)
     skip_release(l, ref, units);
 }
 
-/* Allocate a free chunk of `units` to `units + more` words that can hold a cache-aligned block, such as a former
- * block. */
+/* Allocate a free chunk in which `units` words fit at a cache line boundary, and which is at most `more` words larger.
+ * Returns its offset and stores its size in `*found`, or returns 0. */
 static uint32_t alloc_alignable(fc_skiplist *l, uint64_t units, uint64_t more, uint64_t *found)
 {
     skip_head *h = skip_head_of(l);

@@ -1,7 +1,7 @@
 #include "layout.h"
 
-/* Compare the search key with an entry's key, starting at word `from`. The entry may have been reused, so its length is
- * bounds-checked. The caller validates the result afterwards. */
+/* Compare the search key with the key of the entry at `ref`, skipping the first `from` 8-byte words. The writer may be
+ * reusing the entry, so its length is bounds-checked, and the caller must check the block's version afterwards. */
 static int compare_entry(const fc_skiplist *l, const skip_probe *k, uint32_t ref, uint64_t from)
 {
     if (!skip_in_bounds(l, ref, 1))
@@ -94,8 +94,8 @@ static bool is_valid(const fc_skiplist *l, const position *p)
     return LOAD(&p->b->version) == p->version && LOAD(&skip_head_of(l)->generation) == p->generation;
 }
 
-/* Follow a link to another block. Its version is read before the current block is revalidated, which proves that the
- * target had not been reused. */
+/* Move `p` to the linked block `ref`, or return false if the search must restart. The target's version is read first;
+ * if the current block is then still unchanged, the link was valid for that version. */
 static bool move_to(const fc_skiplist *l, position *p, uint32_t ref)
 {
     if (!skip_in_bounds(l, ref, SKIP_LEAF_UNITS))
@@ -187,8 +187,8 @@ static bool locate_once(const fc_skiplist *l, const skip_probe *k, position *p)
 {
     if (!descend(l, k, p))
         return false;
-    /* Move left if the descent ended in a leaf past the key's position. That can happen with long keys, which are
-     * compared with each subtree's current first key. */
+    /* Move left if the search ended in a leaf too far to the right. That can happen with keys over 16 bytes, which are
+     * compared with each subtree's current first key instead of a stored separator key. */
     while (p->rank == 0 && !p->exact) {
         position left = *p;
         int moved = move_left(l, &left);

@@ -152,8 +152,8 @@ static void free_levels(fc_skiplist *l, const uint32_t *heads, uint32_t height)
         }
 }
 
-/* Build new upper levels over the leaves and return the unpublished root. If the list is full, free them and return
- * 0. */
+/* Build new upper levels over the leaves, and return their root, which readers cannot see yet. If memory runs out, free
+ * the new levels and return 0. */
 static uint32_t build(fc_skiplist *l, uint32_t leaves)
 {
     uint32_t heads[SKIP_LEVELS] = {leaves}, level = 0;

@@ -1,6 +1,7 @@
 #include "layout.h"
 
-/* A root-to-leaf search path: each level's block and the rank of the chosen child or, in the leaf, of the key. */
+/* A root-to-leaf search path. For each level, it holds the block and the sorted index (rank) of the chosen child or key
+ * in that block. */
 typedef struct path {
     uint32_t ref[SKIP_LEVELS];
     unsigned rank[SKIP_LEVELS];
@@ -17,8 +18,8 @@ static skip_block *block_of(const fc_skiplist *l, const path *at, unsigned level
     return skip_block_at(l, at->ref[level]);
 }
 
-/* Find the path to the key, or to the first or last key if `k` is NULL. The writer sees complete upper levels, so it
- * never needs to move right. */
+/* Find the path from the root to `k`. If `k` is NULL, find the first key, or the last if `last` is set. Unlike readers,
+ * the writer never sees a half-finished split, so it need not follow sibling links. */
 static void find_path(const fc_skiplist *l, const skip_probe *k, bool last, path *at)
 {
     uint32_t ref = skip_head_of(l)->root;

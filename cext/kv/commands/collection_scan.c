@@ -1,5 +1,6 @@
-/* HSCAN, SSCAN and ZSCAN. A packed collection is returned in one call. A table is scanned from its last index down
- * (member_table.h explains why), and the cursor is the number of members left. Cursors are valid on all replicas. */
+/* HSCAN, SSCAN and ZSCAN. A small collection in the compact encoding is returned in one call. A large one is scanned
+ * from its last index down, so that removals cannot make the scan miss a member (member_table.h). The cursor is the
+ * number of members left, and is valid on all replicas. */
 #include "commands.h"
 #include "fc/base/glob.h"
 #include "kv/keyspace/dict.h"
@@ -64,7 +65,7 @@ static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
             ks_reply_scanned(out, 0, 0);
         return 0;
     }
-    /* Buffered because the count must be written first. */
+    /* Buffer the matching members, because the reply must start with their count. */
     fc_resp_out members = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
     scan s = {.type = type, .out = &members};
     if (!ks_read_scan_options(args, argc, 3, false, &s.options, out))

@@ -5,8 +5,9 @@
 
 #include "kv/keyspace/internal.h"
 
-#define SLOTS 1024u        /* Hash table size: a power of two, several times the number of commands. */
-#define NAME_MAX_BYTES 16u /* Lookup compares only the first and last 8 bytes of a name. */
+#define SLOTS 1024u /* Hash table size: a power of two, several times the number of commands. */
+/* Maximum length of a command name, because lookup compares only its first and last 8 bytes. */
+#define NAME_MAX_BYTES 16u
 
 typedef struct name {
     uint64_t first, last; /* Leading and trailing bytes of the name; they may overlap. */
@@ -25,10 +26,11 @@ static const fc_command *const TABLES[] = {
 };
 static slot by_name[SLOTS];
 static const fc_command *sorted_commands[SLOTS];
-static char *arity_errors[SLOTS]; /* Indexed like by_name. */
+static char *arity_errors[SLOTS]; /* The arity error message of the command in each slot of by_name. */
 static uint32_t command_count;
 
-/* Folds case by setting bit 0x20 of each byte. This also equates '_' with 0x7F, which is harmless. */
+/* Converts a command name to its case-insensitive lookup key by setting bit 0x20 of each byte. This also equates '_'
+ * with 0x7F, which is harmless. */
 static inline name read_name(fc_slice text)
 {
     const uint64_t lower = 0x2020202020202020ull;

@@ -8,8 +8,8 @@
 
 typedef enum time_unit { MILLISECONDS = 1, SECONDS = 1000 } time_unit;
 
-/* Converts an argument to Unix milliseconds, possibly in the past. If it is not an integer or overflows, replies with
- * an error and returns false. */
+/* Converts the expiry argument `text` to Unix milliseconds in *at_ms, which may be in the past. `from_now` means that
+ * the argument is a TTL. If it is not an integer or overflows, replies with an error and returns false. */
 bool ks_read_expiry(fc_slice text, time_unit unit, bool from_now, const char *command, const fc_call *call,
                     int64_t *at_ms, fc_resp_out *out);
 void ks_reply_bad_expiry(fc_resp_out *out, const char *command);

@@ -18,7 +18,8 @@ static inline bool is_indexed(const key_index *o, const entry *e) { return o->co
 static void put(fc_keyspace *k, const entry *e)
 {
     int error = fc_skiplist_put(&k->key_index.list, entry_key(e), (fc_slice){NULL, 0});
-    if (error < 0 && error != FC_SKIPLIST_ESIZE) { /* Keys that are too long for the index are never returned. */
+    /* A key that is too long for the index (ESIZE) is not a failure: KEYRANGE never returns such keys. */
+    if (error < 0 && error != FC_SKIPLIST_ESIZE) {
         ks_index_drop(k);
         k->key_index.failed = true;
     }
@@ -94,7 +95,7 @@ static bool is_inside(const range *r, fc_slice key)
     return (low > 0 || (low == 0 && !r->low.excluded)) && (high < 0 || (high == 0 && !r->high.excluded));
 }
 
-/* Collects a range from the complete index. */
+/* Adds the keys in range `r` to `f`, using the sorted key index, which must be fully built. */
 static void collect_from_index(const fc_keyspace *k, const range *r, uint64_t now_ms, entry_array *f)
 {
     static const fc_skiplist_op BEGINS[2][3] = {{FC_SKIPLIST_GE, FC_SKIPLIST_GT, FC_SKIPLIST_FIRST},
@@ -118,11 +119,12 @@ static int compare_ascending(const void *a, const void *b)
 
 static int compare_descending(const void *a, const void *b) { return compare_ascending(b, a); }
 
-/* Collects a range by scanning the table. Candidates are sorted and truncated whenever they far exceed the limit. */
+/* Adds the keys in range `r` to `f` by scanning the whole hash table. To bound memory, the candidates are sorted and
+ * truncated whenever their number far exceeds LIMIT. */
 static void collect_from_table(const fc_keyspace *k, const range *r, uint64_t now_ms, entry_array *f)
 {
     int (*order)(const void *, const void *) = r->backwards ? compare_descending : compare_ascending;
-    const entry *last = NULL; /* Keys after this one are beyond the limit. */
+    const entry *last = NULL; /* The last key within LIMIT so far. Keys that sort after it can be skipped. */
     uint64_t at = 0;
     do
         for (const bucket *b = table_bucket_at(&k->t, at, &at); b != NULL; b = b->next)

@@ -64,7 +64,7 @@ static int linsert(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return 0;
 }
 
-/* --- by index ----------------------------------------------------------------------------------------------------- */
+/* --- commands that select items by index --- */
 
 /* Resolves a negative index relative to the end of n items. The result is negative if it lies before the first item. */
 static int64_t index_in(int64_t index, uint64_t n) { return index < 0 ? index + (int64_t)n : index; }
@@ -164,7 +164,7 @@ static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     return 0;
 }
 
-/* --- by value ----------------------------------------------------------------------------------------------------- */
+/* --- commands that search for a value --- */
 
 static int lrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {

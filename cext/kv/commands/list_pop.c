@@ -51,7 +51,7 @@ int ks_cmd_rpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return pop(k, args, argc, call, out, true);
 }
 
-/* --- the first of several lists ----------------------------------------------------------------------------------- */
+/* --- popping from the first non-empty list --- */
 
 /* Pops from the first non-empty list. Replies with its key and an array of up to `count` items, or a single item if
  * `count` is 0. Returns 1 without a reply if no list exists. */
@@ -102,7 +102,7 @@ int ks_cmd_lmpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     return 0;
 }
 
-/* --- from list to list -------------------------------------------------------------------------------------------- */
+/* --- moving items between lists --- */
 
 /* Moves one item between lists. Returns 1 without a reply if the source list does not exist. */
 static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool to_back, const fc_call *call,
@@ -125,7 +125,8 @@ static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool
     item.p = copy;
     ks_reply_text(out, item);
     list_drop_end(source.value, from_back);
-    if (existing == e) { /* Rotate in one edit, so that a briefly empty list keeps its key and TTL. */
+    /* The source is also the destination. Push before edit_end, which would delete an emptied list and its TTL. */
+    if (existing == e) {
         list_push(source.value, to_back, item);
         edit_end(&source, true);
     } else {

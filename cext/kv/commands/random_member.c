@@ -74,7 +74,8 @@ static void reply_sample(const sampler *d, int64_t count, uint64_t rng)
         }
 }
 
-/* Handles `key [count [option]]`, where `with` names the option, or is NULL if the command has none. */
+/* Implements HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. `with` is the keyword that may follow the count ("withvalues" or
+ * "withscores"), or NULL if the command has none. */
 static int random_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                           kv_type type, const char *with)
 {

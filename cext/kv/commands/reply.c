@@ -107,7 +107,8 @@ bool ks_is_word(fc_slice text, const char *word)
     return strlen(word) == text.n && strncasecmp(text.p, word, text.n) == 0;
 }
 
-/* Strips trailing newlines, as Redis does when an error ends with a quoted argument. Other newlines become spaces. */
+/* Writes an error reply. As in Redis, trailing newlines, which can come from a client's argument, are stripped, and
+ * other newlines become spaces. */
 void ks_reply_error(fc_resp_out *out, const char *text)
 {
     size_t n = strlen(text);

@@ -80,8 +80,9 @@ static fc_slice next_get(const request *r, uint32_t *at)
 
 /* --- values of other keys ----------------------------------------------------------------------------------------- */
 
-/* Substitutes `text` for the '*' in a pattern and returns that string ("weight_*") or hash field ("user:*->age"). p is
- * NULL if it is missing. The result is valid until the next write. */
+/* Resolves a BY or GET pattern for the item `text`, which replaces the '*'. Returns the value of the resulting string
+ * key ("weight_*") or hash field ("user:*->age"), or a NULL slice if it is missing. The result is valid until the next
+ * write. */
 static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const fc_call *call)
 {
     if (pattern.n == 1 && pattern.p[0] == '#')

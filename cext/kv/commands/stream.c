@@ -15,8 +15,8 @@ static bool read_number(const char *p, const char *end, uint64_t *v)
     return p < end;
 }
 
-/* Parses "5-1", or "5", which leaves id->seq unchanged. If `any_seq` is not NULL, also accepts "5-*" and reports it
- * there. */
+/* Parses a stream ID such as "5-1". For "5", id->seq is left unchanged. If `any_seq` is not NULL, "5-*" is also
+ * accepted, and sets *any_seq. */
 static bool read_id(fc_slice text, stream_id *id, bool *any_seq)
 {
     const char *end = text.p + text.n, *dash = memchr(text.p, '-', text.n);
@@ -196,7 +196,8 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
                         : edit_begin(k, args[1], KV_STREAM, call, out);
     if (x.value == NULL)
         return 0;
-    const char *error = choose_id(x.value, any, any_seq, call->now_ms, &id); /* Cannot fail for a new stream. */
+    /* choose_id cannot fail for a new stream, so an error never leaves an empty stream behind. */
+    const char *error = choose_id(x.value, any, any_seq, call->now_ms, &id);
     if (error) {
         ks_reply_error(out, error);
     } else {

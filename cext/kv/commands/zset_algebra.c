@@ -9,7 +9,7 @@
 
 typedef struct source {
     const dict *plain;
-    const zset *sorted; /* Both pointers are NULL if the key is missing. */
+    const zset *sorted; /* The input if it is a sorted set. For a missing key, `plain` and `sorted` are both NULL. */
     double weight;
     uint32_t index; /* Position among the key arguments. */
 } source;
@@ -74,7 +74,7 @@ static double aggregate_scores(aggregate by, double a, double b)
 
 /* --- intersection, union and difference --------------------------------------------------------------------------- */
 
-/* Redis adds scores from the smallest set to the largest, and floating-point sums depend on the order. */
+/* Orders the input sets by size, for qsort. Redis adds scores in this order, which affects floating-point sums. */
 static int smaller_first(const void *a, const void *b)
 {
     uint32_t x = count_of(a), y = count_of(b), i = ((const source *)a)->index, j = ((const source *)b)->index;

@@ -93,8 +93,8 @@ static zset_iter walk(const zset *z, const range *r, uint32_t from, uint32_t to)
 
 /* --- the ZRANGE family -------------------------------------------------------------------------------------------- */
 
-/* Parses `key bound bound [options]`. Rejects options that the command name already implies (range kind or
- * direction). */
+/* Parses `key start stop [options]` into `r`. REV is rejected if the command name fixes the direction (`directed`), and
+ * BYSCORE and BYLEX if r->kind is already set. Pass NULL for `scores` to reject WITHSCORES. */
 static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool directed, bool *scores, fc_resp_out *out)
 {
     bool kind_is_open = r->kind == ANY, limited = false;
@@ -119,7 +119,7 @@ static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool direc
     }
     if (r->kind == ANY)
         r->kind = RANKS;
-    if (r->kind == RANKS) /* Redis accepts and ignores "LIMIT offset -1" here. */
+    if (r->kind == RANKS) /* For a range by rank, Redis accepts and ignores "LIMIT offset -1". */
         r->offset = 0;
     const char *error = NULL;
     if (limited && r->kind == RANKS)

@@ -24,7 +24,7 @@ static uint64_t hash_text(fc_slice text)
                               : fc_hash(&(fc_hash_key){0}, text.p, text.n);
 }
 
-/* --- collections, as collection_ops.write serializes them --------------------------------------------------------- */
+/* --- hashing of serialized collections --- */
 
 static void add_item(value_checksum *v, kv_type type, fc_slice text)
 {
@@ -69,7 +69,7 @@ static const char *add_member(value_checksum *v, kv_type type, const char *p, co
     return p;
 }
 
-/* Adds a serialized value, or the next part of a large one. Parts end between items. */
+/* Adds a serialized collection, or the next part of a large one, to the checksum `v`. An item never spans two parts. */
 static void add_serialized(value_checksum *v, kv_type type, const fc_grow *bytes)
 {
     const char *p = bytes->p, *end = p + bytes->len;

@@ -108,8 +108,8 @@ static void convert_to_table(dict *d)
     free(p);
 }
 
-/* Returns the offset of `name` in the pack, or the pack's end if it is absent. *value receives the offset after the
- * name. */
+/* Searches a small dict's compact encoding for `name`. Returns its offset, or d->pack->end if it is absent. If found,
+ * *value receives the offset of the entry after the name. */
 static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value)
 {
     const pack *p = d->pack;
@@ -258,8 +258,8 @@ void dict_track(void *value)
         members_track(d->table);
 }
 
-/* Snapshot format: either 0 and the pack, or the member count and the length-prefixed names and values. Snapshots
- * preserve the encoding because scan cursors depend on it. */
+/* In a snapshot, a small dict is a 0 byte followed by its compact encoding (pack.h). A large one is the member count
+ * followed by the length-prefixed names and values. The encoding is preserved because scan cursors depend on it. */
 
 static bool write_name(const member *m, fc_grow *out) { return write_text(out, member_name(m)); }
 static bool write_pair(const member *m, fc_grow *out)

@@ -11,7 +11,7 @@
 
 /* Limits of the compact (listpack-like) encoding. Redis allows 512 hash fields, but a linear lookup would then scan 256
  * on average. */
-#define DICT_PACK_COUNT 128u /* Maximum number of names in a pack. */
+#define DICT_PACK_COUNT 128u /* Maximum number of fields or members in the compact encoding. */
 #define DICT_PACK_TEXT 64u   /* Maximum length of a packed name or value, in bytes. */
 
 typedef struct dict {

@@ -16,7 +16,8 @@ void *ks_collection_new(kv_type type, const fc_hash_key *key)
 
 uint64_t ks_collection_count(kv_type type, const void *value)
 {
-    /* The count includes a stream's header item, so that the key of an empty stream is not deleted. */
+    /* A stream is stored as a list with an extra header item. Counting that item keeps the key of an empty stream from
+     * being deleted. */
     if (type == KV_LIST || type == KV_STREAM)
         return ((const list *)value)->count;
     return type == KV_ZSET ? zset_count(value) : dict_count(value);

@@ -14,19 +14,21 @@ typedef struct edit {
     fc_keyspace *k;
     const fc_call *call;
     kv_type type;
-    entry *e;     /* NULL if the key did not exist. */
+    entry *e;     /* The key's entry, or NULL if the key did not exist. */
     fc_slice key; /* Name of the key to create. */
-    void *value;  /* NULL if the edit failed to start; the reply has been written. */
+    /* The collection to modify. NULL if the command cannot proceed and its reply has already been written. */
+    void *value;
     uint64_t bytes;
 } edit;
 
-/* Starts an edit, with a new empty collection if the key is missing. */
+/* Prepares the collection at `key` for modification, creating an empty one if the key is missing. Finish with edit_end.
+ * For a key of another type, replies with WRONGTYPE and returns an edit whose value is NULL. */
 edit edit_begin(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out);
-/* Starts an edit of an existing key. If the key is missing, calls `absent` to write the reply and returns an edit whose
- * value is NULL. */
+/* Prepares the existing collection at `key` for modification. If the key is missing, calls `absent` to write the reply
+ * and returns an edit whose value is NULL. */
 edit edit_existing(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
                    void (*absent)(fc_resp_out *out));
-/* Starts an edit of an entry that the caller has already looked up. */
+/* Prepares a collection for modification like edit_begin, given its entry `e` instead of its key. */
 edit edit_entry(fc_keyspace *k, entry *e, kv_type type, const fc_call *call, fc_resp_out *out);
 void edit_end(edit *x, bool is_changed);
 

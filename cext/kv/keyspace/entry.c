@@ -6,7 +6,8 @@
 /* --- entry allocation --------------------------------------------------------------------------------------------- */
 
 #define HEADER_BYTES offsetof(entry, bytes)
-#define OVERHEAD (HEADER_BYTES + 8 + 16) /* Includes the allocator's and the table's cost per entry. */
+/* Bytes counted per key: the entry header, plus the allocator's (8) and the hash table's (16) share. */
+#define OVERHEAD (HEADER_BYTES + 8 + 16)
 
 static const collection_ops *const COLLECTIONS[KV_TYPES] = {[KV_LIST] = &ks_list_ops,
                                                             [KV_SET] = &ks_set_ops,
@@ -50,7 +51,8 @@ static entry *new_entry(fc_slice key, uint64_t hash, kv_type type, uint32_t capa
     return e;
 }
 
-/* Reallocates an entry with a new inline capacity, with or without a leading timer. Preserves the contents that fit. */
+/* Reallocates an entry with `capacity` bytes for an inline string and, if `timer` is set, space for an expiry timer
+ * before it. Preserves the contents that fit, and returns the new address. */
 static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool timer)
 {
     entry **slot = table_slot(&k->t, e);
@@ -129,7 +131,9 @@ entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms)
 {
     entry *e = table_find(&k->t, fc_hash(&k->key, key.p, key.n), key);
     if (e != NULL && is_expired(e, time_of(k, now_ms))) {
-        if (is_expired(e, k->now_ms)) { /* No future write can see the key, so it is safe to remove. */
+        /* Free the key only if it had expired by the time of the last write. Otherwise the next write, whose timestamp
+         * may be earlier than now_ms, could still see it. */
+        if (is_expired(e, k->now_ms)) {
             ks_remove_entry(k, e);
             k->stats.expired++;
         }
@@ -187,7 +191,7 @@ void ks_delete(fc_keyspace *k, entry *e, const fc_call *call)
 void ks_before_change(fc_keyspace *k, entry *e)
 {
     if (FC_UNLIKELY(k->trial.on))
-        /* A running snapshot needs no copy, because this change is rolled back before the snapshot continues. */
+        /* This change will be rolled back before any snapshot continues, so only the undo log needs the old state. */
         ks_trial_before_change(k, e);
     else if (FC_UNLIKELY(k->snapshot.on))
         ks_snapshot_before_change(k, e);
@@ -248,8 +252,8 @@ static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **p)
     return e;
 }
 
-/* Makes the key a string of n bytes and points *p at them. The caller must add entry_bytes to the table's size
- * afterwards. */
+/* Resizes the string at `key` to n bytes, creating it or replacing another type if needed, and points *p at its bytes.
+ * `edits` preserves the contents. The caller must then add entry_bytes of the returned entry to k->t.bytes. */
 static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bool edits, char **p)
 {
     if (e == NULL) {

@@ -41,7 +41,7 @@ typedef struct keyspace_checksum {
 typedef struct view {
     void *value;
     kv_type type;
-    bool orphaned; /* The key was overwritten or deleted, so the view must free the value. */
+    bool orphaned; /* The key was overwritten or deleted, so the snapshot must free `value` after writing it. */
     fc_grow head;
     value_checksum checksum;
 } view;
@@ -75,7 +75,7 @@ struct fc_keyspace {
         bool on;
         table *from;
         uint64_t since; /* Log index of the snapshot. Keys with a later version are new or already serialized. */
-        uint64_t at;    /* Position of the table scan. */
+        uint64_t at;    /* Cursor of the snapshot's scan of the hash table. */
         bool walked;
         fc_grow buffered; /* Records of keys that were serialized just before a change. */
         size_t emitted;   /* Bytes of `buffered` already written to the snapshot. */
@@ -156,7 +156,7 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e);
 /* Returns true if the running snapshot still needs `value`, in which case the snapshot takes ownership of it. */
 bool ks_snapshot_adopt(fc_keyspace *k, const void *value);
 
-/* --- undo.c. REQUIRES: k->trial.on. ------------------------------------------------------------------------------- */
+/* --- undo.c: only for use between fc_keyspace_trial_begin and the rollback --- */
 
 void ks_trial_entry_added(fc_keyspace *k, entry *e);
 void ks_trial_before_change(fc_keyspace *k, entry *e);
@@ -168,10 +168,10 @@ void ks_trial_table_flushed(fc_keyspace *k, table *old);
 /* --- sweep.c ------------------------------------------------------------------------------------------------------ */
 
 void ks_flush_all(fc_keyspace *k);
-/* Remove up to `limit` keys that have expired by the keyspace's time, and return their number. */
+/* Removes up to `limit` keys that had expired by the time of the last write (k->now_ms), and returns their number. */
 uint64_t ks_remove_expired(fc_keyspace *k, uint64_t limit);
-/* Frees about `items` lazily deleted items, from collections first and then from flushed tables. Returns false if there
- * was nothing to free. */
+/* Frees about `items` items of deleted data: first from large deleted collections, then from hash tables that FLUSHALL
+ * discarded. Returns false if there was nothing to free. */
 bool ks_lazy_free_step(fc_keyspace *k, uint32_t items);
 
 /* --- limits.c ----------------------------------------------------------------------------------------------------- */

@@ -130,7 +130,8 @@ static void export_stream_entry(writer *w, const list *l, list_pos at)
     end(w);
 }
 
-/* Preserves the stream's last ID when that entry has been deleted, so that the ID is never reused. */
+/* Emits XADD and XDEL of a dummy entry with the ID `last`. This restores the last ID of a stream whose newest entry was
+ * deleted, so that the ID is never reused. */
 static void export_last_id(writer *w, stream_id last)
 {
     char text[STREAM_ID_TEXT_MAX];

@@ -6,8 +6,8 @@
 #include "fc/base/hash.h"
 #include "fc/kv/keyspace.h"
 
-/* These allocators abort on failure, as in Redis: a replica that could not apply a committed write would diverge.
- * memory_max is meant to prevent this. */
+/* These allocators abort on failure, as in Redis: a replica that could not apply a committed write would diverge. The
+ * keyspace's memory limit is meant to reject writes before allocation fails. */
 void *ks_malloc(size_t n);
 void *ks_realloc(void *p, size_t n);
 
@@ -41,7 +41,7 @@ void ks_signal_ready(fc_keyspace *k, fc_slice key);
 /* Returns the secret hash key, which `k` owns. It may differ between replicas, so no write may depend on it. */
 const fc_hash_key *ks_hash_key(const fc_keyspace *k);
 
-/* --- limits.c: bounds on what one command may cost. Both return false after they have replied with an error. */
+/* --- limits.c: bounds on the memory and work of one command --- */
 
 /* Checks that a result of `bytes` bytes fits within the hard memory limit; otherwise replies with OOM and returns
  * false. It may free expired keys, but pointers to other entries stay valid. */
@@ -65,8 +65,8 @@ static inline bool subtracts_by_removal(const source_sizes *sizes, uint32_t n)
 
 /* --- operations that each collection type implements -------------------------------------------------------------- */
 
-/* Snapshots serialize collections above this many bytes incrementally. It must exceed the size of any packed dict or
- * sorted set. */
+/* Snapshots serialize collections above this many bytes incrementally. The threshold must exceed the size of any hash,
+ * set or sorted set in the compact encoding, which can only be serialized whole. */
 #define VIEW_MIN (1u << 16)
 
 typedef struct collection_ops {
@@ -78,21 +78,23 @@ typedef struct collection_ops {
     void *(*clone)(const void *value);             /* Returns a copy of the collection, for the COPY command. */
     void (*track)(void *value);                    /* Starts recording changes to the value in the undo log (undo.h). */
     int (*write)(const void *value, fc_grow *out); /* Serializes the value. Returns 0, or -1 if `out` cannot grow. */
-    /* A view produces the same bytes as `write`, but incrementally while the value changes. It is used for values over
-     * VIEW_MIN bytes. A value has at most one view, and `free` returns false until it ends. view_write returns 1
-     * if more remains, 0 when done, or -1 if `out` cannot grow. */
+    /* These functions serialize a point-in-time view of a value over VIEW_MIN bytes in steps, while commands modify the
+     * value. The output equals that of `write`. A value has at most one view, and cannot be freed before view_end.
+     * view_write returns 1 if more remains, 0 when done, or -1 if `out` cannot grow. */
     void (*view_begin)(void *value);
     int (*view_write)(void *value, size_t bytes, fc_grow *out);
     void (*view_end)(void *value);
-    void *(*read)(const char *p, size_t n, const fc_hash_key *key); /* Returns NULL if the data is corrupt. */
-    const char *(*encoding)(const void *value);                     /* Returns the name that OBJECT ENCODING reports. */
+    /* Deserializes the output of `write`. Returns NULL if the data is corrupt. */
+    void *(*read)(const char *p, size_t n, const fc_hash_key *key);
+    const char *(*encoding)(const void *value); /* Returns the name that OBJECT ENCODING reports. */
 } collection_ops;
 
 extern const collection_ops ks_list_ops, ks_set_ops, ks_zset_ops, ks_hash_ops, ks_stream_ops;
 
 /* --- Redis-compatible argument parsing and replies (reply.c) ------------------------------------------------------ */
 
-bool ks_read_integer(fc_slice text, int64_t *v); /* On failure, the caller writes the error reply. */
+/* Parses a decimal integer as strictly as Redis does. Returns false if it is invalid. */
+bool ks_read_integer(fc_slice text, int64_t *v);
 bool ks_read_double(fc_slice text, double *v);
 /* Like ks_read_double, but also accepts an empty string, leading spaces, overflow and underflow, as Redis does in
  * ranges.

@@ -7,7 +7,7 @@
 
 static pack **pack_at(const list *l, uint32_t i) { return &l->packs[l->first + i]; }
 
-/* Inserts a pack at index i, shifting the shorter side of the array. */
+/* Inserts the list node `p` at index i of the node array, shifting whichever side of the array is shorter. */
 static void link_pack(list *l, uint32_t i, pack *p)
 {
     if (l->first == 0 || l->first + l->used == l->capacity) {
@@ -71,7 +71,8 @@ static void add_pack(list *l, uint32_t i, pack *p)
     }
 }
 
-/* Releases one reference to a pack, which the list may share with a snapshot view. */
+/* Frees a list node. If the list and a snapshot share it, only clears the flag, so that the remaining owner frees
+ * it. */
 static void release_pack(pack *p)
 {
     if (p->shared)
@@ -137,7 +138,7 @@ static bool fits_in_pack(const list *l, uint32_t i, fc_slice text)
     return pack_used(*pack_at(l, i)) + pack_cost(text.n) <= LIST_PACK;
 }
 
-/* Inserts an item between packs i - 1 and i: into either one if it fits, otherwise into a new pack. */
+/* Inserts an item between the list nodes i - 1 and i: into either one if it fits, otherwise into a new node. */
 static void insert_between(list *l, uint32_t i, fc_slice text)
 {
     if (i > 0 && fits_in_pack(l, i - 1, text)) {
@@ -204,7 +205,7 @@ list_pos list_seek(const list *l, uint64_t index)
 
 fc_slice list_get(const list *l, list_pos where) { return pack_get(*pack_at(l, where.pack), where.at, NULL); }
 
-/* Converts a position at the end of a pack to the start of the next pack. */
+/* Converts a position at the end of a list node to the start of the next node, if there is one. */
 static list_pos normalize_pos(const list *l, list_pos where)
 {
     if (where.pack + 1 < l->used && where.at == (*pack_at(l, where.pack))->end)

@@ -1,14 +1,15 @@
-/* A list of strings, stored as an array of packs of about LIST_PACK bytes each.
+/* A list of strings, stored as an array of nodes. Each node is a pack (pack.h, like a Redis listpack) of about
+ * LIST_PACK bytes.
  *
- * The array has spare capacity at both ends, so pushes and pops are cheap. Access by index scans the pack counts and
- * then one pack. A linked list of packs (Redis' quicklist) was slower: its cache misses are serial, while those of an
- * array overlap. */
+ * The array has spare capacity at both ends, so pushes and pops are cheap. Access by index sums the nodes' item counts
+ * and then scans one node. Linked nodes (Redis' quicklist) were slower: their cache misses are serial, while those of
+ * an array overlap. */
 #ifndef FC_KV_KEYSPACE_LIST_H
 #define FC_KV_KEYSPACE_LIST_H
 
 #include "pack.h"
 
-#define LIST_PACK 4096u /* Target pack size in bytes. A longer item gets its own pack. */
+#define LIST_PACK 4096u /* Target size of a list node in bytes. A longer item gets its own node. */
 
 typedef struct list_view list_view;
 
@@ -17,13 +18,13 @@ typedef struct list {
     uint32_t first, used, capacity;
     bool tracked; /* Changes go to the undo log (undo.h). */
     uint64_t count;
-    uint64_t bytes;  /* Total size of the entries in all packs. */
+    uint64_t bytes;  /* Total encoded size of the list's items. */
     list_view *view; /* NULL unless a snapshot is serializing the list. */
 } list;
 
 /* The position of an item, or of the end of the list. Valid until the next modification. */
 typedef struct list_pos {
-    uint32_t pack; /* Pack index, relative to list.first. */
+    uint32_t pack; /* Index of the list node that holds the item, relative to list.first. */
     uint32_t at;
 } list_pos;
 

@@ -66,7 +66,8 @@ static void grow(members *t)
     t->capacity += MEMBER_SLOTS;
 }
 
-/* Keeps one spare segment, so that alternating inserts and removals do not allocate each time. */
+/* Frees the last segment of slots once two are unused. Keeping one spare means that alternating inserts and removals do
+ * not allocate each time. */
 static void shrink(members *t)
 {
     if (t->capacity > MEMBER_SLOTS && t->capacity - t->count >= 2 * MEMBER_SLOTS) {
@@ -176,7 +177,9 @@ struct members_view {
     uint32_t count; /* Member count when this snapshot of the table was started. */
     uint32_t at;    /* Index of the next member to write. */
     member_writer *write;
-    saved_member **segments[]; /* Saved members by original index, segmented like the table. NULL means unchanged. */
+    /* Old states of the members that changed during the snapshot, by original index, in arrays of MEMBER_SLOTS. NULL
+     * means unchanged. */
+    saved_member **segments[];
 };
 
 void members_view_begin(members *t, member_writer *write)

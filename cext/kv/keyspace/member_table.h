@@ -29,17 +29,19 @@ typedef struct member_slot {
     member *chain;
 } member_slot;
 
-#define MEMBER_SLOTS 512u /* Slots per segment. Only the first segment starts smaller. */
+/* Slots per allocation (segment). The first segment starts at one slot and doubles up to this size. */
+#define MEMBER_SLOTS 512u
 
 typedef struct members_view members_view;
 
 typedef struct members {
     member_slot **segments;
-    const fc_hash_key *key; /* Borrowed from the keyspace. */
+    const fc_hash_key *key; /* Secret key of the hash function, owned by the keyspace. */
     uint32_t count, capacity;
-    uint64_t bytes;     /* Total size of the members, maintained by the owner. */
+    uint64_t bytes;     /* Total size of the members. The dict or sorted set that owns the table updates it. */
     members_view *view; /* NULL unless a snapshot is serializing the table. */
-    bool tracked;       /* The owner adds each change to the undo log (undo.h). */
+    /* Whether the dict or sorted set that owns the table must record its changes in the undo log (undo.h). */
+    bool tracked;
 } members;
 
 static inline fc_slice member_name(const member *m) { return (fc_slice){(const char *)m + m->name, m->n}; }

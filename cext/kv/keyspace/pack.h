@@ -15,7 +15,7 @@ typedef struct pack {
     uint32_t capacity : 30;
     /* This pack was created after undo logging began, so changes to it need no undo record (undo.h). */
     uint32_t scratch : 1;
-    uint32_t shared : 1; /* A snapshot view also references the pack, so it must not change. */
+    uint32_t shared : 1; /* A running snapshot also references this pack, so the list must copy it before a change. */
     char bytes[];
 } pack;
 
@@ -27,7 +27,7 @@ pack *pack_clone(const pack *p);
 uint32_t pack_cost(size_t n);
 static inline uint32_t pack_used(const pack *p) { return p->end - p->begin; }
 
-/* Returns the length of the trailer that encodes `size`. */
+/* Returns the length in bytes of an entry's trailer, which stores the entry's `size` for backward traversal. */
 static inline uint32_t pack_tail(uint32_t size)
 {
     return size < 1u << 7 ? 1 : size < 1u << 14 ? 2 : size < 1u << 21 ? 3 : size < 1u << 28 ? 4 : 5;

@@ -65,7 +65,7 @@ void ranks_add(ranks *r, rank_node *m)
     path search = path_to(r, &e);
     for (uint32_t level = 0; level < RANKS_HEIGHT; level++) {
         rank_link *link = search.links[level];
-        /* Members between this link's node and the insertion point. */
+        /* The number of members between this link's node and the insertion point. */
         uint32_t span = search.ranks[0] - search.ranks[level];
         if (level >= m->height) {
             link->span++;

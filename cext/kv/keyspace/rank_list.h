@@ -7,17 +7,17 @@
 
 #include "member_table.h"
 
-#define RANKS_HEIGHT 16u /* enough for 4**16 members */
+#define RANKS_HEIGHT 16u /* Maximum height of the skip list, enough for 4**16 members. */
 
 typedef struct rank_node rank_node;
 
 typedef struct rank_link {
     rank_node *next;
-    uint32_t span; /* Rank distance to `next`, unless that is NULL. */
+    uint32_t span; /* Number of positions by which this link advances. Meaningless if `next` is NULL. */
 } rank_link;
 
 struct rank_node {
-    member member; /* The name is stored after the links. */
+    member member; /* The node's hash table header. The member's name is stored after `links`. */
     double score;
     rank_node *before;
     uint32_t height;
@@ -32,7 +32,8 @@ typedef struct ranks {
 
 /* A range bound. If `after` is set, members equal to the bound sort before it. */
 typedef struct zset_bound {
-    enum { BY_SCORE, BY_NAME, BY_BOTH, AFTER_ALL } by; /* AFTER_ALL sorts after all members. */
+    /* What to compare with the bound. AFTER_ALL is a bound above every member. */
+    enum { BY_SCORE, BY_NAME, BY_BOTH, AFTER_ALL } by;
     bool after;
     double score;
     fc_slice name;

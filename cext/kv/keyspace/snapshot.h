@@ -15,7 +15,8 @@
 #define SNAPSHOT_HEADER 'K'
 #define SNAPSHOT_FORMAT 1
 #define SNAPSHOT_PART 'P'
-#define SNAPSHOT_IN_PARTS 128u /* Record flag: the value is in preceding 'P' records. Must not overlap entry.flags. */
+/* Flag of a key record whose value is in the preceding SNAPSHOT_PART records. Must not overlap entry.flags. */
+#define SNAPSHOT_IN_PARTS 128u
 
 /* Returns whether the entry belongs in the snapshot and has not been written yet. */
 static inline bool needs_snapshot(const fc_keyspace *k, const entry *e)

@@ -71,7 +71,8 @@ static bool load_key(fc_keyspace *k, const record *r)
     const fc_call call = {.index = r->version};
     entry *e = ks_find(k, r->key, &call);
     if (e != NULL)
-        /* Ignore a duplicate. A key is written twice if it was saved before a command that then left it unchanged. */
+        /* Ignore a duplicate. A snapshot saves a key early when a command is about to modify it. If the command then
+         * changes nothing, the table scan writes the key again. */
         return true;
     if (r->type == KV_STRING) {
         e = ks_put_string(k, r->key, NULL, r->value, false, &call);

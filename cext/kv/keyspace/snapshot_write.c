@@ -1,6 +1,6 @@
 /* Incremental point-in-time snapshots. A table scan writes unchanged keys, and other keys are written just before they
- * change. Versions distinguish the two, so entries need no flag. Large collections are written in parts through a view
- * (collection_ops). */
+ * change. The scan skips keys whose version is newer than the snapshot, so entries need no "written" flag. Large
+ * collections are written in parts (collection_ops.view_write). */
 #include "fc/base/event.h"
 #include "snapshot.h"
 

@@ -40,7 +40,7 @@ size_t stream_id_write(char out[STREAM_ID_TEXT_MAX], stream_id id)
     return n + write_number(out + n, id.seq);
 }
 
-/* --- item format: the ID and, for an entry, a string count and the strings ---------------------------------------- */
+/* --- encoding of an entry: its ID, the number of fields and values, and those strings --- */
 
 static stream_id id_of(fc_slice item) { return (stream_id){fc_get64(item.p), fc_get64(item.p + 8)}; }
 
@@ -121,8 +121,8 @@ bool stream_at_end(const list *l, list_pos where)
 
 stream_id stream_id_at(const list *l, list_pos where) { return id_of(list_get(l, where)); }
 
-/* Binary-searches for the last pack that starts with a smaller ID. Pack 0 starts with the header item and is never
- * compared. */
+/* Binary-searches for the last list node that starts with an ID below `id`, then scans forward. Node 0 starts with the
+ * stream's header instead of an entry, and is never compared. */
 list_pos stream_seek(const list *l, stream_id id)
 {
     uint32_t low = 0, high = l->used - 1;

@@ -139,7 +139,9 @@ void table_init(table *t, uint64_t now_ms)
 bucket *table_bucket_at(const table *t, uint64_t position, uint64_t *next)
 {
     uint64_t hash = reversed(position), mask = mask_of(t, hash);
-    *next = reversed(hash | ~mask) + 1; /* The bucket covers all positions with this bit prefix. */
+    /* Scan positions are bit-reversed hashes. The next bucket starts after the highest position that maps to this
+     * one. */
+    *next = reversed(hash | ~mask) + 1;
     return bucket_at(t, hash & mask);
 }
 
@@ -156,7 +158,8 @@ entry *table_find(const table *t, uint64_t hash, fc_slice key)
     for (const bucket *b = home_of(t, hash); b != NULL; b = b->next) {
         uint64_t tags;
         memcpy(&tags, b->tag, sizeof tags);
-        /* Matching tags become zero bytes. Bytes after a match can be false positives, which is_key rejects. */
+        /* Compare all one-byte hash tags of the bucket at once: XOR turns matches into zero bytes, and `hits` marks
+         * those. This bit trick can yield false positives, which is_key rejects. */
         uint64_t x = tags ^ wanted, hits = (x - 0x0101010101010101ull) & ~x & 0x8080808080808080ull;
         for (hits &= (UINT64_C(1) << (8 * b->used)) - 1; hits; hits &= hits - 1) {
             entry *e = b->slot[__builtin_ctzll(hits) / 8];

@@ -60,7 +60,7 @@ struct bucket {
 
 typedef struct table table;
 struct table {
-    bucket *segment[48]; /* Segment i has 2**i buckets, so buckets never move. */
+    bucket *segment[48]; /* The bucket arrays. Array i has 2**i buckets; growth adds an array, so buckets never move. */
     uint64_t buckets, keys;
     uint64_t bytes;
     fc_wheel wheel; /* Expiry timers, in milliseconds. */
@@ -86,7 +86,7 @@ entry **table_slot(const table *t, const entry *e);
 bucket *table_last(const table *t);
 void table_drop_last(table *t);
 
-/* --- positions ---------------------------------------------------------------------------------------------------- */
+/* --- scan cursors --- */
 
 static inline uint64_t reversed(uint64_t v)
 {
@@ -95,7 +95,8 @@ static inline uint64_t reversed(uint64_t v)
     v = (v >> 4 & 0x0F0F0F0F0F0F0F0Full) | (v & 0x0F0F0F0F0F0F0F0Full) << 4;
     return __builtin_bswap64(v);
 }
-/* Returns the bucket that covers `position`. *next receives the position of the next bucket, or 0 after the last. */
+/* Returns the bucket for the scan cursor `position`, which starts at 0. *next receives the cursor of the next bucket,
+ * or 0 after the last. */
 bucket *table_bucket_at(const table *t, uint64_t position, uint64_t *next);
 
 #endif

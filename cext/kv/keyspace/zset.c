@@ -301,7 +301,7 @@ static void zset_track(void *value)
         members_track(z->table);
 }
 
-/* Snapshot format: either 0 and the pack, or the member count and each score and name in table order. */
+/* Writes one member of a large sorted set to a snapshot: its 8-byte score and its length-prefixed name. */
 static bool write_ranked(const member *m, fc_grow *out)
 {
     double score = ((const rank_node *)m)->score;
@@ -323,7 +323,8 @@ static int write_view(void *value, size_t bytes, fc_grow *out)
 }
 static void end_view(void *value) { members_view_end(((zset *)value)->table); }
 
-/* Rejects duplicate names, which would corrupt the skip list after conversion to a table. */
+/* Loads a small sorted set from a snapshot. Returns false if the data is corrupt or repeats a name, which would break
+ * the skip list once the set grows. */
 static bool read_packed(zset *z, const char *p, const char *end)
 {
     pack *items = pack_read(&p, end);

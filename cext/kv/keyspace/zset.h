@@ -8,7 +8,7 @@
 #include "pack.h"
 #include "rank_list.h"
 
-/* Limits of the pack encoding, equal to the Redis defaults. */
+/* Maximum member count and name length of the compact (listpack-like) encoding, equal to the Redis defaults. */
 #define ZSET_PACK_COUNT 128u
 #define ZSET_PACK_TEXT 64u
 
@@ -54,8 +54,8 @@ typedef struct zset_iter {
 zset_iter zset_from(const zset *z, uint32_t rank, bool reverse);
 bool zset_next(zset_iter *w, zset_item *item);
 
-/* Returns a member by storage index, for sampling and scanning. The index equals the rank only while the set is
- * packed. */
+/* Returns a member by storage index, for sampling and scanning. The index equals the member's rank only in the compact
+ * encoding of small sets. */
 zset_item zset_member(const zset *z, uint32_t index);
 
 #endif

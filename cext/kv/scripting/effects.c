@@ -1,15 +1,16 @@
-/* Replication of scripts by their effects.
+/* Replication of Lua scripts by their effects: the log stores a script's writes instead of the script.
  *
- * A batch that contains scripts never goes to the log. When all earlier entries have been applied, it runs as a trial
- * (fc_keyspace_trial_begin) that produces another batch. There each script is replaced by the write commands that it
- * executed, and its reply and messages are kept in `unlogged`. The trial is rolled back, and the new batch is committed
- * and applied like any other. So a script runs once, and nothing that it does is visible before the commit.
+ * A batch of requests that contains scripts waits until all earlier log entries are applied. It then runs tentatively
+ * (a "trial"; see fc_keyspace_trial_begin) to produce an output batch. In that batch, each script is replaced by the
+ * write commands that it executed; its reply and Pub/Sub messages are kept in batch.unlogged. The trial is rolled back,
+ * and the output batch is committed and applied like any other. So a script runs once, and nothing that it does is
+ * visible before the commit.
  *
  * The trial runs on a fiber and yields to the event loop between time slices, which keeps Raft and the control plane
  * alive. While it is suspended, the keyspace holds uncommitted changes. Clients therefore wait or receive BUSY, and the
  * shard applies no entries and writes no snapshot.
  *
- * The trial also enforces the memory limits. A command that they reject is left out, so the new entry needs none. */
+ * Commands that exceed a memory limit during the trial are left out, so the output batch is applied without limits. */
 #include <inttypes.h>
 
 #include "fc/base/event.h"
@@ -83,7 +84,8 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     call.memory = x->memory;
     if (!writes)
         call.seed = fc_hash_next(&x->s->rng);
-    else if ((command->flags & FC_COMMAND_GROWS) && is_disk_full(x->s)) /* The log would refuse the whole batch. */
+    else if ((command->flags & FC_COMMAND_GROWS) && is_disk_full(x->s))
+        /* Abort only this request; otherwise the full disk would fail all requests in the same log entry. */
         x->stop = KV_DISK_FULL;
     else if (memory_max && before.bytes - x->memory_before > (int64_t)memory_max)
         x->stop = TOO_MUCH_DATA;
@@ -110,7 +112,7 @@ void kvs_script_publish(scripts *x, const fc_slice *args)
         require_memory(kvs_args_pack(&x->output->unlogged, args, 3));
 }
 
-/* --- the trial ---------------------------------------------------------------------------------------------------- */
+/* --- tentative execution of a batch --- */
 
 static script_result begin_result(scripts *x, const item *it)
 {
@@ -140,8 +142,8 @@ static void end_result(scripts *x, const item *it, script_result *result)
     out->n = 0;
 }
 
-/* Runs a script that is wrapped in the idempotency command ONCE, and stores its reply under the token with an extra
- * write. Nothing is stored if the script was rejected (NOSCRIPT or OOM), so that the client can retry. */
+/* Runs a script that is wrapped in the idempotency command ONCE. An extra write stores its reply under the client's
+ * idempotency token. Nothing is stored if the script was rejected (NOSCRIPT or OOM), so that the client can retry. */
 static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->s->out;
@@ -298,8 +300,8 @@ static void run_trial(void *arg)
              kvs_coarse_ns() < until_ns);
     bool may_report_expiry = x->has_plain_reads || fc_keyspace_trial_stats(sh->keyspace).changes > 0;
     fc_keyspace_trial_rollback(sh->keyspace);
-    /* Drop a log entry without commands, unless its timestamp is needed to make the expiry of keys permanent
-     * (expiry.c). */
+    /* A batch without writes needs no log entry, unless a reply may have shown a key as expired. The entry's timestamp
+     * then makes that expiry permanent (expiry.c). */
     if (x->output->entry.len == ENTRY_HEADER_BYTES && !(may_report_expiry && kvs_shard_may_have_overdue_keys(sh)))
         x->output->entry.len = 0;
 }

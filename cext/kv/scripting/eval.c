@@ -112,7 +112,7 @@ void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
     name[SCRIPT_NAME_BYTES - 1] = 0;
 }
 
-/* Work for a function that runs in Lua's protected mode. */
+/* The arguments and results of loading or running one script, passed through lua_cpcall. */
 typedef struct task {
     char name[SCRIPT_NAME_BYTES];
     /* Script source that has not been passed to the compiler yet. source.p is NULL if the client sent only the SHA1
@@ -138,7 +138,8 @@ static uint64_t thread_cpu_ns(void)
     return (uint64_t)t.tv_sec * FC_NS_PER_S + (uint64_t)t.tv_nsec;
 }
 
-/* Gives the source to the compiler in pieces, and ends it early if compilation must stop. */
+/* Implements lua_Reader: returns the next piece of the script's source. Returns NULL early if the script was aborted or
+ * compilation takes too long. */
 static const char *read_source(lua_State *L, void *ctx, size_t *n)
 {
     scripts *x = kvs_script_context(L);

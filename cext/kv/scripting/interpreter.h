@@ -16,13 +16,13 @@
 #include "kv/server/server.h"
 #include "scripting.h"
 
-#define SCRIPT_NAME_BYTES 41u /* a SHA1 digest in hexadecimal, and a NUL */
+#define SCRIPT_NAME_BYTES 41u /* Size of a SHA1 digest in hexadecimal, plus a NUL. */
 
 struct scripts {
     server *s;
 
-    /* The Lua interpreter. Its registry caches the compiled scripts by SHA1 digest. */
-    lua_State *L; /* NULL until it is needed */
+    /* The Lua interpreter, or NULL until first use. Its registry caches the compiled scripts by SHA1 digest. */
+    lua_State *L;
     size_t used, limit;
     size_t rehook_at; /* Heap size in bytes above which the hook that interrupts scripts must run more often. */
     uint32_t allocations;
@@ -45,21 +45,22 @@ struct scripts {
     fc_slice *args;
     uint32_t args_max;
 
-    /* The request that is running: a script, or a transaction. */
+    /* The following fields describe the running request, which is a script or a transaction. */
     uint64_t started_ns;
     uint64_t writes_ns; /* Time spent in the request's write commands. */
-    /* Bytes of `output` that do not count towards this request's size limit: earlier requests, and its own replies. */
+    /* Bytes of the output batch that are exempt from the running request's size limit: all output of earlier requests,
+     * plus this request's replies. */
     size_t output_before;
     int64_t memory_before;
     fc_memory_limits memory; /* Limits for the request's next write. */
     const char *stop;        /* The error that aborts the request and discards its effects, or NULL. */
     bool reported_busy;
 
-    /* The script that is running. */
+    /* The following fields describe the running script. */
     client *client;
     uint32_t slot; /* In a cluster, the hash slot of the declared keys. */
     bool read_only;
-    uint64_t random;   /* the state of math.random */
+    uint64_t random;   /* Generator state of math.random. */
     fc_resp_out reply; /* The reply to the current redis.call. */
 };
 
@@ -69,9 +70,10 @@ struct scripts {
 scripts *kvs_scripts_of(server *s);
 /* Lets the event loop run if the time slice is used up. */
 void kvs_script_yield_if_due(scripts *x);
-/* Executes a command of the keyspace for the script, and records it if it changes anything. `out` must be empty. */
+/* Executes a data command for redis.call and writes its reply to `out`, which must be empty. If the command changes
+ * anything, it is also recorded for replication. */
 void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out);
-/* Records a PUBLISH or SPUBLISH command, which is executed after the commit. */
+/* Records a script's PUBLISH or SPUBLISH command. The message is sent after the script's writes are committed. */
 void kvs_script_publish(scripts *x, const fc_slice *args);
 /* Replies to SCRIPT KILL. */
 void kvs_script_kill(server *s);
@@ -102,7 +104,7 @@ extern const luaL_Reg kvs_script_pattern_functions[];
 
 /* Pushes the RESP reply at `p` onto the Lua stack as a value, and returns a pointer past the reply. */
 const char *kvs_script_push_reply(lua_State *L, const char *p);
-/* Pops a value and writes it as a reply. */
+/* Pops a value from the Lua stack and writes it to `out` as a RESP reply. `depth` is its nesting level, initially 0. */
 void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth);
 /* Gets a string field of the table on top of the stack, ignoring metamethods. Returns false if there is none. */
 bool kvs_script_string_field(lua_State *L, const char *name, fc_slice *value);

@@ -215,7 +215,8 @@ static const char *match(matcher *m, const char *s, const char *p)
     return s;
 }
 
-/* Finds the first match at or after `from`, or only at `from` if `anchored`. Its p is NULL if there is none. */
+/* Returns the first match at or after `from`, or only at `from` if `anchored`. Returns a NULL slice if there is
+ * none. */
 static fc_slice search(matcher *m, const char *from, const char *pattern, bool anchored)
 {
     for (; from <= m->end; from++) {
@@ -241,7 +242,7 @@ static void begin(matcher *m, lua_State *L, int subject)
     m->depth = m->count = 0;
 }
 
-/* If the pattern has no captures, capture 0 is the whole match. */
+/* Pushes capture `index` onto the Lua stack. If the pattern has no captures, capture 0 is the whole match. */
 static void push_capture(matcher *m, int index, fc_slice whole)
 {
     if (index > 0 && index >= m->count)

@@ -24,8 +24,8 @@ static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice
     return kvs_slot_of_keys(c, args, argc, &slot) && (slot == NO_SLOT || slot == x->slot);
 }
 
-/* Runs a command that is not about keys. As in Redis, TIME advances, while keys expire by the time at which the script
- * started. */
+/* Runs a server command such as PING or PUBLISH for a script, or rejects it. As in Redis, TIME returns the current
+ * time, although key expiry uses the script's start time. */
 static void run_server_command(scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
     static const char *const HARMLESS[] = {"echo", "info", "ping", "pubsub", "select", "time"};
@@ -79,7 +79,7 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
     }
 }
 
-/* Raises an error table, as a failed command does. */
+/* Raises the Lua error {err = message}, as a failed redis.call does. */
 static int fail(lua_State *L, const char *message)
 {
     lua_createtable(L, 0, 1);
@@ -106,7 +106,8 @@ static int call(lua_State *L, bool raise)
     int argc = lua_gettop(L);
     if (argc == 0)
         return fail(L, "ERR Please specify at least one argument for this redis lib call");
-    /* A longer array is allocated as Lua userdata, so that it does not leak if a Lua error unwinds this function. */
+    /* More than ARGS_ON_STACK arguments go into Lua userdata, which does not leak if a Lua error unwinds this
+     * function. */
     fc_slice few[ARGS_ON_STACK];
     fc_slice *args = argc <= ARGS_ON_STACK ? few : lua_newuserdata(L, (size_t)argc * sizeof *args);
     for (int i = 0; i < argc; i++) {

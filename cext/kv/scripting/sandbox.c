@@ -41,7 +41,7 @@ static const char PRELUDE[] =
 /* Calls the standard library function that the current wrapper replaces, which is stored in its first upvalue. */
 static int call_original(lua_State *L) { return lua_tocfunction(L, lua_upvalueindex(1))(L); }
 
-/* --- base --------------------------------------------------------------------------------------------------------- */
+/* --- Lua's base library --- */
 
 /* Replaces unpack(), whose result count can overflow in Lua 5.1.5 (CVE-2025-46817). */
 static int base_unpack(lua_State *L)
@@ -57,7 +57,7 @@ static int base_unpack(lua_State *L)
     return (int)(last - first) + 1;
 }
 
-/* As in Redis, the error of a failed command is returned as a string. */
+/* Wraps pcall() so that, as in Redis, it returns the error of a failed redis.call as a string instead of a table. */
 static int base_pcall(lua_State *L)
 {
     fc_slice error;
@@ -93,7 +93,7 @@ static int base_xpcall(lua_State *L)
     return lua_gettop(L);
 }
 
-/* --- table -------------------------------------------------------------------------------------------------------- */
+/* --- Lua's table library --- */
 
 /* Raises an error if argument 1 is a read-only table, and otherwise returns its length. This check is needed because
  * the table library bypasses __newindex. */
@@ -113,8 +113,8 @@ static int check_writable(lua_State *L)
     return (int)length;
 }
 
-/* Copies t[from] to t[to] in argument 1, and periodically lets the script yield or abort. A sparse table of 31 elements
- * can have a length of 2**30, so the memory limit does not bound the calling loop. */
+/* Sets t[to] = t[from], where t is Lua argument 1, and periodically lets the script yield or abort. The caller's loop
+ * can be very long despite the memory limit: Lua can report a length of 2**30 for a sparse table of 31 elements. */
 static void move_element(lua_State *L, int from, int to)
 {
     if (from % 1024 == 0)

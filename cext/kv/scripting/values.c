@@ -136,7 +136,8 @@ static void put_table(lua_State *L, fc_resp_out *out, int depth)
         lua_pop(L, 1);
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, (uint64_t)count);
-    kvs_script_check(L); /* Tables that share their elements can expand to an exponentially long reply. */
+    /* Let the script yield or abort: nested references to the same table can expand to an exponentially long reply. */
+    kvs_script_check(L);
     for (int i = 1; i <= count && !out->failed; i++) {
         lua_rawgeti(L, -1, i);
         kvs_script_put_value(L, out, depth + 1);

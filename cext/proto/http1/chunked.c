@@ -30,8 +30,9 @@ static int size_byte(fc_chunked *d, char c)
     return c == ' ' || c == '\t' ? EXT_BLANK : FAILED;
 }
 
-/* Extensions are discarded, so only control characters, which could make the line ending ambiguous, are rejected.
- * Whitespace after the size (BWS) must be followed by ';'. */
+/* Handles one byte of a chunk extension and returns the next state. Extensions are discarded, so only control
+ * characters, which could make the line ending ambiguous, are rejected. Whitespace after the chunk size must be
+ * followed by ';'. */
 static int ext_byte(fc_chunked *d, char c)
 {
     if (d->state == EXT && c == '\r')

@@ -5,9 +5,8 @@
 
 #include "proto/names.h"
 
-/* A perfect hash over (length, first letter, last letter but one), found by trying all small multipliers. Two names in
- * one slot would be an overridden initialiser, which is a warning under -Wextra, and test_http1.c looks up each name.
- */
+/* A perfect hash of a header name's length, first letter and second-to-last letter, found by trying all small
+ * multipliers. A collision would cause a -Woverride-init warning and fail test_http1.c. */
 #define NAME_SLOTS 64u
 #define NAME_MAX_LEN 19u
 #define NAME_MIN_LEN 2u

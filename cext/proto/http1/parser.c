@@ -8,7 +8,7 @@
 
 typedef struct parser {
     const char *buf;
-    size_t n; /* bytes that may belong to the head: min(len, head_bytes_max) */
+    size_t n; /* Number of bytes of `buf` to parse: its length, capped at head_bytes_max. */
     fc_http1_head *head;
     fc_http1_rules rules;
     fc_scan scan;
@@ -207,13 +207,13 @@ static int parse_fields(parser *p, size_t at)
 {
     const char *const buf = p->buf;
     const uint32_t special = p->rules.special;
-    /* Lines that end by this offset may take the fast path. Allowing obs-fold disables it. */
+    /* Header lines that end by this offset may take the fast path. It is 0 if folded lines (obs-fold) are allowed. */
     const size_t simple_end = p->rules.flags & FC_HTTP1_LENIENT_OBS_FOLD ? 0 : p->n;
     fc_http1_head *const head = p->head;
     fc_http1_field *field = head->fields, *const fields_end = field + head->fields_max;
     for (;;) {
-        /* Both searches start at the beginning of the line, to avoid a data dependency. Control bytes are also
-         * non-token bytes, so if the name ends in a colon, eol is the end of the value. */
+        /* Search for the end of the name and the end of the line from the same offset, so that the CPU can overlap both
+         * searches. A valid name has no control bytes, so the first control byte ends the value. */
         const size_t name_end = fc_scan_nontoken(&p->scan, at);
         size_t eol = fc_scan_ctl(&p->scan, at), colon = name_end, next = eol + 2;
         if (FC_UNLIKELY(next > simple_end || memcmp(buf + eol, "\r\n", 2) != 0 || buf[colon] != ':' || name_end == at ||

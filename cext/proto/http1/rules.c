@@ -1,4 +1,5 @@
-/* Framing, connection and Host: RFC 9112 3.2, 6 and 9; RFC 9110 7.2, 7.6.1, 7.8, 8.6, 10.1.1, 10.1.4. */
+/* Validates the headers that determine body framing, connection reuse and the host (RFC 9112 3.2, 6 and 9; RFC 9110
+ * 7.2, 7.6.1, 7.8, 8.6, 10.1.1 and 10.1.4). */
 #include "rules.h"
 
 #include <string.h>
@@ -7,7 +8,7 @@
 #include "proto/names.h"
 #include "proto/scan.h"
 
-/* 18 digits cannot overflow 63 bits; a longer body than 888 petabytes is a mistake or an attack. */
+/* Maximum digits in Content-Length. 18 digits allow 888 PiB and cannot overflow 63 bits. */
 #define LENGTH_DIGITS_MAX 18
 
 static bool is_blank(char c) { return c == ' ' || c == '\t'; }
@@ -164,7 +165,7 @@ int fc_http1_rules_apply(fc_http1_rules *rules, const char *buf, const fc_http1_
     case FC_FIELD_TE:
         head->te_trailers |= fc_http_list_has(value.p, value.n, "trailers", 8);
         break;
-    case FC_FIELD_EXPECT: /* RFC 9110 10.1.1: the expectation is ignored in a 1.0 request */
+    case FC_FIELD_EXPECT: /* Expect is ignored in an HTTP/1.0 request (RFC 9110 10.1.1). */
         if (head->minor >= 1)
             result = apply_expect(value, off, head);
         break;
@@ -181,7 +182,7 @@ int fc_http1_rules_apply(fc_http1_rules *rules, const char *buf, const fc_http1_
 static void resolve_connection(const fc_http1_rules *rules, fc_http1_head *head)
 {
     head->keep_alive = !rules->close && (head->minor >= 1 || rules->persist);
-    /* RFC 9110 7.8: Upgrade in a 1.0 message is ignored, and counts only if Connection names it. */
+    /* The Upgrade header counts only in HTTP/1.1, and only if Connection lists "upgrade" (RFC 9110 7.8). */
     head->has_upgrade = head->minor >= 1 && rules->upgrade && (rules->seen & FC_FIELD_BIT(FC_FIELD_UPGRADE));
 }
 

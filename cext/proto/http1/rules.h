@@ -18,7 +18,7 @@ _Static_assert(FC_FIELD_COUNT <= 32, "header IDs must fit in a 32-bit mask");
 typedef struct fc_http1_rules {
     uint32_t flags;   /* Bitmask of the FC_HTTP1_LENIENT_* parsing options. */
     uint32_t special; /* Headers to validate: FC_RULES_REQUEST, FC_RULES_RESPONSE, or 0 for trailers. */
-    uint32_t seen;    /* Special headers seen so far. */
+    uint32_t seen;    /* Bitmask (FC_FIELD_BIT) of the headers that have been validated so far. */
     fc_span host;
     bool close, persist, upgrade; /* Options listed in Connection. */
 } fc_http1_rules;

@@ -45,7 +45,8 @@ static bool bad_quotes(fc_resp_request *request)
     return false;
 }
 
-/* Unquoting needs a copy of the line. The result is never longer than the input. */
+/* Splits an inline command that contains quotes. The unquoted arguments go to request->text, and never need more than
+ * the line's n bytes. */
 static bool split_quoted(fc_resp_request *request, const char *p, size_t n)
 {
     request->text = malloc(n);

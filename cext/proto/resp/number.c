@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* The longest spelling of a finite double in use is printf's "%f" of -DBL_MAX with its six decimals, 317 characters. */
+/* Maximum accepted length of a double. It fits printf("%f", -DBL_MAX), which has 317 characters. */
 #define DOUBLE_TEXT_MAX 320u
 
 static inline bool is_digit(char c) { return c >= '0' && c <= '9'; }
@@ -84,7 +84,8 @@ static double scale_decimal(uint64_t w, unsigned decimals)
     if (w == 0)
         return 0.0;
     uint64_t five = FIVES[decimals];
-    int shift = 63 - __builtin_clzll(five) + __builtin_clzll(w); /* so that the quotient has 63 or 64 bits */
+    /* Scale the numerator so that the quotient has 63 or 64 significant bits. */
+    int shift = 63 - __builtin_clzll(five) + __builtin_clzll(w);
     unsigned __int128 numerator = (unsigned __int128)w << shift;
     uint64_t quotient = (uint64_t)(numerator / five);
     bool inexact = (unsigned __int128)quotient * five != numerator;
@@ -103,7 +104,7 @@ static bool short_decimal(const char *p, size_t n, double *out)
 {
     size_t begin = p[0] == '-', at = begin, point = n;
     uint64_t digits = 0;
-    if (n - at > 20) /* 19 digits and a point */
+    if (n - at > 20) /* At most 19 digits and a decimal point are sure to fit in 64 bits. */
         return false;
     for (; at < n; at++) {
         if (is_digit(p[at])) {
@@ -121,8 +122,8 @@ static bool short_decimal(const char *p, size_t n, double *out)
     return n > begin;
 }
 
-/* strtod and printf use the locale's decimal point. Checking it first avoids newlocale (150 ns). The "C" locale object
- * is static and need not be freed. */
+/* Returns whether the locale's decimal point, which strtod and printf use, is '.'. If so, callers can skip newlocale
+ * (150 ns). The "C" locale object that it would return is static and need not be freed. */
 static bool point_is_dot(void)
 {
     const char *point = nl_langinfo(RADIXCHAR);

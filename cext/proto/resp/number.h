@@ -34,8 +34,8 @@ static inline fc_resp_step fc_resp_crlf(const char *p, size_t n, size_t *at)
     return FC_STEP_ERROR;
 }
 
-/* Parses a uint64_t without leading zeros, followed by CRLF. *at moves past them or to the invalid byte; FC_STEP_MORE
- * leaves it unchanged. */
+/* Parses a uint64_t without leading zeros at p[*at], followed by CRLF. *at moves past the CRLF on success, or to the
+ * invalid byte on error. It is unchanged if more input is needed. */
 static inline fc_resp_step fc_resp_digits(const char *p, size_t n, size_t *at, uint64_t *out)
 {
     size_t i = *at;

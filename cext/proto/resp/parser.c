@@ -3,18 +3,23 @@
 
 #include "number.h"
 
-/* Parser states between tokens. A fully buffered blob is parsed without leaving VALUE. */
+/* Parser states between tokens:
+ *
+ *     VALUE        before a value; a fully buffered bulk string is parsed in this state
+ *     PART         inside a bulk string that is delivered in parts
+ *     CHUNK        in a RESP3 streamed string, before a chunk's ";<length>"
+ *     CHUNK_PART   inside such a chunk
+ *
+ * In PART and CHUNK_PART, blob_left == 0 means that CRLF is next. */
 enum { VALUE = 0, PART, CHUNK, CHUNK_PART };
-/* PART: inside a blob that is delivered in parts. CHUNK: in a streamed string, before ";<length>". CHUNK_PART: inside a
- * chunk. In PART and CHUNK_PART, blob_left == 0 means that CRLF is next. */
 
 /* The result of one parsing step. */
 typedef enum outcome {
     FAILED = FC_STEP_ERROR,
     WAITING = FC_STEP_MORE,
-    TOKEN = FC_STEP_OK, /* a token that does not complete a value */
-    WHOLE,              /* a token that completes a value */
-    NO_TOKEN,           /* framing bytes that produce no token */
+    TOKEN = FC_STEP_OK, /* The step produced a token that does not complete a value. */
+    WHOLE,              /* The step produced a token that completes a value. */
+    NO_TOKEN,           /* The step consumed only framing bytes. */
 } outcome;
 
 typedef enum fc_resp_step step;
@@ -33,7 +38,7 @@ void fc_resp_free(fc_resp_parser *r)
     r->depth = 0;
 }
 
-/* `at` is relative to the current buffer, because r->offset advances only at the end of fc_resp_read. */
+/* Records a parse error at offset `at` of the current input buffer, and returns FC_STEP_ERROR. */
 static step fail(fc_resp_parser *r, fc_resp_error error, size_t at)
 {
     r->error = (uint8_t)error;
@@ -47,7 +52,7 @@ static inline step more(fc_resp_parser *r, size_t need)
     return FC_STEP_MORE;
 }
 
-/* --- the stack ---------------------------------------------------------------------------------------------------- */
+/* --- the stack of open aggregates --- */
 
 /* Counts a completed value in its parent and closes the aggregates that it completes. Returns true if the top-level
  * value is complete. */
@@ -399,8 +404,8 @@ static inline outcome value(fc_resp_parser *r, const char *p, size_t n, size_t *
     return whole ? WHOLE : TOKEN;
 }
 
-/* Fast path for the most common token: a blob that is a non-final element of a counted aggregate. Returns false if it
- * does not apply. */
+/* Parses the most common token quickly: a bulk string inside an aggregate of known length, other than its last element.
+ * Returns false, consuming nothing, for any other input. */
 static inline bool inner_blob(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp_token *t)
 {
     if (r->depth == 0 || *at == n || p[*at] != FC_RESP_BLOB || r->state != VALUE)

@@ -4,7 +4,7 @@
 #include "inline.h"
 #include "number.h"
 
-/* The state stays FRESH until the parser has progress to resume from. */
+/* Where parsing resumes: at a new request, in an inline command, at an argument's "$<length>", or in its bytes. */
 enum { FRESH = 0, LINE, ARGUMENT, PAYLOAD };
 
 void fc_resp_request_init(fc_resp_request *request, const fc_resp_request_limits *limits)

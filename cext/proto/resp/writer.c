@@ -5,7 +5,7 @@
 
 /* The initial capacity fits most replies. */
 #define CAPACITY_MIN 512u
-#define HEAD_MAX (1u + FC_RESP_INTEGER_MAX + 2u) /* type byte, number, CR LF */
+#define HEAD_MAX (1u + FC_RESP_INTEGER_MAX + 2u) /* Maximum size of a type byte, a number and CRLF. */
 
 fc_resp_out fc_resp_out_growing(size_t max, uint8_t protocol)
 {

@@ -35,8 +35,8 @@ void fc_inflater_free(fc_inflater *z)
     free(z);
 }
 
-/* Points zlib at free space in `out`, growing it if allowed. At the size limit, points it at *extra to detect
- * overflow. */
+/* Points zlib's output at the free space in `out`, growing it if allowed. At the size limit, uses the scratch byte
+ * *extra instead, so that any further output reveals an oversized message. Returns false if out of memory. */
 static bool output(z_stream *strm, fc_grow *out, Bytef *extra)
 {
     if (out->len == out->cap && out->cap < out->max && !fc_grow_reserve(out, 1))
@@ -63,8 +63,8 @@ static fc_deflate_result expand(fc_inflater *z, const char *p, size_t n, fc_grow
             return FC_DEFLATE_BIG;
         out->len += full ? 0 : (size_t)(strm->next_out - begin);
         if (rc == Z_STREAM_END) {
-            /* More data may follow a final block and use the same window, which inflateResetKeep preserves. The
-             * documented API would copy 64 KB for each two-byte block. */
+            /* More blocks may follow a final block and refer to the same window. zlib's undocumented inflateResetKeep
+             * preserves the window; saving and restoring it would copy 64 KB even for a two-byte block. */
             if (inflateResetKeep(strm) != Z_OK)
                 return FC_DEFLATE_BAD;
             z->boundary = true;
@@ -76,7 +76,7 @@ static fc_deflate_result expand(fc_inflater *z, const char *p, size_t n, fc_grow
             return FC_DEFLATE_NOMEM;
         if (rc != Z_OK && rc != Z_BUF_ERROR)
             return FC_DEFLATE_BAD;
-        if (strm->avail_out != 0) { /* all input is used */
+        if (strm->avail_out != 0) { /* Output space remains, so zlib has consumed all input. */
             z->boundary = (strm->data_type & 128) && (strm->data_type & 63) == 0;
             return FC_DEFLATE_OK;
         }
@@ -151,8 +151,8 @@ static fc_deflate_result compress_piece(fc_deflater *z, const char *p, size_t n,
     z_stream *strm = &z->strm;
     strm->next_in = (Bytef *)(uintptr_t)p;
     strm->avail_in = (uInt)n;
-    /* zlib repeats the flush marker unless more than six bytes are spare. The rest of the margin is for pending
-     * output. */
+    /* Reserve 32 bytes beyond zlib's bound, for pending output and because zlib repeats its flush marker unless more
+     * than six bytes are spare. */
     size_t want = deflateBound(strm, n) + 32;
     do {
         if (!fc_grow_reserve(out, want))

@@ -10,7 +10,7 @@
 fc_mask_level fc_mask_best(void)
 {
 #if FC_MASK_X86
-    /* VBMI2 is tested only to identify CPUs that do not downclock for AVX-512. */
+    /* VBMI2 instructions are not used, but CPUs that have them do not lower their clock speed for AVX-512. */
     if (__builtin_cpu_supports("avx512bw") && __builtin_cpu_supports("avx512vbmi2"))
         return FC_MASK_AVX512;
     if (__builtin_cpu_supports("avx2"))
@@ -46,7 +46,7 @@ static inline void mask_scalar(char *dst, const char *src, size_t n, uint32_t ke
 
 #if FC_MASK_X86
 
-/* Vector sizes are multiples of four, so the key needs no rotation. */
+/* Masks 16 bytes at a time. That is a multiple of the 4-byte masking key, so every step uses the same key vector. */
 static void mask_sse2(char *dst, const char *src, size_t n, uint32_t key)
 {
     const __m128i keys = _mm_set1_epi32((int)key);

@@ -285,6 +285,6 @@ bool fc_ws_unmask(fc_ws_parser *w, const fc_ws_event *ev, char *dst)
 
 bool fc_ws_code_valid(unsigned code)
 {
-    /* 1004 is reserved; 1005, 1006 and 1015 are never sent; 1012-1014 are registered; 3000-4999 are applications'. */
+    /* Code 1004 is reserved, and 1005, 1006 and 1015 must not be sent. 3000-4999 are for libraries and applications. */
     return (code >= 1000 && code <= 1003) || (code >= 1007 && code <= 1014) || (code >= 3000 && code <= 4999);
 }

@@ -1,6 +1,7 @@
 #include "fc/proto/ws_reader.h"
 
-/* Bytes unmasked per inflater call. It fits the L1 cache and is a multiple of four, so the key needs no rotation. */
+/* Bytes to unmask and decompress per step. The size fits the L1 cache and is a multiple of the 4-byte masking key, so
+ * every step uses the same key. */
 #define CHUNK 4096
 
 void fc_ws_reader_init(fc_ws_reader *r, const fc_ws_options *options, const fc_deflate_params *deflate,

@@ -77,7 +77,8 @@ typedef struct fc_jobindex_options {
     fc_hash_key key;       /* Hash key. It must be random, because job IDs and queue names are untrusted. */
 } fc_jobindex_options;
 
-/* Default options. Giving one claim in 16 to the oldest job costs high priorities at most 6% of the throughput. */
+/* Default options. One claim in 16 takes the oldest job regardless of priority, which prevents starvation and costs
+ * high-priority jobs at most 6% of the throughput. */
 #define FC_JOBINDEX_OPTIONS \
     ((fc_jobindex_options){.max_jobs = UINT32_MAX, .max_bytes = 32ull << 30, .max_queues = 65536, .oldest_every = 16})
 

@@ -53,7 +53,8 @@ typedef struct fc_call {
     uint64_t seed;   /* Seed for SPOP, RANDOMKEY etc. Chosen by the leader; equal on all replicas. */
     /* Log index, starting at 1. Increases with each write; the writes of one transaction may share it. */
     uint64_t index;
-    bool waited;       /* A blocked command is being retried, so keys of the wrong type are skipped. */
+    /* The command blocked earlier and is now retried. It then skips keys of the wrong type instead of failing. */
+    bool waited;
     uint64_t clock_ms; /* For reads: the current time for TTL replies and key listings, if it is later than now_ms. */
     fc_memory_limits memory;
 } fc_call;
@@ -66,8 +67,8 @@ enum { /* Bit flags for fc_command.flags. */
        FC_COMMAND_GROWS = 4,  /* Rejected when the memory limit is exceeded. */
        FC_COMMAND_BLOCKS = 8, /* May block the client; see fc_keyspace_ops. */
        FC_COMMAND_ALL = 16,   /* Operates on the whole keyspace (DBSIZE, SCAN, FLUSHALL). */
-       /* A write that may do far more work than the size of its arguments, or of the data that it deletes, suggests.
-        * See fc_keyspace_cost. */
+       /* A write whose work can be far out of proportion to its arguments and to the data that it deletes, such as COPY
+        * or SUNIONSTORE. fc_keyspace_cost estimates that work. */
        FC_COMMAND_COSTLY = 32,
        /* The command runs Lua code. Only commands that the server layer defines have this flag. */
        FC_COMMAND_SCRIPT = 128,
@@ -86,7 +87,7 @@ typedef struct fc_command {
     const char *since;       /* Redis version that added the command, or "fastcore". */
     int16_t count_at;        /* Index of the numkeys argument (ZUNION: 1), or 0. */
     const char *key_keyword; /* Keyword that precedes an extra key (SORT: "store"), or NULL. */
-    /* Keyword after which the first half of the arguments are keys (XREAD: "streams"), or NULL. */
+    /* Keyword that is followed by n keys and then n other arguments (XREAD: "streams"), or NULL. */
     const char *keys_keyword;
 } fc_command;
 
@@ -164,13 +165,13 @@ bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_m
  * later write may have a timestamp before `now_ms`. */
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns);
 
-/* --- trials ------------------------------------------------------------------------------------------------------- */
+/* --- trials: tentative execution with rollback --- */
 
 /* Starts a trial: commands run as usual until fc_keyspace_trial_rollback reverses all their changes. Meanwhile
  * fc_keyspace_ops.ready is not called, fc_keyspace_sweep does nothing, fc_keyspace_stats_of reports the state before
  * the trial, and no snapshot can begin. REQUIRES: a running snapshot does not advance during the trial. */
 void fc_keyspace_trial_begin(fc_keyspace *k);
-/* Undoes all changes since fc_keyspace_trial_begin. Does nothing if no trial is running. */
+/* Undoes all changes since fc_keyspace_trial_begin. Does nothing without a matching call to that function. */
 void fc_keyspace_trial_rollback(fc_keyspace *k);
 
 typedef struct fc_trial_stats {
@@ -189,8 +190,9 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k);
  * grow. */
 int fc_keyspace_snapshot_next(fc_keyspace *k, size_t bytes, fc_grow *out);
 void fc_keyspace_snapshot_end(fc_keyspace *k); /* Finishes or cancels the snapshot. */
-/* Starts a checksum of the keys that exist at now_ms. It does not depend on hash seeds, encodings or lazy expiry.
- * Returns 0, or -1 if a snapshot, checksum or trial is running. End it with fc_keyspace_snapshot_end. */
+/* Starts a checksum of the keys that exist at now_ms. The result does not depend on hash seeds, encodings or lazy
+ * expiry. Returns 0, or -1 during a snapshot, another checksum or tentative execution (fc_keyspace_trial_begin). End it
+ * with fc_keyspace_snapshot_end. */
 int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms);
 /* Hashes about `bytes` of data. Returns true if there is more; otherwise sets *checksum. */
 bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum);

@@ -9,8 +9,8 @@
 #include "fc/base/base.h"
 
 typedef struct fc_chunked {
-    uint64_t left;      /* data bytes left in the current chunk */
-    uint32_t ext_bytes; /* extension bytes seen in this chunk line; 0 right after a data chunk */
+    uint64_t left;      /* Data bytes left in the current chunk. */
+    uint32_t ext_bytes; /* Bytes of chunk extensions read so far in the current size line. */
     uint32_t ext_max;   /* Maximum extension bytes per chunk line (see CVE-2023-39326). */
     uint8_t state;
     uint8_t digits; /* Size digits read, including leading zeros; at most 16. */
@@ -18,12 +18,13 @@ typedef struct fc_chunked {
 
 typedef enum fc_chunk {
     FC_CHUNK_ERROR = -1,
-    FC_CHUNK_MORE = 0, /* all n bytes used; more are needed */
-    FC_CHUNK_DATA = 1, /* *data points into the input. Call again at p + *used. */
+    FC_CHUNK_MORE = 0, /* All input was consumed, and the decoder needs more. */
+    FC_CHUNK_DATA = 1, /* Body bytes were decoded, and *data points to them in the input. Call again at p + *used. */
     FC_CHUNK_LAST = 2, /* The last chunk was consumed. Trailers start at p + *used. */
 } fc_chunk;
 
-#define FC_CHUNK_EXT_MAX 256 /* Default for ext_max; enough for a chunk signature. */
+/* Default limit for chunk extensions in bytes, enough for a "chunk-signature" extension. */
+#define FC_CHUNK_EXT_MAX 256
 
 /* Initializes a decoder that allows `ext_max` extension bytes per chunk. */
 void fc_chunked_init(fc_chunked *d, uint32_t ext_max);

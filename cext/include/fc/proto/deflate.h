@@ -59,7 +59,9 @@ typedef struct fc_deflate_options {
     uint8_t mem_level; /* zlib memLevel, from 1 to 9. */
     int8_t level;      /* zlib compression level, from 0 to 9. */
     bool takeover;
-    bool keep_memory; /* Keep the zlib state allocated between messages even without takeover. */
+    /* Keep the zlib state allocated between messages, even if each is compressed independently (no context
+     * takeover). */
+    bool keep_memory;
 } fc_deflate_options;
 
 /* zlib's own defaults. */
@@ -75,8 +77,9 @@ void fc_deflater_free(fc_deflater *z); /* Accepts NULL. */
  * fragment. */
 fc_deflate_result fc_deflater_run(fc_deflater *z, const char *p, size_t n, bool last, fc_grow *out);
 
-/* Discards the compression context, and frees it unless keep_memory is set. Call it after sending a message from
- * another deflater. REQUIRES: no message is in progress. */
+/* Discards the compression history, and frees its memory unless keep_memory is set. Call it after sending the peer a
+ * message that another deflater compressed, because the peer's window then differs. REQUIRES: no message is in
+ * progress. */
 void fc_deflater_reset(fc_deflater *z);
 
 #endif

@@ -16,7 +16,8 @@
 /* --- leniencies --------------------------------------------------------------------------------------------------- */
 /* Accept LF without CR as a line ending (RFC 9112 2.2; see also erratum 7633). */
 #define FC_HTTP1_LENIENT_BARE_LF 0x01u
-/* Replace obs-fold with spaces in place (RFC 9112 5.2). Only this flag needs a writable buffer. */
+/* Accept header values folded over several lines (RFC 9112 5.2). The parser overwrites the line breaks with spaces, so
+ * the input buffer must be writable. */
 #define FC_HTTP1_LENIENT_OBS_FOLD 0x02u
 /* In responses, ignore whitespace between a header name and its colon (RFC 9112 5.1). */
 #define FC_HTTP1_LENIENT_SPACE_BEFORE_COLON 0x04u
@@ -24,7 +25,8 @@
 #define FC_HTTP1_LENIENT_TARGET_BYTES 0x08u
 #define FC_HTTP1_LENIENT_REPEATED_LENGTH 0x10u /* Accept repeated Content-Length values if they are all equal. */
 #define FC_HTTP1_LENIENT_MISSING_HOST 0x20u    /* Accept an HTTP/1.1 request whose Host header is missing or empty. */
-#define FC_HTTP1_LENIENT_NO_REASON_SPACE 0x40u /* "HTTP/1.1 200" CRLF: no space after the status (RFC 9112 4) */
+/* Accept a status line without a space after the status code, such as "HTTP/1.1 200" (RFC 9112 4). */
+#define FC_HTTP1_LENIENT_NO_REASON_SPACE 0x40u
 /* Disable SIMD scanning. This does not affect which input is accepted. */
 #define FC_HTTP1_NO_SIMD 0x80000000u
 
@@ -37,10 +39,10 @@ typedef enum fc_http1_error {
     FC_HTTP1_BAD_METHOD,
     FC_HTTP1_BAD_TARGET,
     FC_HTTP1_BAD_VERSION,         /* The version does not have the form HTTP/<digit>.<digit>. */
-    FC_HTTP1_UNSUPPORTED_VERSION, /* Well-formed, but not 1.0 or 1.1 (status 505). */
+    FC_HTTP1_UNSUPPORTED_VERSION, /* The HTTP version is well-formed, but not 1.0 or 1.1 (status 505). */
     FC_HTTP1_BAD_STATUS,          /* The status is not 100 to 599, or a 101 response lacks upgrade headers. */
     FC_HTTP1_BAD_REASON,
-    FC_HTTP1_BAD_LINE_END,    /* bare CR or bare LF */
+    FC_HTTP1_BAD_LINE_END,    /* A line contains a CR or LF that is not part of CRLF. */
     FC_HTTP1_BAD_FIELD_NAME,  /* A header name is empty, is not a valid token, or has whitespace before the colon. */
     FC_HTTP1_BAD_FIELD_VALUE, /* A header value contains a control character. */
     FC_HTTP1_OBS_FOLD,
@@ -51,14 +53,14 @@ typedef enum fc_http1_error {
     /* Transfer-Encoding is malformed, is repeated, or does not end in chunked. It is also invalid in HTTP/1.0, in a
      * CONNECT request, and in a 1xx or 204 response. */
     FC_HTTP1_BAD_CODING,
-    FC_HTTP1_UNSUPPORTED_CODING, /* A coding other than chunked (status 501). */
+    FC_HTTP1_UNSUPPORTED_CODING, /* Transfer-Encoding names a coding other than chunked (status 501). */
     /* Both Content-Length and Transfer-Encoding are present, which risks request smuggling. */
     FC_HTTP1_LENGTH_AND_CODING,
     FC_HTTP1_HEAD_TOO_LARGE,  /* The start line and headers exceed head_bytes_max (status 431). */
     FC_HTTP1_TARGET_TOO_LONG, /* The request target is too long (status 414). */
     FC_HTTP1_TOO_MANY_FIELDS, /* The message has too many headers (status 431). */
     FC_HTTP1_BAD_CHUNK,       /* The chunked encoding is malformed (reported by fc/proto/chunked.h). */
-    FC_HTTP1_BAD_EXPECT,      /* An expectation other than 100-continue (status 417). */
+    FC_HTTP1_BAD_EXPECT,      /* The Expect header is not 100-continue (status 417). */
 } fc_http1_error;
 
 /* Returns a static description of the error. Never returns NULL. */
@@ -82,7 +84,7 @@ typedef enum fc_http_method {
     FC_METHOD_COUNT
 } fc_http_method;
 
-/* Fields that the data plane treats in some special way; everything else is FC_FIELD_OTHER. */
+/* IDs of the headers that the parser or the proxy interprets. All other headers are FC_FIELD_OTHER. */
 typedef enum fc_http_field {
     FC_FIELD_OTHER = 0,
     FC_FIELD_HOST,
@@ -140,7 +142,7 @@ typedef enum fc_http1_framing {
 
 typedef enum fc_http1_target {
     FC_TARGET_ORIGIN = 0, /* Origin form: /path?query. */
-    FC_TARGET_ABSOLUTE,   /* http://host/path: its authority overrides Host (RFC 9112 3.2.2) */
+    FC_TARGET_ABSOLUTE,   /* Absolute form: http://host/path. Its host overrides the Host header (RFC 9112 3.2.2). */
     FC_TARGET_AUTHORITY,  /* Authority form: host:port, allowed only with CONNECT. */
     FC_TARGET_ASTERISK,   /* Asterisk form: "*", allowed only with OPTIONS. */
 } fc_http1_target;
@@ -172,15 +174,15 @@ typedef struct fc_http1_head {
     uint16_t status;     /* The status code of a response. Not set for requests. */
     uint8_t method_id;   /* The request method, as an fc_http_method value. */
     uint8_t target_form; /* The form of the request target, as an fc_http1_target value. */
-    uint8_t minor;       /* HTTP/1.minor: 0 or 1 */
+    uint8_t minor;       /* Minor HTTP version: 0 for HTTP/1.0, or 1 for HTTP/1.1. */
     uint8_t framing;     /* How the body is delimited, as an fc_http1_framing value. */
     bool has_query;
-    bool has_length;       /* a Content-Length was present */
+    bool has_length;       /* The message has a Content-Length header. */
     bool keep_alive;       /* The version and Connection header allow connection reuse. */
     bool expect_continue;  /* The message is an HTTP/1.1 request with "Expect: 100-continue". */
     bool te_trailers;      /* The request has "TE: trailers", so the client accepts trailers. */
-    bool has_upgrade;      /* Connection: upgrade together with an Upgrade field */
-    bool connection_names; /* Connection lists something besides close, keep-alive, upgrade and TE */
+    bool has_upgrade;      /* The message has both "Connection: upgrade" and an Upgrade header. */
+    bool connection_names; /* The Connection header lists a name other than close, keep-alive, upgrade and TE. */
     uint8_t error;         /* Why parsing failed, as an fc_http1_error value. */
     uint32_t error_at;     /* Offset of the invalid byte; 0 for a missing header or a forbidden body. */
 } fc_http1_head;

@@ -25,7 +25,7 @@ fc_mask_level fc_mask_best(void);
 /* Sets dst[i] to src[i] XOR byte (i mod 4) of `key`. */
 void fc_mask(char *dst, const char *src, size_t n, uint32_t key, fc_mask_level level);
 
-/* Returns the key with which masking continues after n bytes. */
+/* Returns the masking key rotated to line up with the payload after its first n bytes. */
 static inline uint32_t fc_mask_rotate(uint32_t key, uint64_t n)
 {
     unsigned bits = (unsigned)(n & 3) * 8;

@@ -25,7 +25,7 @@
 typedef enum fc_resp_error {
     FC_RESP_OK = 0,
     FC_RESP_BAD_TYPE,     /* The type byte is unknown or not allowed in this position. */
-    FC_RESP_BAD_LINE_END, /* A bare CR or LF, or no CRLF after a blob. */
+    FC_RESP_BAD_LINE_END, /* A line has a bare CR or LF, or a bulk string is not followed by CRLF. */
     FC_RESP_LINE_TOO_LONG,
     FC_RESP_BAD_INTEGER,
     FC_RESP_BAD_LENGTH,
@@ -37,10 +37,11 @@ typedef enum fc_resp_error {
     FC_RESP_BAD_NULL,
     FC_RESP_BAD_BIG_NUMBER,
     FC_RESP_BAD_VERBATIM,
-    FC_RESP_BAD_STREAM,          /* A misplaced '.', or a streamed string part without ';'. */
+    /* A RESP3 streamed value is malformed: its end marker '.' is misplaced, or a string part lacks its ';'. */
+    FC_RESP_BAD_STREAM,
     FC_RESP_BAD_ARGUMENT,        /* A request argument does not start with '$'. */
     FC_RESP_BAD_ARGUMENT_COUNT,  /* The argument count is malformed or exceeds args_max. */
-    FC_RESP_BAD_ARGUMENT_LENGTH, /* Malformed or over bulk_max. */
+    FC_RESP_BAD_ARGUMENT_LENGTH, /* An argument's length is malformed or exceeds bulk_max. */
     FC_RESP_REQUEST_TOO_LONG,
     FC_RESP_INLINE_TOO_LONG,
     FC_RESP_BAD_INLINE, /* An inline command has unbalanced quotes or a NUL, or inline commands are disabled. */
@@ -79,7 +80,9 @@ typedef struct fc_resp_token {
     /* The value arrives incrementally: a string as FC_RESP_PART tokens, an aggregate as elements followed by
      * FC_RESP_END. */
     bool streamed;
-    uint32_t closes; /* Number of aggregates that this token completes. An empty aggregate completes itself. */
+    /* Number of aggregates (arrays, maps, sets) that end with this token. An empty aggregate ends with its own
+     * header. */
+    uint32_t closes;
     union {
         int64_t integer; /* The value of an FC_RESP_INTEGER token, or 0 or 1 for FC_RESP_BOOLEAN. */
         double real;     /* The value of an FC_RESP_DOUBLE token. */
@@ -95,7 +98,8 @@ typedef struct fc_resp_limits {
     uint64_t elements_max; /* Maximum elements per aggregate, or pairs per map. */
     uint32_t line_max;     /* Maximum length of a simple string, error or big number. */
     uint32_t depth_max;    /* Maximum nesting depth. */
-    /* Incomplete strings of at least this size are delivered in parts; UINT64_MAX disables that. */
+    /* A partly received string of at least this many bytes is returned piecewise, as FC_RESP_PART tokens. UINT64_MAX
+     * means always waiting for the whole string. */
     uint64_t parts_min;
 } fc_resp_limits;
 
@@ -111,8 +115,8 @@ typedef struct fc_resp_limits {
 typedef enum fc_resp_status {
     FC_RESP_FAILED = -1, /* Parsing failed; see the parser's `error` and `error_at` fields. */
     FC_RESP_MORE = 0,    /* More input is needed to parse the rest of the buffer. */
-    FC_RESP_DONE = 1,    /* the last token completes a top-level value */
-    FC_RESP_FULL = 2,    /* the array of tokens is full; call again */
+    FC_RESP_DONE = 1,    /* The last token completes a top-level value. */
+    FC_RESP_FULL = 2,    /* The token array is full; call again to continue. */
 } fc_resp_status;
 
 typedef struct fc_resp_level {
@@ -130,12 +134,12 @@ typedef struct fc_resp_parser {
     fc_resp_limits limits;
     fc_resp_level *levels;
     uint32_t depth, capacity;
-    uint64_t offset;         /* bytes consumed since fc_resp_init */
+    uint64_t offset;         /* Bytes consumed since fc_resp_init. */
     uint64_t blob_left;      /* Bytes remaining in the current string or part. */
-    uint64_t blob_allowance; /* Bytes that the current streamed string may still add. */
+    uint64_t blob_allowance; /* Bytes by which the current streamed string may still grow within blob_max. */
     size_t seen;             /* Bytes of the incomplete line that have been scanned. */
     size_t need;             /* After FC_RESP_MORE: minimum unconsumed bytes needed to make progress. */
-    uint64_t error_at;       /* offset of the offending byte */
+    uint64_t error_at;       /* Stream offset of the invalid byte. */
     uint8_t error;           /* Why parsing failed, as an fc_resp_error value. */
     uint8_t state;
     bool attributed; /* A RESP3 attribute has been parsed, but the value that it annotates has not. */
@@ -171,8 +175,9 @@ typedef struct fc_resp_request_limits {
     uint32_t args_max;
     /* Maximum bytes per argument. Redis uses proto-max-bulk-len, or 16,384 before authentication. */
     uint32_t bulk_max;
-    uint32_t bytes_max;  /* Maximum encoded request size (Redis: client-query-buffer-limit). */
-    uint32_t inline_max; /* Maximum inline command size with its line ending; 0 disables them. */
+    uint32_t bytes_max; /* Maximum encoded request size (Redis: client-query-buffer-limit). */
+    /* Maximum bytes in an inline (telnet-style) command, including its line ending. 0 rejects all inline commands. */
+    uint32_t inline_max;
 } fc_resp_request_limits;
 
 #define FC_RESP_REQUEST_LIMITS \
@@ -184,14 +189,15 @@ typedef struct fc_resp_request_limits {
 #define FC_RESP_ARGS_KEPT 1024u
 
 typedef struct fc_resp_request {
-    fc_resp_request_limits limits; /* may be changed between requests */
-    const char *base;              /* Base address of `args`: the input, or `text` for a quoted inline command. */
+    fc_resp_request_limits limits; /* The caller may change the limits between requests. */
+    /* The buffer to which the offsets in `args` refer: the input, or `text` for an inline command with quotes. */
+    const char *base;
     fc_span *args;
-    uint32_t argc; /* 0 for an empty line or "*0", which need no reply. */
+    uint32_t argc; /* Number of arguments. It is 0 for an empty line or "*0", which need no reply. */
     uint32_t capacity;
     uint32_t left;   /* Arguments remaining. */
     uint32_t bulk;   /* Declared length in bytes of the argument that is being read. */
-    size_t at;       /* position reached in the request in progress */
+    size_t at;       /* Offset in the incomplete request at which parsing resumes. */
     size_t need;     /* When the request is incomplete, the minimum number of its bytes needed to continue parsing. */
     size_t error_at; /* Error offset from the start of the request. */
     char *text;      /* Buffer for the unquoted arguments of an inline command. */
@@ -266,7 +272,8 @@ char *fc_resp_command_write(char *out, const fc_resp_arg *args, size_t argc);
 
 #define FC_RESP_INTEGER_MAX 20 /* Maximum length of a formatted int64_t. */
 size_t fc_resp_format_integer(char *out, int64_t v);
-#define FC_RESP_DOUBLE_MAX 32                      /* Buffer size for a formatted double. */
-size_t fc_resp_format_double(char *out, double v); /* Uses the fewest digits, from 15 to 17, that round-trip. */
+#define FC_RESP_DOUBLE_MAX 32 /* Buffer size for a formatted double. */
+/* Formats `v` with the fewest significant digits, from 15 to 17, that parse back exactly. Returns the length. */
+size_t fc_resp_format_double(char *out, double v);
 
 #endif

@@ -16,7 +16,7 @@
 
 typedef struct fc_trace {
     uint8_t id[16];
-    uint64_t span;   /* Server span ID, big-endian on the wire. Nonzero when tracing. */
+    uint64_t span;   /* ID of this server's span for the request. Nonzero if the request is traced. */
     uint64_t parent; /* The caller's span ID, or 0 for a root span. */
     uint64_t client; /* Span ID of the upstream request, or 0 if none was sent. */
     bool sampled;
@@ -37,8 +37,8 @@ typedef struct fc_trace_span {
     uint8_t trace[16];
     uint64_t span, parent, client; /* IDs of the server span, the caller's span and the upstream request's span. */
     uint64_t start_ns, end_ns;     /* Start and end of the request. */
-    uint64_t upstream_start_ns,
-        upstream_response_ns; /* Start of the last upstream attempt and arrival of its response head, or 0. */
+    uint64_t upstream_start_ns;    /* Start of the last upstream attempt, or 0. */
+    uint64_t upstream_response_ns; /* Arrival of the upstream's response headers, or 0. */
     uint64_t sent_bytes;
     uint16_t status; /* 0 if no response was sent. */
     uint8_t tries;   /* Number of upstream attempts. */

@@ -46,11 +46,12 @@ typedef enum fc_ws_opcode {
 #define FC_WS_HEAD_MAX 14u
 #define FC_WS_CONTROL_MAX 125u /* Maximum control frame payload. */
 #define FC_WS_REASON_MAX 123u  /* Maximum close reason, after the 2-byte code. */
-#define FC_WS_NO_CODE 1005u    /* a Close frame without payload (RFC 6455 7.1.5); never on the wire */
+/* The code reported for a Close frame without a payload. It is never sent (RFC 6455 7.1.5). */
+#define FC_WS_NO_CODE 1005u
 
 typedef enum fc_ws_error {
     FC_WS_OK = 0,
-    FC_WS_BAD_RSV,    /* a reserved bit without an extension that gives it a meaning */
+    FC_WS_BAD_RSV,    /* A reserved bit is set that no negotiated extension defines. */
     FC_WS_BAD_OPCODE, /* A reserved opcode: 3-7 or 11-15. */
     FC_WS_CONTROL_FRAGMENTED,
     FC_WS_CONTROL_TOO_LONG,
@@ -84,7 +85,7 @@ typedef enum fc_ws_masking {
 
 typedef struct fc_ws_options {
     fc_ws_masking masking;
-    bool deflate;         /* permessage-deflate was negotiated */
+    bool deflate;         /* Whether permessage-deflate was negotiated. */
     uint64_t frame_max;   /* Maximum frame payload on the wire, in bytes. */
     uint64_t message_max; /* Maximum message size in bytes, after decompression. */
 } fc_ws_options;
@@ -93,7 +94,7 @@ typedef struct fc_ws_parser {
     uint64_t frame_max, message_max;
     uint64_t at;            /* Number of input bytes consumed since the start of the stream. */
     uint64_t frame_at;      /* Stream offset at which the current frame began. */
-    uint64_t left;          /* payload bytes of the frame not seen yet */
+    uint64_t left;          /* Payload bytes of the current frame that have not been parsed yet. */
     uint64_t message_bytes; /* Sum of the payload lengths in the current message's frame headers so far. */
     uint64_t error_at;      /* Stream offset of the invalid byte, or of its frame if compressed. */
     uint32_t key;           /* Masking key, rotated for the next payload byte. */
@@ -112,7 +113,7 @@ typedef enum fc_ws_result {
     FC_WS_ERROR = -1,
     FC_WS_MORE = 0,    /* All input was consumed, and the parser needs more. */
     FC_WS_DATA = 1,    /* Message data, possibly empty, to pass to fc_ws_unmask. */
-    FC_WS_CONTROL = 2, /* a whole control frame; its payload is valid until the next call */
+    FC_WS_CONTROL = 2, /* A whole control frame was parsed. Its payload is valid until the next call. */
 } fc_ws_result;
 
 typedef struct fc_ws_event {
@@ -122,13 +123,13 @@ typedef struct fc_ws_event {
     size_t n;
     uint64_t at; /* Stream offset of p[0]. */
     uint64_t frame_at;
-    uint32_t key;    /* DATA: masking key for p[0..n), or 0. */
+    uint32_t key;    /* For FC_WS_DATA events, the masking key for p[0..n), or 0 if it is not masked. */
     uint16_t code;   /* The status code of a Close frame, or FC_WS_NO_CODE if it has none. */
     uint8_t opcode;  /* For FC_WS_DATA events, the message's opcode (text or binary), even in a continuation frame. */
     bool first;      /* Whether this event contains the start of a message. */
     bool last;       /* Whether this event contains the end of a message. */
     bool frame_last; /* Whether this event contains the last bytes of its frame. */
-    bool compressed; /* RSV1 is set, so fc_ws_unmask skips UTF-8 validation. */
+    bool compressed; /* The message is compressed (RSV1), so fc_ws_unmask skips UTF-8 validation. */
 } fc_ws_event;
 
 void fc_ws_parser_init(fc_ws_parser *w, const fc_ws_options *options);
@@ -148,7 +149,7 @@ bool fc_ws_closed(const fc_ws_parser *w);
 /* Returns whether no frame or message is partly received. */
 bool fc_ws_at_boundary(const fc_ws_parser *w);
 
-/* --- building ----------------------------------------------------------------------------------------------------- */
+/* --- writing frames --- */
 
 /* Returns whether a close code may be sent: 1000-1003, 1007-1014 or 3000-4999. */
 bool fc_ws_code_valid(unsigned code);

@@ -20,8 +20,8 @@
 #include "fc/base/base.h"
 #include "fc/proto/deflate.h"
 
-#define FC_WS_KEY_SIZE 24u    /* Sec-WebSocket-Key: 16 bytes in base64 */
-#define FC_WS_ACCEPT_SIZE 28u /* Sec-WebSocket-Accept: a SHA-1 in base64 */
+#define FC_WS_KEY_SIZE 24u    /* Length of Sec-WebSocket-Key, which is 16 bytes in base64. */
+#define FC_WS_ACCEPT_SIZE 28u /* Length of Sec-WebSocket-Accept, which is a SHA-1 digest in base64. */
 #define FC_WS_DEFLATE_TEXT_MAX 160u
 
 typedef enum fc_ws_handshake_error {
@@ -48,18 +48,20 @@ uint16_t fc_ws_handshake_error_status(fc_ws_handshake_error error);
 typedef struct fc_ws_handshake_options {
     const fc_slice *protocols;
     size_t protocols_len;
-    const fc_deflate_params *deflate; /* NULL: no compression */
+    const fc_deflate_params *deflate; /* The permessage-deflate parameters, or NULL to disable compression. */
     /* For a client, the expected Sec-WebSocket-Accept value (FC_WS_ACCEPT_SIZE bytes). NULL for a server. */
     const char *accept;
-    bool any_client_bits; /* at a client: client_max_window_bits was offered without a value */
+    /* For a client: offer client_max_window_bits without a value, so that the server may choose it. */
+    bool any_client_bits;
 } fc_ws_handshake_options;
 
 typedef struct fc_ws_handshake {
     const fc_ws_handshake_options *options;
-    fc_slice key, protocol;    /* protocol.p is NULL if none was negotiated. */
+    /* The peer's Sec-WebSocket-Key or -Accept value, and the negotiated subprotocol (a NULL slice if there is none). */
+    fc_slice key, protocol;
     fc_deflate_params deflate; /* Negotiated parameters; valid only if has_deflate is set. */
     bool has_deflate;
-    bool client_bits_offered; /* The offer allows client_max_window_bits in the response. */
+    bool client_bits_offered; /* The client offered client_max_window_bits, so the response may include it. */
     bool upgrade, connection, version;
     /* How often Sec-WebSocket-Key, -Accept, -Version and -Protocol occurred, each capped at 2. */
     uint8_t keys, accepts, versions, protocols;

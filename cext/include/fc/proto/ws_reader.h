@@ -40,8 +40,8 @@ void fc_ws_reader_init(fc_ws_reader *r, const fc_ws_options *options, const fc_d
                        uint32_t keep_max);
 void fc_ws_reader_free(fc_ws_reader *r);
 
-/* Parses like fc_ws_next, but FC_WS_DATA is a whole message. It may point into the input, and is valid until the next
- * call. */
+/* Parses like fc_ws_next, but returns FC_WS_DATA only for a whole, unmasked and decompressed message. ev->p may point
+ * into the input, and is valid until the next call. */
 fc_ws_result fc_ws_read(fc_ws_reader *r, char *p, size_t n, size_t *used, fc_ws_event *ev);
 
 /* Appends a data event from fc_ws_next to r->text, without modifying the input. Returns false on error. Call
