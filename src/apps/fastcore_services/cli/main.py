@@ -74,7 +74,7 @@ def parser(args: Sequence[str] = ()) -> argparse.ArgumentParser:
 
 
 def _is_caused_by_partial_build(error: ImportError) -> bool:
-    # The C extension fastcore.reactor is missing only from toolkit-only builds, which cannot run any service.
+    # A build without the C extension fastcore.reactor contains only the library modules and cannot run any service.
     return (error.name or "").startswith("fastcore") and not importlib.util.find_spec("fastcore.reactor")
 
 

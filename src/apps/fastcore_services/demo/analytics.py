@@ -74,7 +74,8 @@ class Analytics:
     def _free_sketches(self) -> None:
         """Free all sketches at exit. Otherwise datasketches prints a long list of leak warnings."""
         self._windows.clear()
-        gc.unfreeze()  # Undo fastcore.worker's gc.freeze(), so that sketches created during imports can be collected.
+        # The worker calls gc.freeze() at startup. Undo that, so that sketches created before then can be freed.
+        gc.unfreeze()
 
     def _publish(self) -> None:
         """Publish completed windows forever. Failed publications are retried, so a backend restart leaves no gap."""

@@ -94,7 +94,7 @@ class Windows:
     def advance(self, now: float) -> Iterator[Window]:
         """Yield the time windows that have closed since the last call, oldest first.
 
-        After a long gap between calls, only the newest are yielded: as many as a sliding window has panes.
+        If more than `panes` (the constructor argument) have closed, the older ones are skipped.
         """
         due = self._first_open_pane(now)
         self._first = max(self._first, due - self._panes)

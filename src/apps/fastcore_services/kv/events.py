@@ -29,7 +29,8 @@ def forward_events() -> None:
 def flush_events() -> None:
     """Write the C server's queued events to the Python log.
 
-    Also give the server the log file's current descriptor for fatal errors, because log rotation can change it.
+    The C server writes fatal errors directly to the log's file descriptor. This also refreshes that descriptor, which
+    log rotation can change.
     """
     for handler in logging.getLogger().handlers:
         if isinstance(handler, logging.StreamHandler):

@@ -166,7 +166,7 @@ class RealtimeMetrics:
         for gauge, value in zip(self._shared_gauges, values, strict=True):
             gauge.set(value if is_reporter else 0)
         for counter, total in zip(self._shared_counters, (written, stats.evictions), strict=True):
-            # All workers share this counter, so add only the part of `total` that it does not include yet.
+            # `total` is cumulative, and another worker may already have reported part of it. Add only the difference.
             counter.inc(max(0, total - counter.value) if is_reporter else 0)
 
 

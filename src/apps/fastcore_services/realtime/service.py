@@ -45,8 +45,8 @@ SKIPLIST_BYTES_MAX = 32 << 30
 def counts_bytes(settings: Realtime) -> int:
     """Return the bytes of shared memory to reserve for the per-channel counts of clients and users.
 
-    The combined size of the workers' presence tables is an upper bound. It is computed for the maximum number of
-    workers, because a reload can add workers but cannot resize this memory. Unused pages cost no memory.
+    The counts never need more space than all workers' presence tables together. The size assumes the maximum number of
+    workers, because a reload can add workers but cannot resize this memory. Unused pages cost nothing.
     """
     return min(WORKERS_MAX * settings.memory.presence, SKIPLIST_BYTES_MAX)
 

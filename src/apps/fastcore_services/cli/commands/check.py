@@ -49,9 +49,8 @@ def run(arguments: argparse.Namespace) -> int:
     if loaded.settings is None and arguments.service is None:
         candidates = _better_matches(loaded, file)
         valid = [name for name, other in candidates.items() if other.settings is not None]
-        # Without --service, the file is treated as a gateway config, so that a broken gateway config does not pass as
-        # another service's. Switch only if the file is valid for exactly one other service, has a top-level key that
-        # the gateway lacks, and was given with -c under a name without "gateway".
+        # The file is not a valid gateway config, and --service was not given. Accept it as another service's config
+        # only if that is unambiguous, so that a broken gateway config is never reported as valid.
         is_for_gateway = not arguments.config or "gateway" in Path(file).name.lower()
         if len(valid) == 1 and _unknown_keys(loaded) and not is_for_gateway:
             [service] = valid
@@ -85,9 +84,10 @@ def _unknown_keys(loaded: Loaded[Any]) -> int:
 
 
 def _better_matches(gateway: Loaded[Any], file: str) -> dict[str, Loaded[Any]]:
-    """Return the load results of the other services whose schemas match `file` best, by service name.
+    """Guess which service the config `file` is for, after it has failed validation as a gateway config.
 
-    The result is empty if `gateway`, the result of loading the file as a gateway config, matches at least as well.
+    `gateway` is that failed result. Returns {service name: load result} for the services with the fewest unknown keys
+    and errors, or {} if none fits better than the gateway.
     """
 
     def mismatch(loaded: Loaded[Any]) -> tuple[int, int]:

@@ -91,11 +91,11 @@ def run(arguments: argparse.Namespace) -> int:
             config = files.gateway(addresses.demo, addresses.realtime, tasks)
             children += _demo(addresses, files)
         gateway = _fastcore("gateway", "-c", config, *_forwarded_flags(arguments))
-        # Do not wait for the gateway's /readyz with a user-supplied config, whose upstreams may not be running, or with
-        # control_tls, because the probe supports only plain HTTP.
+        # Wait for the gateway's /readyz only with the generated config, because a user's upstreams may not be running.
+        # Also skip the wait if the control plane uses TLS, which the probe does not support.
         readyz = settings.control if with_demo and settings.control_tls is None else None
-        # HELPER_VARIABLE makes the gateway's metrics include the count of log lines that this parent process drops,
-        # because this process has no metrics endpoint.
+        # This supervisor has no metrics endpoint. HELPER_VARIABLE makes the gateway export the supervisor's count of
+        # dropped log lines.
         children.append(Child("the gateway", gateway, front, {logstream.HELPER_VARIABLE: "1"}, readyz=readyz))
         for child in children:
             # Pass the lock on the --var directory to each service, so that the directory stays locked if the services
@@ -137,9 +137,8 @@ def _demo(addresses: ServiceAddresses, files: Files) -> list[Child]:
     worker = _fastcore("worker", "fastcore_services.demo.tasks:app", "--pool", "threads", "--grace", "5s")
     demo = _fastcore("demo", "--listen", str(addresses.demo))
     return [
-        Child(
-            "the demo application", demo, [addresses.demo], realtime, readyz=addresses.demo
-        ),  # The demo has no /readyz, but a 404 response counts as ready.
+        # The demo has no /readyz, but a 404 response counts as ready.
+        Child("the demo application", demo, [addresses.demo], realtime, readyz=addresses.demo),
         Child("the worker", worker, environment=tasks),
     ]
 

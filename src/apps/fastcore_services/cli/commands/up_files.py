@@ -169,8 +169,8 @@ def _write_unless_modified(path: Path, text: bytes) -> None:
     """
     original = path.with_suffix(ORIGINAL_SUFFIX)
     if not _is_modified(path):
-        # Delete the reference copy first. Otherwise a crash between the two writes would make `path` look edited by the
-        # user.
+        # User edits are detected by comparing `path` with its copy `original`. Delete the copy first, so that a crash
+        # between the two writes is not mistaken for an edit.
         durable.remove(original)
         durable.write(path, text, 0o666)
         durable.write(original, text, 0o666)

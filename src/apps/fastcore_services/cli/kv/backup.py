@@ -87,7 +87,9 @@ def _connect(arguments: argparse.Namespace) -> "Iterator[StoreClient]":
     try:
         store = StoreClient(address, secret, tls)
     except OSError as error:
-        raise CommandError(f"{address[0]}:{address[1]}: {error.strerror or error}", UNAVAILABLE) from None
+        raise CommandError(
+            f"cannot connect to {address[0]}:{address[1]}: {error.strerror or error}", UNAVAILABLE
+        ) from None
     try:
         yield store
     finally:
@@ -102,7 +104,8 @@ def _tls(arguments: argparse.Namespace) -> ssl.SSLContext | None:
         if arguments.cert:
             context.load_cert_chain(arguments.cert)
     except OSError as error:
-        raise CommandError(f"{arguments.ca or ''} {arguments.cert or ''}: {error}".strip(), NO_INPUT) from None
+        files = " and ".join(filter(None, (arguments.ca, arguments.cert)))
+        raise CommandError(f"cannot load the TLS certificates in {files}: {error}", NO_INPUT) from None
     return context
 
 

@@ -61,8 +61,8 @@ def run(arguments: argparse.Namespace) -> int:
                 f"node {node.node}",
                 helper_command("fastcore_services.cli.main", "kv", "-c", str(file)),
                 node.addresses(),
-                # Make the first node's metrics include the count of log lines that this parent process drops, because
-                # this process has no metrics endpoint.
+                # This supervisor has no metrics endpoint, so the first node exports the supervisor's count of dropped
+                # log lines.
                 {logstream.HELPER_VARIABLE: "1"} if node is nodes[0] else {},
             )
             for node, file in zip(nodes, files, strict=True)

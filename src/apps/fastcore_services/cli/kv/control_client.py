@@ -104,10 +104,10 @@ class ControlClient:
 
 
 def _tls_context(arguments: argparse.Namespace, server: Tls | None) -> ssl.SSLContext | None:
-    """Return the client TLS context for --tls, --ca and --cert, or None for plain HTTP.
+    """Return the TLS context for connecting to a node's control plane, or None for plain HTTP.
 
-    `server` is the node's `control_tls` setting. Without --ca, only the node's certificates are trusted. Without
-    --cert, the node's certificate also serves as the client certificate if one is required.
+    `server` is the `control_tls` setting from the node's config file, if any. Its certificates are the default for --ca
+    and, if the node requires a client certificate, for --cert.
     """
     if server is None and not (arguments.tls or arguments.ca or arguments.cert):
         return None

@@ -63,7 +63,8 @@ def _recover(directory: Path, configs: str, data: str) -> None:
                 durable.rename(file, config)
     elif staged:
         for file in directory.glob(f"{data}/{node_record.NAME}"):
-            # A data directory without a server ID has never been used, so its bootstrap can safely be undone.
+            # The server writes its ID file on its first start. Without that file the node has never run, so the cluster
+            # record from the interrupted setup can safely be deleted.
             if not file.with_name(node_record.SERVER_ID_FILE).exists():
                 durable.remove(file)
         for file in staged:
@@ -128,7 +129,7 @@ def free_ports(host: str, count: int, preferred: tuple[int, ...] = ()) -> list[i
                 return [stack.enter_context(_listen(host, port)).getsockname()[1] for port in wanted or (0,) * count]
             except OSError:
                 continue
-    raise OSError(f"{host}: no free ports")
+    raise OSError(f"cannot listen on {host}: no free ports")
 
 
 def _listen(host: str, port: int) -> socket.socket:

@@ -79,7 +79,7 @@ def _parse_seconds(text: str) -> float:
 
 def _parse_entry(text: str) -> EntryId:
     if not (match := re.fullmatch(r"(\d{1,4}):(\d{1,15}):(\d{1,15})", text)):
-        raise argparse.ArgumentTypeError(f"must be GROUP:INDEX:TERM, not {text!r}")
+        raise argparse.ArgumentTypeError(f"the log entry must be GROUP:INDEX:TERM, not {text!r}")
     return int(match[1]), int(match[2]), int(match[3])
 
 

@@ -86,8 +86,8 @@ class StoreClient:
     def _fetch_leaders(self, address: Address) -> list[tuple[int, int, Address]]:
         try:
             slots = self.connection(address).execute("CLUSTER", "SLOTS")
-            # CLUSTER SLOTS may list this node under another address than the one we connected to. Fetch its ID to
-            # recognize it in that list, and keep using the address that works.
+            # Fetch the node's ID to find its own entries in the CLUSTER SLOTS reply. For those, keep the address that
+            # we connected to, because the advertised address may be unreachable from here.
             node_id = self.connection(address).execute("CLUSTER", "MYID")
         except ReplyError:  # The server is a Redis with cluster mode disabled.
             slots = []

@@ -76,7 +76,9 @@ def _list_keys(store: StoreClient, prefix: str) -> Iterator[dict[bytes, Address]
 def _list_partition(
     store: StoreClient, nodes: list[Address], prefix: str, partition: int
 ) -> dict[bytes, Address] | None:
-    """Return {key: address of a node that stores it} for a partition, or None if too few replicas responded.
+    """List the leaderless keys with `prefix` in one hash partition, by querying each of `nodes`.
+
+    Returns {key: address of a node that stores it}, or None if too few replicas responded.
 
     Unreachable nodes are removed from `nodes`.
     """

@@ -101,8 +101,8 @@ class Agent:
         self._now = 0.0
         self._invited_at = self._join_sent_at = -inf
         if record.cluster:
-            # A data directory created by `fastcore kv init` already has cluster metadata, but `record.joined` is still
-            # false. Adopting the metadata sets that flag.
+            # `fastcore kv init` writes cluster metadata without marking the node as joined. Process the stored metadata
+            # as if it had just arrived, which sets `record.joined`.
             self._adopt_metadata(record.cluster)
 
     # --- public interface ---
@@ -212,7 +212,9 @@ class Agent:
         self.unsaved = replace(latest, node=new_node_id(), alias=alias, cluster=None)
 
     def mark_saved(self, record: Record) -> None:
-        """Make `record` the current node record, after the caller has written `self.unsaved` to `cluster.json`."""
+        """Tell the agent that `record`, which the caller took from `self.unsaved`, is now on disk and can take
+        effect.
+        """
         self.record = record
         if self.unsaved is record:
             self.unsaved = None
@@ -303,8 +305,9 @@ class Agent:
         known = cluster.nodes.get(self.me.id)
         if self._joining or (known and replace(known, draining=False) == self.me) or cluster.is_excluded(self.me.id):
             return
-        # If the metadata leader runs an older fastcore version, it drops the `leaderless` field when it stores this
-        # node's entry. The entry then always looks outdated, so limit how often Join is resent to update it.
+        # A metadata leader on an older fastcore version does not store the `leaderless` field, so this node's entry
+        # never matches its settings. If that field is the only difference, rate-limit the Join commands that try to fix
+        # it.
         is_dropped = known and replace(known, draining=False) == replace(self.me, leaderless=None)
         if is_dropped and self._now < self._join_sent_at + JOIN_SECONDS:
             return
@@ -358,9 +361,10 @@ class Agent:
                 self._send(leader, TransferRequest(group, to))
 
     def _measure_silence(self, nodes: Iterable[Node], alive: Collection[int]) -> dict[int, float]:
-        """Return the seconds since the last status message of each node that is not in `alive`.
+        """Return {node ID: seconds since its last status message} for the `nodes` that are not in `alive`.
 
-        Time before this node became the metadata leader does not count.
+        Each value is capped at the time for which this node has been the metadata leader, so that a new leader does not
+        mark nodes as failed at once.
         """
         assert self._leader_since is not None
         leading_for = self._now - self._leader_since

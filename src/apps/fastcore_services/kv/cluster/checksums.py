@@ -81,9 +81,11 @@ class Checksums:
                 self._host.checksum(number)
 
     def tick(self, cluster: Cluster, me: int, statuses: Mapping[int, NodeStatus], now: float) -> None:
-        """Compare the replicas' reported checksums, and start a new one in the most overdue group that this node leads.
+        """Check the checksums in the nodes' `statuses` for diverged replicas, and request new checksums when they are
+        due.
 
-        `me` is this node's ID. Does nothing if the last run was less than a second ago.
+        Runs at most once a second. Each run requests checksums for at most one of the Raft groups that this node (`me`)
+        leads.
         """
         if now < self._compared + 1:
             return
@@ -99,10 +101,10 @@ class Checksums:
             self.request([number])
 
     def _compare(self, number: int, members: Collection[int], results: Mapping[int, tuple[int, str]]) -> None:
-        """Record or clear the checksum mismatch of Raft group `number`.
+        """Compare the data checksums of the replicas of Raft group `number`, and update `self.mismatches`.
 
         `results` maps node IDs to (log index, checksum). A mismatch is cleared when the replicas agree at a later
-        index, or when those that differed have left the group.
+        index, or when the differing nodes are no longer in `members`.
         """
         known = self.mismatches.get(number)
         by_index: dict[int, dict[int, str]] = defaultdict(dict)

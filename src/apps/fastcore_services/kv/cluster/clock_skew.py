@@ -1,8 +1,8 @@
 """Measures the skew between the nodes' wall clocks.
 
-Each status message carries its sender's time. A receiver that sees a time in its own future has a lower bound on how
-far the sender's clock is ahead. It reports that in its own status message, from which the sender learns that the
-receiver is behind. Delays and paused processes only lower these bounds, so they are never mistaken for skew.
+Each status message carries its sender's time. If that time is 2 s in the receiver's future, the sender's clock is at
+least 2 s ahead. The receiver reports this in its own status message, so both nodes know. Network delays and paused
+processes only make the measured difference smaller, so they are never mistaken for skew.
 """
 
 from collections.abc import Callable, Mapping

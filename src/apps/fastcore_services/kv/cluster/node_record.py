@@ -110,7 +110,7 @@ def create(directory: Path, node: int) -> Record:
 
 
 def save_with_new_node_id(directory: Path, record: Record) -> None:
-    """Save `record`, which has a new node ID, and delete the file in which the C server stored the old ID.
+    """Save `record` after the node has taken a new ID, and delete the `node` file, which still holds the old ID.
 
     Use this only for a node that has never joined a cluster.
     """

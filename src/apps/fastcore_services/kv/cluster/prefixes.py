@@ -23,9 +23,10 @@ class PrefixPolicy(NamedTuple):
 
 
 def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPolicy]:
-    """Compare the nodes' `leaderless` settings, and yield how the node `me` must treat each key prefix.
+    """Yield the policy that node `me` must apply to each prefix of leaderless (quorum-replicated) keys.
 
-    A policy has either the prefix's read and write quorums, or the reason for refusing commands on its keys.
+    If a majority of the nodes configure the prefix as `me` does, the policy holds the read and write quorums. Otherwise
+    it holds the error with which commands on those keys are rejected.
     """
     others = cluster.nodes.values() if cluster else ()
     nodes = [me, *(node for node in others if node.id != me.id and node.leaderless is not None and not node.failed)]

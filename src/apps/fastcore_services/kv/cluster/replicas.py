@@ -28,10 +28,12 @@ class ReplicaManager:
         """
 
     def confirm(self, unconfirmed: Mapping[int, int], epoch: int) -> None:
-        """Allow membership changes in Raft groups that this node leads, once its cluster metadata is up to date.
+        """Record which version of the cluster metadata this node needs before it may change the members of Raft groups.
+
+        This keeps a newly elected leader from acting on stale metadata.
 
         Args:
-            unconfirmed: The Raft term of each such group, copied from `self.unconfirmed` before `epoch` was requested.
+            unconfirmed: {group number: Raft term}, copied from `self.unconfirmed` before `epoch` was requested.
             epoch: The latest metadata version, as reported by the metadata leader. The local copy must reach it.
         """
         self._confirmed |= {number: (term, epoch) for number, term in unconfirmed.items()}

@@ -130,8 +130,8 @@ class ClusterRuntime:
                 raise PeersMissingError("the bootstrap did not finish in time; it is safe to try again")
             gevent.sleep(BUSY_INTERVAL)
             if not (agent.unsaved or agent.record).cluster_id:
-                # Peers that have already learned the new cluster ID disconnect until this node has it too, so missing
-                # peers are expected here.
+                # Ignore unreachable peers here. A peer that already has the new cluster ID stays disconnected until
+                # this node has received that ID too.
                 with contextlib.suppress(PeersMissingError):
                     agent.bootstrap()
         return agent.record.cluster_id
@@ -164,8 +164,8 @@ class ClusterRuntime:
             agent.accept_invitation(datagram.cluster_id, message.directory_id)
             self._wake.set()
         elif datagram.cluster_id and not self._seeds:
-            # A cluster member contacted this node, which has not joined and has no configured addresses through which
-            # to join. Ping that member, which then responds with an invitation to its cluster.
+            # This node is waiting to join a cluster but has no seed addresses. The sender is a cluster member, so ping
+            # it to get an invitation.
             self._gossip.send(source, Ping(agent.me.id, 0, [], 0))
 
     def _greet(self, datagram: Datagram, source: Address) -> None:
@@ -264,13 +264,13 @@ class ClusterRuntime:
         self._host.set_prefixes(policies)
         for policy in policies:
             if policy.refusal and policy not in self._policies:
-                log.warning("refusing keys: %s", policy.refusal)
+                log.warning("refusing keys: %s; commands on keys with that prefix will fail", policy.refusal)
         self._policies = policies
 
     def _update_leaderless_nodes(self) -> None:
-        """Update the nodes that store leaderless keys.
+        """Tell the server which nodes store leaderless (quorum-replicated) keys.
 
-        A node that is down stays listed until it is removed, because it may have the only replica of a write.
+        Nodes that are down are included, because one of them may have the only replica of a write.
         """
         cluster = self.agent.cluster if self.agent.record.joined else None
         nodes = {(node.id, node.draining) for node in cluster.nodes.values()} if cluster else set()

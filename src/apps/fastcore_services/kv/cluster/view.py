@@ -95,7 +95,9 @@ class ClusterView(Struct, frozen=True):
     foreign: list[ForeignNode] = []
     """Nodes of other clusters that this node has recently refused."""
     refused_prefixes: list[str] = []
-    """For each key prefix that this node refuses, how its `leaderless` setting differs from the other nodes'."""
+    """An error message for each key prefix that this node rejects because its `leaderless` setting differs from other
+    nodes'.
+    """
 
 
 def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) -> ClusterView:
@@ -157,9 +159,10 @@ def _group(
     successor = max((replica.leader for replica in replicas.values()), default=0)
 
     def is_healthy(node: int) -> bool:
-        """Return whether the replica on `node` is a voter that has caught up.
+        """Return whether the replica on `node` is a Raft voter that has caught up with the log.
 
-        Either the leader's report or the replica's own is sufficient, because each can be a second out of date.
+        Status messages can be a second old, so it is enough that either the leader or the replica reports it as caught
+        up.
         """
         if node not in statuses or (leader_status and node not in leader_status.voters):
             return False

@@ -32,7 +32,8 @@ class PeerTlsWatcher(TlsWatcher):
 
     def __init__(self, settings: PeerTls, region: Region):
         self._peer_name = settings.name
-        # Create the context unconfigured. The base class constructor calls `loaded`, which adds the certificates.
+        # Start with an empty TLS context. The base class constructor then calls `self.loaded`, which adds the
+        # certificates.
         self.outgoing = ClientContext()
         super().__init__(settings, region, "peer_tls")
 

@@ -36,7 +36,9 @@ class ChecksumGroups(Struct, frozen=True, forbid_unknown_fields=True):
 
 class ChecksumsRequested(Struct, frozen=True):
     applied: dict[int, int]
-    """By group: the last applied log index that this node knows of. The new checksums have higher indexes."""
+    """The highest known log index of each Raft group at the time of the request. Checksums at higher indexes are
+    new.
+    """
 
 
 CHANGE_ERRORS = {
@@ -92,7 +94,7 @@ class ClusterViews:
         def handle(req: falcon.Request, resp: falcon.Response, node: str) -> None:
             known = self._runtime().agent.cluster
             if not node.isdecimal() or known is None or int(node) not in known.nodes:
-                raise falcon.HTTPNotFound(description=f"there is no node {node}")
+                raise falcon.HTTPNotFound(description=f"there is no node {node} in the cluster")
             if kind is Remove:
                 self._check_empty(int(node))
             self._submit(resp, kind(int(node)))

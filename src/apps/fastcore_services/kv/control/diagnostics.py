@@ -84,8 +84,8 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
             degraded=True,
         )
     for refusal in cluster.refused_prefixes[:LISTED_MAX]:
-        # Do not set `degraded`, which tells operators not to stop any node. The nodes' `leaderless` settings are
-        # expected to differ during a rolling restart, which must be able to continue.
+        # Report differing `leaderless` settings only as a warning. They are normal during a rolling restart, and
+        # marking the cluster as degraded would tell operators to halt that restart.
         yield Diagnostic(
             f"This node refuses some keys, because {refusal}.",
             "Finish the rolling change, or correct this node's setting and restart it.",

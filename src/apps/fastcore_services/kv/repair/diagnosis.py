@@ -141,7 +141,8 @@ class Diagnosis:
             file, position = snapshots.get(0, (None, 0))
             self.sources[0] = Source(0, file, position, functools.partial(self._read_standalone_log, position))
             return
-        # A RaftJournal discards all entries before a gap, so use a separate one for each undamaged range of the log.
+        # Parse each undamaged range of the log with its own RaftJournal. A single journal would discard all entries
+        # that precede a damaged range.
         journals: dict[int, RaftJournal] = defaultdict(RaftJournal)
         for position, kind, payload in self.log.records():
             journals[bisect.bisect_left(self.damaged_positions, position)].add(kind, payload)

@@ -35,10 +35,10 @@ class Replica:
     has_valid_horizons: bool
 
     def read_horizon(self, record_key: bytes) -> int:
-        """Return a partition's tombstone horizon: the timestamp before which a missing key counts as deleted.
+        """Return the timestamp up to which this store has purged the deletion markers (tombstones) of one partition.
 
-        It is the first varint of the partition's record at `record_key`. Returns 0 if this store's horizons are
-        invalid.
+        `record_key` is the key of the partition's metadata record, which starts with that timestamp as a varint.
+        Returns 0 if the record is missing or `has_valid_horizons` is false.
         """
         horizon = 0
         for index, byte in enumerate(self.store.get(record_key, b"") if self.has_valid_horizons else b""):
@@ -49,7 +49,10 @@ class Replica:
 
 
 def rebuild(sources: Sequence[Diagnosis], staged: Path, keep_horizons: bool = True) -> None:
-    """Write a store with the keys of all `sources` into the directory `staged`. The sources are not changed.
+    """Merge the leaderless (CRDT) keys of the data directories in `sources` into a new store under `staged`.
+
+    The sources are not changed. If `keep_horizons` is false, the new store does not record up to which time tombstones
+    were purged, so other nodes never treat the keys that it lacks as deleted.
 
     Raises:
         RepairError: The stores cannot be merged.
@@ -103,8 +106,9 @@ def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -
                 target.put(stored_keys[key], state, durability="memory")
                 if not crdt_is_permanent(state):
                     target.put(bytes([partition | EXPIRY_INDEX_FLAG]) + stored_keys[key][1:], b"", durability="memory")
-        # Save only the partition's tombstone horizon, and omit its synchronization progress. The node will then
-        # synchronize the partition with all other nodes before serving it.
+        # Write the partition's record with its tombstone horizon (the time up to which deletion markers were purged),
+        # but with no anti-entropy progress. This makes the node synchronize the partition with its peers before serving
+        # it.
         merged.put(record_key, _encode_varint(horizon) + b"\0")
 
 

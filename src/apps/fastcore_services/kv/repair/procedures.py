@@ -106,7 +106,11 @@ def repair(path: Path, options: Options, report: Callable[[str], object]) -> boo
 
 @contextlib.contextmanager
 def _open_survivor(path: Path, diagnosis: Diagnosis) -> Iterator[Diagnosis]:
-    """Lock and read the directory of another node of the same cluster."""
+    """Lock and inspect `path`, a data directory given with --merge, and yield the findings.
+
+    Raises RepairError unless it belongs to another node of the same cluster as the directory under repair
+    (`diagnosis`).
+    """
     with contextlib.ExitStack() as stack:
         try:
             if path.samefile(diagnosis.path):
@@ -191,7 +195,10 @@ def _describe_losses(diagnosis: Diagnosis) -> list[str]:
 
 
 def _leaderless_sources(diagnosis: Diagnosis, others: Sequence[Diagnosis] = ()) -> list[Diagnosis]:
-    """Return the data directories whose leaderless keys must be merged into a new store, or [] if none is needed."""
+    """Return the data directories from which to rebuild the store of leaderless keys.
+
+    The list is empty if this node's store (`diagnosis`) is intact and the `others` have no such keys to merge into it.
+    """
     is_rebuilt = diagnosis.leaderless_damaged or any(other.has_leaderless for other in others)
     return [one for one in (diagnosis, *others) if is_rebuilt and one.has_leaderless]
 
@@ -216,8 +223,8 @@ def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
         losses.append(f"LOST: all writes after log position {outcome.position}.")
 
     def stage(staged: Path) -> None:
-        # Start the new write-ahead log beyond the end of the old one. If it started at 0, a later repair would assume
-        # that it holds every write and can replace a damaged snapshot.
+        # Continue the old write-ahead log's positions in the new log. A log that starts at position 0 is assumed to
+        # hold every write ever made, so a later repair could wrongly use it in place of a damaged snapshot.
         end = create_log(staged, (max(diagnosis.log.beyond, source.position) + 8) // 8 * 8)
         if replay(source, diagnosis.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
             raise RepairError(
@@ -299,7 +306,9 @@ def _find_latest_replica(survivors: Sequence[Diagnosis], number: int) -> Diagnos
 def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], options: Options) -> Plan:
     old, node = diagnosis.cluster, diagnosis.node_id
     if old is None or node not in old.nodes:
-        raise RepairError("the directory has no cluster metadata that names this node; use another node's directory")
+        raise RepairError(
+            "cannot force a new cluster: the directory has no cluster metadata that names this node; use another node's directory"
+        )
     me = replace(old.nodes[node], draining=False, failed=False, replaced=False)
     groups = {number: Group((node,), (node,), group.slots) for number, group in old.groups.items()}
     cluster = Cluster(old.epoch + 1, old.replicas, {node: me}, groups)
@@ -380,8 +389,8 @@ def _replace(diagnosis: Diagnosis) -> Plan:
     ]
     if diagnosis.has_leaderless:
         description.append("Its leaderless keys are kept, and merged with those of the cluster that it joins.")
-    # Discard the tombstone horizons (the times up to which deletion markers were purged). The node may join another
-    # cluster, whose older leaderless keys would otherwise count as deleted.
+    # Keep the leaderless keys, but reset the time up to which their tombstones were purged. A key that is older than
+    # that time and missing here counts as deleted, which could erase keys in the cluster that this node joins.
     sources = [diagnosis] * diagnosis.has_leaderless
     return Plan(
         description,

@@ -41,7 +41,9 @@ class Source:
     position: int
     """The log position of the snapshot, or 0."""
     read_log: Callable[[int], tuple[bool, Iterable[Entry]]]
-    """Takes the snapshot's term, and returns (whether the log has a gap after the snapshot, the entries after it)."""
+    """A function that reads the log after the snapshot, given the snapshot's Raft term. It returns (has_gap,
+    entries).
+    """
 
 
 @dataclass

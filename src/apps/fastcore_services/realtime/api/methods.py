@@ -94,7 +94,7 @@ class Methods:
 
     def broadcast(self, request: requests.Broadcast) -> bytes:
         if not request.channels:
-            raise ValueError("channels must not be empty")
+            raise ValueError("channels must not be empty in a broadcast request")
         entry = _entry(request)
         responses = []
         for channel in request.channels:
@@ -201,10 +201,9 @@ class Methods:
         return self._send_command("disconnect", msgspec.structs.replace(request, disconnect=close_reason))
 
     def _selects_editors(self, request: requests.Disconnect | requests.Refresh) -> bool:
-        """Return whether a disconnect or refresh request also applies to the user's Yjs editor connections.
+        """Return whether a disconnect or refresh request also applies to collaborative editing (Yjs) connections.
 
-        Those connections have no client ID, so the request applies only if it sets `user` without `client` or
-        `session`.
+        Those connections have no client ID, so only a request for all of a user's connections includes them.
         """
         return self._node.settings.collab is not None and bool(request.user) and not (request.client or request.session)
 
@@ -213,7 +212,7 @@ class Methods:
         if not (request.user or request.client or request.session):
             raise ValueError("user or client is required to select the connections")
         if request.client and request.session and request.client != request.session:
-            raise ValueError("client and session must name the same connection")
+            raise ValueError("client and session must name the same connection if the request sets both fields")
         self._node.send_command(kind, **msgspec.to_builtins(request))
         return b"{}"
 
@@ -247,7 +246,7 @@ def _entry(request: requests.Publish | requests.Broadcast) -> Entry:
     data = claims.json_field({"b64data": request.b64data}, "data")
     if not data:
         if request.data is UNSET:
-            raise ValueError("data or b64data is required")
+            raise ValueError("data or b64data is required to publish a message")
         data = one_line(bytes(request.data))
     return Entry(data, b"", encode(request.tags) if request.tags else b"")
 

@@ -17,9 +17,8 @@ from fastcore_services.realtime.collab.protocol import (
 )
 from fastcore_services.realtime.collab.values import check_json
 
-STATE_TTL_SECONDS = (
-    30.0  # Yjs clients discard a state that is not renewed for this long. They renew their own every 15 s.
-)
+# Yjs clients discard an awareness state that is not renewed for this long. They renew their own every 15 s.
+STATE_TTL_SECONDS = 30.0
 REMOVED = b"null"
 CLIENT_IDS_MAX = 64  # Maximum number of client IDs per connection. Browser tabs can share a connection.
 # Maximum entries in one awareness update from an editor. The limit is high because editors also send back the entries
@@ -71,13 +70,14 @@ def read_editor_entries(update: bytes) -> list[Entry]:
     Raises:
         MalformedError: The update is incorrectly encoded, has too many entries or contains invalid JSON.
     """
-    # Validate the entries before building a list of them. Validation yields to the event loop, so many connections
-    # could otherwise hold such a list in memory at once.
+    # Validate in a first pass that keeps no entries. Validation yields to other connections, so building the list first
+    # would let many large lists pile up in memory.
     for entry in _scan_entries(update, ENTRIES_MAX):
         check_json(entry.state)
     entries = read_entries(update)
-    # Drop entries with a clock above CLOCK_MAX instead of raising an error. Otherwise an attacker could get a client
-    # disconnected: if told that it was removed at CLOCK_MAX, a Yjs client replies with CLOCK_MAX + 1.
+    # Ignore entries whose clock exceeds CLOCK_MAX, instead of disconnecting the sender. An attacker can make an honest
+    # Yjs client send one: the attacker announces the client's removal at CLOCK_MAX, and the client replies with
+    # CLOCK_MAX + 1.
     return list({entry.client_id: entry for entry in entries if entry.clock <= CLOCK_MAX}.values())
 
 
@@ -103,8 +103,8 @@ class Awareness:
             MalformedError: A new state is too long. No entry was applied.
         """
         for entry in entries:
-            # Check the size of new states only. Editors echo known states in their own JSON formatting, which can be
-            # longer than the original.
+            # Apply the size limit only to awareness states that are new. Editors also send back the states that they
+            # have received, and their re-encoded JSON can be longer than the original.
             known = self._clients.get(entry.client_id)
             if len(entry.state) > self._state_max and (known is None or entry.clock > known.entry.clock):
                 raise MalformedError(f"an awareness state of {len(entry.state)} bytes exceeds collab.limits.awareness")

@@ -64,8 +64,8 @@ def compact(document: Document, size_max: int) -> Compacted:
 
 def _compact_history(document: Document, history: History) -> Run:
     client, deleted = history.client, document.deleted.get(history.client, ())
-    # Discard the content of deleted Yjs containers (maps, arrays, texts) only if it is certain which container each
-    # struct belongs to. Otherwise this could discard content that clients show in a container that still exists.
+    # The children of a deleted Yjs container (map, array or text) can normally be dropped. Keep them if any struct's
+    # container is ambiguous, because clients may show that struct in a container that still exists.
     collects_types = not document.has_ambiguous_parents
     writer = _RunWriter(client)
     for index in range(len(history.clocks) - 1):

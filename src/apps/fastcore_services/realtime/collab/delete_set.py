@@ -25,7 +25,7 @@ def read_delete_set(reader: Reader) -> DeleteSet:
         checkpoint()
         client, count = reader.number(), reader.number()
         if client in deleted:
-            raise MalformedError(f"client {client} must not appear twice in a delete set")
+            raise MalformedError(f"client {client} must not appear twice in a delete set; the Yjs update is malformed")
         ranges = (_read_range(reader) for _ in range(count))
         deleted[client] = _coalesce(sorted(ranges) if count <= UNSORTED_MAX else ranges)
     return {client: bounds for client, bounds in deleted.items() if bounds}
@@ -60,7 +60,9 @@ def partition(bounds: Sequence[int], start: int, end: int) -> Iterator[tuple[int
 
 
 def subtract(bounds: Sequence[int], known: Sequence[int]) -> Sequence[int]:
-    """Return the clock ranges of `bounds` that `known` does not cover. Both are flat lists of start and end clocks."""
+    """Return the ranges in `bounds` minus the ranges in `known`. Each is a sorted list: [start, end, start, end,
+    ...].
+    """
     if bounds == known:
         return ()
     return _coalesce(
@@ -88,7 +90,7 @@ def _read_range(reader: Reader) -> tuple[int, int]:
     checkpoint()
     start, length = reader.number(), reader.number()
     if not length or start + length > CLOCK_MAX:
-        raise MalformedError(f"a deleted range must not be empty or end after clock {CLOCK_MAX}")
+        raise MalformedError(f"a deleted range must not be empty or end after clock {CLOCK_MAX} in a Yjs update")
     return start, start + length
 
 

@@ -22,8 +22,8 @@ from fastcore_services.realtime.collab.structs import GC, ID, Header, read_heade
 from fastcore_services.realtime.collab.update import Run, Update, encode_update, parse_update
 from fastcore_services.realtime.collab.values import check_depth
 
-# Special values for a struct's parent: a root type, or a garbage-collected type. Any other parent is a nested type,
-# whose ID is packed as `History.serial << 32 | clock`.
+# The container (map, array or text) that holds a Yjs struct is stored as an integer. These two values stand for a
+# top-level container and a garbage-collected one. A nested container is stored as `History.serial << 32 | clock`.
 _ROOT, _COLLECTED = 0, 1
 
 _Values = TypeVar("_Values", bound=Sequence[object])
@@ -50,10 +50,10 @@ class History(Run):
 
 
 class Change(NamedTuple):
-    """The parts of a Yjs update that a document did not have yet.
+    """The new content that a Yjs update added to a document.
 
-    `integrated` was applied, and `pending` waits for missing dependencies. Loading them in that order reproduces the
-    change.
+    `integrated` is the part that was applied. `pending` holds the parts that depend on updates that have not arrived.
+    To reproduce the change, load `integrated` and then `pending`.
     """
 
     integrated: bytes
@@ -64,7 +64,7 @@ class Change(NamedTuple):
 class _Blocked(NamedTuple):
     awaited: ID
     clock: int
-    """The clock of the first struct that cannot be applied until `awaited` arrives."""
+    """The Yjs clock at which to resume applying structs once the missing struct `awaited` has arrived."""
 
 
 @dataclass(slots=True)
@@ -78,9 +78,7 @@ class _Transaction:
     new_pending: list[bytes] = field(default_factory=list)
     """The parts of the incoming update that must wait for missing dependencies."""
     postponed: list[bytes] = field(default_factory=list)
-    """All updates that this transaction added to `Document.pending`: `new_pending`, and older pending structs that were
-    retried but still lack a dependency.
-    """
+    """Every encoded update that this transaction added to `Document.pending`, so that a rollback can remove them."""
     released: list[bytes] = field(default_factory=list)
 
 
@@ -162,15 +160,16 @@ class Document:
         self._integrate(update.runs, transaction)
 
     def _integrate(self, own: Sequence[Run], transaction: _Transaction) -> None:
-        """Apply the Yjs structs of an incoming update (`own`) to the document, in dependency order.
+        """Apply the Yjs structs (pieces of content) of an incoming update, `own`, in dependency order.
 
-        Structs from earlier updates that were waiting for these are applied too. Structs whose dependencies are still
-        missing are added to `pending`. The incoming structs take priority, so that reloading the stored update later
-        gives the same result.
+        A struct that refers to content that the document lacks is added to `self.pending`. Pending structs of earlier
+        updates are applied if this update supplies what they lacked. When both kinds are ready, the incoming ones go
+        first, so that reloading the stored updates gives the same document.
         """
         runs = list(own)
         ready = list(range(len(runs)))  # A heap of indexes into `runs`.
-        # Maps a client ID to a heap of the runs (as indexes into `runs`) that wait for that client's structs.
+        # The runs that depend on missing content, keyed by the ID of the client that wrote that content. Each value is
+        # a heap of (where the run stopped, its index in `runs`).
         blocked: dict[int, list[tuple[_Blocked, int]]] = {}
         while ready:
             checkpoint()
@@ -182,8 +181,8 @@ class Document:
             except MalformedError:
                 if index < len(own):
                     raise
-                # The invalid struct belongs to an earlier update that was waiting for its dependencies. Discard it and
-                # the structs after it in its run, but do not reject the incoming update, which is not at fault.
+                # The malformed data came from an earlier, postponed update, so do not reject the incoming update for
+                # it. The rest of the postponed update is dropped.
             clock = self.clock(client)
             while (waiting := blocked.get(client)) and waiting[0][0].awaited[1] < clock:
                 heappush(ready, heappop(waiting)[1])
@@ -201,16 +200,17 @@ class Document:
                     transaction.new_pending.append(update)
 
     def _advance(self, run: Run, transaction: _Transaction) -> _Blocked | None:
-        """Apply the new structs in `run` until one lacks a dependency. Return where it stopped, or None if all were
-        applied.
+        """Apply the Yjs structs in `run` that the document lacks, until one refers to content that has not arrived.
+
+        Returns the ID of that missing content and the clock at which to resume, or None if all structs were applied.
         """
         client = run.client
         clock = self.clock(client)
         if clock < run.start:
             return _Blocked((client, run.start - 1), run.start)
-        # The document already contains the beginning of `run` (consecutive Yjs structs of one client). Check the
-        # dependencies of its first struct anyway. Otherwise a run that was stored as waiting for them could be applied
-        # on reload, and the reloaded document would differ from the original.
+        # `run` overlaps content that the document already has, so the loop below may skip its first struct. Check that
+        # struct's dependencies here. Without this check, a run that was stored as pending could be applied when the
+        # document is reloaded, and the result would differ from the original.
         if run.start < clock < run.end and (awaited := self._find_missing(read_header(Reader(run.struct(0))))):
             return _Blocked(awaited, run.start)
         for index in range(run.find(clock), len(run.clocks) - 1):
@@ -267,9 +267,10 @@ class Document:
         return delete_set.contains(self.deleted.get(self._clients[serial - 1], ()), clock)
 
     def _postpone(self, run: Run, stop: _Blocked, transaction: _Transaction) -> bytes:
-        """Add the structs of `run` from `stop.clock` onwards to the pending set, and return them as an encoded update.
+        """Set aside the Yjs structs of `run` that cannot be applied until the struct `stop.awaited` arrives.
 
-        Returns b"" if the document already has them or they are already pending.
+        The structs from `stop.clock` onwards are encoded as one update, which is added to `self.pending` and returned.
+        Returns b"" instead if they have already been applied or set aside.
         """
         if run.end <= self.clock(run.client):
             return b""

@@ -39,8 +39,8 @@ T = TypeVar("T")
 # `collab.memory`.
 DOCUMENT_BYTES, ITEM_BYTES = 4096, 256
 PENDING_MAX = 10_000  # Maximum number of updates per document that may wait for missing dependencies.
-# Updates that only delete content may grow a document to this multiple of its size limit, because compaction then frees
-# space.
+# An update that only deletes content may exceed the document size limit by this factor. Deletions take space until the
+# next compaction, so a full document could otherwise never shrink.
 DELETION_HEADROOM = 2
 # A document is compacted once its update log reaches 1/8 of its snapshot's size. Compaction time grows with the
 # snapshot, so shorter logs are not worth it.
@@ -91,7 +91,7 @@ class DocumentCache:
     def __init__(
         self, settings: Collab, relay: Callable[[str, bytes], None], on_sync_failure: Callable[[], None] = lambda: None
     ):
-        """Open the store. `relay` is called with the room and the bytes of each update after it has been stored."""
+        """Open the document database. `relay(room, update)` is called to send each stored update to the editors."""
         self._settings, self._relay = settings, relay
         self._thread = ThreadPool(1)
         self._store = self._call(Store, settings.directory, settings.limits)
@@ -229,13 +229,15 @@ class DocumentCache:
             result.set()
 
     def _check_limits(self, document: Document, update: Update, change: Change, previous_size: int) -> int:
-        """Check the storage limits after `change` has been applied to `document`, and return the new size in bytes.
+        """Check a document's storage limits after an update, and return its new size in bytes.
+
+        `change` is the part of `update` that was new, and `previous_size` is the document's size before it.
 
         Raises StorageLimitError if the document is too large, or has too many client IDs or updates with missing
         dependencies.
         """
-        # Count at most the update's own size. `change.integrated` can also contain formerly pending structs, which were
-        # counted when they arrived.
+        # Count at most the incoming update's size towards the limit. `change.integrated` can be larger, because it
+        # includes earlier updates that were waiting for this one, and those have already been counted.
         added = min(len(update.data), len(change.integrated)) + sum(map(len, change.pending))
         if not added:
             return previous_size
@@ -247,8 +249,8 @@ class DocumentCache:
         only_deletes = change.integrated.startswith(b"\0") and not change.pending
         if size <= limit * (DELETION_HEADROOM if only_deletes else 1):
             return size
-        # If the update also deletes content, the document may fit its limit after compaction. The relayed update itself
-        # must still fit into one WebSocket message.
+        # The document is over its size limit. If the update deletes content, check whether compaction brings it back
+        # under the limit. Skip this if the update is too large to send to editors in one WebSocket message.
         if update.deleted and len(change.integrated) <= limit:
             with contextlib.suppress(MalformedError):
                 compacted = compact(document, limit)
@@ -277,10 +279,10 @@ class DocumentCache:
 
     @contextlib.contextmanager
     def _caught_up(self, entry: _Entry, input_bytes: int) -> Iterator[None]:
-        """Load the room's latest stored updates into the cached document, then run the block.
+        """Bring the cached document in `entry` up to date with the database before the `with` block runs.
 
-        A semaphore is held throughout, to limit how many rooms parse large inputs at once. `input_bytes` is the size of
-        the input that the block will parse.
+        Parsing takes much memory, so this also waits until few enough other rooms are parsing large inputs.
+        `input_bytes` is the size of the input that the block will parse.
         """
         changes = self._call(self._store.read, entry.name, entry.version)
         size = input_bytes + len(changes.snapshot or b"") + sum(map(len, changes.updates))
@@ -332,8 +334,8 @@ class DocumentCache:
                 if idle is entry:
                     break
                 self._bytes -= self._entries.pop(idle.name).charged_bytes
-            # Rooms that are in use cannot be evicted. If they alone exceed the memory limit, unload this room's
-            # document.
+            # No idle document is left to evict. If the other rooms alone exceed the memory limit, unload this room's
+            # document; it is reloaded on its next use.
             if self._bytes - entry.charged_bytes > self._settings.memory and not entry.lock.locked():
                 entry.reset(Document(), None)
                 self._charge(entry)

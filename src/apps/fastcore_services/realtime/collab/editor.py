@@ -125,8 +125,8 @@ class Editor:
         rooms = self._rooms
         self._inbox_bytes += size
         rooms.inbox_bytes += size
-        # Once the worker's queued input reaches half of its limit, each editor may queue only RESERVED_BYTES. The other
-        # half is for large messages that are already arriving.
+        # Shrink each editor's queue limit to RESERVED_BYTES once the worker has used half of its total input budget.
+        # This leaves the other half for large messages that are still being received.
         capacity = rooms.inbox_max if rooms.inbox_bytes < rooms.input_max // 2 else RESERVED_BYTES
         if self._inbox_bytes >= capacity:
             self.client.pause()
@@ -225,7 +225,8 @@ class Editor:
         self.disconnect(codes.SLOW)
 
     def disconnect(self, close_reason: CloseReason) -> None:
-        # Do not close a connection that is already closing, because that would discard its unread updates.
+        # If the connection is already closing, closing it again would discard document updates that the server has not
+        # yet read from the socket.
         if not self.client.closing:
             self.client.close(close_reason.code, close_reason.reason)
 

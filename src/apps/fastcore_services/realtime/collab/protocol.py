@@ -62,7 +62,9 @@ class Reader:
     def take(self, size: int) -> bytes:
         begin, end = self.at, self.at + size
         if end > len(self.data):
-            raise MalformedError(f"expected {size} bytes at byte {begin}, but only {len(self.data) - begin} remain")
+            raise MalformedError(
+                f"truncated Yjs data: expected {size} bytes at byte {begin}, but only {len(self.data) - begin} remain"
+            )
         self.at = end
         return self.data[begin:end]
 
@@ -73,7 +75,7 @@ class Reader:
         try:
             return self.block().decode()
         except UnicodeDecodeError:
-            raise MalformedError(f"the string before byte {self.at} must be valid UTF-8") from None
+            raise MalformedError(f"invalid Yjs data: the string before byte {self.at} must be valid UTF-8") from None
 
     def since(self, start: int) -> bytes:
         """Return the input from `start` up to the cursor."""
@@ -107,7 +109,7 @@ class Message(NamedTuple):
 
     kind: int
     step: int
-    """The step of a SYNC message; 0 for other message types."""
+    """For a SYNC message, its subtype: STEP1 (request), STEP2 (response) or UPDATE. 0 for other messages."""
     body: bytes
 
 
@@ -123,14 +125,14 @@ def read_messages(data: bytes) -> Iterator[Message]:
         if kind == SYNC:
             step = reader.number()
             if step > UPDATE:
-                raise MalformedError(f"unknown sync message type {step}")
+                raise MalformedError(f"unknown sync message type {step} in the Yjs protocol")
             yield Message(kind, step, reader.block())
         elif kind == AWARENESS:
             yield Message(kind, 0, reader.block())
         elif kind == QUERY_AWARENESS:
             yield Message(kind, 0, b"")
         else:
-            raise MalformedError(f"unknown message type {kind}")
+            raise MalformedError(f"unknown message type {kind} in the Yjs protocol")
     if reader:
         raise MalformedError(
             f"a WebSocket message must not contain more than {MESSAGES_MAX} messages of the Yjs protocol"

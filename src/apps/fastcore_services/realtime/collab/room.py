@@ -61,7 +61,8 @@ class Room:
     def enter(self, editor: "Editor") -> None:
         """Subscribe an editor to the room's updates.
 
-        The editor may receive an update both here and in its initial sync, which is harmless in Yjs.
+        An update may reach the editor twice, through this subscription and with the initial document. Yjs ignores
+        duplicates.
         """
         cursor = editor.client.subscribe(self._channel)
         editor.client.follow(cursor.slot, cursor.ring)
@@ -90,9 +91,8 @@ class Room:
             try:
                 self._fanout.channels.publish(self._channel, awareness.message(entries), binary=True)
             except TimeoutError as error:
-                log.warning(
-                    "room %r: cannot publish an awareness update: %s", self.name, error
-                )  # Losing the update is harmless, because editors resend their awareness state within 15 s.
+                # Losing the update is harmless, because editors resend their awareness state within 15 s.
+                log.warning("room %r: cannot publish an awareness update: %s", self.name, error)
 
     def _on_message(self, message: bytes) -> None:
         """Apply an awareness message that any worker, including this one, has published to the room."""

@@ -26,15 +26,13 @@ log = logging.getLogger("fastcore.realtime")
 MAINTENANCE_SECONDS = 5.0  # Interval of expiry checks and keepalives. Editors time out after 30 s without a message.
 MAINTENANCE_RUNS_PER_HOUR = 720
 HEADER_BYTES = 16  # Upper bound for the header that precedes the update in a sync message.
-INITIAL_SYNC_BYTES = (
-    2 << 20
-)  # Output buffer space for the awareness states and state vector, which precede the document.
+# Extra output buffer space per editor, for the awareness states and state vector that are sent before the document.
+INITIAL_SYNC_BYTES = 2 << 20
 # A worker's limit for buffered input, as a multiple of `limits.document`. It applies separately to partially received
 # messages and to queued messages.
 INPUT_DOCUMENTS = 32
-AWARENESS_QUERY_CHANNEL = (
-    "\0collab"  # Internal channel on which a worker requests a room's awareness states from the others.
-)
+# Internal channel on which a worker requests a room's awareness states from the other workers.
+AWARENESS_QUERY_CHANNEL = "\0collab"
 
 
 class RejectedSession:
@@ -153,8 +151,8 @@ class RoomManager:
     def _disconnect(self, details: Mapping[str, Any]) -> None:
         """Disconnect a user's Yjs editors, as requested through the server API.
 
-        Close codes 3500 to 3999 mean "do not reconnect" only to Centrifugo clients. They are replaced with 4403, which
-        has that meaning for y-websocket.
+        The API uses Centrifugo's close codes, where 3500 to 3999 mean "do not reconnect". Yjs clients would reconnect
+        after those, so they get 4403 instead.
         """
         code = details["code"]
         for editor in self.editors():

@@ -96,12 +96,14 @@ def check_directory(directory: Path) -> None:
     was_used = any(file.exists() for file in (log, index, directory / room_locks.FILE))
     if was_used and not (database.exists() and database.stat().st_size):
         advice = f"put it back, or delete {FILE}* and {room_locks.FILE} to start without documents"
-        raise OSError(errno.ENOENT, f"{FILE} is {'empty' if database.exists() else 'missing'}; {advice}")
-    # An index (-shm) without a log (-wal) means that the log was lost. Check the log twice, because another worker may
-    # be creating or deleting both files right now.
+        raise OSError(
+            errno.ENOENT, f"the document database {FILE} is {'empty' if database.exists() else 'missing'}; {advice}"
+        )
+    # If SQLite's -shm file exists without its -wal file, the write-ahead log was lost. Look for the -wal file twice,
+    # because another worker may be creating or deleting both files right now.
     if not log.exists() and index.exists() and not log.exists():
         advice = f"put it back, or delete {index.name} to start without the latest updates"
-        raise OSError(errno.ENOENT, f"{log.name} is missing; {advice}")
+        raise OSError(errno.ENOENT, f"the write-ahead log {log.name} is missing; {advice}")
 
 
 class Store:
@@ -132,13 +134,15 @@ class Store:
     def close(self) -> None:
         try:
             with self._writing():
-                # Opening a write transaction is enough: `_writing` records which updates have been sent to editors.
+                # The transaction is empty on purpose: on entry, `_writing` saves the marks queued by `mark_relayed`.
                 pass
         finally:
             self._db.close()
 
     def read(self, name: str, known: Room | None) -> Log:
-        """Return what has changed in a room since the version `known`."""
+        """Return the stored changes to the document of room `name` since version `known`, or all of it if that is
+        None.
+        """
         with self._transaction("BEGIN"):
             room = self._room(name)
             if room is None:
@@ -185,10 +189,11 @@ class Store:
         return room, receipts
 
     def replace(self, name: str, known: Room, snapshot: bytes, pending: Sequence[bytes]) -> Room:
-        """Replace a room's stored updates with `snapshot`, followed by the `pending` updates that still lack
-        dependencies.
+        """Store a compacted document: replace the update log of room `name` with `snapshot`, and return the new
+        version.
 
-        Returns the new version. Raises LookupError if the stored version is no longer `known`.
+        `pending` holds the updates that could not be applied yet, which stay in the log. Raises LookupError if the
+        stored document has changed since the version `known`.
         """
         room = Room(known.id, known.last + len(pending), len(snapshot) + sum(map(len, pending)), known.last)
         with self._writing():

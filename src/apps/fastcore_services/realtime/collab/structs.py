@@ -34,7 +34,7 @@ class Header(NamedTuple):
     the struct has an `origin` or `right_origin`, whose container it shares.
     """
     location: bytes = b""
-    """The struct's encoded parent and map key. Yjs includes them only if the struct has no left or right origin."""
+    """The encoded parent container and map key. Empty if the struct names a neighbour, from which Yjs infers both."""
 
     def dependencies(self) -> list[ID]:
         """Return the IDs of this Yjs struct's neighbours and parent, which must be applied before the struct itself."""
@@ -112,11 +112,11 @@ def skip_content(reader: Reader, kind: int) -> int:
 
 
 def slice_content(reader: Reader, kind: int) -> Callable[[int, int], bytes]:
-    """Return a function `(start, end)` that extracts part of the Yjs struct content at `reader`.
+    """Return a function that slices the content of a Yjs struct, so that the struct can be split.
 
-    Its arguments are offsets into the content, in Yjs clock units.
-
-    The content must have been validated. Slices of the same `kind` can be concatenated and passed to `encode_struct`.
+    `reader` must be at the start of validated content of type `kind`. The function takes `(start, end)`, counted in
+    elements (UTF-16 code units for text), and returns a payload for `encode_struct`. Payloads of the same `kind` can be
+    concatenated.
     """
     if kind == STRING:
         # Offsets count UTF-16 code units. Like Yjs, replace each half of a split surrogate pair with U+FFFD.

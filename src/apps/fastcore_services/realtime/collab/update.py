@@ -43,9 +43,10 @@ class Run:
         return bisect_right(self.clocks, clock) - 1
 
     def struct(self, index: int, clock: int = 0) -> bytes:
-        """Return the bytes of the Yjs struct at position `index` in this run.
+        """Return the encoded Yjs struct number `index`.
 
-        If `clock` falls inside the struct, the content before that clock is omitted.
+        A struct covers a range of logical clocks. If `clock` is inside that range, only the part from `clock` onwards
+        is returned.
         """
         struct = bytes(self.data[self.offsets[index] : self.offsets[index + 1]])
         start, end = self.clocks[index], self.clocks[index + 1]
@@ -57,8 +58,10 @@ class Run:
         return encode_struct(header.continued_after((self.client, clock - 1)), end - clock, payload)
 
     def section(self, clock: int) -> bytes:
-        """Encode the structs from `clock` onwards as this client's section of a Yjs update. `clock` must be in [start,
-        end).
+        """Encode this client's part of a Yjs update: a header, followed by its structs from the logical time `clock`
+        on.
+
+        `clock` must be at least `self.start` and less than `self.end`.
         """
         index = self.find(clock)
         count = len(self.clocks) - 1 - index
@@ -67,7 +70,9 @@ class Run:
 
 
 class Update(NamedTuple):
-    """A validated Yjs update: its original bytes, its runs of structs and its delete set."""
+    """A validated Yjs update: its original bytes, the content that it inserts (`runs`) and the ranges that it
+    deletes.
+    """
 
     data: bytes
     runs: list[Run]
@@ -90,7 +95,7 @@ def parse_update(data: bytes) -> Update:
         checkpoint()
         count, client, clock = reader.number(), reader.number(), reader.number()
         if client in clients:
-            raise MalformedError(f"client {client} must not appear twice in an update")
+            raise MalformedError(f"client {client} must not appear twice in an update; the Yjs data is malformed")
         clients.add(client)
         is_contiguous &= count > 0
         run = None
@@ -137,7 +142,10 @@ def parse_state_vector(data: bytes) -> dict[int, int]:
 
 
 def _check_struct(reader: Reader, client: int, clock: int) -> tuple[int, int]:
-    """Validate and skip the struct that starts at `clock`. Return its content type and the first clock after it."""
+    """Validate the Yjs struct with the ID (`client`, `clock`), and advance `reader` past it.
+
+    Returns the struct's content type and the clock at which the client's next struct starts.
+    """
     header = read_header(reader)
     for target_client, target_clock in header.dependencies():
         if target_clock >= (clock if target_client == client else CLOCK_MAX):

@@ -53,8 +53,8 @@ def skip_value(reader: Reader) -> None:
             if all(reader.byte() > 127 for _ in range(_INTEGER_BYTES_MAX)):
                 raise MalformedError(f"an integer must not be longer than {_INTEGER_BYTES_MAX} bytes in a Yjs update")
         elif tag == _BINARY:
-            # In JavaScript, this key sets the prototype. It could make the object pose as a Uint8Array, which Yjs
-            # clients then fail to encode.
+            # In JavaScript, the key `__proto__` sets an object's prototype. With binary data as its prototype, the
+            # object would look like a Uint8Array, and Yjs clients would fail to encode it.
             if key == "__proto__":
                 raise MalformedError("the prototype of an object (its __proto__ key) must not be binary data")
             reader.block()
@@ -63,7 +63,7 @@ def skip_value(reader: Reader) -> None:
             check_depth(len(enclosing))
             remaining, in_object = reader.number(), tag == _OBJECT
         else:
-            raise MalformedError(f"unknown value type {tag} at byte {reader.at - 1}")
+            raise MalformedError(f"unknown value type {tag} at byte {reader.at - 1} of the Yjs update")
 
 
 def skip_subdocument_options(reader: Reader) -> None:
@@ -116,7 +116,7 @@ def check_json(text: bytes) -> None:
 def check_depth(depth: int) -> None:
     """Raise MalformedError if `depth` exceeds DEPTH_MAX."""
     if depth > DEPTH_MAX:
-        raise MalformedError(f"values and shared types must not be nested more than {DEPTH_MAX} levels deep")
+        raise MalformedError(f"Yjs values and shared types must not be nested more than {DEPTH_MAX} levels deep")
 
 
 def _skip_string(text: bytes, at: int) -> int:

@@ -12,7 +12,8 @@ from fastcore_services.common.config.yaml_source import Path
 
 Access = Literal["none", "read", "write"]
 DAY = 24 * 3600 * 1000  # In milliseconds.
-RING_TO_FRAME_RATIO = 8  # A message and its header must fit into memory.ring divided by this (fc/shm/channels.h).
+# The ring buffer (`memory.ring`) must be at least this many times the size of its largest message (fc/shm/channels.h).
+RING_TO_FRAME_RATIO = 8
 HEADER_BYTES = 1024  # Upper bound for the size of a message's header.
 
 

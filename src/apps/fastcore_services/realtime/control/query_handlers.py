@@ -29,9 +29,7 @@ class QueryHandlers:
     # --- clients ---
 
     def _list_clients(self, details: Details) -> list[dict[str, Any]]:
-        """Return a page of this worker's clients, filtered by `user` and `slow`, starting after the client ID
-        `after`.
-        """
+        """Return one page of this worker's clients for `GET /connections`. `details` holds the query parameters."""
         sessions = self._node.sessions
         found: Iterable[str] = (
             sessions if details["user"] is None else [session.id for session in self._sessions_of(details["user"])]
@@ -87,7 +85,7 @@ class QueryHandlers:
     # --- channels ---
 
     def _list_channels(self, details: Details) -> list[str]:
-        """Return a page of the channel names that contain `text`, sorted by name, client count or publication rate."""
+        """Return one page of this worker's channel names for `GET /channels`. `details` holds the query parameters."""
         counts, rates, text = self._counts(), self._node.metrics.rates, details["text"]
         names = [name for name in counts.keys() | rates.channels() if text in name]
         match details["order"]:

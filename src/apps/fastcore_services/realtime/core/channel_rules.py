@@ -48,10 +48,11 @@ class Rules:
         return options
 
     def allows(self, action: Action, channel: str, options: ChannelOptions, user: str, is_subscribed: bool) -> bool:
-        """Return whether a client may perform `action` in `channel`. Every channel permission is decided here.
+        """Return whether the channel's `options` let `user` perform `action` in `channel`.
 
-        "subscribe" means subscribing without a token; with `subscribe_webhook`, the webhook must then agree too.
-        "presence" includes `presence_stats`. `user` is empty for an anonymous client.
+        `user` is empty for an anonymous client. The action "presence" also covers `presence_stats`. The action
+        "subscribe" applies only to clients without a subscription token, and the caller must still call any subscribe
+        webhook.
         """
         if not is_subscribed and not self._is_open_to(channel, options, user):
             return False

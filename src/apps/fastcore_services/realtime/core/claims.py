@@ -157,8 +157,8 @@ def _seconds(fields: Fields, name: str) -> int | None:
         raise ValueError(f"{name} must be a Unix time in seconds") from None
     if seconds is None:
         return None
-    # Only a timestamp of exactly 0 means "never expires". Raise values such as 0.5 and -1 to 1, so that they count as
-    # expired.
+    # Callers treat 0 as "never expires". Clamp other timestamps to at least 1, so that a past time such as 0.5 is not
+    # truncated to 0.
     return max(1, int(seconds)) if seconds else 0
 
 
@@ -166,7 +166,7 @@ def _overrides(fields: Fields) -> Mapping[str, bool]:
     """Parse per-client overrides of namespace options, such as `{"presence": {"value": true}}`."""
     override = fields.get("override") or {}
     if not isinstance(override, Mapping):
-        raise ValueError("override must be an object")
+        raise ValueError("override must be an object that maps channel options to their values")
     overrides = {}
     for name in OVERRIDES:
         if (setting := override.get(name)) is not None:

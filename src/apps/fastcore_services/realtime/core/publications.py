@@ -16,9 +16,9 @@ class Position(NamedTuple):
     epoch: str = ""
 
     def belongs_to(self, epoch: str) -> bool:
-        """Return whether this history position is valid in `epoch`, so that a client can recover from it.
+        """Return whether this position refers to the channel history with the ID `epoch`.
 
-        An offset without an epoch could be from an earlier epoch, so it is accepted only if it is 0.
+        The initial position (offset 0 and no epoch) belongs to every history.
         """
         return self.epoch == epoch or self == (0, "")
 

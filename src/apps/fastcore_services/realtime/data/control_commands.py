@@ -26,7 +26,10 @@ Details = Mapping[str, Any]
 
 
 class ControlCommands:
-    """Registers the control command handlers. A handler's `details` are the fields of the server API request."""
+    """Applies server API requests, such as `subscribe` and `disconnect`, to this worker's clients.
+
+    Each handler receives the request's fields as `details`.
+    """
 
     def __init__(self, node: "Node"):
         self._node = node
@@ -61,7 +64,9 @@ class ControlCommands:
             session.submit(_refresh, session, details["expire_at"], json_field(details, "info"))
 
     def _selected_sessions(self, details: Details) -> "Iterable[Session]":
-        """Return the sessions that a request selects. In this server, the session ID equals the client ID."""
+        """Return this worker's sessions that match the `user`, `client` and `session` fields of a server API
+        request.
+        """
         return self._node.find_sessions(details["user"], details["client"] or details["session"])
 
     def _channels(self, details: Details) -> dict[str, int]:

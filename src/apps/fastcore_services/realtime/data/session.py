@@ -36,7 +36,8 @@ log = logging.getLogger("fastcore.realtime")
 GRACE_SECONDS = 25  # Time that a client has to refresh an expired token.
 UNREAD_BYTES = 256 << 10  # A client's commands are paused while it has more than this many bytes of unread replies.
 POLL_SECONDS = 0.02  # Interval for checking whether a paused client has read its replies.
-# Replies above this size count as large. The value matches Centrifugo's limit on a client's output queue.
+# Replies above this size are subject to WORKER_UNREAD_BYTES. The value matches Centrifugo's limit on a client's output
+# queue.
 LARGE_REPLY_BYTES = 1 << 20
 # Once a worker's clients have this many unread reply bytes in total, a client that requests another large reply is
 # disconnected.
@@ -113,7 +114,10 @@ class Session:
         self._work: deque[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
 
     def submit(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Run `function` after the session's earlier operations: inline if nothing can block, or else in a greenlet.
+        """Run `function(*arguments)` after this session's earlier operations have finished.
+
+        It runs immediately if the queue is empty and the server's configuration involves no blocking I/O. Otherwise it
+        runs in a greenlet.
 
         The queue normally stays short, because the connection is not read while its commands execute.
         """
@@ -209,9 +213,11 @@ class Session:
             self.client.resume()
 
     def _continue_later(self, commands: deque[Command], unread: int) -> None:
-        """Resume executing `commands` once other clients have had CPU time and this client has read its `unread` bytes.
+        """Wait until a throttled client may continue, then queue its remaining `commands` for execution.
 
-        Operations queued in the meantime, such as a server-side unsubscribe, run first.
+        This yields the CPU to other clients. If the client had a backlog of `unread` reply bytes, it also waits until
+        the client has read them. Operations queued meanwhile, such as a server-side unsubscribe, run before the
+        commands.
         """
         self._time_slice.yield_if_used_up()
         while unread and self.client.unread and not self.client.closing:
@@ -291,9 +297,10 @@ class Session:
     # --- gaps, expiry and disconnection ---
 
     def missed(self, slot: int) -> None:
-        """Handle lost publications in the channel whose index in the channel table is `slot`.
+        """Handle the loss of publications before they reached this client. `slot` is the channel's numeric ID.
 
-        If the subscription tracks its offset, delivery stops and the client is made to resubscribe.
+        If the client's subscription has gap detection (`is_positioned`), delivery stops and the client must
+        resubscribe.
         """
         for subscription in self.subscriptions.values():
             if subscription.slot == slot and subscription.is_positioned:

@@ -119,7 +119,8 @@ def add_subscription(
         if by_stream and cursor.missed is not None:
             result.recovered = True
             result.publications = [Raw(entry) for entry in cursor.missed]
-            # Reply with the client's old offset, because the client increments it for each recovered publication.
+            # Reply with the offset that the client sent instead of the channel's latest. The client advances its offset
+            # itself as it processes the recovered publications.
             result.offset = request.offset
         if request.recover and recoverable:
             node.metrics.recoveries[str(result.recovered).lower()].inc()
@@ -146,7 +147,9 @@ def _open_cursor(session: "Session", channel: str, options: ChannelOptions, sinc
 def _recover_latest(
     session: "Session", subscription: Subscription, request: SubscribeRequest, cursor: Cursor, result: SubscribeResult
 ) -> Cursor:
-    """Recover in `cache` mode: add only the channel's latest publication to `result`, unless the client already has it.
+    """Add the channel's latest publication to the subscribe reply `result`, unless the client already has it.
+
+    This implements `force_recovery_mode: cache`.
 
     Returns `cursor`, updated so that live delivery starts after that publication.
     """
@@ -158,7 +161,10 @@ def _recover_latest(
 
 
 def _join_presence(session: "Session", subscription: Subscription, join_leave: bool) -> None:
-    """Add the client to the channel's presence. With `join_leave`, it also receives join and leave events."""
+    """Add the client to the channel's list of present clients, if that is enabled, and announce its arrival.
+
+    If `join_leave` is true, also subscribe the client to the channel's join and leave events.
+    """
     if join_leave:
         cursor = _open_cursor(session, joins_channel(subscription.channel), DEFAULT_OPTIONS)
         subscription.joins = cursor.slot

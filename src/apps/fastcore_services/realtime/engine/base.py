@@ -79,7 +79,9 @@ class Engine(Protocol):
     def subscribe(
         self, client: Client, channel: str, options: ChannelOptions, since: Position | None, limit: int
     ) -> Cursor:
-        """Subscribe a client, and return the cursor from which the caller starts delivery with `Client.follow`.
+        """Subscribe `client` to `channel`, and return its starting position and any publications that it has missed.
+
+        No message is delivered until the caller passes that position to `Client.follow`.
 
         Args:
             since: The client's last position, if it requests recovery.

@@ -268,7 +268,10 @@ class Membership:
                 self._actions.append(Changed(now, before))
 
     def _refute(self, update: MemberUpdate) -> None:
-        """Refute an update that declares this member suspect or dead, or that describes a previous run of it."""
+        """Handle gossip about this node itself. If it is wrong, override it by raising this node's incarnation number.
+
+        Gossip is wrong if it calls the node suspect or dead, or dates from before the node's restart.
+        """
         me = self._table.known[self.node]
         if update.incarnation < me.incarnation:
             return
@@ -276,7 +279,8 @@ class Membership:
             return
         self._table.merge(replace(me, incarnation=update.incarnation + 1))
         if update.state in (SUSPECT, DEAD):
-            # Others suspect this member, so it may be slow itself. Lengthen its own probe timeouts.
+            # Being suspected suggests that this node is slow. Lengthen its probe timeouts, so that it does not wrongly
+            # suspect healthy members.
             self._adjust_health(+1)
             # Tell other members at once that this node is alive, before their suspicion times out and they declare it
             # dead.
@@ -328,8 +332,8 @@ class Membership:
         if not self._probe:
             return
         probe, self._probe = self._probe, None
-        # Members that probe the target on our behalf send a nack if it does not respond. If those nacks are missing
-        # too, this node is probably the faulty one.
+        # The probe failed. Each member that we asked to probe the target should at least have sent a negative reply
+        # (nack). Missing nacks suggest a problem on this node, so lengthen its own timeouts.
         self._adjust_health(probe.helpers - self._nacks if probe.helpers else 1)
         update = self._table.known.get(probe.node)
         if update and update.up:
@@ -388,9 +392,9 @@ class Membership:
         return self._number
 
     def _select_updates(self, recipient: int = 0) -> list[MemberUpdate]:
-        """Select the membership updates to attach to a message for `recipient`.
+        """Select the membership updates to attach to a gossip message for node `recipient`.
 
-        They include our view of the recipient, so that it can announce that it is alive if we suspect it of being down.
+        The recipient's own state is always included, so that it can object if it is wrongly suspected of being down.
         """
         return self._table.select_updates(self.options.updates, (self.node, recipient))
 

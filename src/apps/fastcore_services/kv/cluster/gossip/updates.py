@@ -101,11 +101,10 @@ class MemberTable:
         self._transmissions.pop(node, None)
 
     def select_updates(self, count: int, first: tuple[int, ...]) -> list[MemberUpdate]:
-        """Select up to `count` member updates to include in an outgoing gossip message.
+        """Select up to `count` membership updates to attach to an outgoing gossip message.
 
-        Updates about the node IDs in `first` have priority, followed by recent changes. A quarter of `count` is
-        reserved for the least recently sent updates. All state is thus repeated without extra messages, and members
-        converge after a partition or packet loss without a separate anti-entropy exchange.
+        Updates about the node IDs in `first` come first, followed by recent changes. At least a quarter of the space
+        goes to the least recently sent updates, so that members eventually receive any that they missed.
         """
         chosen = dict.fromkeys(node for node in first if node in self.known)
         fresh = sorted(self._transmissions, key=self._transmissions.__getitem__)

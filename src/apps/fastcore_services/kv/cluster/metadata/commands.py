@@ -84,8 +84,10 @@ class SkipEntry(Struct, tag=True, frozen=True):
     index: int
     term: int
     requested_by: tuple[int, ...]
-    """The nodes that asked to skip the entry. Any other member of the group must already be marked as failed. It is
-    then barred from the group, because it may have applied the entry.
+    """The IDs of the nodes that asked to skip the log entry.
+
+    All other members of the Raft group must be marked as failed. They are excluded from the group, because they may
+    have applied the entry.
     """
 
 
@@ -155,12 +157,13 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
             f"node {node.id} may have applied a log entry that the other replicas skipped, so it cannot rejoin with "
             "its current data; stop the node and run `fastcore kv repair --replace`"
         )
-    # An existing member is updating its entry. Do not treat an address conflict as a node replacement, as is done
-    # below: the other node at that address may simply have moved too.
+    # The node is already a member, so only update its entry. If its new address is listed for another node, leave that
+    # node alone: it may have changed its address too.
     if known:
         return _with_node(cluster, replace(node, draining=known.draining))
-    # If the new node has an existing node's number or address, assume that the old node lost its disk, and mark it as
-    # failed and replaced. If the old node is still running, its next Join command clears both marks.
+    # A new node that reuses a member's configured number or address is probably that member with an empty disk. Mark
+    # the old entry as failed and replaced. If the old member is in fact running, it clears both marks by sending Join
+    # again.
     for other in list(cluster.nodes.values()):
         if node.alias == (other.alias or other.id) or (node.host, node.port) == (other.host, other.port):
             cluster = _with_node(cluster, replace(other, failed=True, replaced=True))

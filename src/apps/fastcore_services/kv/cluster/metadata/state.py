@@ -71,7 +71,9 @@ class Node(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "hom
     draining: bool = False
     failed: bool = False
     alias: int = 0
-    """The node's configured number, if it has since taken a different `id` after losing its disk. Otherwise 0."""
+    """The `node` number in the node's config file, if the node lost its disk and rejoined under a new `id`. Otherwise
+    0.
+    """
     replaced: bool = False
     """Whether a new node has taken over this node's configured number or address. A replaced node is removed from the
     cluster once it has no replicas.

@@ -15,7 +15,7 @@ from fastcore_services.kv.cluster.metadata.state import META
 KEY = b"cluster"
 PENDING_MAX = 1000
 REQUEST_TIMEOUT = 5.0
-"""Seconds until a pending command is dropped. By then the requester has timed out or tried another leader."""
+"""Seconds until a queued metadata change is dropped. By then its sender has timed out or tried another leader."""
 
 ResultCallback = Callable[[int, str], None]
 """Receives the resulting metadata epoch, and the reason if the command was rejected. Epoch 0 means that the outcome is

@@ -27,8 +27,9 @@ def rebalance(
     """
     low = {node: floor(share + 1e-6) for node, share in shares.items()}
     high = {node: ceil(share - 1e-6) for node, share in shares.items()}
-    # First move items from nodes above their fair share to nodes below it, which helps both. Then fix the remaining
-    # overloaded nodes, and finally the underloaded ones.
+    # Balance in three passes, where `low` and `high` are each node's share rounded down and up. First move items from
+    # nodes above `high` to nodes below `low`. Then unload any node still above `high`, and finally fill any still below
+    # `low`.
     for upper, lower in ((high, low), (high, high), (low, low)):
         while path := _find_path(assignment, upper, lower, is_allowed, rank):
             for item, source, target in path:

@@ -44,13 +44,11 @@ def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int =
 
 
 def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
-    """Return the nodes that should store each Raft group, starting from the current assignment.
+    """Return {Raft group number: IDs of the nodes that should store it}, moving as few replicas as possible.
 
-    Running the function again on its own result changes nothing.
-
-    Each node gets its share by weight, rounded up or down. No node has more than one replica of a group, and no zone
-    more than `zone_limit`. If there are too few healthy nodes, a group keeps its current voters, because a group
-    of three with one member down can regain its fault tolerance, and a group of two cannot.
+    Each node gets a share of the replicas according to its weight. A group has at most one replica per node and
+    `zone_limit` per zone. If there are too few healthy nodes, a group keeps its failed or draining voters, because they
+    may return. The result is stable: once it is applied, another call returns the same assignment.
     """
     usable = {node.id: node for node in cluster.usable()}
     count = min(cluster.replicas, len(usable))
@@ -87,9 +85,9 @@ def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
 
 
 def zone_limit(zones: Sequence[str], count: int) -> int:
-    """Return the lowest cap on a group's replicas per zone that still allows `count` replicas to be placed.
+    """Return how many of a Raft group's `count` replicas may share a zone when they are spread as evenly as possible.
 
-    `zones` has the zone of each usable node.
+    `zones` lists the zone of each usable node.
     """
     sizes = Counter(zones).values()
     return next(limit for limit in range(count + 1) if sum(min(limit, size) for size in sizes) >= count)
@@ -160,9 +158,10 @@ def _trim(nodes: set[int], count: int, limit: int, zones: Mapping[int, str], exc
 
 
 def _retained_voters(cluster: Cluster, number: int, nodes: set[int]) -> list[int]:
-    """Return the draining or failed voters that must stay in group `number` because `nodes` has too few replacements.
+    """Return the draining or failed voters that Raft group `number` must keep to reach the replication factor.
 
-    Draining voters are preferred to failed ones.
+    `nodes` holds the healthy nodes that are assigned to the group. Draining voters are kept in preference to failed
+    ones.
     """
     others = [i for i in cluster.groups[number].voters if i not in nodes and not cluster.nodes[i].usable]
     return sorted(others, key=lambda i: (cluster.nodes[i].failed, i))[: cluster.replicas - len(nodes)]

@@ -53,9 +53,10 @@ class IdempotencyKeys:
         return position
 
     def _claim(self, name: bytes) -> Position | None:
-        """Reserve the hashed idempotency key `name` for a new publication, and return None.
+        """Try to reserve the hashed idempotency key `name`.
 
-        If the key has already been used, return the history position of that earlier publication instead.
+        Returns None if the key is now reserved for the caller, or the history position of the publication that already
+        used it.
         """
         deadline = time.monotonic() + WAIT_SECONDS
         while True:

@@ -26,7 +26,8 @@ COUNTS = struct.Struct("II")
 LOCK_SECONDS = 0.1  # Timeout for the table's lock, so that a suspended worker that holds it cannot block the others.
 RETRY_SECONDS = 1.0
 PENDING_MAX = 100_000
-FILL_MAX = 0.9  # New clients are refused above this fill ratio, because even removing a client allocates table memory.
+# New clients are refused once the table is this full. The rest is reserved for removals, which also allocate memory.
+FILL_MAX = 0.9
 
 
 class PresenceCounts:

@@ -138,10 +138,10 @@ class RedisEngine:
     def _missed(
         self, channel: str, options: ChannelOptions, position: Position, since: Position, limit: int
     ) -> tuple[Position, list[bytes] | None]:
-        """Return (the channel's current position, the publications that a client at position `since` has missed).
+        """Fetch from Redis the publications that a reconnecting client has missed after its history position `since`.
 
-        The second item is None if they cannot all be recovered. `position` is the latest position that this worker has
-        seen. `since` can be newer if the client's previous worker had received more messages from Redis.
+        `position` is the latest position that this worker has seen, and may be older than `since`. Returns the
+        channel's current position and the missed publications, or None in their place if some are unavailable.
         """
         if not since.belongs_to(position.epoch):
             return position, None

@@ -138,12 +138,12 @@ class Link:
 
     @contextmanager
     def read_permit(self, *, is_long: bool = False) -> Iterator[None]:
-        """Hold a semaphore permit during the `with` block, to limit concurrent Redis commands with large replies.
+        """Limit the number of concurrent Redis reads with large replies, by holding a semaphore during the `with`
+        block.
 
-        Raises EngineError if no permit becomes free in time.
-
-        Redis closes a subscribed connection with 32 MB of pending output, which would affect all of the worker's
-        clients. Long reads have their own permits, so that they cannot keep short ones waiting.
+        The limit is needed because Redis closes a Pub/Sub connection that has 32 MB of pending output. Reads of several
+        pages (`is_long`) use a separate semaphore, so that they cannot delay short ones. Raises EngineError on a
+        timeout.
         """
         permits, seconds = (self._long_reads, LONG_READ_WAIT_SECONDS) if is_long else (self._reads, self._timeout)
         if not permits.acquire(timeout=seconds):

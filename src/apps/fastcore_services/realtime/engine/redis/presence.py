@@ -70,7 +70,7 @@ class SharedPresence:
         This can happen at shutdown, when a slow Redis server delays the cleanup of disconnected clients.
         """
         if self._is_stopped:
-            raise EngineError("the worker is shutting down")
+            raise EngineError("cannot update presence: the worker is shutting down")
 
     def get(self, channel: str) -> dict[str, bytes]:
         with self._topics.link(channel).read_permit():

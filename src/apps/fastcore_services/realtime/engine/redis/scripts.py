@@ -22,8 +22,10 @@ from fastcore_services.realtime.core.messages import CLIENT_FIELD
 META_SECONDS = 30 * 24 * 3600
 """How long a channel keeps its epoch and offset after its publications have expired."""
 UNUSED_SECONDS = 60
-"""TTL of the metadata of a channel without publications, unless subscribers renew it. It is short because clients can
-subscribe to arbitrarily many channel names.
+"""Seconds for which Redis keeps the metadata of a channel that has never had a publication.
+
+Workers renew it while the channel has subscribers. The TTL is short so that clients cannot fill Redis by subscribing to
+many channel names.
 """
 
 

@@ -123,7 +123,7 @@ class Cluster:
     def _update_slots(self, source: Link, ranges: list[Any]) -> None:
         slots = [self._seed] * CLUSTER_SLOTS
         for first, last, (host, port, *_), *_ in ranges:
-            # An empty host means the node that sent the reply.
+            # In a CLUSTER SLOTS reply, an empty host name stands for the Redis node that sent the reply.
             link = self._link(host.decode(), port) if host else source
             slots[first : last + 1] = [link] * (last + 1 - first)
         self._slots = slots

@@ -44,8 +44,8 @@ REPLAY_MAX = 300
 REPLAY_BYTES_MAX = 1 << 20
 OFFSET_MAX = 1 << 62
 
-# Errors from writing to the ring buffer. In order: the channel table is full, a lock timed out, the message is too
-# long.
+# The errors that writing to the ring buffer can raise: ChannelsError if the channel table is full, TimeoutError if its
+# lock is busy, and ValueError if the message is too long.
 RING_ERRORS = (ChannelsError, TimeoutError, ValueError)
 
 
@@ -83,7 +83,7 @@ class Topic:
         self.is_confirmed = False
         """Whether Redis has confirmed the subscription."""
         self.is_open = gevent.event.Event()
-        """Set once the subscription is active and incoming messages continue from `offset`."""
+        """Set once the Redis subscription is active and its messages can be delivered to clients."""
         self.is_idle = False
         self.waiters = 0
         """Number of `Topics.open` calls that are waiting for this subscription to become active."""
@@ -95,9 +95,8 @@ class Topic:
 class Topics:
     """Manages a worker's Redis Pub/Sub subscriptions, and receives the events of all its Redis connections.
 
-    Subscribing to a channel with history also reads its latest offset. Replies and messages arrive in the order in
-    which Redis produced them, so messages before that reply are at or below the offset and are ignored, and later ones
-    are new.
+    For a channel with history, SUBSCRIBE is followed by a read of the channel's latest offset on the same connection.
+    Messages that arrive before the reply to that read are ignored, because the offset already covers them.
     """
 
     def __init__(self, fanout: Fanout, settings: Redis, metrics: RealtimeMetrics):
@@ -227,7 +226,9 @@ class Topics:
     # --- subscribing ---
 
     def _subscribe(self, topic: Topic) -> None:
-        """Pipeline the subscribe command with a read of the channel's position and any missed publications."""
+        """Send SUBSCRIBE to Redis. For a channel with history, also request its latest offset and any missed
+        publications.
+        """
         topic.link = self.servers.link_for(topic.key)
         topic.link.send(self.servers.subscribe, topic.key, on_reply=partial(self._on_confirmed, topic))
         if topic.history_ttl:
@@ -276,7 +277,8 @@ class Topics:
         if isinstance(reply, Exception):
             self._mark_lost(topic, reply)
         elif topic.is_confirmed:
-            # Renew the channel's metadata soon, because it has a short TTL if it was just created.
+            # Schedule an early TTL renewal for the channel's metadata in Redis, because new metadata expires after a
+            # minute.
             topic.renew_at = time.monotonic() + SWEEP_SECONDS
             offset, epoch, missed = int(reply[0]), int(reply[1], 16), reply[2]
             if epoch == topic.epoch and len(missed) == offset - since:
@@ -345,9 +347,10 @@ class Topics:
             self._is_sweep_due.clear()
 
     def _renew_epoch(self, topic: Topic) -> None:
-        """Extend the TTL of a channel's Redis metadata while it has no publications.
+        """Keep the Redis metadata of a channel that has never had a publication from expiring.
 
-        Clients can then still recover for at least `history_ttl` after they disconnect.
+        If it expired, the channel would get a new epoch (history ID), and reconnecting clients could not recover. The
+        new TTL lasts at least `history_ttl` beyond their disconnect.
         """
         now = time.monotonic()
         if topic.history_ttl and not topic.offset and now >= topic.renew_at:
