@@ -67,7 +67,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
                 require(a.remaining <= a.limit && (a.allowed || a.stepped || after == states[k]));
                 states[k] = after;
             } else {
-                require(a.allowed == (l.when_full == FC_LIMITER_FULL_OPEN) && (a.allowed || a.retry_ns > 0));
+                require(a.allowed == (l.on_table_full == FC_LIMITER_FULL_OPEN) && (a.allowed || a.retry_ns > 0));
             }
         }
         }

@@ -162,15 +162,15 @@ static void test_table_holds_configured_keys_and_reuses_expired_entries(void)
     close_table(&l);
 }
 
-static void test_full_table_applies_policy(fc_limiter_full when_full)
+static void test_full_table_applies_policy(fc_limiter_full on_table_full)
 {
-    fc_limiter l = table(8, when_full); /* All keys share the table's only two buckets. */
+    fc_limiter l = table(8, on_table_full); /* All keys share the table's only two buckets. */
     fc_gcra q = quota(1, S, 2);
     fc_gcra_result a;
     for (uint64_t i = 0; i < 16; i++)
         CHECK(fc_limiter_hit(&l, &q, fc_hash_mix(i + 1), NOW + i, 1, &a) && a.allowed);
     CHECK(!fc_limiter_hit(&l, &q, fc_hash_mix(99), NOW + 16, 1, &a) && l.full == 1);
-    if (when_full == FC_LIMITER_FULL_OPEN)
+    if (on_table_full == FC_LIMITER_FULL_OPEN)
         CHECK(a.allowed && a.remaining == 1 && a.retry_ns == 0);
     else
         CHECK(!a.allowed && a.remaining == 0 && a.retry_ns == S - 16 + 1);

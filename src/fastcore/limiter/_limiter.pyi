@@ -103,7 +103,7 @@ class RateLimiter:
         section: Name of the section in `region`.
         capacity: Number of active keys that the table can hold, at 32 bytes each. Keys with a fully replenished quota
             need no space. All users of a section must pass the same value.
-        when_full: Whether new keys are allowed ("open") or rejected ("closed") while the table is full.
+        on_table_full: Whether new keys are allowed ("open") or rejected ("closed") while the table is full.
 
     Raises:
         ValueError: An argument is out of range.
@@ -119,7 +119,7 @@ class RateLimiter:
         name: str = "",
         section: str = "limiter",
         capacity: int = ...,
-        when_full: Literal["open", "closed"] = "open",
+        on_table_full: Literal["open", "closed"] = "open",
     ) -> RateLimiter: ...
     @property
     def quota(self) -> Quota: ...

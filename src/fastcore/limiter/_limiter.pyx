@@ -45,7 +45,7 @@ Attributes:
     reclaimed: Entries of idle keys that this process reused.
 """
 
-cdef dict WHEN_FULL = {"open": FC_LIMITER_FULL_OPEN, "closed": FC_LIMITER_FULL_CLOSED}
+cdef dict ON_TABLE_FULL = {"open": FC_LIMITER_FULL_OPEN, "closed": FC_LIMITER_FULL_CLOSED}
 
 
 @cython.final
@@ -323,7 +323,7 @@ cdef class RateLimiter:
         self.size = fc_limiter_size(capacity)
         if self.size == 0:
             raise ValueError(f"capacity must be between 1 and {FC_LIMITER_KEYS_MAX}, not {capacity}")
-        if on_table_full not in WHEN_FULL:
+        if on_table_full not in ON_TABLE_FULL:
             raise ValueError(f"on_table_full must be 'open' or 'closed', not {on_table_full!r}")
         if region is None:
             self.base = <char *>mmap(
@@ -336,7 +336,9 @@ cdef class RateLimiter:
             self.base = region.address(section, self.size, 0)
             self.region = region
         memcpy(&random, PyBytes_AS_STRING(seed), 16)
-        cdef int error = fc_limiter_open(&self.table, self.base, self.size, capacity, &random, WHEN_FULL[on_table_full])
+        cdef int error = fc_limiter_open(
+            &self.table, self.base, self.size, capacity, &random, ON_TABLE_FULL[on_table_full]
+        )
         if error == FC_LIMITER_EBUSY:
             raise TimeoutError(
                 f"shared memory section {section!r}: another live process holds the lock of the limiter table"

@@ -91,7 +91,7 @@ def test_rate_limit_is_never_exceeded_when_workers_are_killed(capacity: int, rat
     begin = time.monotonic()
 
     def work(number: int) -> None:
-        limiter = RateLimiter(rate, 1.0, burst, region, capacity=capacity, when_full="closed")
+        limiter = RateLimiter(rate, 1.0, burst, region, capacity=capacity, on_table_full="closed")
         admitted = counts[number]
         keys = list(range(KEYS))
         random.seed(SEED + number)
@@ -122,7 +122,7 @@ def test_rate_limit_is_never_exceeded_when_workers_are_killed(capacity: int, rat
     for first, seen_first, _ in samples[:-1]:
         maximum = burst + (after_last - first) * rate + 1 + WORKERS
         assert all(b - a <= maximum for a, b in zip(seen_first, seen_last, strict=True)), (first, last)
-    limiter = RateLimiter(rate, 1.0, burst, region, capacity=capacity, when_full="closed")
+    limiter = RateLimiter(rate, 1.0, burst, region, capacity=capacity, on_table_full="closed")
     time.sleep(burst / rate + 0.01)
     assert limiter.hit("a new key", burst).remaining == 0, "dead workers should not block new keys"
     assert limiter.counts().live <= 1

@@ -176,12 +176,12 @@ def test_invalid_rate_period_or_burst_is_rejected(arguments: tuple, error: type[
 
 
 def test_invalid_keyword_options_are_rejected() -> None:
-    for options in ({"capacity": 0}, {"capacity": 2**31}, {"when_full": "maybe"}):
-        with pytest.raises(ValueError, match=r"capacity|when_full"):
+    for options in ({"capacity": 0}, {"capacity": 2**31}, {"on_table_full": "maybe"}):
+        with pytest.raises(ValueError, match=r"capacity|on_table_full"):
             RateLimiter(1, **options)
     with pytest.raises(OverflowError):
         RateLimiter(1, capacity=-1)
-    for options in ({"name": None}, {"section": None}, {"when_full": None}):
+    for options in ({"name": None}, {"section": None}, {"on_table_full": None}):
         with pytest.raises(TypeError):
             RateLimiter(1, **options)
 
@@ -189,8 +189,8 @@ def test_invalid_keyword_options_are_rejected() -> None:
 # Table capacity
 
 
-def test_full_table_handles_new_keys_according_to_the_when_full_option() -> None:
-    opened, closed = (RateLimiter(1, 60, 2, capacity=8, when_full=how) for how in ("open", "closed"))
+def test_full_table_handles_new_keys_according_to_the_on_table_full_option() -> None:
+    opened, closed = (RateLimiter(1, 60, 2, capacity=8, on_table_full=how) for how in ("open", "closed"))
     for limiter in (opened, closed):
         refused = [limiter.hit(key, now=100) for key in range(1000)]
         unenforced = [result for result in refused if not result.enforced]
@@ -204,7 +204,7 @@ def test_full_table_handles_new_keys_according_to_the_when_full_option() -> None
 
 
 def test_request_rejected_by_a_full_key_table_consumes_no_quota_of_other_limiters() -> None:
-    full = RateLimiter(1, 60, 2, capacity=8, when_full="closed")
+    full = RateLimiter(1, 60, 2, capacity=8, on_table_full="closed")
     for key in range(100):
         full.hit(key, now=100)
     limits = RateLimits(other := RateLimiter(1, 60, 5), full)
