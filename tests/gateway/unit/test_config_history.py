@@ -170,3 +170,12 @@ def test_empty_history_index_raises_error_and_deleting_it_recovers(tmp_path: Pat
         history.entries()
     (history.directory / "index.json").unlink()
     assert history.entries() == []
+
+
+def test_config_text_can_be_read_from_history_saved_by_a_release_with_other_module_paths(history: History) -> None:
+    # Pickle protocol 3 stores the module path without a length, so it can be replaced in place.
+    saved = pickle.dumps(compiled(), 3).replace(Compiled.__module__.encode(), b"moved.module", 1)
+    (history.directory / "1.settings").write_bytes(saved)
+    with pytest.raises(KeyError):
+        history.load(1)
+    assert history.load_text(1) == TEXT

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ENV_PREFIX = "FASTCORE_WORKER_"
-RENAMED_VARIABLES = {"WAIT": "TARGET_WAIT", "CLEANUP": "CLEANUP_TIMEOUT", "TIMEOUT": "HEARTBEAT_TIMEOUT"}
+RENAMED_FLAGS = {"--wait": "--target-wait", "--cleanup": "--cleanup-timeout", "--timeout": "--heartbeat-timeout"}
 SLOTS: "dict[Pool, int]" = {"processes": 1, "threads": 8, "greenlets": 100, "asyncio": 100}
 """Default number of concurrent jobs per process, by pool."""
 
@@ -66,8 +66,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     )
 
     def flag(name: str, text: str, default: str | None = None, **options: Any) -> None:
-        variable = ENV_PREFIX + name.removeprefix("--").replace("-", "_").upper()
-        parser.add_argument(name, help=text, default=os.environ.get(variable, default), **options)
+        parser.add_argument(name, help=text, default=os.environ.get(_variable(name), default), **options)
 
     flag("--pool", f"execution pool: {', '.join(SLOTS)} (default: processes)", "processes", metavar="POOL")
     flag(
@@ -141,7 +140,13 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     flag("--health-key", "private key for --health-certificate, if it is in a separate file", metavar="FILE")
     flag("--health-ca", "require client certificates signed by a CA in this file", metavar="FILE")
     flag("--health-tls", "the `tls` block of --health in YAML, as in '{minimum_version: \"1.3\"}'", metavar="BLOCK")
+    for old in RENAMED_FLAGS:
+        parser.add_argument(old, dest=old, help=argparse.SUPPRESS)
     parser.set_defaults(run=run)
+
+
+def _variable(flag: str) -> str:
+    return ENV_PREFIX + flag.removeprefix("--").replace("-", "_").upper()
 
 
 def _count(text: str) -> int:
@@ -201,9 +206,11 @@ def _one_of(literal: Any) -> Callable[[str], str]:
 def run(arguments: argparse.Namespace) -> int:
     from fastcore.tasks._internal.address import read_addresses
 
-    for old, new in RENAMED_VARIABLES.items():
-        if ENV_PREFIX + old in os.environ:
-            raise CommandError(f"{ENV_PREFIX}{old} has been renamed to {ENV_PREFIX}{new}", USAGE)
+    for old, new in RENAMED_FLAGS.items():
+        if getattr(arguments, old) is not None:
+            raise CommandError(f"{old} has been renamed to {new}", USAGE)
+        if _variable(old) in os.environ:
+            raise CommandError(f"{_variable(old)} has been renamed to {_variable(new)}", USAGE)
     arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{ENV_PREFIX}BROKER")
     if arguments.broker:
         try:

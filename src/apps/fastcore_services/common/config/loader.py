@@ -62,7 +62,7 @@ class Loaded(Generic[Model]):
             return override
         for end in range(len(path), 0, -1):
             if path[:end] in self.document.positions:
-                # A key that is missing from a mapping in the file has its default value.
+                # If the file has the enclosing mapping but not this key, the setting has its default value.
                 exact = end == len(path) or not isinstance(_value_at(self.document.data, path[:end]), dict)
                 return str(self.document.positions[path[:end]]) if exact else "default"
         return "default"
@@ -133,7 +133,10 @@ def _masked_values(data: Any, path: Path = ()) -> Iterator[Path]:
 
 
 def _copy_mappings(data: dict[str, Any]) -> dict[str, Any]:
-    """Copy nested mappings, so that an override cannot modify an object that YAML aliases share."""
+    """Return a copy of `data` and of all dicts nested in it.
+
+    YAML aliases make several keys refer to one dict. Without the copy, overriding one of them would change the others.
+    """
     return {key: _copy_mappings(value) if isinstance(value, dict) else value for key, value in data.items()}
 
 
@@ -147,14 +150,16 @@ def _put(data: dict[str, Any], path: Path, value: Any) -> None:
 
 
 def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, str]) -> None:
-    names = {prefix + "_".join(map(str, path)).upper(): path for path in setting_paths(loaded.model)}
-    # Also recognize the environment variables of renamed settings. They set the old key, so that validation fails with
-    # an error that gives the new name.
-    former = {prefix + "_".join(map(str, path)).upper(): path for path in setting_paths(loaded.model, former=True)}
+    variables = dict(_variables(loaded.model, prefix))
+    names = {prefix + "_".join(map(str, path)).upper(): path for path in variables.values()}
     for name, value in sorted(environ.items()):
         if not name.startswith(prefix):
             continue
-        path = names.get(name) or former.get(name)
+        path = names.get(name)
+        if path is None and name in variables:
+            message = f"this variable has been renamed to {prefix}{'_'.join(map(str, variables[name])).upper()}"
+            loaded.problems.append(Problem((), message, source=f"environment {name}"))
+            continue
         if path is None:
             if name == f"{prefix}CONFIG":  # This variable names the config file and is not a setting.
                 continue
@@ -175,17 +180,16 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
         _put(loaded.data, path, parsed)
 
 
-def setting_paths(model: type[BaseModel], path: Path = (), *, former: bool = False) -> Iterator[Path]:
-    """Yield the path of every setting that is not inside a list or a mapping with user-defined keys.
+def _variables(model: type[BaseModel], prefix: str, path: Path = ()) -> Iterator[tuple[str, Path]]:
+    """Yield the key path, such as ("timeouts", "connect"), of each field of `model` and of its nested sections.
 
-    With `former`, also yield the paths that the settings had before they were renamed.
+    Lists and dicts are not entered. With `former`, the old paths of renamed settings are included too.
     """
-    keys = {name: name for name in model.model_fields} | (_renamed_keys(model) if former else {})
-    for key, name in keys.items():
-        yield (*path, key)
+    for key, name in ({name: name for name in model.model_fields} | _renamed_keys(model)).items():
+        yield prefix + key.upper(), (*path, name)
         section = model.model_fields[name].annotation
         if isinstance(section, type) and issubclass(section, BaseModel):
-            yield from setting_paths(section, (*path, key), former=former)
+            yield from _variables(section, f"{prefix}{key.upper()}_", (*path, name))
 
 
 def _renamed_keys(model: type[BaseModel]) -> dict[str, str]:
