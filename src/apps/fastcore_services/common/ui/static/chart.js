@@ -39,7 +39,7 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
       "div",
       { class: "plot" },
       h("span", { class: "scale top" }, format(top)),
-      h("span", { class: "scale half" }, format(half)),
+      h("span", { class: "scale half" }, format(half) === format(top) ? "" : format(half)),
       h(
         "svg",
         {
