@@ -249,20 +249,32 @@ static void put_limits(const fc_exchange *ex, fc_text *out)
     }
 }
 
-/* Write the request ID and the optional log fields. A repeated header uses its first value, except that a repeated
- * traceparent is ignored. */
+bool exchange_trace_id(const fc_exchange *ex, char out[32])
+{
+    const fc_http_req *req = ex->req;
+    fc_trace trace = ex->trace;
+    bool found = trace.span != 0;
+    for (uint32_t i = 0; !ex->trace.span && i < req->head.fields_len; i++) {
+        if (req->head.fields[i].id != FC_FIELD_TRACEPARENT)
+            continue;
+        if (found || !fc_traceparent_read(&trace, fc_http_slice(req, req->head.fields[i].value)))
+            return false;
+        found = true;
+    }
+    if (found)
+        fc_trace_id_write(trace.id, out);
+    return found;
+}
+
+/* Write the request ID and the optional log fields. If User-Agent or Referer is repeated, log its first value. */
 static void put_fields(fc_exchange *ex, fc_text *out)
 {
     const fc_http_req *req = ex->req;
     fc_slice agent = {NULL, 0}, referer = {NULL, 0};
-    fc_trace trace = ex->trace;
-    unsigned traces = trace.span != 0;
     for (uint32_t i = 0; i < req->head.fields_len; i++) {
         const fc_http1_field *f = &req->head.fields[i];
         fc_slice v = fc_http_slice(req, f->value);
-        if (f->id == FC_FIELD_TRACEPARENT && !ex->trace.span)
-            traces += fc_traceparent_read(&trace, v) ? 1 : 2;
-        else if (f->id == FC_FIELD_USER_AGENT && !agent.p)
+        if (f->id == FC_FIELD_USER_AGENT && !agent.p)
             agent = v;
         else if (f->id == FC_FIELD_REFERER && !referer.p)
             referer = v;
@@ -273,9 +285,8 @@ static void put_fields(fc_exchange *ex, fc_text *out)
         KEY(out, "subject");
         put_string(out, ex->subject);
     }
-    if (traces == 1) {
-        char id[32];
-        fc_trace_id_write(trace.id, id);
+    char id[32];
+    if (exchange_trace_id(ex, id)) {
         KEY(out, "trace");
         put_string(out, (fc_slice){id, sizeof id});
     }

@@ -10,7 +10,6 @@
 #include "fc/proxy/query.h"
 
 /* Maximum length of an X-Request-Id accepted from a trusted proxy. UUIDs and ULIDs fit. */
-#define FC_REQUEST_ID_MAX 64
 
 enum fc_exchange_state {
     EX_ROUTE,
@@ -455,6 +454,9 @@ bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head,
 
 /* --- access_log.c ------------------------------------------------------------------------------------------------- */
 
+/* Write the request's trace ID as 32 hex digits. Return false and write nothing if tracing is off and the client did
+ * not send exactly one valid traceparent header. */
+bool exchange_trace_id(const fc_exchange *ex, char out[32]);
 void proxy_write_access_log(fc_exchange *ex);
 
 /* --- exchange.c: lifecycle ---------------------------------------------------------------------------------------- */

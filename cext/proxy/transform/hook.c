@@ -50,6 +50,8 @@ static fc_hook_call *create_call(fc_exchange *ex, bool response, void (*on_compl
     call->response = response;
     call->has_body = body_max > 0;
     call->client_len = (uint8_t)fc_addr_text(&client, call->client);
+    memcpy(call->request_id, ex->request_id, ex->request_id_len);
+    exchange_trace_id(ex, call->trace_id);
     ex->hook = call;
     ex->hook_buffering = call->has_body;
     if (put(&call->subject, ex->subject.p, ex->subject.n))

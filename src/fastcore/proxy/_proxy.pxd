@@ -293,6 +293,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_grow head, body, subject
         char *client
         uint8_t client_len
+        char *request_id
+        char *trace_id
     ctypedef struct fc_hooks:
         uint32_t waiting
         bint posted

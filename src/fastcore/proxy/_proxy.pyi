@@ -397,6 +397,8 @@ class HookCall:
     def client(self) -> str:
         """The client's IP address, taking trusted proxies into account."""
     @property
+    def log_fields(self) -> dict[str, object]: ...
+    @property
     def subject(self) -> bytes:
         """The authenticated user, or empty bytes for an anonymous request."""
 

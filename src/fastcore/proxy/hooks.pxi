@@ -129,6 +129,12 @@ cdef class HookCall:
         return call.client[:call.client_len].decode("ascii")
 
     @property
+    def log_fields(self):
+        """A dict with the request's `request_id` and `trace_id`, as in the access log. The trace ID may be None."""
+        cdef fc_hook_call *call = self.waiting()
+        return {"request_id": call.request_id.decode("ascii"), "trace_id": call.trace_id.decode("ascii") or None}
+
+    @property
     def subject(self):
         """The authenticated user, or empty bytes for an anonymous request."""
         return _buffer_bytes(&self.waiting().subject)

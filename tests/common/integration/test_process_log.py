@@ -129,10 +129,11 @@ def test_reload_changes_the_log_level_and_log_format(service: Service) -> None:
         assert re.match(r"\d{4}-\d\d-\d\dT[\d:.]{12}Z \[\d+\] [A-Z]+ ", line)
 
 
-def test_hook_failure_is_logged_with_the_request_and_trace_id(service: Service) -> None:
+@pytest.mark.parametrize("hook", ["on_request", "on_response"])
+def test_hook_failure_is_logged_with_the_request_and_trace_id(service: Service, hook: str) -> None:
     (service.directory / "failing.py").write_text("def hook(request):\n    raise KeyError('two\\nlines')\n")
-    upstreams = f"upstreams: {{app: {{targets: ['127.0.0.1:{service.spare_port}']}}}}"
-    routes = "routes: [{path: /, upstream: app, hooks: {on_request: 'failing:hook'}}]"
+    upstreams = f"upstreams: {{app: {{targets: ['127.0.0.1:{service.control}']}}}}"
+    routes = f"routes: [{{path: /, upstream: app, hooks: {{{hook}: 'failing:hook'}}}}]"
     service.start("gateway", f"hooks: {{directory: .}}\n{upstreams}\n{routes}")
     assert request(service.port, "/") == 500
     record = service.wait_for_record("KeyError")
@@ -160,6 +161,23 @@ open("job-id", "w").write(fail.enqueue().id)
         assert service.wait_for_record(text)["job_id"] == (service.directory / "job-id").read_text()
     assert service.wait_for_record("fastcore.tasks.grpc")["level"] == "INFO"
     assert_all_lines_are_json(service)
+
+
+def test_job_that_crashes_its_worker_process_is_logged_with_its_id(service: Service) -> None:
+    service.start("tasks")
+    (service.directory / "jobs.py").write_text(f"""\
+import os
+from fastcore.tasks import App
+app = App("tcp://127.0.0.1:{service.port}")
+
+@app.task(name="crash")
+def crash():
+    os._exit(3)
+""")
+    enqueue = [sys.executable, "-c", "import jobs; print(jobs.crash.enqueue().id)"]
+    job_id = subprocess.check_output(enqueue, cwd=service.directory, text=True).strip()
+    service.spawn([*FASTCORE, "worker", "jobs:app", "--concurrency", "1"])
+    assert service.wait_for_record("exited with status 3")["job_id"] == job_id
 
 
 def test_warning_about_dropped_log_lines_is_formatted_as_json(service: Service) -> None:

@@ -18,6 +18,8 @@
 #include "fc/base/grow.h"
 #include "fc/net/loop.h"
 
+#define FC_REQUEST_ID_MAX 64
+
 typedef struct fc_hooks fc_hooks;
 typedef struct fc_hook_call fc_hook_call;
 
@@ -46,6 +48,8 @@ struct fc_hook_call {
     fc_grow subject;
     char client[FC_ADDR_TEXT_MAX];
     uint8_t client_len;
+    /* The IDs that the access log has for this request. Both are NUL-terminated; the trace ID may be empty. */
+    char request_id[FC_REQUEST_ID_MAX + 1], trace_id[32 + 1];
     fc_hook_result result;
     fc_grow new_head, new_body;
 };

@@ -25,7 +25,8 @@ BUSY_TICK, IDLE_TICK = 0.02, 0.2
 CHECK_SECONDS = 1.0  # Interval between checks of memory use and broker reachability.
 EXIT_TIMEOUT_SECONDS = 10.0  # Time that a stopping child without jobs gets to exit.
 RETRY_DELAYS = 1.0, 30.0  # Initial and maximum seconds before restarting a child that failed to load the App.
-FINAL_READS_MAX = 100  # Maximum reads of a dead child's standard error, to which its subprocesses may keep writing.
+# Maximum number of reads that drain an exited child's standard error. Its subprocesses could keep writing forever.
+FINAL_READS_MAX = 100
 PARTIAL_LINE_SECONDS = 0.1  # How long an incomplete line, such as a progress bar, waits for its newline.
 FINAL_REPORT_SECONDS = 5.0  # How long shutdown waits for the final reports to reach the broker.
 
@@ -134,9 +135,8 @@ class Supervisor:
 
     def _handle_events(self) -> None:
         is_busy = any(child.is_busy for child in self.children)
-        # Incomplete log lines are flushed below once their deadline has passed. Read the clock before reading the
-        # children's output, so that a stall of this process cannot flush a line whose remainder is already waiting in
-        # the pipe.
+        # Read the clock before reading the children's output. An incomplete log line is then flushed below only if its
+        # remainder had not arrived by its deadline, even if this process stalls in between.
         now = time.monotonic()
         for key, _ in self._selector.select(BUSY_TICK if is_busy else IDLE_TICK):
             child, handler = key.data
@@ -193,7 +193,8 @@ class Supervisor:
             log.info("child %d was killed and its jobs will be requeued: %s", child.pid, exit_info)
         else:
             self.exit_counts[exit_info.cause.errtype] += 1
-            log.warning("child %d: %s", child.pid, exit_info)
+            job_id = exit_info.running[0].jid if len(exit_info.running) == 1 else None
+            log.warning("child %d: %s", child.pid, exit_info, extra={"fields": {"job_id": job_id}})
         return True
 
     def _handle_load_failure(self, process_group: ProcessGroup, exit_info: ExitInfo) -> None:

@@ -16,14 +16,14 @@ REQUEST_ID_LENGTH_MAX = 128
 
 log = logging.getLogger("fastcore")
 
-request_header: ContextVar[Callable[[str], str | None]] = ContextVar("request_header", default=lambda name: None)
-"""Looks up a header of the request that this greenlet is handling. It is called only if something is logged."""
+request_fields: ContextVar[Callable[[], dict[str, object]]] = ContextVar("request_fields", default=dict)
+"""Returns the request ID and trace ID of this greenlet's request. It is called only if something is logged."""
 
 
 def install() -> None:
     """Mask secrets in all log records, add request and trace IDs to them, and log uncaught exceptions."""
     masking.mask_logs()
-    logformat.FORMATTER.context = _request_fields
+    logformat.FORMATTER.context = lambda: request_fields.get()()
     logformat.FORMATTER.mask = masking.mask_text
     sys.excepthook = _log_uncaught
     threading.excepthook = lambda raised: _log_uncaught(raised.exc_type, raised.exc_value, raised.exc_traceback)
@@ -35,11 +35,11 @@ class RequestLogContext:
     """Falcon middleware that adds a request's `X-Request-ID` and trace ID to the records logged while it is handled."""
 
     def process_request(self, req: Any, resp: Any) -> None:
-        request_header.set(req.get_header)  # Each request has its own greenlet, so this needs no reset.
+        # Each request has its own greenlet, so the context variable needs no reset.
+        request_fields.set(lambda: _fields_from_headers(req.get_header))
 
 
-def _request_fields() -> dict[str, object]:
-    header = request_header.get()
+def _fields_from_headers(header: Callable[[str], str | None]) -> dict[str, object]:
     return {
         "request_id": (header("x-request-id") or "")[:REQUEST_ID_LENGTH_MAX] or None,
         "trace_id": logformat.parse_trace_id(header("traceparent")),

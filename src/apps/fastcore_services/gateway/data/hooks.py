@@ -1,8 +1,6 @@
 """Runs Python hooks and JSON transforms in one worker. Each call has its own greenlet."""
 
-import functools
 import logging
-import re
 import traceback
 from collections import defaultdict
 from collections.abc import Callable
@@ -31,8 +29,8 @@ log = logging.getLogger("fastcore.gateway")
 
 
 Step = tuple[str, Callable[[Any], Any]]
-# The JSON transform steps. They are exempt from `hooks.timeout`, because they run on shared threads and may be queued
-# after the transforms of other requests.
+# Names of the pipeline steps that transform JSON. `hooks.timeout` does not apply to them, because they may have to wait
+# for a thread that other requests are using.
 JSON_STEPS = ("request_json", "response_json")
 
 
@@ -139,7 +137,7 @@ class HookRunner:
                 gevent.spawn(self._call, call)
 
     def _call(self, call: HookCall) -> None:
-        process_log.request_header.set(functools.partial(_find_header, call.head))
+        process_log.request_fields.set(call.log_fields.copy)
         pipeline = self._pipelines[call.function]
         if not self._try_execute(pipeline, call) and (
             pipeline.fallback is None or not self._try_execute(pipeline.fallback, call)
@@ -172,8 +170,8 @@ class HookRunner:
             if name in JSON_STEPS:
                 returned = step(message)
             else:
-                # Waiting for a permit and running the hook have separate timeouts. Under overload, a shared deadline
-                # would leave no call enough time to finish.
+                # Wait until the hook is below its concurrency limit. The wait has its own timeout: if it counted toward
+                # the hook's, no call would have enough time left to finish under overload.
                 if not self._permits[name].acquire(timeout=pipeline.seconds):
                     raise QueueTimeoutError
                 try:
@@ -193,8 +191,3 @@ class HookRunner:
             call.change(message.text(), (call.body is not None and message.body) or b"")
         else:
             call.proceed()
-
-
-def _find_header(head: bytes, name: str) -> str | None:
-    match = re.search(rf"\n{name}: *([^\r]*)", head.decode("latin-1"), re.IGNORECASE)
-    return match[1] if match else None
