@@ -54,7 +54,8 @@ static void on_timeout(fc_conn *conn)
 {
     fc_client *c = client_of(conn);
     uint64_t now = now_ms(c);
-    if (c->closing) { /* The Close frame may be behind data that the client is still reading. */
+    /* Keep waiting while the client is still reading the data that was queued before our Close frame. */
+    if (c->closing) {
         if (fc_conn_backlog(conn) && now < fc_conn_progress_ms(conn) + c->policy->write_ms)
             fc_conn_deadline(conn, now + CLOSE_WAIT_MS);
         else
@@ -131,7 +132,8 @@ static bool fits_in_queue(const fc_client *c, size_t n)
 int fc_client_send(fc_client *c, uint8_t byte0, const char *p, size_t n)
 {
     char head[FC_WS_HEAD_MAX];
-    if (!fits_in_queue(c, n)) { /* Flush first: replies accumulate during reads, and the socket may have drained. */
+    /* The output queue is over its limit. Try to flush it before treating the client as too slow. */
+    if (!fits_in_queue(c, n)) {
         c->conn.writable = true;
         flush(c);
     }
@@ -218,8 +220,8 @@ void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
 
 /* --- input --- */
 
-/* Record that `size` bytes of a partly received message are buffered for this client. Sizes up to INPUT_BYTES do not
- * count toward incomplete_max. */
+/* Record that `size` bytes of a partly received message are buffered for this client. Only messages larger than one
+ * read buffer (INPUT_BYTES) count toward the memory limit incomplete_max. */
 static void count_incomplete(fc_client *c, size_t size)
 {
     fc_fanout *f = c->fanout;

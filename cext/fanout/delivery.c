@@ -5,11 +5,12 @@
 
 typedef enum read_result { READ, GAP, OVERRUN } read_result;
 
-/* Return the channel's message offset just before this record. A record without a frame carries no message, so it does
- * not advance the offset. */
+/* Return the sequence number of the channel's last message before record `r`. A record without a frame holds no
+ * message, so it has the same number as its predecessor. */
 static uint64_t offset_before(const fc_channels_record *r) { return r->frame ? r->offset - 1 : r->offset; }
 
-/* Return whether the record follows the topic's previous one without a gap. Messages without an offset always do. */
+/* Return whether no message is missing between the channel's last record and `r`. Always true for a message without a
+ * sequence number (offset 0). */
 static bool follows(const fc_topic *t, const fc_channels_record *r)
 {
     return (r->frame && !r->offset) || (r->epoch == t->epoch && offset_before(r) == t->offset);
@@ -58,7 +59,7 @@ static void report_gap(fc_fanout *f)
 {
     fc_channels_record r = *fc_channels_at(f->channels, f->cursor);
     if (fc_channels_oldest_valid(f->channels) > f->cursor)
-        return; /* The next read_record detects the overrun. */
+        return; /* The record was overwritten. The next call of read_record handles that. */
     fc_topic *t = f->topics[r.slot];
     t->epoch = r.epoch;
     t->offset = offset_before(&r);
@@ -96,7 +97,8 @@ static uint64_t filter_by_start(const fc_fanout *f, member *m, uint64_t due)
         if (!is_due(s, r->position, r->epoch, r->offset)) {
             due &= ~(left & -left);
         } else if (r->offset || !s->offset) {
-            m->fresh = NULL; /* Stop filtering: all later records also follow the subscription's start position. */
+            /* Delivery has reached the subscription's start position, so later records need no filtering. */
+            m->fresh = NULL;
             break;
         }
     }
@@ -128,7 +130,7 @@ bool fanout_read_batch(fc_fanout *f)
             return true;
         }
         if (got == GAP && batch->len)
-            break; /* Deliver the records before the gap first. */
+            break; /* Deliver the messages collected so far before reporting that some are missing. */
         if (got == GAP)
             report_gap(f);
     }

@@ -17,7 +17,8 @@ static void poll_ring(fc_fanout *f)
     uint64_t begin = fc_monotonic_ns(), until = begin + f->budget_ns;
     bool has_more;
     fc_channels_rearm(f->channels);
-    /* Serve lagging clients first, but for at most half of the budget, so that no client starves. */
+    /* First serve the clients that have fallen behind. They get at most half of the time budget, so that new messages
+     * are still delivered. */
     for (fc_client *c; (c = list_pop(&f->lagging));) {
         fanout_catch_up(c);
         if (fc_monotonic_ns() > begin + f->budget_ns / 2)
@@ -117,7 +118,7 @@ void fc_fanout_free(fc_fanout *f)
     fc_loop_timer_cancel(f->loop, &f->watch);
     fc_deflater_free(f->deflater);
     for (uint32_t slot = 0; slot <= f->channels->slots_mask; slot++)
-        if (f->topics[slot]) { /* Only topics from fc_fanout_listen can remain. */
+        if (f->topics[slot]) { /* All clients are closed, so only channels registered with fc_fanout_listen remain. */
             free(f->topics[slot]->members);
             free(f->topics[slot]);
         }
@@ -149,8 +150,8 @@ fc_subscription *fanout_find_subscription(const fc_client *c, uint32_t slot)
 
 void fc_fanout_each(fc_fanout *f, uint32_t slot, void (*fn)(fc_client *c, void *arg), void *arg)
 {
-    /* Iterate backwards, so that a removed member is replaced by one already visited. Removing the last one frees the
-     * topic. */
+    /* `fn` may unsubscribe the client, which moves the array's last entry into its position and may free an empty
+     * array. Iterating backwards is safe in both cases. */
     for (uint32_t i = fc_fanout_subscribers(f, slot); i-- > 0;)
         fn(f->topics[slot]->members[i].client, arg);
 }

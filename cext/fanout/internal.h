@@ -8,11 +8,11 @@
 #define BATCH_BYTES 65536u /* A batch ends once its frames reach this size. */
 #define INPUT_BYTES 65536u
 
-/* An entry in a topic's subscriber array. Four fit in a cache line. */
+/* One subscribed client in a channel's subscriber array. Four entries fit in a cache line. */
 typedef struct member {
     fc_client *client;
-    /* The subscription while it is new, so that messages from before its start position can be filtered out; NULL
-     * afterwards. */
+    /* Points to the client's subscription until delivery has reached its start position, so that older messages can be
+     * skipped. NULL afterwards. */
     fc_subscription *fresh;
 } member;
 
@@ -21,20 +21,20 @@ struct fc_subscription {
     fc_subscription *next; /* The client's next subscription. */
     uint32_t at;           /* Index in topic->members. */
     uint32_t epoch;
-    /* Ring buffer position and channel offset at which delivery starts. `offset` applies only to records of the same
-     * `epoch`. */
+    /* Where delivery starts: a position in the ring buffer, and the sequence number of the last message to skip.
+     * `offset` is ignored if the channel's history has been reset since (its epoch differs). */
     uint64_t ring, offset;
 };
 
 struct fc_topic {
     uint32_t slot, len, cap;
     uint64_t due; /* Bitmask of this topic's records in the current batch. */
-    /* Ring buffer position when this topic was created. Earlier records with the same slot number may belong to a
-     * channel that used the slot before. */
+    /* Ring buffer position at which this process subscribed to the channel. Slot numbers are reused, so earlier records
+     * with the same number may belong to another channel. */
     uint64_t ring;
     uint64_t offset; /* Sequence number, within the channel, of the last message seen. */
     uint32_t epoch;
-    bool has_listener; /* Registered with fc_fanout_listen. */
+    bool has_listener; /* The process itself receives this channel's messages (fc_fanout_listen). */
     member *members;
 };
 
@@ -70,12 +70,12 @@ struct fc_fanout {
     fc_grow missed;     /* Scratch buffer for a lagging client's frames. */
     fc_io io;
     fc_timer timer; /* Delays delivery to coalesce publications. */
-    fc_timer watch; /* Polls the ring periodically, even without a wake-up. */
+    fc_timer watch; /* Polls the shared ring buffer periodically, in case a publisher's wake-up signal is lost. */
     fc_task again;
     bool freed;
     batch batch;
-    fc_client_link lagging;    /* Lagging clients whose sockets are writable. */
-    fc_client_link incomplete; /* Clients in the middle of a long message, oldest message first. */
+    fc_client_link lagging;    /* Clients that have fallen behind and can now be sent the messages that they missed. */
+    fc_client_link incomplete; /* Clients from which a large message has been partly received, oldest first. */
     uint64_t incomplete_bytes;
     fc_fanout_stats stats;
     char input[INPUT_BYTES];
@@ -115,7 +115,8 @@ static inline fc_client *list_pop(fc_client_link *list)
 
 /* --- fanout.c */
 fc_subscription *fanout_find_subscription(const fc_client *c, uint32_t slot);
-/* Return whether a record of the subscription's topic is past its start position. */
+/* Return whether subscription `s` should receive a message, that is, whether the message comes after the subscription's
+ * start position. */
 static inline bool is_due(const fc_subscription *s, uint64_t position, uint32_t epoch, uint64_t offset)
 {
     return position >= s->ring && (offset == 0 || offset > s->offset || epoch != s->epoch);
@@ -134,7 +135,8 @@ fc_slice fanout_batch_bytes(fc_fanout *f, uint64_t records, bool compressed);
 bool fanout_compress(fc_fanout *f, uint8_t byte0, const char *p, size_t n);
 
 /* --- slow_clients.c */
-/* Mark the client as lagging. It catches up from `position` when its socket is writable. */
+/* Mark the client as having fallen behind. Once its socket is writable, delivery resumes from ring buffer offset
+ * `position`. */
 void fanout_start_lagging(fc_client *c, uint64_t position);
 /* Send a lagging client its records until it has caught up, its socket is full, or the scan limit is reached. */
 void fanout_catch_up(fc_client *c);

@@ -1,4 +1,5 @@
-/* Slow clients: catching up from a per-client ring cursor, and overruns. The write timeout is in client.c. */
+/* Delivers missed messages to clients that have fallen behind, reading them from the shared ring buffer. client.c
+ * disconnects clients that stop reading altogether. */
 #include "internal.h"
 
 #define SCAN_RECORDS 4096u /* Records scanned for one client before yielding. */

@@ -181,8 +181,9 @@ static int put_framing(fc_h2 *h2, bool end_stream)
 {
     h2_block *b = &h2->block;
     fc_h2_stream *s = b->stream;
-    /* `bare` means that the message has neither a body nor Content-Length. A trailers-only gRPC response is excluded:
-     * it must be converted to chunked encoding to be forwarded as trailers-only. */
+    /* `bare` means that the message has neither a body nor Content-Length. A gRPC response without a body
+     * ("Trailers-Only") is excluded: it is presented as an empty chunked body, so that no Content-Length is added to
+     * it. */
     bool bare = !b->length && end_stream && !(b->grpc && !h2->server);
     bool no_body = !h2->server && (s->method == FC_METHOD_HEAD || equals(slice_of(b->pseudo[H2_STATUS]), "204", 3) ||
                                    equals(slice_of(b->pseudo[H2_STATUS]), "304", 3));
@@ -200,7 +201,8 @@ static int put_framing(fc_h2 *h2, bool end_stream)
     return PUT(h2, "Transfer-Encoding: chunked\r\n");
 }
 
-/* Move the decoded text to *dest, after any unread text from offset `from`, such as an interim response. */
+/* Move the decoded header text to *dest. If *dest still holds unread text from offset `from` on, such as a 1xx
+ * response, the new text is appended to that. */
 static int deliver_text(fc_h2 *h2, fc_buf **dest, uint32_t from)
 {
     h2_block *b = &h2->block;

@@ -45,15 +45,19 @@ struct fc_h2 {
     h2_block block;
     uint64_t received, queued;
     uint64_t data_end; /* Offset in the session's output at which the latest DATA frame of any stream ends. */
-    /* Value of `data_end` when the last PING arrived, to detect PINGs without DATA in between. */
+    /* Value of `data_end` when the last PING arrived. If it is unchanged at the next PING, no DATA was sent in
+     * between. */
     uint64_t ping_mark;
-    uint64_t held;            /* Body bytes that stream owners have not read yet. */
-    uint64_t withheld_window; /* Bytes of connection window updates that are being withheld. */
+    uint64_t held; /* Body bytes that stream owners have not read yet. */
+    /* Bytes of connection flow-control window not yet returned to the peer, because too much input is unread. */
+    uint64_t withheld_window;
     /* Rate limiter state for control frames: the time at which the full burst is available again. */
     uint64_t budget_ns;
     uint32_t open;
-    int connected; /* Clients: 1 until the server's preface arrives, then 0; -errno on failure. */
-    bool begun;    /* The session has started, so it may send frames. */
+    /* Connection state of a client session: 1 while waiting for the server's preface, 0 once connected, or -errno on
+     * failure. */
+    int connected;
+    bool begun; /* The session has started, so it may send frames. */
     bool dead, draining;
     bool exclusive;      /* The session is reserved for a single stream; see fc_h2_reserve. */
     bool limit_exceeded; /* The peer sent GOAWAY with ENHANCE_YOUR_CALM. */
@@ -75,7 +79,7 @@ struct fc_h2_stream {
     uint8_t method;  /* fc_http_method of the request */
     bool closed;     /* nghttp2 has closed the stream. */
     bool rejected;   /* The peer rejected this particular request; see fc_h2_rejected. */
-    bool head_sent;  /* Its HEADERS frame has been queued on the connection. */
+    bool head_sent;  /* The stream's HEADERS frame has been queued on the connection. */
     bool collateral; /* The stream was lost with a connection that other streams also used; see fc_h2_collateral. */
     int error;       /* -errno if the stream was reset, otherwise 0. */
     /* Inbound state. */
@@ -83,7 +87,7 @@ struct fc_h2_stream {
     uint32_t text_pos;
     fc_outq body;
     fc_buf *tail;     /* Buffer that coalesces small DATA payloads. */
-    fc_buf *trailers; /* Delivered after the body. */
+    fc_buf *trailers; /* Received trailers, which the reader gets after the body. */
     uint64_t chunk_left;
     char frame[FC_CHUNK_HEAD_MAX]; /* Pending chunk header or terminator. */
     uint8_t frame_pos, frame_len;
@@ -100,7 +104,7 @@ struct fc_h2_stream {
     bool out_eof;         /* All remaining body bytes have been moved to the `ready` queue. */
     bool out_sent;        /* END_STREAM has been sent. */
     fc_buf *out_trailers; /* Trailer text to submit after the body. */
-    bool deferred;        /* nghttp2 waits for nghttp2_session_resume_data */
+    bool deferred;        /* Sending is suspended for lack of body data, until nghttp2_session_resume_data is called. */
     /* Total DATA payload bytes of this stream, and the session output offset at which its latest DATA frame ends. */
     uint64_t data_bytes, data_end;
     uint64_t sent_mark; /* how much of the session's output had been sent at the last progress check */
@@ -140,7 +144,8 @@ void h2_block_drop(fc_h2 *h2);
 int h2_write_head(fc_h2_stream *s);
 /* Submit the trailers after the body has been framed. Returns 0 or -errno. */
 int h2_write_trailers(fc_h2_stream *s);
-/* Move body bytes from the owner's queue to `ready`. Returns 0 or -errno. */
+/* Move body bytes from the output queue of the stream's fc_conn to s->ready, from which DATA frames are built. Returns
+ * 0 or -errno. */
 int h2_write_body(fc_h2_stream *s);
 
 #endif

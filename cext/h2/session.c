@@ -266,8 +266,9 @@ static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, v
 {
     fc_h2 *h2 = ctx;
     if (frame->hd.type == NGHTTP2_RST_STREAM) {
-        /* A RST_STREAM that we send for the peer's protocol error counts toward its control frame limit. Malformed
-         * upstream responses are exempt, because one client could provoke them on a shared connection. */
+        /* When we reset a stream for a protocol error, count that toward the peer's flood limit. Malformed upstream
+         * responses are exempt: one client could provoke enough of them to close a connection that all clients
+         * share. */
         if (!h2->server && nghttp2_session_get_stream_user_data(session, frame->hd.stream_id))
             return 0;
         uint32_t code = frame->rst_stream.error_code;
@@ -480,8 +481,8 @@ fc_h2 *fc_h2_new(fc_conn *conn, bool server, bool secure, const fc_h2_settings *
         return NULL;
     }
     if (server) {
-        nghttp2_session_send(
-            h2->session); /* Queue the preface now, because it must be the first frame (RFC 9113 3.4). */
+        /* Queue the preface now, because it must be the first frame (RFC 9113 3.4). */
+        nghttp2_session_send(h2->session);
         h2_schedule(h2);
     }
     return h2;

@@ -58,8 +58,9 @@ static void on_task(fc_loop *loop, fc_task *task)
         free_if_unused(s, loop);
 }
 
-/* Return when the peer last made progress on this stream. The connection's progress counts only while the stream waits
- * for the connection, so PING frames or other streams do not keep an unread stream alive. */
+/* Return the time at which the peer last read data of this stream. Activity on the shared connection counts only while
+ * this stream has data queued there. Otherwise PING frames or other streams could keep an unread stream from timing
+ * out. */
 static uint64_t progress_ms(fc_h2_stream *s)
 {
     fc_h2 *h2 = s->h2;
@@ -68,8 +69,8 @@ static uint64_t progress_ms(fc_h2_stream *s)
     bool waits_for_others = s->ready.bytes && nghttp2_session_get_stream_remote_window_size(h2->session, s->id) > 0;
     uint64_t end = waits_for_others ? h2->data_end : s->data_end;
     uint64_t backlog = fc_conn_backlog(h2->conn), sent = h2->queued > backlog ? h2->queued - backlog : 0;
-    /* If this stream's data left the socket since the last check, the exact time is unknown. Use the connection's last
-     * progress time instead, but only if the stream has a large body or is waiting behind other streams. */
+    /* The stream's data may have left the socket at any time since the last check. If sending could have taken a while
+     * (a large body, or data queued after other streams), estimate that time from the connection's last progress. */
     bool left_recently = s->sent_mark < end && (waits_for_others || s->data_bytes > H2_READY_BYTES);
     s->sent_mark = sent;
     if (sent < end || left_recently) {
@@ -152,15 +153,16 @@ static void closed(fc_h2_stream *s)
     s->closed = true;
     s->rejected |= h2->limit_exceeded;
     h2->open--;
-    /* This stream had exclusive use of the session, which now ends. If its response is incomplete, do not reuse the
-     * session, because the request may still cause a connection error. */
+    /* The connection was reserved for this stream, so release it. If the response is incomplete, open no more streams
+     * on it, because the peer may still close the whole connection in reaction to this request. */
     if (h2->exclusive) {
         h2->exclusive = false;
         h2->draining |= s->head_sent && !s->in_end;
     }
-    if (h2->block.stream == s)
-        h2->block.stream = NULL,
-        h2->block.open = false; /* nghttp2 skips the rest of the header block without callbacks. */
+    if (h2->block.stream == s) { /* nghttp2 skips the rest of the header block without callbacks. */
+        h2->block.stream = NULL;
+        h2->block.open = false;
+    }
     if (!h2->dead)
         h2->ops->changed(h2);
 }
@@ -207,7 +209,8 @@ void h2_stream_session_lost(fc_h2_stream *s)
 int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n)
 {
     int rc = 0;
-    s->in_left -= s->in_chunked ? 0 : n; /* nghttp2 enforces Content-Length. */
+    /* This cannot underflow, because nghttp2 rejects data beyond Content-Length. */
+    s->in_left -= s->in_chunked ? 0 : n;
     /* Keep a reference to the 64 KB input buffer only for a payload of about 4 KB or more. Copy smaller payloads, so
      * that they do not keep the whole buffer allocated. */
     if (n >= FC_BUF_SMALL) {
@@ -406,8 +409,8 @@ static int stream_send(fc_conn *c)
         nghttp2_session_resume_data(s->h2->session, s->id);
     }
     h2_schedule(s->h2);
-    /* Return -EAGAIN only while s->ready holds bytes to send. Otherwise any bytes left in c->out are too incomplete to
-     * convert, and waiting for a writable event would not help. */
+    /* Return -EAGAIN only if DATA is waiting to be sent, because only that leads to a writable event. Any other bytes
+     * left in c->out are incomplete trailers or framing, which need more data from the writer. */
     return c->out.len && s->ready.bytes ? -EAGAIN : 0;
 }
 
@@ -441,10 +444,9 @@ static void stream_free(fc_conn *c)
         bool response_received = s->out_sent && s->in_head && !s->in_chunked && !s->in_left;
         if (s->id == 0) {
             closed(s); /* The request was never submitted. */
-        } else if (h2->server ? complete && !s->out_sent
-                              /* Do not reset the stream yet if it only has to finish sending a complete response
-                               * (server) or to receive END_STREAM (client). */
-                              : response_received && !s->in_end) {
+        } else if (h2->server ? complete && !s->out_sent : response_received && !s->in_end) {
+            /* Do not reset the stream yet: a server only has to finish sending its complete response, and a client
+             * only has to receive END_STREAM. */
             fc_loop_timer(loop, &s->linger, fc_loop_now_ms(loop) + h2->settings.linger_ms);
         } else if (!s->in_end || !s->out_sent) {
             uint32_t code = h2->server ? complete ? NGHTTP2_NO_ERROR : NGHTTP2_INTERNAL_ERROR : NGHTTP2_CANCEL;

@@ -122,7 +122,7 @@ int fc_http_session_detect(fc_http_conn *c)
         return -EAGAIN;
     if (start_session(c) < 0)
         fc_http_conn_kill(c, FC_HTTP_NO_MEMORY);
-    return 1; /* nghttp2 rejects an invalid preface. */
+    return 1; /* The preface needs no check after ALPN, because nghttp2 validates it. */
 }
 
 void fc_http_session_read(fc_http_conn *c)

@@ -236,7 +236,8 @@ static void linger_or_close(fc_http_conn *c)
         fc_http_conn_close(c);
         return;
     }
-    /* A TLS client may send KeyUpdate or close_notify at any time. After close(2), that would reset the connection. */
+    /* Linger if more input may arrive, because input on a closed socket resets the connection and discards the unsent
+     * response. A TLS client may send KeyUpdate or close_notify at any time. */
     bool unread = !c->eof && (input_len(c) > 0 || c->conn.readable || c->linger_left > 0 ||
                               (c->conn.transport && fc_conn_backlog(&c->conn)));
     if (unread || c->conn.transport)
@@ -475,8 +476,8 @@ static void on_read(fc_conn *conn)
     /* Close only after the responses to all pipelined requests have been flushed. */
     if (c->close_after && c->state == FC_HTTP_RESPONSE)
         fc_http_conn_after_response(c);
-    /* Parsing stops when responses fill the queue. If the flush emptied it, no drain callback follows, so resume
-     * here. */
+    /* Parsing of pipelined requests stops while the output queue is full. If the flush above emptied the queue, no
+     * drain callback will follow, so resume parsing here. */
     else if (c->state == FC_HTTP_HEAD && input_len(c) > c->last_len && !fc_conn_full(&c->conn))
         fc_http_conn_schedule_read(c);
 }

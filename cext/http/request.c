@@ -17,8 +17,8 @@ static bool may_skip(const fc_http_req *req)
 bool fc_http_can_keep_alive(const fc_http_req *req)
 {
     const fc_http_conn *c = req->conn;
-    /* An admin connection on a reserved descriptor serves only one request, so that the reserve stays available for
-     * health checks. */
+    /* Disable keep-alive for an admin connection that uses one of the few reserved file descriptors, so that those stay
+     * available for health checks. */
     uint32_t max = c->server->borrows && !c->borrowed ? 1 : c->server->settings.requests_max;
     return req->head.keep_alive && !c->close_after && !c->stream && !c->server->draining && !c->eof &&
            (!max || c->requests < max) && may_skip(req);
@@ -103,7 +103,8 @@ void fc_http_end(fc_http_req *req, bool keep)
     if (req->ended)
         return;
     req->ended = true;
-    /* A connection that the response declared persistent stays open, even if draining has begun since. */
+    /* Honor `keep` even if a graceful shutdown has begun, because the response has already told the client that the
+     * connection stays open. */
     if (!keep || c->state == FC_HTTP_TUNNEL)
         c->close_after = true;
     if (c->state == FC_HTTP_TUNNEL)
@@ -119,7 +120,8 @@ void fc_http_end(fc_http_req *req, bool keep)
             return;
         }
         c->close_after = true;
-        c->linger_left = FC_HTTP_LINGER_BYTES; /* More of the body will arrive, even if none is buffered yet. */
+        /* The client is still sending the body, so discard input for a while before closing. */
+        c->linger_left = FC_HTTP_LINGER_BYTES;
     }
     c->state = FC_HTTP_RESPONSE;
     fc_http_conn_req_free(c);

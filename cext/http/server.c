@@ -13,8 +13,8 @@
 /* Out of descriptors or memory: wait this long before accepting again. The kernel's queue holds the clients meanwhile.
  */
 #define ACCEPT_BACKOFF_MS 100
-/* Maximum number of connections up to which the admin server may also use file descriptors meant for ordinary clients.
- * This bounds its memory use and the linear search in evict_one. */
+/* While it has fewer connections than this, the admin server may also use file descriptors meant for ordinary clients.
+ * The limit bounds its memory use and the linear search in evict_one. */
 #define BORROW_MAX 4096
 
 static const char REJECTION[] = "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\n"
@@ -57,7 +57,8 @@ void fc_http_server_init(fc_http_server *server, fc_loop *loop, const fc_http_op
     server->ops = ops;
     server->app = app;
     server->settings = *settings;
-    /* The headers must fit in one buffer, and must reach their size limit before that buffer is full. */
+    /* Keep the header size limit below the largest buffer size, so that the parser rejects oversized headers before the
+     * buffer is full. */
     if (server->settings.parse.head_bytes_max > FC_BUF_LARGE - 1)
         server->settings.parse.head_bytes_max = FC_BUF_LARGE - 1;
     server->settings.streams.head_bytes_max = server->settings.parse.head_bytes_max;
@@ -134,7 +135,8 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
     fc_http_server *server = l->server;
     const char *rejection = l->securer ? NULL : REJECTION;
     uint32_t clients_max = server->proxies ? fc_fd_clients_max(true) : UINT32_MAX;
-    /* An admin listener takes one connection per event, so that a health check is read before a flood can evict it. */
+    /* An admin listener accepts only one connection per event. New connections evict idle ones, so a burst could
+     * otherwise evict a health check before its request is read. */
     for (int i = 0; i < (server->admin ? 1 : ACCEPT_BATCH); i++) {
         if (!server->admin && server->stats.open >= server->settings.connections_max) {
             listener_watch(l, false); /* Accepting resumes when a connection closes. */

@@ -14,8 +14,8 @@
 #define SHARES 16
 #define SHARE_MAX 1024
 #define STARTUP_FILES 32 /* A worker has about this many open files before the first client connects. */
-/* File descriptors that a proxy keeps free for future clients when it opens more upstream connections than it has
- * clients. The unit is fc_fd_share(), normally 1/16 of the descriptor limit. */
+/* File descriptors that upstream connections must leave free for new clients, in multiples of fc_fd_share() (normally
+ * 1/16 of the descriptor limit). */
 #define NEW_CLIENT_SHARES 2
 #define UPSTREAM_RESERVE_MAX (4 * SHARE_MAX)
 
@@ -114,7 +114,9 @@ bool fc_fd_is_free(fc_loop *loop, fc_fd_use use)
 void fc_reject(fc_loop *loop, int fd, const char *rejection)
 {
     if (rejection) {
-        char request[4096]; /* Closing with unread input resets the connection, which can discard the rejection. */
+        /* Read the request first. Closing with unread input resets the connection, and the client could lose the
+         * rejection message. */
+        char request[4096];
         (void)!recv(fd, request, sizeof request, MSG_DONTWAIT);
         (void)!send(fd, rejection, strlen(rejection), MSG_NOSIGNAL | MSG_DONTWAIT);
     }

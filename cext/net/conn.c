@@ -172,7 +172,8 @@ int fc_conn_connect(fc_conn *c, fc_loop *loop, const struct sockaddr *addr, uint
         close(fd);
         return rc;
     }
-    /* Even a connect that succeeded at once is reported from the loop, so that callers see one order of events. */
+    /* Even if connect(2) succeeded immediately, report that from the event loop, so that ops->connected never runs
+     * before this function returns. */
     c->writable = false;
     c->connecting = true;
     rc = init_and_watch(c, loop, fd, ops);
@@ -224,8 +225,8 @@ int fc_conn_release(fc_conn *c, fc_transport **transport)
     return fd;
 }
 
-/* No read is scheduled for input that the transport has buffered, because epoll reports an initial event for every
- * newly watched socket. */
+/* The transport may already hold buffered input. No read needs to be scheduled for it, because epoll reports an initial
+ * event for every newly watched socket. */
 void fc_conn_attach(fc_conn *c, fc_transport *transport)
 {
     c->transport = transport;
@@ -260,7 +261,8 @@ ssize_t fc_conn_recv(fc_conn *c, void *p, size_t n)
     for (;;) {
         ssize_t got = recv(c->io.fd, p, n, 0);
         if (got >= 0) {
-            /* A short read drains the socket, unless an EOF follows these bytes. */
+            /* A short read means that the socket is now empty. If the peer has closed, stay readable so that the next
+             * read reports EOF. */
             if ((size_t)got < n && !c->peer_closed)
                 c->readable = false;
             return got;
@@ -380,8 +382,8 @@ static void sample_tcp(fc_conn *c, const struct tcp_info *info)
     c->progress_mark = info->tcpi_bytes_acked;
 }
 
-/* Update progress_ms for a Unix socket: the peer made progress if the number of unread bytes fell. After a blocked
- * write, the baseline is the send buffer size. */
+/* Update progress_ms for a Unix socket. The peer has made progress if fewer bytes are unread than at the last check. If
+ * a write has blocked since then, compare with a full send buffer instead. */
 static void sample_unread(fc_conn *c)
 {
     int unread, size;

@@ -89,7 +89,9 @@ int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n)
 
 int fc_outq_push_file(fc_outq *q, int fd, off_t off, size_t n)
 {
-    if (n == 0) { /* An empty segment would leave the preceding headers corked by MSG_MORE. */
+    /* Do not queue an empty file. The preceding bytes would be sent with MSG_MORE, and the kernel would delay them for
+     * data that never comes. */
+    if (n == 0) {
         close(fd);
         return 0;
     }

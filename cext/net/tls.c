@@ -138,7 +138,7 @@ static int on_session(SSL *ssl, SSL_SESSION *session)
     tls_conn *t = SSL_get_app_data(ssl);
     uint32_t i = (uint32_t)(t->peer_key ^ t->peer_key >> 32) & (SESSIONS - 1);
     SSL_SESSION_free(t->tls->sessions[i].session);
-    t->tls->sessions[i].session = session; /* Returning 1 takes over the reference. */
+    t->tls->sessions[i].session = session; /* Returning 1 tells OpenSSL that we keep its reference to the session. */
     t->tls->sessions[i].peer_key = t->peer_key;
     return 1;
 }

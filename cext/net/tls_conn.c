@@ -169,8 +169,8 @@ static bool has_input(tls_conn *t)
 
 static bool tls_pull(fc_conn *c)
 {
-    /* Assume that the socket has unread bytes. The flag is cleared here because has_input does not read the socket
-     * while OpenSSL still has a buffered record. */
+    /* The socket has signalled an event, so it may have new bytes. Reset `drained` explicitly, because has_input may be
+     * satisfied from OpenSSL's buffer without reading the socket. */
     tls_conn_of(c)->drained = false;
     tls_conn_of(c)->reads = 0;
     return has_input(tls_conn_of(c));

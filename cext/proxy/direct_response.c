@@ -56,7 +56,9 @@ void exchange_send_direct_response(fc_exchange *ex, const fc_router_match *match
         char *location = out.p;
         exchange_put_value(&out, ex, &fixed->location, match, false);
         const fc_value_part *first = &fixed->location.parts[0];
-        if (first->kind != FC_VALUE_LITERAL || first->text.n < 2) /* Keep a leading "//" only if it was configured. */
+        /* Browsers read a leading "//" as another host, so keep it only if it comes from the configuration rather than
+         * the request. */
+        if (first->kind != FC_VALUE_LITERAL || first->text.n < 2)
             exchange_merge_leading_slashes(&out, location);
         FC_TEXT_LIT(&out, "\r\n");
     }

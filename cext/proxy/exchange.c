@@ -96,7 +96,8 @@ void exchange_abort(fc_exchange *ex) { abort_response(ex, PROBLEM_UPSTREAM_CLOSE
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
     bool failed = exchange_report_error(ex, problem);
-    /* A closed connection does not count as an upstream failure here, because a client's request can cause it. */
+    /* Adaptive concurrency lowers its limit if upstream_failed is set. Exclude closed connections, because any client
+     * can provoke them with a request that the upstream rejects. */
     ex->upstream_failed = failed && problem != PROBLEM_UPSTREAM_CLOSED;
     if (ex->lease.conn)
         fc_lease_release(&ex->lease, false, 0, failed);
@@ -356,8 +357,8 @@ bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
     return true;
 }
 
-/* Return whether this request, or a GET for the same URL, matches a route with a cache. Only such writes trigger
- * invalidation, because tags share hash slots and a needless invalidation may drop unrelated entries. */
+/* Return whether this request, or a GET for the same URL, matches a route with a cache. A POST, PUT or DELETE
+ * invalidates its URL only in that case, because hash collisions can make an invalidation drop unrelated responses. */
 static bool url_is_cached(fc_exchange *ex)
 {
     static const fc_slice get = {"GET", 3};
@@ -399,7 +400,8 @@ static void fetch(fc_exchange *ex, const fc_router_match *match)
 
 void exchange_after_request_hook(fc_exchange *ex) { fetch(ex, NULL); }
 
-/* Continues after authentication and rate limits. The request hook may deny access too, so it precedes the cache. */
+/* Continue after authentication and rate limits. The request hook runs before the cache lookup, because the hook may
+ * deny access. */
 static void forward(fc_exchange *ex, const fc_router_match *match)
 {
     if (ex->route->fixed) {

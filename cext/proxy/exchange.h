@@ -39,7 +39,7 @@ struct fc_exchange {
     bool request_chunked; /* The request body is forwarded with chunked encoding. */
     bool request_done;    /* The whole request has been queued for the upstream. */
     bool body_sent;       /* Some of the body has been taken from the client. */
-    /* The request cannot be retried, because part of its body was forwarded without being saved in `replay`. */
+    /* Part of the request body has been read from the client for forwarding. */
     bool body_lost;
     bool write_failed;     /* A write to the upstream failed. Data that it already sent is still read. */
     bool client_fin;       /* The client has half-closed the tunnel. */
@@ -67,9 +67,10 @@ struct fc_exchange {
      * permit. */
     uint64_t admitted_ns;
     fc_timer total;
-    fc_task flush;                      /* Flushes request bytes once per event batch. */
-    fc_buf *req_mem;                    /* Keeps the memory of `flush` alive while it is queued. */
-    fc_buf *framing;                    /* Buffer for the request's chunk-size lines and trailers. */
+    fc_task flush;   /* Flushes request bytes once per event batch. */
+    fc_buf *req_mem; /* Keeps the memory of `flush` alive while it is queued. */
+    /* Reference to the buffer that contains this struct, held while the `flush` task is queued. */
+    fc_buf *framing;
     fc_slice subject;                   /* The authenticated subject; points into `identity`. */
     fc_buf *limit_state;                /* Holds an fc_limit_state, or NULL if the route has no limits. */
     const char *error;                  /* Error code for the access log (see PROTOCOL.md), or NULL. */
@@ -94,7 +95,7 @@ struct fc_exchange {
     bool coding_varies;                                      /* The response depends on Accept-Encoding. */
     const fc_mirror *mirror_to;     /* The route's mirror settings; cleared once mirroring starts. */
     struct exchange_mirror *mirror; /* The mirrored request, which also receives the body. */
-    struct cached_context *cache;   /* NULL if the request does not use the cache. */
+    struct cached_context *cache;   /* The copy of this request that is being sent to a mirror upstream, or NULL. */
     fc_buf *cache_mem;
     bool invalidates; /* Whether a successful response must invalidate the cache entries for this URL. */
     fc_router_tested tested_headers;
@@ -329,7 +330,9 @@ int exchange_send_block(fc_exchange *ex, fc_buf *buf);
 enum decode_state {
     DECODE_NEEDS_INPUT, /* All input is consumed, and more may be supplied. */
     DECODE_BLOCKED,     /* Blocked on the receiver, or yielding to other connections. A drain callback resumes it. */
-    DECODE_ENDED,       /* the exchange has ended */
+    /* Decompression is paused, because the receiver is slow or other connections need to run. It resumes
+     * automatically. */
+    DECODE_ENDED,
 };
 
 /* Start decompressing the response. Sets ex->response_decoder unless allocation fails. */
@@ -517,7 +520,8 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, cons
 
 /* Return whether the upstream caused `problem`, rather than the client or the gateway. */
 bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem);
-/* Record a failed attempt if the upstream caused `problem`, and return whether it did. */
+/* Report the response status to the upstream's health tracking, and set ex->latency_ns. Returns false, and reports
+ * nothing, if the client may have caused the status, for example by an unfinished upload. */
 bool exchange_report_error(fc_exchange *ex, enum problem problem);
 /* Report the response status to the upstream's health tracking, and set ex->latency_ns. Returns false if the client may
  * have caused the status. */

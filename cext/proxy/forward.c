@@ -43,8 +43,8 @@ static void flush_later(fc_exchange *ex)
     fc_loop_later(exchange_loop(ex), &ex->flush);
 }
 
-/* Flush a full upstream queue, and pause the client only if it is still full. The `drain` callback that resumes the
- * client fires only after a blocked write. */
+/* Flush the full output queue to the upstream, and stop reading from the client if it is still full. The flush must
+ * come first: the `drain` callback that resumes reading fires only after a write has blocked. */
 static void flush_or_pause(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
@@ -237,8 +237,8 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
                              "the request body exceeds the size limit of the route's request hook", NULL);
         return;
     }
-    /* Save the body for a retry even after a failed write, because the retry is only decided at the next read from the
-     * upstream. */
+    /* Save the body for a possible retry even if writing to the upstream has failed. Whether to retry is decided later,
+     * when reading from the upstream fails too. */
     if (ex->lease.conn)
         exchange_retry_save_body(ex, p, n);
     /* The upstream cannot receive the rest of the body, but the mirror may still need it. */
@@ -300,8 +300,9 @@ static bool trailer_allowed(uint32_t id)
     }
 }
 
-/* Some servers, such as uvicorn, merge trailers into the headers, so a request trailer must pass the same rules as a
- * header. Route conditions and request hooks run before the trailers arrive, and a hook may check any name. */
+/* Return whether to forward a request trailer. Some servers, such as uvicorn, merge trailers into the headers, so a
+ * trailer must pass the same filters as a header. It is also dropped if a route condition or a request hook might have
+ * checked that name, because those checks ran before the trailers arrived. */
 static bool forwards_request_trailer(const fc_exchange *ex, fc_http_field id, fc_slice name)
 {
     const fc_route_hooks *hooks = ex->route->hooks;

@@ -15,7 +15,7 @@ enum {
     END_TO_END = 0,
     HOP_BY_HOP, /* A hop-by-hop header (RFC 9110 7.6.1), or one that describes body framing. */
     FORWARDING, /* A header such as X-Forwarded-For, which is accepted only from trusted proxies. */
-    GENERATED,  /* written by the gateway */
+    GENERATED,  /* A header that the gateway replaces with its own value. */
     UNSAFE,     /* A header that is always removed from client requests, because it can be abused. */
 };
 
@@ -77,7 +77,8 @@ static bool named_by_connection(const char *base, const fc_http1_head *head, fc_
 
 #define IS_NAME(name, literal) ((name).n == sizeof(literal) - 1 && memcmp((name).p, literal, (name).n) == 0)
 
-/* Classify a request header that the parser has no id for. */
+/* Classify a request header that is not one of the parser's well-known headers. `plain` is whether its name has only
+ * letters, digits and '-'. */
 static uint8_t classify_other(fc_slice name, bool plain)
 {
     char buffer[32], first = name.p[0] | 0x20;
@@ -143,7 +144,8 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
         if (req->head.connection_names && named_by_connection(req->base, &req->head, id, name))
             return false;
         break;
-    case FORWARDING: /* put_forwarding writes X-Forwarded-For, with the peer appended. */
+    /* X-Forwarded-For is not copied here, because put_forwarding rewrites it with the peer's address appended. */
+    case FORWARDING:
         if (!exchange_peer_is_trusted(req) || (id == FC_FIELD_X_FORWARDED_FOR && settings->x_forwarded))
             return false;
         break;
@@ -234,8 +236,8 @@ fc_addr exchange_client(const fc_http_req *req)
     (!(route)->request_edits ||     \
      exchange_request_header_action((route), (fc_slice){(literal), sizeof(literal) - 1}) == FC_ACTION_KEEP)
 
-/* Write the host that the client requested. Cache keys ignore its letter case, so on a cached route the upstream must
- * not see the case either: its 404 for "EXAMPLE.com" would be stored for every client. */
+/* Write the host that the client requested, in lower case if the route has a cache. Cache keys ignore the host's case,
+ * so an upstream's 404 for "EXAMPLE.com" would otherwise be served for "example.com" too. */
 static void put_authority(fc_text *out, const fc_http_req *req, const fc_route *route)
 {
     if (route->cache)
@@ -447,7 +449,8 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     bool peer_trusted = exchange_peer_is_trusted(req), tracing = ex->trace.span != 0;
     size_t literal = 0;
     for (uint32_t i = 0; i < route->parts_len; i++)
-        literal += route->parts[i].text.n + head->target.len; /* no parameter is longer than the target */
+        /* A path parameter cannot be longer than the request target. */
+        literal += route->parts[i].text.n + head->target.len;
     size_t identity = ex->identity_fields.n;
     fc_span last = head->fields_len ? head->fields[head->fields_len - 1].value : head->target;
     size_t head_len = last.off + last.len;

@@ -61,8 +61,8 @@ int exchange_end_encoded(fc_exchange *ex)
     return rc < 0 ? rc : fc_http_send(ex->req, NULL, "0\r\n\r\n", 5);
 }
 
-/* Send p[0..n), which lies in ex->in, as one chunk with its framing written in place. The space before it is consumed
- * input or padding, and on_read keeps the space after it free. */
+/* Send p[0..n), which lies in ex->in, as one HTTP chunk. The chunk header and the final CRLF are written around the
+ * data in place; reserve_input and on_read leave space for both. */
 static int send_chunk(fc_exchange *ex, char *p, size_t n)
 {
     if (ex->encoder || ex->response_decoder || ex->hook_buffering)
@@ -264,7 +264,8 @@ static bool begin_tunnel(fc_exchange *ex, const char *base, const fc_http1_head 
         return false;
     ex->response_started = true;
     ex->state = EX_TUNNEL;
-    if (ex->admitted_ns) /* Release the permit, because long-lived tunnels do not reflect the upstream's load. */
+    /* Release the adaptive concurrency permit, because a long-lived tunnel says nothing about the upstream's load. */
+    if (ex->admitted_ns)
         exchange_admit_end(ex);
     /* Only the idle timeout applies to a tunnel. */
     fc_loop_timer_cancel(exchange_loop(ex), &ex->total);
@@ -482,7 +483,8 @@ static void on_read(fc_lease *lease)
         }
         ssize_t n = fc_conn_recv(from, ex->in->data + ex->in->used, fc_buf_available(ex->in) - CHUNK_PADDING);
         if (n == -EAGAIN && !ex->write_failed) {
-            /* The previous read filled the buffer exactly, so the encoder was not flushed after it. */
+            /* The upstream has paused, so flush the compressor. The previous read did not, because it filled the buffer
+             * and more data seemed to follow. */
             if (ex->encoder && ex->state == EX_RELAY && ex->reply_framing != FC_BODY_LENGTH && !relay(ex))
                 return;
             break;
@@ -533,7 +535,8 @@ static void on_timeout(fc_lease *lease)
 {
     fc_exchange *ex = exchange_of_lease(lease);
     fc_conn *c = exchange_upstream(ex);
-    /* An upstream that is still reading the request is not idle, nor is a tunnel whose client is still receiving. */
+    /* Find the time of the last activity. That includes the upstream reading the request and, in a tunnel, traffic on
+     * the client's side. */
     uint64_t active = fc_conn_progress_ms(c);
     if (ex->state != EX_AWAIT)
         active = max_ms(active, c->received_ms);
@@ -568,8 +571,8 @@ static void on_timeout(fc_lease *lease)
         exchange_fail(ex, PROBLEM_FIRST_BYTE_TIMEOUT, "timed out waiting for the upstream's response", NULL);
 }
 
-/* Handle a write error, but keep reading: a server that rejects a body may respond and then close. After a failed write
- * the kernel reports a clean EOF, so `write_failed` records that it was not clean. */
+/* Handle a failed write to the upstream. Keep reading, because a server that rejects a body may respond before it
+ * closes. Later reads report an ordinary EOF, so set `write_failed` to remember that the connection broke. */
 static void on_broken(fc_lease *lease, int err)
 {
     (void)err;

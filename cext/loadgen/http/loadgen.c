@@ -79,7 +79,8 @@ static void arm_due(fc_load *load)
     timerfd_settime(load->due_io.fd, TFD_TIMER_ABSTIME, &when, NULL);
 }
 
-/* Open loop: assign due requests to available slots, preferring open connections. */
+/* In fixed-rate mode, assign the requests that are due to free connection slots, preferring those that are already
+ * connected. */
 static void pump(fc_load *load)
 {
     uint64_t now_ns = fc_monotonic_ns(), start_ns;
@@ -98,8 +99,8 @@ static void pump(fc_load *load)
             list_add(&load->ready, s);
     }
     load->pumping = false;
-    /* Arm the timer only if a slot is free and the next request is not due yet. A slot that becomes free calls pump
-     * again. */
+    /* If a connection is free, wake up when the next request is due. Otherwise no timer is needed, because this
+     * function runs again when one becomes free. */
     if (s && due_ns(load) > now_ns)
         arm_due(load);
 }
@@ -112,7 +113,7 @@ static void on_due(fc_loop *loop, fc_io *io, uint32_t events)
         pump(FC_CONTAINER_OF(io, fc_load, due_io));
 }
 
-/* Closed loop: fill the slot's pipeline. */
+/* Give the connection as many new requests as its pipeline can hold. Used when there is no fixed request rate. */
 static void fill(slot *s)
 {
     uint64_t now_ns = fc_monotonic_ns(), start_ns;
@@ -149,7 +150,7 @@ static void restart(slot *s)
         return;
     if (!idle || load->options.keep_alive)
         load_slot_connect(s);
-    /* Add an idle slot to the `spare` list, unless a failed connect has just put it on a list. */
+    /* Make an idle slot available for new requests, unless the handler of a failed connect has already done so. */
     if (!s->len && !s->link)
         list_add(&load->spare, s);
     if (idle)

@@ -150,8 +150,9 @@ static bool complete(slot *s, uint64_t now_ns)
     return s->reply.keep_alive && load->options.keep_alive && fully_written > 0;
 }
 
-/* Handle the end of the connection; `err` is 0 for EOF. Only written requests fail. If the connection never had a
- * response, at least one fails, so that a server that closes every connection cannot cause endless retries. */
+/* Handle a closed connection; `err` is 0 for EOF. Requests that were already written count as failed, and the others
+ * are resent. If the connection never got a response, at least one request fails, so that a server that closes every
+ * connection cannot cause endless retries. */
 static void handle_disconnect(slot *s, int err)
 {
     fc_load *load = s->load;

@@ -23,12 +23,12 @@ struct slot {
     slot *next, **link; /* Links in the `ready` or `spare` list of slots. Used only in open-loop (fixed-rate) mode. */
     fc_timer retry;
     fc_reply reply;
-    fc_buf *carry; /* an incomplete head or trailer section */
+    fc_buf *carry; /* Incomplete response headers or trailers, kept until the next read. */
     slot_state state;
     bool got_response;   /* This connection has received a complete response. */
     bool back_off;       /* Delay reconnecting, because the last connection received no response. */
     uint32_t head;       /* Index of the oldest request in the start_ns ring buffer. */
-    uint32_t len;        /* requests on this slot */
+    uint32_t len;        /* Number of pending requests on this connection. */
     uint32_t queued;     /* Number of requests already passed to the connection. */
     uint64_t start_ns[]; /* Start time of each request; options.pipeline entries. */
 };
@@ -62,7 +62,8 @@ struct fc_load {
 void load_slot_connect(slot *s); /* Start connecting. The slot must be in state SLOT_DOWN. */
 void load_slot_push(slot *s, uint64_t start_ns);
 void load_slot_write(slot *s, bool fresh); /* Write new requests. `fresh` is true right after connecting. */
-void load_slot_close(slot *s);             /* Close the connection. Pending requests are sent on the slot's next one. */
+/* Close the connection. Its pending requests are sent again after reconnecting. */
+void load_slot_close(slot *s);
 
 /* loadgen.c: handlers for slot state changes. */
 void load_connected(slot *s);      /* Called when the slot has connected, before anything is written. */

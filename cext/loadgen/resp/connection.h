@@ -36,9 +36,9 @@ typedef struct node_conn {
     fc_buf *carry;          /* Unparsed start of an incomplete reply. */
     char type;              /* RESP type of the reply being parsed; 0 if none. */
     uint32_t setup_replies; /* Outstanding replies to set-up commands. */
-    uint32_t head, len;     /* ring of requests, oldest first */
+    uint32_t head, len;     /* Index of the oldest pending request in `ring`, and the number of pending requests. */
     uint32_t sent;          /* Number of requests already passed to the connection. */
-    request ring[];         /* options.pipeline entries. */
+    request ring[];         /* Ring buffer of pending requests, with options.pipeline entries. */
 } node_conn;
 
 struct client {
@@ -63,7 +63,8 @@ struct fc_respload {
     uint8_t slots[FC_CRC16_SLOTS]; /* Node index for each hash slot. */
     uint64_t random, next_key, in_flight;
     fc_respload_status status;
-    char *set, *get, *setup_commands; /* Encoded command templates, for key 0. */
+    /* RESP-encoded SET and GET commands with a placeholder key, and the commands sent first on each connection. */
+    char *set, *get, *setup_commands;
     size_t set_len, get_len;
     char *out;
     size_t out_cap;

@@ -211,7 +211,7 @@ bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name)
     return false;
 }
 
-/* Parameters are copied verbatim, because the query may be signed. */
+/* The remaining query parameters keep their exact bytes, because the upstream may verify a signature over them. */
 void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query)
 {
     bool first = true;

@@ -45,8 +45,8 @@ static bool read_pieces(fc_proxy *proxy, cached_body *body)
 
 cached_body *cached_body_open(fc_proxy *proxy, fc_cache_item *item, uint64_t at, uint64_t n)
 {
-    /* Copies that fit in one buffer do not count toward the worker's limit, because every connection may use one buffer
-     * anyway. */
+    /* Only bodies larger than one buffer count toward the memory limit DOWNLOAD_BYTES. Every connection may use one
+     * buffer anyway. */
     bool large = n > FC_BUF_LARGE;
     cached_body *body = large ? find_copy(proxy, item, at, n) : NULL;
     if (body) {

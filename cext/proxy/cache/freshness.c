@@ -120,8 +120,8 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
             cc->has_max_stale = cc->max_stale_any = true;
         else if (fc_slice_is_nocase(name, "max-stale"))
             set_delta(cc, &cc->has_max_stale, &cc->max_stale, value);
-        /* Field names after private and no-cache are ignored, so these apply to the whole response (RFC 9111 5.2.2.4,
-         * 5.2.2.7). */
+        /* Treat private="Name" and no-cache="Name" like the plain directives, which apply to the whole response (RFC
+         * 9111 5.2.2.4, 5.2.2.7). */
         else if (fc_slice_is_nocase(name, "no-cache"))
             cc->no_cache = true;
         else if (fc_slice_is_nocase(name, "private"))
@@ -442,9 +442,9 @@ bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_
         *why = "set-cookie";
     else if (!has_rules && !understood(r->status))
         *why = "no-lifetime";
-    /* A response without a freshness lifetime is revalidated on every use, which is only safe with an ETag and explicit
-     * caching directives. With Last-Modified alone, another user's older document at the same URL would also yield a
-     * 304. Without directives, the ETag may be a version number that several users' documents share. */
+    /* A response without a freshness lifetime is revalidated on every use. Store it only if it has both an ETag and
+     * explicit caching directives. Otherwise the upstream might return 304 for another user's document at the same URL,
+     * because dates and version-number ETags need not differ between users. */
     else if (fc_lifetime(r, policy) == 0 && !(r->has_etag && has_rules))
         *why = "no-lifetime";
     else if (!fc_reuse_declared(r, policy) && fc_request_is_personal(q, policy))

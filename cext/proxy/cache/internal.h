@@ -52,8 +52,8 @@ struct fc_exchange;
 
 /* Per-request cache state, stored in fc_exchange.cache_mem. */
 typedef struct cached_context {
-    /* The request head for the upstream, without the cache's own conditional headers. Points to the client's head until
-     * cached_parse_forwarded is called. */
+    /* The parsed request headers as the upstream will see them, before the cache adds conditional headers. Until
+     * cached_parse_forwarded is called, these are the client's headers. */
     const fc_http1_head *forwarded;
     const char *forwarded_base;
     fc_buf *forwarded_text, *forwarded_parsed; /* Storage for `forwarded`; NULL until it is parsed. */
@@ -63,8 +63,8 @@ typedef struct cached_context {
     fc_cache_item item; /* The entry that the lookup found. */
     cached_head head;   /* Metadata of `item`. */
     fc_buf *text;       /* Copy of the entry's cached_head, followed by its head text. */
-    /* The cache's purge counters from before the upstream was contacted. They are stored with the response, so that a
-     * purge during the fetch invalidates it too. */
+    /* Snapshot of the cache's purge counters, taken before the upstream request. It is stored with the response, so
+     * that a purge that happens during the request also invalidates that response. */
     uint64_t epoch, generation;
     fc_cache_put put;
     struct fc_exchange *exchange;
@@ -77,7 +77,7 @@ typedef struct cached_context {
     uint64_t wait_until_ns, wait_step_ms;
     fc_timer timer;
     uint64_t body_at, body_left; /* Offset and length of the body bytes still to send. */
-    struct cached_body *body;    /* Private copy of the body being sent. */
+    struct cached_body *body;    /* This worker's copy of the cached body that is being sent. */
     uint64_t range_from, range_len;
     bool partial, unsatisfiable;
 } cached_context;

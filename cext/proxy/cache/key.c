@@ -121,8 +121,9 @@ static void mix(const fc_cache *cache, uint64_t sum[2], uint64_t kind, fc_slice 
     fc_hash128(&cache->options.key, words, sizeof words, sum);
 }
 
-/* Hash the value of each header named `wanted` into the variant key, with domain separator `kind`, or `kind + 1` for
- * another spelling of the name. Returns whether any header matched. */
+/* Hash the value of each header named `wanted` into the cache key, and return whether there was one. `kind` is hashed
+ * with each value to keep different headers apart; `kind + 1` is used for other spellings of the name, such as X_Name
+ * for X-Name. */
 static bool mix_header(fc_exchange *ex, uint64_t kind, const char *base, const fc_http1_head *head, fc_slice wanted)
 {
     bool found = false;
@@ -358,8 +359,8 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
     url_parts requested = public_url(ex->req), received = received_url(ex->req);
     if (!add_url_tags(ex, stamp, requested))
         return false;
-    /* A successful POST, PUT or DELETE invalidates its URL without the X-Forwarded-Prefix, so tag the response with
-     * that form too. */
+    /* Also tag the response with its URL without the X-Forwarded-Prefix, because that is the URL that a successful
+     * POST, PUT or DELETE invalidates. */
     if (requested.prefix.n) {
         requested.prefix.n = 0;
         if (!add_url_tags(ex, stamp, requested))

@@ -291,8 +291,8 @@ static bool build_forwarded(fc_exchange *ex, const fc_router_match *match)
     return false;
 }
 
-/* use->item lists the Vary header names of this URL. Replace it with the cached response for this request's values of
- * those headers. */
+/* Look up the cached response that matches this request's Vary headers. On entry, ex->cache->item is the cache entry
+ * that lists those headers' names; on return, it is the response that was found. */
 static fc_cache_state find_variant(fc_exchange *ex)
 {
     cached_context *use = ex->cache;
@@ -367,10 +367,9 @@ static enum lookup_result fetch(fc_exchange *ex, const char *why)
         use->claimed = true;
         return forward_to_origin(ex, why);
     }
-    if (use->found &&
-        /* This entry is never fresh, so waiting for another request's revalidation would not save an upstream request.
-         * Bypass the cache instead. */
-        !use->head.lifetime) {
+    /* An entry without a freshness lifetime must be revalidated for every request, so waiting for another request's
+     * revalidation would gain nothing. Bypass the cache instead. */
+    if (use->found && !use->head.lifetime) {
         use->validating = false;
         use->bypass = true;
         return forward_to_origin(ex, why);
@@ -398,8 +397,8 @@ static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
     cached_context *use = ex->cache;
     const cached_head *h = &use->head;
     const fc_cache_policy *policy = ex->route->cache;
-    /* Clamp the time spent in the cache to zero, because another worker may have stored the entry after this worker
-     * last read the clock. */
+    /* Another worker may have stored the entry after this worker last read the clock, so guard against a negative
+     * age. */
     uint64_t resident_ns = now_ns(ex) > h->stored_ns ? now_ns(ex) - h->stored_ns : 0,
              age = h->initial_age + resident_ns / FC_NS_PER_S;
     use->age = age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;

@@ -290,8 +290,8 @@ static bool copy_body(fc_exchange *ex)
     return true;
 }
 
-/* Use `head`, the stored head updated by a 304, for the response, and store it with the old body if it is cacheable.
- * Returns false if the head does not fit in a buffer. */
+/* Make `head`, the cached headers as updated by a 304 response, the headers to serve. If the result is cacheable, also
+ * store it together with the existing body. Returns false if the headers do not fit in a buffer. */
 static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                     const fc_response_info *info)
 {
@@ -390,11 +390,10 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
     }
     if (use->found && is_failure(head->status) && exchange_cache_serve_stale(ex, "stale-if-error"))
         return true;
-    if (!ex->lease
-             /* The upstream's error response was discarded in favor of the stale entry, but that entry could not be
-              * read. */
-             .conn) {
-        proxy_send_error(ex, PROBLEM_BAD_RESPONSE, "the upstream responded with an error", NULL);
+    if (!ex->lease.conn) {
+        /* The upstream's error response was discarded in favor of the stale entry, which then could not be read. */
+        proxy_send_error(ex, PROBLEM_BAD_RESPONSE,
+                         "the upstream responded with an error, and the stale cached response could not be read", NULL);
         return true;
     }
     if (ex->req->head.method_id == FC_METHOD_GET && !use->bypass)

@@ -6,7 +6,8 @@ bool exchange_admit(fc_exchange *ex)
 {
     fc_upstream *u = ex->route->upstream;
     uint64_t now = exchange_loop(ex)->now_ns;
-    /* Capacity above the route's share is reserved for higher priorities. Every route may use at least one permit. */
+    /* A route may use only share_percent of the concurrency limit, but at least 1. The rest is reserved for routes with
+     * a higher priority. */
     uint32_t share = fc_adaptive_limit(u->adaptive) * ex->route->share_percent / 100;
     if (u->adaptive->inflight < (share ? share : 1) && fc_adaptive_acquire(u->adaptive, now)) {
         ex->admitted_ns = now;

@@ -129,7 +129,7 @@ static void refund(fc_limit_use *use, uint64_t now_ns)
         else
             fc_limiter_refund(limit->table, &limit->quota, use->fingerprint, limit->cost);
         fc_limiter_peek(limit->table, &limit->quota, use->fingerprint, now_ns, limit->cost, &use->result);
-        use->result.allowed = true; /* This limit did not cause the rejection. */
+        use->result.allowed = true; /* Report the refunded limit as passed, because it did not reject the request. */
         use->charged = false;
     }
 }
@@ -306,7 +306,8 @@ static bool decide(fc_exchange *ex, struct fc_limit_state *state)
     case REFUSED:
         for (uint32_t i = state->first; i < state->n; i++) {
             fc_limit_use *use = &state->uses[i];
-            /* Another limit rejected the request before Redis was queried for this one. */
+            /* Another limit rejected the request before Redis was queried for this one, so report its last known
+             * state. */
             if (use->limit->allowances && !use->result.limit)
                 fill_distributed_result(use, now_ns, true, 0, now_ns);
         }

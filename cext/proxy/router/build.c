@@ -230,8 +230,8 @@ static uint32_t param_child(build *w, uint32_t parent)
     return w->r->nodes[parent].param;
 }
 
-/* Find or create the trie node for `path` below node `at`, and record `rank` as the best along the way. Calls must be
- * ordered from the lowest precedence to the highest. */
+/* Find or create the trie node for `path` below node `at`. Each node on the way records `rank` as its subtree's
+ * highest-precedence route, so routes must be inserted from the lowest precedence to the highest. */
 static uint32_t descend(build *w, uint32_t rank, uint32_t at, fc_slice path, bool is_template)
 {
     fc_router *r = w->r;
@@ -366,8 +366,8 @@ static uint32_t parent_literal(const fc_router *r, const node *n, uint32_t index
     return at;
 }
 
-/* Group the sorted `drafts` by node and literal prefix. chain[i] receives the number of regexes under literal i and
- * under all literals that are prefixes of it. */
+/* Group the regex routes in the sorted array `drafts` by trie node and fixed prefix. chain[i] receives the number of
+ * regexes that a lookup must try for a path that starts with prefix i. */
 static void insert_literals(build *w, const draft_regex *drafts, uint64_t *chain)
 {
     fc_router *r = w->r;

@@ -19,7 +19,7 @@ typedef struct rule {
     param *params;
     fc_slice program; /* Compiled pattern of a regex rule. */
     const fc_regex *regex;
-    fc_slice *hosts; /* normalised; wildcards keep their "*." */
+    fc_slice *hosts; /* Normalized host patterns. Wildcards keep their leading "*.". */
     uint32_t hosts_len;
     uint32_t methods;
     fc_slice *other_methods; /* Sorted, for duplicate detection. */
@@ -39,7 +39,7 @@ struct fc_router_builder {
     rule **rules;   /* in the order they were added */
     uint32_t rules_len;
     uint32_t rules_capacity;
-    uint32_t hosts_len;   /* Total over all rules. */
+    uint32_t hosts_len;   /* Total number of host patterns in all rules. */
     uint32_t entries_len; /* Number of (rule, host) pairs. */
 };
 

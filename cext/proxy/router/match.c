@@ -6,8 +6,8 @@
 #include "fc/proxy/header_name.h"
 #include "fc/proxy/query.h"
 
-/* Limits the work of trying alternative decodings of one request's path. Each decoding counts as the path's length plus
- * LOOKUP_COST bytes. This allows 512 decodings of a short path, and 16 of an 8 KB path. */
+/* Limit on the bytes processed to check the different ways in which upstreams might decode one path. Each decoding
+ * costs the path's length plus LOOKUP_COST, which allows 512 decodings of a short path and 16 of an 8 KB path. */
 #define VARIANT_BYTES_MAX (256u * 1024u)
 #define LOOKUP_COST 128u
 #define OVERRIDE_BYTES_MAX 32u
@@ -41,9 +41,8 @@ int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
     if (s->path_max < r->path_max || s->path == NULL) {
         char **buffers[] = {&s->path, &s->variant, &s->lower, &s->query_value};
         for (size_t i = 0; i < FC_ARRAY_LEN(buffers); i++) {
-            char *grown =
-                /* Two extra bytes allow a lookup to retry the path with up to two trailing slashes. */
-                realloc(*buffers[i], (size_t)r->path_max + 2);
+            /* Two extra bytes allow a lookup to retry the path with up to two trailing slashes. */
+            char *grown = realloc(*buffers[i], (size_t)r->path_max + 2);
             if (grown == NULL)
                 return -1;
             *buffers[i] = grown;
@@ -209,16 +208,17 @@ typedef struct search {
     fc_router_match *out;
     fc_router_scratch *s;
     fc_slice path;
-    uint32_t segments_len; /* At most the table's depth plus one. */
+    uint32_t segments_len; /* Number of path segments split off; at most one more than the deepest route has. */
     uint32_t best;         /* Rank of the best match so far, or NONE. */
     bool method_failed;
     bool ambiguous; /* An upstream might evaluate one of the route conditions differently. */
     /* The following fields are used to check whether an upstream could interpret the request as one for another route.
      * `best` is then the highest-precedence entry that matches unambiguously. */
     const entry *selected; /* the entry that the request is routed to; NULL while selecting it */
-    const entry *intended; /* The entry that the rewritten path matches literally, or NULL. */
-    /* Rank of the best route that the request might also match and that has an access check which the entries
-     * `selected` and `intended` lack. NONE if there is no such route. */
+    /* When checking a path rewrite, the route that the new path matches as written; otherwise NULL. */
+    const entry *intended;
+    /* Rank of a protected route that an upstream might apply to this request, although the gateway would not enforce
+     * its protection. NONE if there is no such route. */
     uint32_t bypassed;
     uint32_t empty_params; /* Number of path parameters so far that matched an empty segment. */
     /* The following fields are used when `r` is the lenient table, which ignores case and trailing slashes. */
@@ -226,7 +226,7 @@ typedef struct search {
     const struct search *strict;
     bool has_upper_case; /* strict->path contains an upper-case letter. */
     bool ends_at_param;  /* The path ends with a slash where a template expects a parameter. */
-    bool empty_last;     /* the trailing slash of strict->path is read as an empty parameter */
+    bool empty_last;     /* Treat the path's trailing slash as an empty last parameter, so that /a/ matches /a/{id}. */
 } search;
 
 static void allow(fc_router_match *out, const entry *e)
@@ -294,8 +294,8 @@ static bool regex_matches_leniently(const search *f, const rule *u)
     return regex_matches(f, u, text, path.n + 1) && !regex_matches(f, u, text, path.n + 2);
 }
 
-/* Return whether a rule exists for the request path's exact letter case and trailing slash. If so, the request is not
- * bypassing the rule `lenient`, which matches only when those are ignored. */
+/* Return whether the matched route was written for exactly this spelling of the path. For example, if /Admin has its
+ * own route, a request for it is not an attempt to bypass the rule `lenient` for /admin. */
 static bool is_deliberate(const search *f, const rule *lenient)
 {
     const search *strict = f->strict;
@@ -313,7 +313,7 @@ static void consider_lenient(search *f, uint32_t rank)
     const rule *u = f->r->rules[rank];
     bool ambiguous = false;
     if (f->empty_last && (f->empty_params == 0 || u->ends_with_slash || u->below))
-        return; /* A trailing slash can be an empty parameter only in a template that ends with a parameter. */
+        return; /* Only a template that ends with a parameter, such as /a/{id}, can match /a/ with an empty value. */
     if (!loses_guard(f, e) || !method_fits(e, f->q) || is_deliberate(f, u))
         return;
     if ((conditions_hold(e, f->q, f->s, &ambiguous) || ambiguous) &&
@@ -332,7 +332,8 @@ static void consider(search *f, uint32_t rank)
     const entry *e = &f->r->entries[rank];
     bool method_ok = method_fits(e, f->q);
     if (!method_ok && f->best != NONE)
-        return; /* The allowed methods are needed only for a 405 response, when no route matches. */
+        /* Skip the entry. Its methods would only be needed for a 405 response, but another route already matches. */
+        return;
     if (e->conds_len > 0 && !conditions_hold(e, f->q, f->s, &f->ambiguous))
         return;
     bool captures = method_ok && e->regex != NULL && e->regex->groups > 0;

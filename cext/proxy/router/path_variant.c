@@ -133,7 +133,7 @@ size_t fc_path_variant(fc_slice path, uint32_t variant, char *out)
         char c = decode(path, &at, variant, &unused);
         out[n++] = c == '\\' && (variant & FC_VARIANT_BACKSLASH) ? '/' : c;
     }
-    /* The leading slash ends this loop before n reaches 0. */
+    /* Trim trailing white space. The path starts with '/', so n cannot reach 0. */
     while ((variant & FC_VARIANT_TRIM) && is_space(out[n - 1]))
         n--;
     return rewrite_segments(out, n, variant);

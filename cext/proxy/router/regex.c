@@ -212,8 +212,9 @@ typedef struct run {
     fc_regex_scratch *s;
 } run;
 
-/* Add the epsilon closure of `pc` to `list` in priority order, with the captures in s->captures. The visited marks
- * terminate empty loops. */
+/* Add a VM thread to `list` for each instruction that is reachable from `pc` without consuming input (its epsilon
+ * closure), in priority order. Each instruction is visited only once, so loops that match the empty string
+ * terminate. */
 static void add_thread(run *r, threads *list, uint32_t pc, size_t at)
 {
     fc_regex_scratch *s = r->s;

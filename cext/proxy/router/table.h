@@ -40,7 +40,9 @@ typedef struct entry {
     uint32_t methods;
     uint16_t other_methods_len;
     uint8_t params_len; /* Number of template parameters. If `below` is set, the last is the catch-all. */
-    bool below;         /* Another segment must follow. Set for catch-all templates and prefixes that end with '/'. */
+    /* The route matches only paths with at least one more segment. Set for catch-all templates and prefixes that end
+     * with '/'. */
+    bool below;
     uint32_t conds_len;
     uint32_t guards_len;
     const uint32_t *guards;
@@ -53,15 +55,16 @@ typedef struct entry {
 typedef struct node {
     uint32_t param; /* ID of the child node that matches a path parameter such as {id}, or 0 if there is none. */
     uint32_t ends;  /* Head of the list of route entries whose path ends at this trie node. */
-    uint32_t opens; /* List of prefix and catch-all entries. */
-    uint32_t best;  /* Rank of the highest-precedence entry in this subtree. */
+    /* Head of the list of prefix and catch-all routes, which also match paths that continue below this node. */
+    uint32_t opens;
+    uint32_t best; /* Rank of the highest-precedence entry in this subtree. */
     /* Node ID of the only child with a literal path segment. It is 0 if there is no such child, and NONE if there are
      * several, which are then found through the hash table. */
     uint32_t only;
     uint32_t text_len;
     uint32_t literals; /* Index of this node's first regex prefix in fc_router.literals. */
     uint32_t literals_len;
-    const char *text; /* this node's own segment, if it is a literal child */
+    const char *text; /* The path segment that leads to this node, unless it is a parameter. */
 } node;
 
 #define CHILD_INLINE 16u
@@ -80,9 +83,9 @@ typedef struct child_slot {
 
 _Static_assert(sizeof(entry) == 64 && sizeof(child_slot) == 32, "entry and child_slot must each fit in one cache line");
 
-/* A literal prefix of a node's regexes; each node's are sorted. To find all prefixes of a path, start at the last
- * literal that is <= the path and follow `parent`. This works because any string that sorts between a prefix and the
- * path also starts with that prefix. */
+/* The fixed text with which one or more regex routes begin. Each trie node keeps these prefixes sorted. To find all
+ * that match a path, binary-search for the last one that is <= the path, and then follow `parent`. This works because
+ * any string that sorts between a prefix and the path also starts with that prefix. */
 typedef struct literal {
     fc_slice text;
     uint32_t parent; /* The longest other literal at this node that is a prefix of this one, or NONE. */

@@ -54,7 +54,8 @@ void exchange_put_cors_headers(const fc_exchange *ex, fc_text *out)
     fc_slice origin = origin_of(ex);
     bool star = cors->any && !cors->credentials;
     if (!star)
-        /* Also sent without an Origin, so that caches do not reuse this response for cross-origin requests. */
+        /* Send Vary even if the request has no Origin, so that caches do not reuse the response for cross-origin
+         * requests. */
         FC_TEXT_LIT(out, "Vary: Origin\r\n");
     if (!fc_cors_allows(cors, origin))
         return;

@@ -198,8 +198,8 @@ static enum decode_state pump_request(fc_exchange *ex)
     struct decompressor *u = ex->request_decoder;
     uint64_t max = ex->route->body_bytes_max;
     for (int blocks = 0; u->input; blocks++) {
-        if (!ex->lease.conn ||
-            ex->write_failed) { /* Discard the rest, because the upstream can no longer receive it. */
+        if (!ex->lease.conn || ex->write_failed) {
+            /* Discard the rest of the body, because the upstream can no longer receive it. */
             fc_buf_unref(u->input);
             u->input = NULL;
             break;

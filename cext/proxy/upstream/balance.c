@@ -149,7 +149,8 @@ static double cost(const fc_balancer *b, uint32_t i, uint64_t now)
 {
     const target *t = &b->targets[i];
     double latency = decayed(b, t, now);
-    if (t->at == 0 && t->active > 0) /* Penalize the target while its first request is in flight. */
+    /* The target has no latency sample yet. Assume a high latency until its first request completes. */
+    if (t->at == 0 && t->active > 0)
         latency = (double)b->options.failed_ns;
     return latency * (t->active + 1.0) / t->weight;
 }
@@ -189,7 +190,8 @@ static uint32_t by_hash(const fc_balancer *b, uint64_t *from, uint64_t key)
         uint64_t weights = 0;
         FOR_EACH_IN(from, i, b)
         weights += b->targets[i].weight;
-        /* The bound includes this request and is rounded up, so at least one target is always below it. */
+        /* Compute the maximum in-flight requests per unit of weight. It includes this request and is rounded up below,
+         * so at least one target always has capacity. */
         double per_weight = b->options.load_factor * (double)(b->active + 1) / (double)weights;
         uint64_t below[FC_BALANCE_WORDS_MAX] = {0};
         FOR_EACH_IN(from, i, b)

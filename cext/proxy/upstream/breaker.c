@@ -118,8 +118,8 @@ uint64_t fc_breaker_closed_since_ms(uint64_t word) { return state_of(word) == FC
 
 /* --- the rolling window ------------------------------------------------------------------------------------------- */
 
-/* A bucket packs an interval tag (the interval number without the bucket index) and two counters. The tag wraps after
- * 2^27 intervals, which is 19 days for the shortest window. */
+/* Each bucket is one word with a request count, a failure count and a tag that identifies the time interval in which
+ * they were counted. Tags repeat after 2^27 intervals, which is 19 days for the shortest window. */
 #define TAG_BITS 24u
 #define SUM_BITS 20u
 #define SUM_MAX ((1u << SUM_BITS) - 1)

@@ -5,11 +5,13 @@
 #include "fc/base/hash.h"
 #include "internal.h"
 
-/* Tiers in order of preference. A tier is used only if no better one has an untried endpoint. */
+/* Groups of endpoints, in order of preference. A group is used only if the request has tried all endpoints of the
+ * better groups. */
 enum tier {
     TIER_HEALTHY,
-    TIER_STARTING, /* In slow start, and skipped for this request. */
-    TIER_DOWN,     /* A connection attempt failed recently. */
+    /* Recently recovered and still ramping up (slow start); this request is not part of its reduced share. */
+    TIER_STARTING,
+    TIER_DOWN, /* A connection attempt failed recently. */
     TIER_COUNT
 };
 
@@ -19,8 +21,9 @@ static bool has_capacity(const fc_endpoint *e)
     return !max || e->in_use < max;
 }
 
-/* Return whether slow start excludes the endpoint from this pick. With consistent hashing the decision depends on the
- * key, so that each key moves only once. Otherwise it is random. */
+/* Return whether to skip a recently recovered endpoint for this request, so that its traffic ramps up gradually (slow
+ * start). The choice is random, except that with consistent hashing it depends on the key, so that each key moves to
+ * the endpoint only once. */
 static bool skip_for_slow_start(fc_upstream *u, const fc_endpoint *e, const fc_lease *lease, uint64_t now)
 {
     if (!u->health->settings.slow_start_ms)

@@ -50,7 +50,7 @@ static void on_changed(fc_h2 *h2)
 {
     fc_upstream_session *session = owner(h2);
     if (!fc_h2_is_connected(h2))
-        return; /* The connect timeout still applies. */
+        return; /* The handshake is unfinished, so leave the connect timeout in place. */
     uint64_t now = fc_loop_now_ms(session->conn.loop);
     if (fc_h2_streams(h2))
         fc_conn_deadline(&session->conn, 0);

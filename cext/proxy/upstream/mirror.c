@@ -16,7 +16,7 @@ typedef struct exchange_mirror {
     fc_proxy *proxy;
     struct exchange_mirror *next, **link;
     fc_exchange *ex;       /* NULL once the original exchange has ended. */
-    fc_route_table *table; /* Owned reference. */
+    fc_route_table *table; /* Reference that keeps the route table, and thus `route`, alive. */
     const fc_route *route; /* The mirror's route. */
     fc_buf *head;          /* The request head, shared with the original exchange. */
     uint32_t head_len;
@@ -72,7 +72,8 @@ static void fail(mirror *m)
 {
     count(m->proxy, FC_CELL_MIRRORS_FAILED, 1);
     if (m->lease.conn) {
-        /* The target is not at fault if it gave up on a stalled upload or rejected the request. */
+        /* Do not count the failure against the mirror upstream if the upload was unfinished or it rejected this
+         * request. */
         bool at_fault = m->request_done && !fc_h2_rejected(&m->lease.conn->conn);
         if (at_fault)
             fc_lease_record(&m->lease, FC_OUTCOME_FAILURE);
@@ -336,9 +337,8 @@ static void on_timeout(fc_lease *lease)
 {
     fc_conn *c = &lease->conn->conn;
     uint64_t at = fc_conn_progress_ms(c) + mirror_of(lease)->route->first_byte_ms;
-    if (!mirror_of(lease)->response_started &&
-        at > fc_loop_now_ms(c->loop)) /* The upstream is still reading the request. */
-        fc_conn_deadline(c, at);
+    if (!mirror_of(lease)->response_started && at > fc_loop_now_ms(c->loop))
+        fc_conn_deadline(c, at); /* Extend the timeout, because the upstream is still reading the request. */
     else
         fail(mirror_of(lease));
 }

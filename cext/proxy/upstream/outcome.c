@@ -2,8 +2,8 @@
  * concurrency and latency estimates count only such errors, so that one client cannot trigger them for all others. */
 #include "proxy/exchange.h"
 
-/* Errors within this many milliseconds of the client's grpc-timeout are not the upstream's fault. It enforces the same
- * deadline, and its timer may fire before ours. */
+/* An error within this many milliseconds of the client's grpc-timeout does not count against the upstream. The upstream
+ * enforces the same deadline, and may cancel the call just before the gateway does. */
 #define DEADLINE_SLACK_MS 10
 /* When a request exceeds its total timeout, the upstream is blamed only if the gateway spent at least this percentage
  * of that time continuously waiting for the upstream. */
@@ -64,7 +64,8 @@ bool exchange_report_status(fc_exchange *ex, uint32_t status)
     ex->latency_ns = counts && ex->request_done ? exchange_loop(ex)->now_ns - since : 0;
     if (counts) {
         if (FC_UNLIKELY(!lease->started_ns))
-            /* A success that arrives before the upload ends still counts as a half-open breaker's trial request. */
+            /* The upstream responded successfully during the upload, while health tracking was suspended. Resume it, so
+             * that the success can help to close a half-open circuit breaker. */
             fc_lease_resume(lease);
         fc_lease_record_status(lease, status);
     }

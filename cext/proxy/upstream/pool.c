@@ -19,8 +19,8 @@ static fc_upconn *upconn_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_upc
 
 fc_upstream_settings fc_upstream_settings_default(void)
 {
-    /* Clients share one HTTP/2 upstream connection, so those that stop reading must not exhaust its flow-control
-     * window. */
+    /* Make the HTTP/2 connection window large enough for all streams. Clients share the connection, so those that stop
+     * reading would otherwise block the rest. */
     fc_h2_settings streams = fc_h2_settings_default();
     streams.connection_window = streams.streams_max * streams.stream_window;
     return (fc_upstream_settings){
@@ -110,9 +110,8 @@ static void lease_detach(fc_upconn *c, uint64_t latency_ns, bool failed)
     fc_endpoint *e = c->endpoint;
     fc_lease_drop_endpoint_trial(c->lease, e);
     uint64_t now = c->conn.loop->now_ns;
-    if (!latency_ns &&
+    if (!latency_ns && c->lease->started_ns)
         /* The request ended before a response arrived, so use the elapsed time as a lower bound on the latency. */
-        c->lease->started_ns)
         latency_ns = now - c->lease->started_ns;
     else if (!latency_ns && e->index >= 0)
         /* This request has no latency measurement, so report the load balancer's current estimate instead. */
@@ -142,9 +141,8 @@ static void tls_server_name(const fc_endpoint *e, char name[sizeof e->spec.host]
 
 int fc_endpoint_secure(fc_endpoint *e, fc_conn *c)
 {
-    static const fc_hash_key address_key = {0x706c616365206f66ull,
-                                            /* Not a secret: the hash only identifies TLS sessions. */
-                                            0x6120736572766572ull};
+    /* This key need not be secret: the hash only identifies the endpoint in the TLS session cache. */
+    static const fc_hash_key address_key = {0x706c616365206f66ull, 0x6120736572766572ull};
     fc_securer *securer = e->upstream->settings.securer;
     char name[sizeof e->spec.host];
     tls_server_name(e, name);
@@ -185,8 +183,8 @@ static int connect_to(fc_endpoint *e, fc_lease *lease)
         return rc;
     }
     if (c->established)
-        /* Treat the stream like a reused connection, because the peer may already have closed the existing HTTP/2
-         * session. */
+        /* The stream uses an existing HTTP/2 connection, which the peer may just have closed. Mark it as reused, so
+         * that such a failure is retried. */
         c->requests++;
     lease_attach(lease, c);
     if (c->established) {
@@ -260,10 +258,10 @@ static void wait_insert_sorted(fc_lease_queue *q, fc_lease *lease)
     wait_insert(q, lease, at);
 }
 
-/* Return whether enough file descriptors remain for an extra upstream connection: one for a mirrored request or for a
- * client's additional HTTP/2 stream. Mirrors may use only half of the budget for such connections. So that one stalled
- * upstream cannot starve the rest, each of the n active upstreams may always use fc_fd_share() / n descriptors; the
- * total overshoot is logarithmic in n. */
+/* Return whether enough file descriptors remain for a mirrored request or for a client's additional HTTP/2 stream.
+ * These connections share one budget, of which mirrors may use only half. Even when the budget is used up, each of the
+ * n upstreams that use it may have fc_fd_share() / n connections, so that one stalled upstream cannot starve the
+ * others. The total excess grows only logarithmically with n. */
 static bool extra_fits(const fc_upstream *u, const fc_lease *lease)
 {
     uint32_t budget = fc_fd_extra_max(lease->extra_among);
@@ -704,7 +702,8 @@ int fc_upstream_set_endpoints(fc_upstream *u, const fc_endpoint_spec *specs, uin
         table[i]->spec = specs[i];
         table[i]->index = (int32_t)i;
         fc_endpoint_claim(table[i]);
-        table[i]->refs++; /* Take the new table's reference before releasing the old one. */
+        /* Take a reference first, so that an endpoint in both the old and the new list is not freed. */
+        table[i]->refs++;
         for (uint32_t k = 0; k < table[i]->in_use; k++)
             fc_balancer_started(balancer, i);
     }

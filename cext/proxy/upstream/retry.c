@@ -69,8 +69,8 @@ bool exchange_retry_lost(fc_exchange *ex)
     bool stale = no_response && ex->state == EX_AWAIT &&
                  (fc_upconn_reused(c) || fc_h2_refused(&c->conn) || fc_h2_collateral(&c->conn));
     if (no_response && repeatable(ex)) {
-        /* If the upstream closed the connection because this client was too slow, do not charge the retry to the retry
-         * budget that all clients share. */
+        /* If a reused connection was closed, retry on a new one. The retry is charged to the shared retry budget only
+         * if the upstream was at fault, so that one slow client cannot exhaust the budget. */
         if (stale &&
             (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_upstream_may_retry(ex->route->upstream))) {
             send_again(ex, false, true, false);

@@ -14,7 +14,7 @@ static uint64_t refill(const fc_retry_budget *b, uint64_t word, uint64_t now, ui
     if (now < at) /* This process's cached clock may lag behind another's. */
         now = at;
     uint64_t elapsed = now - at < REFILL_MAX_MS ? now - at : REFILL_MAX_MS;
-    /* No conversion is needed: `elapsed` is in milliseconds, and tokens are thousandths of a retry. */
+    /* Tokens are thousandths of a retry, so a rate in retries per second equals tokens per millisecond. */
     tokens += elapsed * b->per_second + credit;
     return (tokens < capacity ? tokens : capacity) | now << 22;
 }

@@ -54,7 +54,8 @@ typedef struct fc_load_options {
     const char *request; /* the bytes of one whole request; copied */
     size_t request_len;
     fc_http_method method; /* Needed because a response to HEAD has no body. */
-    double rate;           /* Total requests per second; 0 selects a closed loop. */
+    /* Total requests per second. If 0, each connection sends as fast as responses arrive (closed loop). */
+    double rate;
     uint64_t requests_max; /* Stop after this many requests, not counting the warm-up; 0 means no limit. */
     uint64_t duration_ns;  /* Length of the measurement; 0 means no limit. */
     uint64_t warmup_ns;
@@ -78,12 +79,13 @@ typedef enum fc_load_phase { FC_LOAD_PRIME, FC_LOAD_WARM, FC_LOAD_MEASURE, FC_LO
  * requests_max ends the run. */
 typedef struct fc_load_status {
     fc_load_phase phase;
-    uint64_t begin_ns, end_ns;           /* The window. end_ns is the current time until it has ended. */
+    /* Start and end of the measurement. While it is running, end_ns is the current time. */
+    uint64_t begin_ns, end_ns;
     uint64_t window_responses;           /* Responses completed within the window. */
     uint64_t window_bytes;               /* Bytes received within the window, including headers. */
     uint64_t bytes_sent, bytes_received; /* Bytes sent and received during the whole run. */
     uint64_t in_flight;                  /* Requests that have started but not completed or failed. */
-    uint64_t unsent;                     /* Open loop: scheduled requests that never got a connection. */
+    uint64_t unsent;                     /* Fixed-rate mode only: requests that were due but never got a connection. */
     uint64_t opened;                     /* connections established */
     uint64_t closed_idle;                /* Connections that the server closed between requests. */
     uint64_t connects_failed;            /* Failed connection attempts that no request was waiting for. */

@@ -59,13 +59,13 @@ typedef struct fc_respload_error {
 
 typedef struct fc_respload_status {
     fc_respload_phase phase;
-    uint64_t begin_ns, end_ns; /* Measurement window. end_ns is the current time until it has ended. */
-    uint64_t filled;           /* Keys written in the fill phase. */
+    uint64_t begin_ns, end_ns; /* Start and end of the measurement. While it is running, end_ns is the current time. */
+    uint64_t filled;           /* Keys written to populate the server before the measurement. */
     uint64_t reads, writes;    /* Successful requests. */
     uint64_t missing;          /* Reads of nonexistent keys. */
     uint64_t redirected;       /* MOVED replies in the whole run. */
     uint64_t connections;      /* Number of connections established during the whole run. */
-    uint64_t failed;           /* sum of `errors` */
+    uint64_t failed;           /* Total number of failed requests; `errors` breaks it down. */
     /* Error counts by kind. Unused entries are zero, and the last entry counts all kinds that did not fit. */
     fc_respload_error errors[FC_RESPLOAD_ERRORS_MAX];
     uint64_t *read_latency, *write_latency; /* Histograms with layout FC_RESPLOAD_LATENCY. */

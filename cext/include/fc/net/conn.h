@@ -144,10 +144,10 @@ static inline int fc_conn_write(fc_conn *c, fc_buf *buf, const char *p, size_t n
 int fc_conn_write_copy(fc_conn *c, const char *p, size_t n);
 /* Send as much of the queue as the socket accepts. Returns 0, or -errno if the connection is broken. */
 int fc_conn_flush(fc_conn *c);
-/* Send directly from the caller's memory, bypassing the queue. Returns the number of bytes accepted (0 if the queue is
- * not empty or the socket is full), or -errno. After a short send, ops->sent runs once the socket is writable and the
- * queue is empty, unless the owner has yet to flush the queue. With a transport, up to 16 KB of the accepted bytes may
- * stay queued. */
+/* Send `n` bytes directly from the caller's memory, bypassing the output queue. Returns the number of bytes accepted,
+ * or -errno. Nothing is accepted while the queue holds data or the socket is full. After a partial send, ops->sent
+ * signals when to continue; any bytes already in the queue must be flushed for that to happen. With a transport such as
+ * TLS, up to 16 KB of the accepted bytes may be copied to the queue. */
 ssize_t fc_conn_send(fc_conn *c, const char *p, size_t n);
 static inline bool fc_conn_full(const fc_conn *c) { return c->out.bytes >= c->out_high; }
 /* Half-close the connection: shut down the transport, if any, then send a FIN. */

@@ -38,7 +38,7 @@ typedef struct fc_subscription fc_subscription;
 typedef struct fc_client_policy {
     uint32_t ping_ms;  /* Ping interval; 0 disables pings. */
     uint32_t pong_ms;  /* Time to wait for a pong. */
-    uint32_t write_ms; /* A client that accepts no pending output for this long is closed as slow. */
+    uint32_t write_ms; /* A client that reads none of its pending output for this long is disconnected. */
     /* Maximum bytes that fc_client_send may queue for one client. Above it, the client is disconnected as too slow. */
     uint32_t queue_max;
     /* Text message to use as both ping and pong, because browser scripts cannot see Ping frames. */
@@ -58,9 +58,9 @@ typedef struct fc_fanout_ops {
     /* Called when client `c` has lost messages, because the shared ring buffer overwrote them before delivery. Unless
      * the callback closes the client, delivery continues with new messages. */
     void (*overrun)(fc_client *c);
-    /* Called when the channel in `slot` has skipped offsets or its history was reset (a new epoch). It runs before any
-     * further delivery, so that clients that must not miss messages can be unsubscribed. Also called for
-     * fc_fanout_listen channels when the ring buffer overwrote unread records. */
+    /* Called when messages of the channel in `slot` were lost or its history was reset. It runs before any further
+     * delivery, so that clients that must not miss messages can be unsubscribed. For channels registered with
+     * fc_fanout_listen, it is also called when the ring buffer overwrote unread messages. */
     void (*gap)(void *owner, uint32_t slot);
     /* Handle a message on a channel registered with fc_fanout_listen. The bytes are valid during the call. */
     void (*channel_message)(void *owner, uint32_t slot, const char *p, size_t n);
@@ -86,7 +86,7 @@ typedef struct fc_client_options {
     const fc_client_policy *policy;
     const fc_deflate_params *deflate; /* Negotiated compression parameters, or NULL. */
     fc_transport *transport;          /* TLS state from fc_conn_release, or NULL. The client takes ownership of it. */
-    fc_slice response;                /* the HTTP response of the handshake, if it is still to be sent */
+    fc_slice response;                /* The HTTP 101 handshake response to send first; empty if it was already sent. */
 } fc_client_options;
 
 /* Node of an intrusive list of clients. `next` is NULL while it is unlinked. */

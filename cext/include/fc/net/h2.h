@@ -83,7 +83,7 @@ uint64_t fc_h2_queued(const fc_h2 *h2);
 
 /* Return the number of open streams. */
 uint32_t fc_h2_streams(const fc_h2 *h2);
-/* Clients: return whether another stream may be opened now. */
+/* Return whether a client session may open another stream now. */
 bool fc_h2_can_open_stream(const fc_h2 *h2);
 /* Return the peer's SETTINGS_MAX_HEADER_LIST_SIZE, or UINT32_MAX if it has sent none. */
 uint32_t fc_h2_header_list_max(const fc_h2 *h2);
@@ -100,7 +100,8 @@ void fc_h2_drain(fc_h2 *h2, bool last);
 /* Send GOAWAY with the NGHTTP2 error `code` immediately. Does not call ops->failed. */
 void fc_h2_terminate(fc_h2 *h2, uint32_t code);
 
-/* Clients: create a stream, whose request is sent once its headers are written. Returns NULL if out of memory. */
+/* Create a stream on a client session. The request is sent once its headers have been written to the stream. Returns
+ * NULL if out of memory. */
 fc_h2_stream *fc_h2_open(fc_h2 *h2);
 /* Send the client connection preface once the connection is established. Streams then wait for the server's SETTINGS
  * frame, which confirms HTTP/2 support and gives the stream limit. */
@@ -111,8 +112,9 @@ bool fc_h2_is_connected(const fc_h2 *h2);
 void fc_h2_fail_connect(fc_h2 *h2, int error, const char *why);
 /* Bind `conn` to a stream that has no connection yet, and return the transport for fc_conn_open_over. */
 fc_transport *fc_h2_transport(fc_h2_stream *stream, fc_conn *conn);
-/* Return whether `c` is a stream whose request the peer has not processed, so that any method may be retried (RFC 9113
- * 8.7): it got REFUSED_STREAM, was above the last stream id of a GOAWAY, or was never sent. */
+/* Return whether `c` is an HTTP/2 stream whose request the peer has not processed, so that it can be retried whatever
+ * its method (RFC 9113 8.7). This holds if the stream was reset with REFUSED_STREAM, if its ID is above the last one
+ * that a GOAWAY accepted, or if it was never sent. */
 bool fc_h2_refused(const fc_conn *c);
 /* Return whether stream `c` failed because an HTTP/2 connection that it shared with other requests was lost. In that
  * case, one of the other requests may have caused the failure. */

@@ -127,7 +127,7 @@ struct fc_http_req {
     fc_http_server *server;
     fc_buf *mem;      /* The buffer that contains this struct. */
     fc_buf *head_buf; /* The buffer that contains the request line and headers. */
-    const char *base; /* Base address of the spans in `head`. */
+    const char *base; /* Start of the request text. The offsets in `head` are relative to it. */
     fc_http1_head head;
     uint64_t started_ns; /* Time at which the last request header was received. */
     uint64_t body_in;    /* decoded body bytes received */
@@ -169,12 +169,14 @@ struct fc_http_conn {
     uint32_t linger_left;
     uint8_t state;
     bool processing, close_after, eof, idle;
-    /* The idle timeout has already been extended once, to count from the end of the last response. */
+    /* The idle deadline was already postponed once, because the client was still downloading the last response. */
     bool idle_extended;
-    bool secure;          /* the client's bytes came over TLS */
-    bool stream;          /* An HTTP/2 stream, which carries a single request. */
-    bool extra_stream;    /* This HTTP/2 stream was opened while another stream was active on the same connection. */
-    bool borrowed;        /* An admin connection that uses a descriptor meant for ordinary clients. */
+    bool secure;       /* the client's bytes came over TLS */
+    bool stream;       /* An HTTP/2 stream, which carries a single request. */
+    bool extra_stream; /* This HTTP/2 stream was opened while another stream was active on the same connection. */
+    /* This admin connection uses a file descriptor from the range meant for ordinary clients, and is closed if they
+     * need it. */
+    bool borrowed;
     bool in_header_block; /* An HTTP/2 header block has been partly received. */
     fc_h2 *h2;            /* Set in state FC_HTTP_SESSION. */
     fc_addr peer;

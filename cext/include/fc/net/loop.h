@@ -75,7 +75,7 @@ struct fc_loop {
     int epoll_fd, timer_fd, wake_fd;
     bool running, wake_signalled;
     uint64_t now_ns;
-    uint64_t polled_ms; /* when epoll_wait last returned */
+    uint64_t polled_ms; /* Time at which epoll_wait last returned. */
     uint64_t armed_ms;  /* when timer_fd fires; UINT64_MAX when disarmed */
     fc_wheel wheel;
     fc_bufpool *bufs;
@@ -85,8 +85,10 @@ struct fc_loop {
     pthread_mutex_t jobs_lock;
     fc_job *jobs, **jobs_end;
     fc_fd_pool *fd_pools;
-    uint32_t extra_leases; /* Upstream connections in use beyond one per client; limited by fc_fd_extra_max. */
-    /* Number of upstreams that currently use connections beyond the allowance of one per client. */
+    /* Number of upstream connections that serve mirrored requests or a client's additional concurrent HTTP/2 streams.
+     * fc_fd_extra_max limits it. */
+    uint32_t extra_leases;
+    /* Number of upstreams that have at least one of the connections counted in `extra_leases`. */
     uint32_t extra_upstreams;
     fc_loop_stats stats;
 };

@@ -24,7 +24,7 @@ typedef struct fc_seg {
 #define FC_OUTQ_INLINE 4
 
 typedef struct fc_outq {
-    fc_seg *segs; /* Ring of `cap` entries: `local` or a heap array. */
+    fc_seg *segs; /* Ring buffer of `cap` segments. Points to the inline array `local` until the queue outgrows it. */
     uint32_t head, len, cap;
     size_t bytes;
     fc_seg local[FC_OUTQ_INLINE];

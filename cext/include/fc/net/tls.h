@@ -38,9 +38,9 @@ typedef struct fc_tls_options {
     const char *ca_certs; /* Trusted CA certificates (PEM); NULL uses the system's trust store. */
     size_t ca_certs_len;
     uint32_t depth; /* Maximum number of intermediate certificates; 0 means 8. */
-    /* Servers: secret from which session ticket keys are derived. Workers that share it resume each other's sessions.
-     * NULL disables tickets. */
-    const unsigned char *ticket_secret; /* Secret for TLS session tickets, FC_TLS_SECRET_BYTES long. */
+    /* For servers: the secret (FC_TLS_SECRET_BYTES long) from which session ticket keys are derived. Workers that share
+     * it can resume each other's sessions. NULL disables tickets. */
+    const unsigned char *ticket_secret;
     /* Hours between rotations of the session ticket key; 0 means 12. Each key is accepted for two such periods. */
     uint32_t ticket_hours;
 } fc_tls_options;

@@ -131,8 +131,9 @@ struct fc_auth {
     fc_auth_pending *completed, **completed_end; /* Results to deliver in the next loop iteration. */
     bool posted;
     fc_job job;
-    void (*wake)(fc_auth *auth);       /* Called when the queue becomes non-empty. */
-    uint32_t cell[FC_AUTH_CELL_COUNT]; /* Counter indexes in the proxy's metrics row. */
+    void (*wake)(fc_auth *auth); /* Called when the queue becomes non-empty. */
+    /* Indexes of the authentication counters in the worker's array of metric values. */
+    uint32_t cell[FC_AUTH_CELL_COUNT];
 };
 
 /* Initialize `auth` with the shared caches for accepted and rejected credentials. At most `pending_max` credentials may

@@ -55,7 +55,8 @@ typedef fc_maglev_node fc_balance_target;
 
 typedef struct fc_balance_options {
     fc_balance_policy policy;
-    double load_factor; /* HASH: load bound, at least 1; 0 disables it. */
+    /* For FC_BALANCE_HASH: a target's maximum load as a multiple of its fair share (at least 1); 0 means no limit. */
+    double load_factor;
     uint64_t tau_ns;    /* P2C_EWMA: decay time constant. The half-life is about 0.7 tau. */
     uint64_t failed_ns; /* P2C_EWMA: minimum latency recorded for a failure. */
     uint64_t seed;      /* P2C_EWMA: random seed. It must differ between workers to avoid herding. */

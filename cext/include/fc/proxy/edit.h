@@ -26,8 +26,10 @@ typedef enum fc_value_kind {
     FC_VALUE_PARAMETER,  /* A query parameter, not decoded. */
     FC_VALUE_FIELD,      /* A request header. */
     FC_VALUE_COOKIE,
-    FC_VALUE_USER,     /* the subject of the credential */
-    FC_VALUE_CLAIM,    /* A token claim, identified by the header that forwards it to the upstream. */
+    FC_VALUE_USER, /* the subject of the credential */
+    /* A token claim. It is selected by the name of the header in which authentication forwards that claim to the
+     * upstream. */
+    FC_VALUE_CLAIM,
     FC_VALUE_ENDPOINT, /* The target's address. Responses only. */
     FC_VALUE_STATUS,   /* The status code. Responses only. */
 } fc_value_kind;

@@ -58,7 +58,8 @@ void fc_request_info_parse(const fc_http1_head *head, const char *base, fc_reque
 
 /* A route's cache configuration. */
 typedef struct fc_cache_policy {
-    uint64_t route_id[2]; /* Part of every key: routes share entries only if this is equal. */
+    /* Identifies the route. It is part of every cache key, so routes with different IDs never share responses. */
+    uint64_t route_id[2];
     /* Lifetime of responses without an explicit one. If 0, the Last-Modified heuristic applies. */
     uint32_t default_ttl_s;
     /* Maximum heuristic lifetime (RFC 9111 4.2.2); 0 disables the heuristic. */

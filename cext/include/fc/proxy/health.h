@@ -98,10 +98,11 @@ fc_target_status fc_health_target_status(const fc_health_settings *s, const fc_h
  * so that the target always gets some traffic. */
 uint32_t fc_health_slow_start_factor(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
 
-/* Decide whether the cell's breaker admits a request. FC_BREAKER_TRIAL reserves a half-open permit, which
- * fc_health_breaker_record releases. */
+/* Decide whether the circuit breaker in the health record `cell` admits a request. FC_BREAKER_TRIAL means that it is
+ * one of a half-open breaker's limited trial requests; fc_health_breaker_record must then be called for it. */
 fc_breaker_decision fc_health_breaker_admit(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now_ms);
-/* Record a request's outcome in the cell's breaker. Sets *opened to whether this call opened it. */
+/* Record a request's outcome in the circuit breaker of the health record `cell`. Sets *opened to whether this call
+ * opened the breaker. */
 void fc_health_breaker_record(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now_ms, bool trial,
                               fc_outcome outcome, bool *opened);
 /* Record a request for outlier detection. Returns true if the target has reached the consecutive failure threshold. */

@@ -69,18 +69,19 @@ typedef struct fc_limit {
     bool needs_user, dry_run;
     bool send_headers;      /* Also send RateLimit headers for admitted requests. */
     bool reject_when_full;  /* Reject requests when the table is full. */
-    const fc_hash_key *key; /* The table's secret hash key. */
+    const fc_hash_key *key; /* Secret key for hashing the request values that the limit is keyed by. */
     fc_limiter *table;      /* Rate limiter state; NULL for a concurrency limit. */
     fc_gcra quota;
     uint64_t cost;
     fc_limiter *allowances; /* Quota that this machine has leased from Redis; NULL unless the limit is distributed. */
     fc_slice shared_name;   /* The limit's name in Redis, derived from its name, key parts and quota. */
-    /* How long quota leased from Redis stays valid. If 0, quota is fetched per request and lasts until used. */
+    /* How long quota fetched from Redis in advance stays valid. If 0, each request fetches its own quota, which does
+     * not expire. */
     uint64_t lease_ns;
     fc_limit_fallback on_redis_error;
     fc_inflight *inflight;
     uint32_t max_concurrent;
-    uint32_t cells[FC_LIMIT_CELLS]; /* Counter indexes in the metrics row. */
+    uint32_t cells[FC_LIMIT_CELLS]; /* Indexes of this limit's counters in the worker's array of metric values. */
 } fc_limit;
 
 typedef struct fc_route_limits {

@@ -50,7 +50,8 @@ uint32_t fc_outlier_max_ejected(const fc_outlier_settings *s, uint32_t targets);
 /* Return one request's increment for a packed counter, which has requests in the high 32 bits and failures in the low
  * 32. */
 static inline uint64_t fc_outlier_count(bool failed) { return 1ull << 32 | failed; }
-/* Return whether an interval's packed counter reaches the failure rate threshold. */
+/* Return whether a target's failure rate reaches the ejection threshold. `counts` holds its requests and failures in
+ * the last interval, packed as in fc_outlier_count. */
 bool fc_outlier_rate_exceeded(const fc_outlier_settings *s, uint64_t counts);
 
 #endif

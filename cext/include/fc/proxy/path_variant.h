@@ -28,7 +28,8 @@ enum {
     FC_VARIANT_RESOLVE_DOTS = 0x020, /* dot segments are resolved after decoding (nginx, file servers) */
     FC_VARIANT_BACKSLASH = 0x040,    /* a backslash is a slash (IIS) */
     FC_VARIANT_PARAMETERS = 0x080,   /* ';' and the rest of its segment are ignored (Tomcat) */
-    FC_VARIANT_TRIM = 0x100,         /* trailing white space is ignored ('$' matches before a newline in Starlette) */
+    /* The upstream ignores trailing white space, as Starlette does with a final newline. */
+    FC_VARIANT_TRIM = 0x100,
     FC_VARIANT_DECODE_TWICE = 0x200, /* %252F is a slash (a decoding proxy in front of a decoding application) */
 };
 

@@ -94,8 +94,8 @@ typedef struct fc_retry_policy {
     bool any_method;        /* Also retry non-idempotent methods. */
 } fc_retry_policy;
 
-/* Sticky key for traffic splitting. Each branch of a split is a copy of the parent route with a different upstream, and
- * is not registered in the router. */
+/* The request attribute that keeps a client on the same branch of a traffic split. Each branch is a copy of the parent
+ * route with a different upstream, and is not registered in the router. */
 typedef enum fc_split_on {
     FC_SPLIT_RANDOM, /* Choose a branch at random for each request. */
     FC_SPLIT_CLIENT_IP,
@@ -153,8 +153,10 @@ struct fc_route {
     uint32_t first_byte_ms, between_bytes_ms, total_ms, tunnel_idle_ms; /* Timeouts; 0 disables one. */
     /* Maximum request body size; 0 uses the listener's limit. */
     uint64_t body_bytes_max;
-    uint32_t share_percent; /* Percentage of the upstream's adaptive concurrency limit at which this route is shed. */
-    uint32_t attempts;      /* Maximum sends of a request, including the first. Failed connects do not count. */
+    /* The route's requests are rejected once the upstream's in-flight requests reach this percentage of its adaptive
+     * concurrency limit. */
+    uint32_t share_percent;
+    uint32_t attempts; /* Maximum sends of a request, including the first. Failed connects do not count. */
     fc_retry_policy retry;
     bool log;
     const fc_route_limits *limits; /* Rate and concurrency limits, or NULL. */
@@ -163,8 +165,8 @@ struct fc_route {
     const fc_edits *request_edits, *query_edits, *reply_edits;
     const fc_cache_policy *cache; /* Optional; requires fc_proxy.cache. */
     const fc_cors *cors;          /* If NULL, the upstream's CORS headers pass through. */
-    /* Indexes in the metrics row: response counters (1xx to 5xx, then no response), and FC_HIST_LATENCY_US histograms
-     * of total and upstream latency. */
+    /* Indexes of this route's metrics in the worker's array of values: one response counter per status class (1xx to
+     * 5xx, then "no response"), and the histograms of total and upstream latency. */
     uint32_t cells[FC_STATUS_CLASSES];
     uint32_t duration_us, upstream_us;
 };
@@ -270,10 +272,11 @@ struct fc_proxy {
     uint32_t active;                 /* Number of proxied requests in progress. */
     struct exchange_mirror *mirrors; /* List of in-flight mirrored requests. */
     uint32_t mirrors_len;
-    struct cached_body *downloads; /* Private copies of the large cached bodies that clients are receiving. */
-    uint64_t download_bytes;       /* Total size of `downloads`. */
-    uint32_t coders;               /* Number of active compressors and decompressors. */
-    uint64_t log_second;           /* The Unix time that is formatted in `log_time`. */
+    /* This worker's copies of the large cached bodies that it is currently sending to clients. */
+    struct cached_body *downloads;
+    uint64_t download_bytes; /* Total size of `downloads`. */
+    uint32_t coders;         /* Number of active compressors and decompressors. */
+    uint64_t log_second;     /* The Unix time that is formatted in `log_time`. */
     char log_time[19];
     double log_share;
 };

@@ -73,7 +73,8 @@ typedef struct fc_regex {
     const fc_regex_set *sets;
     uint32_t insts_len;
     uint32_t groups;
-    uint32_t lead_insts; /* Number of leading instructions that an anchored match replaces with memcmp. */
+    /* Number of leading instructions that only match a literal prefix. An anchored match skips them and uses memcmp. */
+    uint32_t lead_insts;
     uint32_t lead_bytes; /* Length of the literal prefix that memcmp compares. */
     bool ignore_literal_case;
     fc_slice literal;

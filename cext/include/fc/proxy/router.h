@@ -129,8 +129,9 @@ typedef struct fc_router_limits {
     fc_hash_key key;       /* Hash key; should be random. */
 } fc_router_limits;
 
-/* Default limits. path_max exceeds the parser's default target limit, and segments_max is twice the depth of the
- * deepest public APIs. 4096 visits take 50 us, and 256 MB holds about 400,000 routes. */
+/* Default limits. path_max exceeds the HTTP parser's default URL limit, and segments_max is twice the path depth of the
+ * deepest public APIs. A lookup that visits 4,096 nodes and rules takes 50 us, and 256 MB holds about 400,000
+ * routes. */
 #define FC_ROUTER_LIMITS \
     ((fc_router_limits){.path_max = 16384, .segments_max = 32, .visits_max = 4096, .bytes_max = (size_t)256 << 20})
 
@@ -185,8 +186,9 @@ typedef struct fc_router_request {
     fc_slice query;  /* The query string without '?'; empty if there is none. */
     const fc_http1_field *fields;
     uint32_t fields_len;
-    const char *buf; /* Base address for the spans in `fields`. */
-    /* Optional. Returns whether the upstream will not see a header, which makes a condition on it ambiguous. */
+    const char *buf; /* Start of the request text. The offsets in `fields` are relative to it. */
+    /* Optional callback that returns whether the proxy removes this header before forwarding. A route condition on such
+     * a header is ambiguous, because the upstream cannot see it. */
     bool (*is_stripped)(const void *context, const fc_http1_field *field);
     const void *context;
     fc_router_tested *tested; /* If not NULL, lookups add the names of the headers that they test. */

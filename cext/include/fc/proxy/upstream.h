@@ -107,7 +107,8 @@ struct fc_upstream {
      * (fc_fd_extra_max) has been reached. They have their own queue so that they do not block those in `waiting`. */
     fc_lease_queue deferred;
     fc_timer waiting_timer, deferred_timer;
-    /* Connections to this upstream that are in use beyond one per client. They are included in fc_loop.extra_leases. */
+    /* Number of this upstream's connections that serve mirrored requests or a client's additional concurrent HTTP/2
+     * streams. fc_loop.extra_leases is the total over all upstreams. */
     uint32_t extra_leases;
     bool out_of_descriptors; /* The request at the head of the wait queue is waiting for a free file descriptor. */
     fc_fd_pool fd_pool;
@@ -125,7 +126,9 @@ typedef enum fc_lease_failure {
     /* connect_timeout_ms elapsed while waiting for a free connection, or while connecting to the last untried
      * endpoint. */
     FC_LEASE_TIMEOUT,
-    FC_LEASE_UNHEALTHY,    /* All remaining endpoints are unhealthy, and panic mode is not active. */
+    /* All untried endpoints are unhealthy, and too many others are healthy for the panic threshold to allow using
+     * them. */
+    FC_LEASE_UNHEALTHY,
     FC_LEASE_BREAKER_OPEN, /* The upstream's breaker is open, or those of the remaining endpoints are. */
 } fc_lease_failure;
 
@@ -151,18 +154,21 @@ struct fc_lease {
     uint64_t since_ms;                    /* Time at which the request began its current wait for a connection. */
     uint64_t hash;                        /* Key hash for consistent hashing. */
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */
-    /* When the attempt began waiting for the endpoint; 0 while it waits for the client instead. */
+    /* Time at which the request began waiting for the endpoint, for measuring latency. It is 0 while the request is
+     * waiting for its client. */
     uint64_t started_ns;
     uint32_t attempts;         /* Number of connections that this request has obtained or tried to open. */
     uint32_t header_list_size; /* Set by the caller: the request's header size, estimated as in RFC 9113 6.5.2. */
-    /* Set by the caller. If this client already has another request in progress, it is the number of connected clients,
-     * from which fc_fd_extra_max computes the limit on additional upstream connections. Otherwise it is 0. */
+    /* Set by the caller. It is 0 for an ordinary request. For a mirrored request or a client's additional concurrent
+     * HTTP/2 stream, it is the number of connected clients, from which fc_fd_extra_max computes how many upstream
+     * connections such requests may use. */
     uint32_t extra_among;
     /* Set by the caller for a mirrored request. At the fc_fd_extra_max connection limit, it fails with FC_LEASE_BUSY
      * instead of waiting. */
     bool is_mirror;
-    bool fresh;    /* The lease must not reuse an idle connection. */
-    bool is_extra; /* The connection counts toward the fc_fd_extra_max descriptor budget. */
+    bool fresh; /* The lease must not reuse an idle connection. */
+    /* The connection is in addition to the one that each client may always have, so fc_fd_extra_max limits it. */
+    bool is_extra;
     /* Set by the caller if the request may have trailers. It then gets its own HTTP/2 connection, because nginx treats
      * request trailers as a connection error. */
     bool may_have_trailers;
@@ -228,7 +234,7 @@ void fc_lease_suspend(fc_lease *lease);
 /* Undo fc_lease_suspend: restart the latency measurement, and take a trial permit if a half-open circuit breaker has
  * one free. REQUIRES a leased connection. */
 void fc_lease_resume(fc_lease *lease);
-/* Return the time until an open breaker admits a request, or 0 if none is known to block the upstream. */
+/* Return the milliseconds until the upstream's circuit breakers admit a request again, or 0 if they do now. */
 uint64_t fc_upstream_wait_ms(const fc_upstream *u);
 /* Credit the upstream's retry budget for one request. */
 void fc_upstream_count_request(fc_upstream *u);
