@@ -127,27 +127,7 @@ class RateLimiter:
     def name(self) -> str: ...
     @classmethod
     def parse(cls, text: str, **options: Any) -> Self:
-        """classmethod(function) -> method
-
-        Convert a function to be a class method.
-
-        A class method receives the class as implicit first argument,
-        just like an instance method receives the instance.
-        To declare a class method, use this idiom:
-
-          class C:
-              @classmethod
-              def f(cls, arg1, arg2, argN):
-                  ...
-
-        It can be called either on the class (e.g. C.f()) or on an instance
-        (e.g. C().f()).  The instance is ignored except for its class.
-        If a class method is called for a derived class, the derived class
-        object is passed as the implied first argument.
-
-        Class methods are different than C++ or Java static methods.
-        If you want those, see the staticmethod builtin.
-        """
+        """Create a limiter from a quota such as "100/minute burst 200". `options` are passed to the constructor."""
     def hit(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResult:
         """Charge `cost` units to `key` if the limit allows it.
 
@@ -204,27 +184,7 @@ class RateLimits:
     def limiters(self) -> tuple[RateLimiter, ...]: ...
     @classmethod
     def parse(cls, text: str, **options: Any) -> Self:
-        """classmethod(function) -> method
-
-        Convert a function to be a class method.
-
-        A class method receives the class as implicit first argument,
-        just like an instance method receives the instance.
-        To declare a class method, use this idiom:
-
-          class C:
-              @classmethod
-              def f(cls, arg1, arg2, argN):
-                  ...
-
-        It can be called either on the class (e.g. C.f()) or on an instance
-        (e.g. C().f()).  The instance is ignored except for its class.
-        If a class method is called for a derived class, the derived class
-        object is passed as the implied first argument.
-
-        Class methods are different than C++ or Java static methods.
-        If you want those, see the staticmethod builtin.
-        """
+        """Create limits from quotas such as "10/s; 1000/hour". `options` are passed to each RateLimiter."""
     def hit(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
         """Charge `cost` units to `key` in all limits or in none. The returned results are truthy if allowed."""
     def peek(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults:

@@ -397,7 +397,8 @@ class HookCall:
     def client(self) -> str:
         """The client's IP address, taking trusted proxies into account."""
     @property
-    def log_fields(self) -> dict[str, object]: ...
+    def log_fields(self) -> dict[str, object]:
+        """A dict with the request's `request_id` and `trace_id`, as in the access log. The trace ID may be None."""
     @property
     def subject(self) -> bytes:
         """The authenticated user, or empty bytes for an anonymous request."""

@@ -36,26 +36,9 @@ class SkipList(MutableMapping[_K, _V]):
         cls, items: Mapping[_K, _V] | Iterable[tuple[_K, _V]] = (), /, *, key: Any = None, max_bytes: int = ...
     ) -> Self: ...
     def __class_getitem__(cls, item: Any, /) -> GenericAlias:
-        """classmethod(function) -> method
+        """Represent a PEP 585 generic type
 
-        Convert a function to be a class method.
-
-        A class method receives the class as implicit first argument,
-        just like an instance method receives the instance.
-        To declare a class method, use this idiom:
-
-          class C:
-              @classmethod
-              def f(cls, arg1, arg2, argN):
-                  ...
-
-        It can be called either on the class (e.g. C.f()) or on an instance
-        (e.g. C().f()).  The instance is ignored except for its class.
-        If a class method is called for a derived class, the derived class
-        object is passed as the implied first argument.
-
-        Class methods are different than C++ or Java static methods.
-        If you want those, see the staticmethod builtin.
+        E.g. for t = list[int], t.__origin__ is list and t.__args__ is (int,).
         """
     def __len__(self) -> int: ...
     def __contains__(self, key: object, /) -> bool: ...
@@ -189,26 +172,9 @@ class SharedSkipList(Generic[_K]):
         self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None, /
     ) -> None: ...
     def __class_getitem__(cls, item: Any, /) -> GenericAlias:
-        """classmethod(function) -> method
+        """Represent a PEP 585 generic type
 
-        Convert a function to be a class method.
-
-        A class method receives the class as implicit first argument,
-        just like an instance method receives the instance.
-        To declare a class method, use this idiom:
-
-          class C:
-              @classmethod
-              def f(cls, arg1, arg2, argN):
-                  ...
-
-        It can be called either on the class (e.g. C.f()) or on an instance
-        (e.g. C().f()).  The instance is ignored except for its class.
-        If a class method is called for a derived class, the derived class
-        object is passed as the implied first argument.
-
-        Class methods are different than C++ or Java static methods.
-        If you want those, see the staticmethod builtin.
+        E.g. for t = list[int], t.__origin__ is list and t.__args__ is (int,).
         """
     def __len__(self) -> int: ...
     def __contains__(self, key: _K, /) -> bool: ...
