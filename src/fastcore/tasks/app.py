@@ -341,7 +341,7 @@ class App:
         missed: int = 1,
         paused: bool = False,
     ) -> None:
-        """Create or replace a schedule. The broker enqueues `job` once per tick until `unschedule` is called.
+        """Create or replace a schedule. The broker enqueues `job` periodically until `unschedule` is called.
 
         Args:
             name: Unique name of the schedule.
@@ -349,7 +349,7 @@ class App:
             cron: A five-field cron expression, with the semantics of Debian's cron.
             every: Interval in seconds, aligned to the Unix epoch. An alternative to `cron`.
             tz: Time zone of `cron`.
-            missed: Maximum number of missed ticks to enqueue after broker downtime.
+            missed: Maximum number of missed runs to enqueue after broker downtime.
             paused: Store the schedule without enqueuing jobs.
 
         Raises:
@@ -442,16 +442,16 @@ def _has_random_id(job: Job) -> bool:
 
 
 def _find_repeated(jobs: Sequence[Job]) -> set[int]:
-    """Find the jobs whose job id is already used by an earlier item of `jobs`, and return their Python object ids."""
+    """Return `id(job)` for each job that repeats the job ID of an earlier item in `jobs`."""
     first: dict[str, Job] = {}
     return {id(job) for job in jobs if "enqueue_token" in job.custom and first.setdefault(job.jid, job) is not job}
 
 
 def _check_duplicate(job: Job) -> bool:
-    """Return whether a job that the broker reported as a duplicate should still count as newly created.
+    """Handle a "duplicate" reply from the broker, and return whether this call nevertheless created the job.
 
-    That is the case if its id is random, because the duplicate can then only come from the client's own retry. Raises
-    IdInUseError if a running job tries to enqueue a job with its own id.
+    A randomly generated job ID can only collide with the client's own retry, so such a job counts as created. Raises
+    IdInUseError if a running job tries to enqueue a job with its own ID.
     """
     if (context := running()) is not None and context.id == job.jid:
         raise IdInUseError(f"job {job.jid} must not enqueue its own id; to run it again, raise Snooze(seconds)")

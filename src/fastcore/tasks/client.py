@@ -30,18 +30,18 @@ POLL_SECONDS = 0.1
 
 
 class Client(Commands):
-    """A connection to one of several equivalent brokers, with reconnection and failover.
+    """A thread-safe connection to a task broker, which reconnects and fails over to the next broker address.
 
-    Any number of threads or greenlets may call at the same time. They share the connection and get their replies in
-    order, so a worker uses one client for FETCHB, which blocks, and another for the rest. A forked child opens its own
-    connection. The client stays with a broker until that broker fails, and then tries the next address.
+    Concurrent calls share the connection and get their replies in order. A blocking fetch therefore delays all later
+    calls, so use a separate client for fetching. A forked child opens its own connection.
 
     Args:
-        url: The brokers, as for `App`.
-        wid: The worker ID. Several clients may share it.
-        hello: Further members of HELLO, or a function that returns them for each new connection.
+        url: One broker URL or a list of them, such as `tcp://:password@host:7419`. Defaults to FASTCORE_TASKS_URL, then
+            to localhost.
+        wid: The worker ID, which is required for fetching jobs. Several clients may share it.
+        hello: Extra fields for the connection handshake, or a function that returns them for each new connection.
         timeout: Seconds that a call retries before it raises UnavailableError.
-        tls: Verifies the brokers' certificates.
+        tls: The context that verifies the brokers' certificates.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class Client(Commands):
         _clients.add(self)
 
     def call(self, command: str, argument: bytes = b"") -> bytes | None:
-        """Send a command and return its reply. Retry while no broker, or no broker's database, is available.
+        """Send a command and return its reply. If the broker or its database is down, retry until the timeout.
 
         Raises:
             RejectedError: The broker rejected the command.
@@ -81,10 +81,8 @@ class Client(Commands):
                 reply = connection.request(request, BLOCKING_SECONDS.get(command, 0.0))
             except ConnectionLostError as lost:
                 reason = str(lost)
-            except (
-                UnavailableError
+            except UnavailableError:
                 # The broker's TLS certificate is invalid. Try each other broker once, and then give up.
-            ):
                 self._fail_over(connection)
                 if (failures := failures + 1) >= len(self.addresses):
                     raise
@@ -126,11 +124,12 @@ class Client(Commands):
         """Send a worker heartbeat.
 
         Args:
-            state: The worker's current state, "quiet" or "".
+            state: "quiet" if the worker has stopped fetching jobs, otherwise "".
             rss_kb: The worker's resident memory in KiB.
 
         Returns:
-            The state that the broker requests ("", "quiet" or "terminate"), and the ids of the worker's cancelled jobs.
+            The broker's instruction, and the ids of the worker's jobs that were cancelled. The instruction is ""
+            (continue), "quiet" (stop fetching) or "terminate" (exit).
         """
         request = to_json({"wid": self.wid, "current_state": state, "rss_kb": rss_kb})
         reply = self.call("BEAT", request)

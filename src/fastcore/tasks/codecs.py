@@ -77,7 +77,7 @@ class Encoder:
         if cls is not list and cls is not dict and (is_plain(value) or self._is_native(value)):
             return value
         if depth >= MAX_DEPTH:
-            raise ValuePathError(f"must not contain itself or be nested more than {MAX_DEPTH} levels deep")
+            raise ValuePathError(f"the value must not contain itself or be nested more than {MAX_DEPTH} levels deep")
         if cls is list:
             items = []
             try:
@@ -124,8 +124,8 @@ class Encoder:
             except ValuePathError as error:
                 raise error.inside(key) from None
         if not is_object and all(type(key) is str and key != TAG for key, _ in pairs):
-            # Encoding turns str subclasses into plain strings, and no other key type remains. The dict can therefore
-            # be sent as a JSON object, unless two keys became equal.
+            # All keys are plain strings after encoding, which converts str subclasses. The dict can therefore be sent
+            # as a JSON object, unless the conversion made two keys equal.
             is_object = len(dict(pairs)) == len(pairs)
         return dict(pairs) if is_object else self._tag("dict", pairs)
 
@@ -209,8 +209,8 @@ class Decoder:
         converter = self._types.for_name(name)
         if converter is None:
             raise ValuePathError(
-                f"has the type {name!r:.200}, which this process does not know; name it in the task's annotations or"
-                " pass it to App.register_type"
+                f"the value has the type {name!r:.200}, which this process does not know; name it in the task's "
+                "annotations or pass it to App.register_type"
             )
         self._saw_tags = True
         try:
@@ -228,7 +228,7 @@ class Decoder:
 def _read_base64(text: str) -> bytes:
     if text == MASKED:
         raise ValuePathError(
-            "contains a masked secret, the placeholder that the HTTP API and the web UI show instead of a "
-            "secret; use the real value"
+            "the value contains a masked secret, the placeholder that the HTTP API and the web UI show instead of "
+            "a secret; use the real value"
         )
     return b64decode(text.removeprefix(SECRET_PREFIX), validate=True)

@@ -23,7 +23,7 @@ FRAME_BYTES = 900_000  # Keeps a request below the broker's line length limit.
 
 # Maximum time for which the broker holds a request that waits for a job to end (the TRACK WAIT command).
 WAIT_SECONDS = 2.0
-POLL_SECONDS = 0.02  # Polling interval for timeouts shorter than WAIT_SECONDS.
+POLL_SECONDS = 0.02  # Seconds between job status polls, when a caller's timeout is too short for a blocking request.
 
 
 class Transport(Protocol):
@@ -45,7 +45,7 @@ class JobStatus(Struct):
 
     @property
     def is_final(self) -> bool:
-        """Whether the job has ended or is unknown."""
+        """Whether there is nothing left to wait for, because the job has ended or the broker has no record of it."""
         return self.state in ("success", "dead", "cancelled", "unknown")
 
 
@@ -124,7 +124,10 @@ class Commands:
         return _STATUS.decode(self.call("TRACK", b"GET " + jid.encode()) or b"{}")
 
     def wait(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
-        """Wait up to `timeout` seconds for a job to end, and return its status. May return before the job has ended."""
+        """Wait for a job to end, for at most `timeout` seconds, and return its status.
+
+        The call may return early, so check the status's `is_final` and call again if needed.
+        """
         if timeout < WAIT_SECONDS:
             time.sleep(min(POLL_SECONDS, timeout))
             return self.track(jid)

@@ -115,10 +115,8 @@ class Context:
 
     def __exit__(self, *_: object) -> None:
         _running.reset(self._reset_token)
-        if (
-            active_contexts.get(self.job.jid) is self
-            # Remove only this attempt's entry: after a lease expires, a newer attempt may be running here too.
-        ):
+        # Remove only this attempt's entry: after a lease expires, a newer attempt may be running here too.
+        if active_contexts.get(self.job.jid) is self:
             del active_contexts[self.job.jid]
 
 

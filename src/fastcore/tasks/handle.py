@@ -41,10 +41,13 @@ class Handle(Generic[R]):
 
     @property
     def state(self) -> str:
-        """One of pending, scheduled, enqueued, working, failed (it will be retried), success, dead, cancelled, unknown.
+        """The job's current state, as reported by the broker.
 
-        A job is pending if it is a later step of a workflow, or was just committed in a transaction. It is unknown if
-        it never existed, or has ended and its result is not kept.
+        - "pending": Waiting for an earlier workflow step, or enqueued through SQL and not yet imported by the broker.
+        - "scheduled", "enqueued", "working": Waiting for its start time, waiting for a worker, or running.
+        - "failed": The last attempt failed, and the job will be retried.
+        - "success", "dead", "cancelled": The job has ended. A dead job has failed permanently.
+        - "unknown": The job never existed, or it has ended and its status is not kept.
         """
         return self._status().state
 

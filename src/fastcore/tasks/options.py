@@ -68,8 +68,9 @@ class Options(Struct, frozen=True, kw_only=True):
     expires: float | datetime | None = None
     """When the job expires if it has not started: a datetime, or seconds after it is due."""
     unique_for: float | None = None
-    """Seconds during which an equivalent job raises NotUniqueError. Jobs of a task are equivalent if they have the
-    same arguments or the same `unique_key`.
+    """Seconds during which enqueuing an equivalent job raises NotUniqueError.
+
+    Two jobs of a task are equivalent if they have the same `unique_key` or, without that option, the same arguments.
     """
     unique_until: Literal["success", "start", "end"] = "success"
     """When the uniqueness lock is released: when the job succeeds or is removed ("success"), when it starts ("start"),
@@ -101,7 +102,9 @@ class Options(Struct, frozen=True, kw_only=True):
         if self.id == "":
             raise ValueError("id must not be empty")
         if self.unique_for is None and (self.unique_key is not None or self.unique_until != "success"):
-            raise ValueError("unique_key and unique_until require unique_for")
+            raise ValueError(
+                "the task options unique_key and unique_until require unique_for, the duration of the uniqueness lock"
+            )
         if not is_plain(dict(self.custom)):
             raise ValueError(
                 "custom must contain only plain JSON values: strings, numbers, booleans, None, lists and dicts"
@@ -111,7 +114,7 @@ class Options(Struct, frozen=True, kw_only=True):
                 "unique_for with a codec requires unique_key, because the broker cannot compare encoded arguments"
             )
         if self.limit_key is not None and self.rate is None and self.concurrency is None:
-            raise ValueError("limit_key requires rate or concurrency")
+            raise ValueError("the task option limit_key requires rate or concurrency to be set as well")
 
     @property
     def varies(self) -> bool:
@@ -120,9 +123,9 @@ class Options(Struct, frozen=True, kw_only=True):
 
     @property
     def wire_track(self) -> int:
-        """The `track` option as sent to the broker: the number of seconds for which a finished job's status is kept.
+        """The `track` option in the broker's encoding: 0 (off), 1 (default retention) or a retention in seconds.
 
-        The protocol reserves the value 1 for `track=True`, so a duration of one second or less is sent as 2.
+        Because 1 has a special meaning, a retention of one second or less is sent as 2.
         """
         return int(self.track) if self.track is True or not self.track else max(2, math.ceil(self.track))
 

@@ -24,7 +24,7 @@ class ReceivedJob(Struct):
     args: list[Any]
     queue: str = "default"
     reserve_for: float | None = None
-    """The job's timeout in seconds. Its lease lasts at least 60 seconds regardless."""
+    """The job's timeout in seconds. The broker reserves the job for the worker this long, but at least 60 seconds."""
     retry: int | None = None
     custom: dict[str, Any] = {}
     failure: Failure | None = None

@@ -150,7 +150,7 @@ class Task(Generic[P, R]):
 
         Args:
             at: Unix time at which the job runs.
-            injected: The number of leading arguments that the broker will add.
+            injected: The number of leading arguments that the broker will add, such as a previous job's result.
         """
         return self._build_job(args, kwargs, at, injected, traceparent())
 

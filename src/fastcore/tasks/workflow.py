@@ -65,8 +65,8 @@ class Draft(Generic[R]):
             dependencies: Handles of the jobs that must succeed first.
         """
         jobs: list[Job] = []
-        # If the last step's status is tracked, track every step, so that the chain's handle can report an earlier
-        # step's failure.
+        # If the broker keeps the last step's status, have it keep every step's. A caller that waits for the chain's
+        # result can then see which earlier step failed.
         track = self.steps[-1].task.job_options.wire_track
         for step in self.steps:
             job = _build_step(step, previous, None if jobs else at)

@@ -125,7 +125,7 @@ class Broker(Commands):
             log.warning("job %s has failed\n%s", failure.jid, "\n".join(failure.backtrace))
         return super().report(done, failed, released)
 
-    # --- time ---
+    # --- simulated time ---
 
     def run_until_idle(self) -> int:
         """Run all due jobs, including those they enqueue, without advancing the clock. Return how many ran."""
@@ -165,8 +165,9 @@ class Broker(Commands):
                 self.run_until_idle()
 
     def _step(self, end: int) -> bool:
-        """Advance the clock until a job or store maintenance is due, and return True. Return False if `end` comes
-        first.
+        """Advance the clock to the next time at which a job or maintenance is due, but not past `end`.
+
+        Returns False if nothing is due by `end`, which is in Unix milliseconds.
         """
         with self._mutex:
             now = self.clock.ms

@@ -51,12 +51,13 @@ def _field_annotations(cls: type) -> dict[str, Any]:
 
 
 def _unwrap(annotation: Any) -> Any:
-    """Return the underlying type of a NewType, a type alias, a type variable or a qualifier."""
+    """Strip NewType, type aliases, TypeVar and wrappers such as Annotated or Final from an annotation."""
     while True:
         origin = get_origin(annotation)
         if isinstance(annotation, typing.NewType):
             annotation = annotation.__supertype__
-        elif type(annotation).__name__ == "TypeAliasType":  # Both typing and typing_extensions define this class.
+        elif type(annotation).__name__ == "TypeAliasType":
+            # Compare by name, because typing and typing_extensions each define their own TypeAliasType.
             annotation = annotation.__value__
         elif isinstance(annotation, typing.TypeVar):
             choices = annotation.__constraints__ or (annotation.__bound__ or Any,)
@@ -153,7 +154,9 @@ def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
 
         def check_literal(value: Any) -> None:
             if not any(type(value) is type(choice) and value == choice for choice in args):
-                raise ValuePathError(f"must be one of {', '.join(map(repr, args))}")
+                raise ValuePathError(
+                    f"must be one of {', '.join(map(repr, args))}, as listed in its Literal annotation"
+                )
 
         return check_literal
 
@@ -193,7 +196,7 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
 
         def check_fields(value: dict[Any, Any]) -> None:
             if missing := [key for key in required if key not in value]:
-                raise ValuePathError(f"must have the key {missing[0]!r}")
+                raise ValuePathError(f"must have the key {missing[0]!r}, which its TypedDict annotation requires")
             _check_each((key, item, fields[key]) for key, item in value.items() if key in fields)
 
         return check_fields
@@ -206,7 +209,7 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
 
     def check_tuple(value: tuple[Any, ...]) -> None:
         if len(value) != len(checks):
-            raise ValuePathError(f"must have {len(checks)} items as annotated, not {len(value)}")
+            raise ValuePathError(f"must have {len(checks)} items to match its tuple annotation, not {len(value)}")
         _check_each(zip(range(len(value)), value, checks, strict=True))
 
     def check_items(value: Any) -> None:
@@ -261,7 +264,7 @@ def convert(value: Any, annotation: Any, load_registered: Mapping[type, Callable
         reason = str(error)
     except Exception as error:
         reason = type_name(type(error))
-    raise ValuePathError(f"cannot be converted to its annotated type: {reason}")
+    raise ValuePathError(f"the value cannot be converted to its annotated type: {reason}")
 
 
 def _validate(annotation: Any, value: Any) -> Any:

@@ -252,10 +252,10 @@ class Connection:
     # --- sending and receiving ---
 
     def _write(self, alone: bool) -> None:
-        """Send all buffered requests, including those that other callers add in the meantime.
+        """Send all buffered requests, including those that other threads add in the meantime.
 
-        Unless this is the only pending call (`alone`), yield to other threads first, so that their requests can share
-        the packet. This halves the time per request.
+        `alone` means that no other call is pending. If others are, yield to their threads first, so that more requests
+        share one write. This halves the time per request under load.
         """
         try:
             if not alone:
@@ -307,7 +307,8 @@ class Connection:
     def _read(self, call: _Call, wait: float) -> float:
         """Read from the socket once, and hand each complete reply to its caller.
 
-        `wait` is the extra time in seconds that a blocking command may take. Returns how much of it remains.
+        `wait` is the number of seconds, beyond the normal timeout, for which `call` may still block in the broker. The
+        return value is `wait`, reduced by the timeout if the read timed out.
         """
         assert self._sock is not None
         try:

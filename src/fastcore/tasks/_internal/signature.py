@@ -126,9 +126,8 @@ class Signature:
         if "codec" in custom:
             own, kwargs = decoder.unpack(custom["codec"], args[-1])
             args = [*args[:-1], *own]
-        # Type tags ({"$fastcore": ...}) encode values that JSON lacks, such as dates. Decode them only if the job sets
-        # `codec` or `typed`. The exception is a first argument that is the previous workflow step's result, which is
-        # always decoded.
+        # Choose which arguments may contain type tags, which encode non-JSON values such as dates. All may if the job
+        # sets `codec` or `typed`. The first also may if it is the previous workflow step's result.
         typed = decoder if "codec" in custom or custom.get("typed") else None
         first = decoder if custom.get("takes_result") else typed
         return (
@@ -137,8 +136,9 @@ class Signature:
         )
 
     def encode_result(self, result: Any, codec: str | None) -> Any:
-        """Serialize a task's return value to JSON values, including the name of `codec` if any. Raises
-        SerializationError.
+        """Serialize a task's return value for JSON, or raise SerializationError.
+
+        `codec` names the codec to use, if any. Its name is stored in the output, so that readers can decode it.
         """
         annotations = self._annotations
         encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
@@ -227,7 +227,12 @@ class Signature:
         try:
             annotation = Any if annotation is Parameter.empty else resolve(annotation, namespace)
         except Exception as error:
-            log.warning("%s: %r is treated as unannotated: %s", self._name, name, error)
+            log.warning(
+                "task %s: %r is treated as unannotated, because its type annotation cannot be evaluated: %s",
+                self._name,
+                name,
+                error,
+            )
             annotation = Any
         if is_optional and annotation is not Any:
             annotation = typing.Optional[annotation]  # noqa: UP045 (built at run time)

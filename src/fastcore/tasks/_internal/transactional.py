@@ -1,4 +1,4 @@
-"""Enqueuing in the application's own PostgreSQL transaction: the statements, and which schema they use."""
+"""SQL statements and schema lookup for enqueuing jobs inside the application's own PostgreSQL transaction."""
 
 import logging
 import os

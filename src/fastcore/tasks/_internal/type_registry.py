@@ -17,11 +17,12 @@ from fastcore.tasks._internal.converters import (
 
 
 class TypeRegistry:
-    """Converters for the built-in types and for registered application classes.
+    """Maps classes to the converters that serialize them in job arguments and results.
 
     Args:
-        parent: The App's explicit registrations, which take precedence over classes found in annotations.
-        others: Returns further registries for decoding, because a workflow step receives other tasks' results.
+        parent: The registry of the classes passed to `App.register_type`. It is searched before this one.
+        others: Returns the other tasks' registries. They are searched last when decoding, because a workflow step may
+            receive another task's result.
     """
 
     def __init__(
@@ -31,9 +32,7 @@ class TypeRegistry:
         self._by_class: dict[type, Converter] = {}
         self._by_name: dict[str, Converter] = {}
         self.custom_loaders: dict[type, Callable[[Any], Any]] = {} if parent is None else parent.custom_loaders
-        """The `decode` functions from `App.register_type`, by class. They also convert plain JSON from other
-        producers.
-        """
+        """The `decode` functions that were passed to `App.register_type`, by class."""
 
     def register(
         self, cls: type, encode: Callable[[Any], Any] | None, decode: Callable[[Any], Any] | None, name: str | None
@@ -65,9 +64,9 @@ class TypeRegistry:
                 self._by_name.setdefault(converter.name, converter)
 
     def for_class(self, cls: type) -> Converter | None:
-        """Return the converter that serializes `cls`, ignoring those of its base classes.
+        """Return the converter that serializes exactly `cls` (not a base class), or None if there is none.
 
-        Returns None if there is none, or if its type name would be decoded as a different class with the same name.
+        Also returns None if another class is registered under the same name, because values would decode as that class.
         """
         if (converter := _BUILTIN_BY_CLASS.get(cls)) is not None:
             return converter

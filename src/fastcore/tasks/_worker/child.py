@@ -89,7 +89,7 @@ def select_brokers(app: App, urls: str | None) -> Client:
     Raises ValueError if a URL is invalid or the App does not use a network broker.
     """
     if not isinstance(app.broker, Client):
-        raise ValueError("the App's broker must be a network client to run a worker")
+        raise ValueError("the App's broker must be a network client to run a worker, not an in-process test broker")
     if urls:
         app.close()
         app.broker = Client(urls, timeout=app.broker.timeout, tls=app.broker.tls)

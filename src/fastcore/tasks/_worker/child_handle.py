@@ -82,7 +82,10 @@ def _watch_exit(pid: int) -> int:
 
 
 class ChildHandle:
-    """Starts and controls one child process. `excluded_queues` are the queues of other process groups."""
+    """The supervisor's handle for starting, monitoring and stopping one child process.
+
+    `excluded_queues` lists queues that other children serve. This child skips them unless its group names them.
+    """
 
     def __init__(self, settings: Settings, group: GroupConfig, excluded_queues: Sequence[str]):
         self.group = group
@@ -270,8 +273,8 @@ class ChildHandle:
                 Failed(job.jid, job.token, cause.errtype, cause.reason, self.tail.lines(), crash=cause.crash)
                 for job in failed_jobs
             ]
-            # Only succeeded and failed jobs are listed. The final report also deregisters the child (the BYE command),
-            # which makes the broker requeue its remaining jobs.
+            # Unfinished jobs need not be listed: the final report deregisters the child, and the broker then requeues
+            # them.
             has_jobs = self.table.count(FREE) < CAPACITY
             self.heartbeat.report(
                 Report([Done(job.jid, job.token) for job in done], failed, last=True, has_jobs=has_jobs)

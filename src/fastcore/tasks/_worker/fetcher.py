@@ -34,7 +34,7 @@ _RAW = msgspec.json.Decoder(list[Raw])
 
 
 class _JobHeader(Struct):
-    """The job fields that the broker has validated, which can therefore always be decoded."""
+    """The fields needed to report a job as failed when the rest of its JSON cannot be decoded."""
 
     jid: str
     jobtype: str
@@ -116,10 +116,10 @@ class Fetcher:
         return {**self._hello, "holds": self._inflight.jids(), "epoch": self._epoch}
 
     def _wait_for_capacity(self) -> int:
-        """Return how many jobs to fetch. If this process is fully busy, wait until that may have changed and return 0.
+        """Return how many jobs to fetch. If there is no free capacity, block until woken and return 0.
 
-        Jobs are fetched only if at least one can start immediately. Otherwise a running task could hold the GIL for a
-        long time, and the fetched jobs would sit unread in the socket.
+        Nothing is fetched while the process is fully busy. A running task could hold the GIL for a long time, and jobs
+        that other workers could run would sit unread in the socket.
         """
         self._wake.clear()
         queued, running, free = self._inflight.counts()

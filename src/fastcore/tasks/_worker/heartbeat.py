@@ -23,8 +23,8 @@ log = logging.getLogger("fastcore.tasks.worker")
 
 # Send at least this many heartbeats within the time after which the broker considers a silent worker dead.
 BEATS_PER_TIMEOUT = 3
-# Maximum seconds between heartbeats. A lost connection is reopened only by the next request, and a broker that uses
-# PostgreSQL may require workers to reconnect within 5 s.
+# Maximum seconds between heartbeats. Heartbeats also reopen a lost connection, and the broker may allow only 5 s for
+# that.
 BEAT_SECONDS_MAX = 2.0
 FIRST_REPLY_SECONDS = 2.0  # Seconds to wait for the first reply before the broker counts as unreachable.
 REQUEST_TIMEOUT_MIN = 3.0  # Minimum request timeout, in seconds.
@@ -134,7 +134,7 @@ class Heartbeat(threading.Thread):
     def _send(self, message: Report | LeaseExtension) -> bool:
         """Send a message to the broker. Return False if it must be retried."""
         if self.last_reply_at is None:
-            # Drop the message. No heartbeat has ever succeeded, so the child was never allowed to fetch jobs.
+            # There is nothing to report: a child fetches no jobs until its first heartbeat has succeeded.
             return True
         try:
             if isinstance(message, LeaseExtension):

@@ -43,9 +43,7 @@ class InFlightJobs:
         self.pipe.put(indexes)
 
     def hold(self, job: ReceivedJob) -> int:
-        """Add a job to the job table without running it, so that its failure can be reported. Return its table
-        index.
-        """
+        """Add a job that cannot be run to the job table, so that its failure can be reported. Return its index."""
         (index,) = self.table.indexes(FREE, 1)
         self.jobs[index] = job
         self.table.write(index, job.jid, job.token or 0, job.jobtype)

@@ -48,7 +48,10 @@ def _fit_limits(settings: Settings) -> int:
 
 
 def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" = lambda: None) -> int:
-    """Run the supervisor until it is stopped, and return the exit status. See `health.serve` for `health_tls`.
+    """Run the worker's supervisor until it is stopped, and return the exit status.
+
+    Args:
+        health_tls: Returns the TLS context of the health endpoints, or None to serve plain HTTP.
 
     Raises:
         OSError: The health address cannot be bound, a certificate file cannot be read, or the limit on open files is

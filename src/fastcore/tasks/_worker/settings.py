@@ -13,7 +13,7 @@ class GroupConfig(Struct, frozen=True, kw_only=True):
     """The configuration of a group of identical child processes."""
 
     queues: tuple[str, ...] = ()
-    """Queues in priority order. Empty means all of the App's queues that no other group has."""
+    """Queues to fetch from, in priority order. If empty, all of the App's queues that no other group serves."""
     pool: Pool = "processes"
     slots: int = 1
     """Concurrent jobs per child."""
@@ -31,7 +31,10 @@ class Settings(Struct, frozen=True, kw_only=True):
     target_wait: float = 5.0
     """Autoscaling target for the 95th percentile of queue wait time, in seconds."""
     grace: float = 25.0
-    """Seconds that running jobs get at shutdown. By default, Docker sends SIGKILL after 10 and Kubernetes after 30."""
+    """Seconds that running jobs get to finish at shutdown.
+
+    Keep it below the platform's time until SIGKILL, which defaults to 10 s in Docker and 30 s in Kubernetes.
+    """
     heartbeat_timeout: float = 15.0
     """Seconds without a heartbeat after which the broker requeues a child's jobs. At least 3."""
     cleanup_timeout: float = 10.0
@@ -47,9 +50,7 @@ class Settings(Struct, frozen=True, kw_only=True):
     log_level: LogLevel = "info"
     log_format: LogFormat = "auto"
     ca: str | None = None
-    """PEM file of CAs that verify the broker. The supervisor does not load the App, so it cannot use the App's
-    `tls`.
-    """
+    """PEM file with the CA certificates that the supervisor process uses to verify the broker."""
     certificate: str | None = None
     """PEM file with the supervisor's client certificate and private key."""
     reload: bool = False

@@ -45,8 +45,7 @@ class Slot:
                 finally:
                     self._disarm_timeout()
             except BaseException as error:  # Even SystemExit fails only the job, not the process.
-                # Disarm the timeout again, because SoftTimeLimitError may have interrupted the first attempt in the
-                # `finally` block.
+                # The timeout exception may have interrupted the `finally` block above, so repeat its call.
                 self._disarm_timeout()
                 outcome = outcome_from_error(job, error)
             self._on_outcome(index, outcome, time.monotonic() - started)

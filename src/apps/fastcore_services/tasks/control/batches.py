@@ -36,9 +36,9 @@ class BatchState(Struct):
     created_at: str
     description: str
     complete_st: str
-    """Set to "1" once the `complete` callback has been enqueued."""
+    """State of the batch's `complete` callback job, in Faktory's encoding: "" at first, and "1" once it is enqueued."""
     success_st: str
-    """Set to "1" once the `success` callback has been enqueued."""
+    """State of the batch's `success` callback job, in Faktory's encoding: "" at first, and "1" once it is enqueued."""
 
 
 class BatchViews:

@@ -28,10 +28,11 @@ class Columns(Struct):
     """Age of the oldest ready job, in seconds."""
     wait: Any
     service: Any
-    """`wait` and `service` are the 95th percentiles of wait time and run time, in seconds."""
+    """The 95th percentiles, in seconds, of the time that jobs spent queued (`wait`) and running (`service`)."""
 
 
-SUMMED_COLUMNS = 6  # Number of leading columns that are summed across queues. The other columns use the maximum.
+# In the chart of all queues, the first this many fields of `Columns` are summed. The others show the maximum.
+SUMMED_COLUMNS = 6
 
 
 class QueueSample(Struct, gc=False):
@@ -43,12 +44,15 @@ class QueueSample(Struct, gc=False):
 
 
 class Sample(Struct):
-    """The state of all queues at `now`, in milliseconds."""
+    """The statistics of all queues at one point in time. `now` is that time, in Unix milliseconds."""
 
     now: int
     queues: dict[str, QueueSample]
     last_seen: dict[str, QueueSample]
-    """The latest sample of every queue. Deleted queues are kept, because a recreated queue resumes its old counters."""
+    """The latest sample of every queue, including deleted ones.
+
+    Rates are computed from counter differences, and a queue's counters continue if it is deleted and then recreated.
+    """
 
 
 def _row(before: QueueSample | None, sample: QueueSample, now: int, seconds: float) -> list[float]:

@@ -67,9 +67,9 @@ class EnqueueResponse(Struct, omit_defaults=True):
     created: int
     """The number of jobs that were created."""
     jids: list[str | None]
-    """In the order of the request; null for a job that was rejected."""
+    """The id of each submitted job, in request order, or null for a job that was rejected."""
     errors: dict[str, str]
-    """Why a job was rejected, by its index."""
+    """The error message for each rejected job, keyed by the job's index in the request."""
     duplicates: list[int] = []
     """The indexes of the jobs that were not created, because their ids are in use. Omitted if there are none."""
 
@@ -99,8 +99,10 @@ class JobDetails(Struct, kw_only=True):
 
     jid: str
     state: str
-    """One of ready, scheduled, retries, leased, dead, success, cancelled or pending. A pending job is a later workflow
-    step, or was just committed in a transaction.
+    """One of ready, scheduled, retries, leased, dead, success, cancelled or pending.
+
+    A pending job is not in a queue yet: it waits for an earlier workflow step, or it was enqueued through SQL and the
+    broker has yet to import it.
     """
     reasons: list[str] | UnsetType = UNSET
     """Reasons why the job is not running, most important first."""
@@ -157,9 +159,9 @@ def job_summary(job: Job, wid: str | None) -> JobSummary:
 
 
 def describe_deferral(track: Track) -> str:
-    """Return a message that explains why a deferred job has not been enqueued yet.
+    """Explain why an accepted job is not in a queue yet, given its status record `track`.
 
-    `track` is the job's status record, and its `is_deferred` must be true.
+    Such a job either waits for an earlier workflow step, or was enqueued through SQL and is about to be imported.
     """
     if track.waits_for is not None:
         return f"the job is a workflow step that waits for {track.waits_for}"

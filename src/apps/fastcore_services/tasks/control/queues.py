@@ -12,7 +12,8 @@ from fastcore_services.tasks.data.faktory_commands import QueueLimit
 from fastcore_services.tasks.metrics import workers_per_queue
 from fastcore_services.tasks.store.interface import Filter, JobStore, State
 
-CHUNK_SIZE = 50  # Number of jobs per state deleted per acquisition of the store lock.
+# When a queue is deleted, this many ready and this many scheduled jobs are deleted each time the store is locked.
+CHUNK_SIZE = 50
 WAITING_STATES: tuple[State, ...] = ("ready", "scheduled")
 
 
@@ -24,7 +25,7 @@ class Queue(Struct, kw_only=True):
     """Number of jobs that are due and waiting for a worker."""
     delayed: int
     held_back: int
-    """Number of jobs blocked by their `custom.limit`."""
+    """Number of jobs that cannot start because their own rate or concurrency limit is exhausted."""
     leased: int
     workers: int
     """Number of workers that fetch from the queue."""

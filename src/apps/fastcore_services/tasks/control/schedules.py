@@ -22,7 +22,7 @@ class Schedule(Struct, kw_only=True, forbid_unknown_fields=True):
 
     name: str | UnsetType = UNSET
     job: Raw
-    """The job to enqueue, without `jid` and `at`."""
+    """The job to enqueue on each run. It must not set an id (`jid`) or a start time (`at`)."""
     cron: str | UnsetType = UNSET
     """A five-field cron expression such as `30 2 * * *`, or an alias such as @hourly."""
     tz: str = "UTC"
@@ -128,9 +128,10 @@ def _find(store: JobStore, name: str) -> StoredSchedule:
 
 
 def _stored_job_if_unchanged(store: JobStore, sent: StoredSchedule) -> Raw | None:
-    """Return the stored job template if the one in `sent` equals it with its secrets masked, or else None.
+    """Return the stored schedule's job if the client sent it back unchanged, with placeholders for its secrets.
 
-    This lets a client PUT back a schedule from a GET response without overwriting its secrets.
+    GET responses replace secrets with placeholders. A client that PUTs such a response must not overwrite the real
+    secrets. Returns None if the job in `sent` was edited or has no placeholders.
     """
     for stored in store.schedules():
         if stored.name == sent.name and MASKED.encode() in bytes(sent.job):

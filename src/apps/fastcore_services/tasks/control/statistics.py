@@ -25,7 +25,7 @@ class Statistics(Struct, kw_only=True):
     oldest: list[float]
     wait: list[float | None]
     service: list[float | None]
-    """`wait` and `service` are null for intervals without observations."""
+    """The 95th percentiles of queue time (`wait`) and run time (`service`), or null where no job was measured."""
 
 
 class Depths(Struct):
@@ -33,7 +33,7 @@ class Depths(Struct):
 
     at: list[str]
     ready: dict[str, list[float]]
-    """Number of ready jobs by queue. A new queue has fewer points, which align with the end of `at`."""
+    """Number of ready jobs over time, by queue name. A new queue's list is shorter and covers only the latest times."""
 
 
 class StatisticsViews:

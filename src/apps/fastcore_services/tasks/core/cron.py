@@ -25,7 +25,7 @@ class Schedule(Struct, omit_defaults=True):
 
     name: Name
     job: Raw
-    """The job to enqueue, without `jid` and `at`."""
+    """The job to enqueue on each run. It must not set an id (`jid`) or a start time (`at`)."""
     cron: str = ""
     """A five-field cron expression, or an alias such as @hourly."""
     tz: str = "UTC"

@@ -28,7 +28,7 @@ class Group(Struct, array_like=True):
     """Whether the group is closed to new members."""
     complete_state: str = ""
     success_state: str = ""
-    """`complete_state` and `success_state` change from "" to "1" when the corresponding callback job is enqueued."""
+    """The states of the batch's two callback jobs, in Faktory's encoding: "" at first, and "1" once enqueued."""
 
     def callbacks(self) -> list[bytes]:
         """Return the callback jobs that are now due, and mark them as enqueued."""
@@ -50,7 +50,7 @@ class Group(Struct, array_like=True):
         return {jid: needs for text, state, needs in callbacks if text and not state for jid in step_ids([text])}
 
     def status(self) -> dict[str, Any]:
-        """Return the reply to BATCH STATUS."""
+        """Return the batch's progress, in the format of Faktory's BATCH STATUS command."""
         return {
             "bid": self.bid,
             "total": self.total,

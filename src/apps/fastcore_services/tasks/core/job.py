@@ -78,7 +78,7 @@ class Custom(Struct, omit_defaults=True):
 
     @property
     def later_steps(self) -> list[str]:
-        """The jids of the jobs chained after this one."""
+        """The ids of the jobs that are chained to run after this one."""
         return step_ids(self.then) if self.then else []
 
     @property
@@ -127,7 +127,7 @@ class Job(Struct, array_like=True):
     members: bytes
     """The job's JSON as submitted, minus its outer braces, its `custom` field and the fields in BROKER_FIELDS."""
     custom: bytes = b""
-    """The JSON of `custom` without the outer braces."""
+    """The JSON text of the job's `custom` object (options and user metadata), without the outer braces."""
     linked: bool = False
     """Whether ending the job must update other state, such as a batch or limit. Caches `Custom.is_linked`."""
     expires: int | None = None
@@ -138,7 +138,10 @@ class Job(Struct, array_like=True):
     failure: Failure | None = None
     died: int = 0
     batch_position: int = 0
-    """Orders this job's result among the results of its batch. A chained job inherits the value of its predecessor."""
+    """Sort key of this job's result in the list that its batch's callback receives.
+
+    All jobs of one chain share the value, because the chain contributes a single result.
+    """
 
     @property
     def options(self) -> Custom:
@@ -292,8 +295,8 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
     for number, then in enumerate(custom.then or ()):
         try:
             build_job(next_step([then], b"null"), job.run_at)
-            # Called only for validation: if a JSON key is repeated, this checks every value, and `build_job` only the
-            # last.
+            # The result is unused. The broker reads the chain's job ids later, so check now that it can. `build_job`
+            # does not guarantee this, because it validates only the last value of a duplicated JSON key.
             step_ids([then])
         except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
             raise InvalidJobError(f"{error} - in `$.custom.then[{number}]`") from None

@@ -25,7 +25,7 @@ class Done(Struct):
     result: Raw = Raw(b"")
     """The job's result as JSON. It is kept only for status tracking, or as the input of a chained or callback job."""
     ran: float | None = None
-    """Run time in seconds, as measured by the worker. The lease's age would overstate it for a prefetched job."""
+    """Run time in seconds, measured by the worker. The broker cannot measure it, as a fetched job may wait to start."""
 
 
 class Failed(Struct):
@@ -41,7 +41,7 @@ class Failed(Struct):
     final: bool = False
     """Whether to move the job to the dead set without retrying."""
     crash: bool = False
-    """Whether the job crashed its process. Crashes count against `limits.crashes`, not against `retry`."""
+    """Whether the job crashed its worker process. Crashes use up no retries; `limits.crashes` caps them instead."""
     ran: float | None = None
 
 

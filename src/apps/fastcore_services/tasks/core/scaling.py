@@ -18,20 +18,20 @@ The lower average is used, so that a short burst of jobs is not mistaken for sus
 SERVICE_WINDOW_JOBS = 50  # Number of jobs over which the service time is averaged.
 # If no job finishes for this long, the estimate of job run time also includes the jobs that are still running.
 STALL_MS = 1_000
-DEADLINE_FRACTION = (
-    0.7  # Scale to start all queued jobs within this fraction of the target wait. The rest is worker boot time.
-)
-STANDING_BACKLOG_FRACTION = (
-    0.2  # Aim for jobs to wait this fraction of the target wait time, not zero, so that workers always have a next job.
-)
+# Plan to start all queued jobs within this fraction of the target wait time. The rest allows new workers to boot.
+DEADLINE_FRACTION = 0.7
+# Aim for jobs to wait this fraction of the target wait time, not zero, so that workers always have a next job.
+STANDING_BACKLOG_FRACTION = 0.2
 # Plan at least this many seconds to clear a backlog. Scaling faster than workers can start would make the number of
 # workers oscillate.
 DRAIN_SECONDS = 5.0
-# Spare worker slots = this factor * (job run time / target wait). With ln(20), about 3, only 1 job in 20 waits longer
-# than the target.
+# Factor in the formula: spare concurrency = factor * job run time / target wait time.
+#
+# The chance that a job misses the target is about exp(-factor), so 3 gives 5%.
 HEADROOM_LATE = 3.0
-# Spare worker slots = this factor * sqrt(busy slots). With that headroom, only 5% of jobs have to wait (Halfin and
-# Whitt's square-root staffing rule).
+# Factor in the formula: spare concurrency = factor * sqrt(mean number of running jobs).
+#
+# With 1.75, only 5% of jobs have to wait at all (Halfin and Whitt's square-root staffing rule).
 HEADROOM_QUEUED = 1.75
 # Tolerance for rounding up the number of workers: a demand for 2.05 workers gives 2, but 2.2 gives 3.
 WORKER_TOLERANCE = 0.1

@@ -26,7 +26,7 @@ class Worker:
     queues: set[str] = field(default_factory=set)
     """Queues that the worker has fetched from."""
     state: str = ""
-    """The signal sent to the worker: "quiet", "terminate", or empty."""
+    """What the worker has been asked to do: "quiet" (stop fetching jobs), "terminate" (exit) or "" (keep running)."""
     rss_kb: int = 0
     epoch: int = 0
     """The highest reconnect counter that the worker has sent in its HELLO handshakes, or 0 if it sends none.
@@ -37,8 +37,9 @@ class Worker:
     """The last heartbeat time (`seen`) that has been written to PostgreSQL."""
 
     def add_queues(self, queues: Iterable[str]) -> None:
-        """Add to the set of queues that the worker fetches from. If the set exceeds QUEUES_MAX, only `queues` are
-        kept.
+        """Record that the worker fetches from `queues`.
+
+        To bound memory use, previously recorded names are forgotten if the total would exceed QUEUES_MAX.
         """
         self.queues.update(queues)
         if len(self.queues) > QUEUES_MAX:

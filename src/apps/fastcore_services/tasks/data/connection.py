@@ -41,7 +41,7 @@ class ClientConnection(Protocol):
         self.epoch = 0
         """The reconnect counter that the worker sent in this connection's HELLO handshake, or 0 if it sent none."""
         self.last_reply = b""
-        """The last reply sent. It is kept until the client's next request shows that the client received it."""
+        """The last reply sent, until the next request arrives. After a disconnect, it shows which jobs may be lost."""
         self.busy = False
         """Whether a request is executing or blocked. Later requests must wait for it."""
         self.ended = False

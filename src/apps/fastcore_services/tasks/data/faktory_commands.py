@@ -77,7 +77,7 @@ def push(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
 def push_reply(client: "ClientConnection", error: InvalidJobError | RejectedError) -> bytes:
     """Return the reply to a PUSH command whose job was rejected with `error`.
 
-    Most duplicate job ids are reported as success, because the client may only have resent its request.
+    A duplicate job id is normally not an error, because the client may have resent its request after losing the reply.
     """
     if isinstance(error, RejectedError) and error.code == DUPLICATE:
         if client.supports_extensions:
@@ -159,9 +159,8 @@ def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
             store.signal_worker(worker.wid, "quiet")
         cancelled = store.beat(worker, now, request.rss_kb if type(request.rss_kb) is int else 0)
     except StoreUnavailableError:
-        if (
-            client.supports_extensions
-        ):  # Report the outage only to fastcore's SDK, which can switch brokers. A Faktory client might exit.
+        # Report the outage only to fastcore's SDK, which can switch brokers. A Faktory client might exit.
+        if client.supports_extensions:
             raise
     reply: dict[str, Any] = {"state": worker.state} if worker.state else {}
     if cancelled and client.supports_extensions:
@@ -262,7 +261,7 @@ def end(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int
 
 
 def parse_limit(rest: bytes, queue: str) -> Limit | None:
-    """Parse the JSON in `LIMIT name {...}`. Return None if it sets neither a concurrency nor a rate."""
+    """Parse the arguments of `QUEUE LIMIT <queue> <JSON>`. Return None if they set neither a concurrency nor a rate."""
     request = read_limit(rest.partition(b"{")[1] + rest.partition(b"{")[2])
     if request.concurrency is None and request.rate is None:
         return None

@@ -144,8 +144,8 @@ class InlineExecutor:
         # If a full disk prevents recording the disconnect, the worker is removed later, when its heartbeat times out.
         with contextlib.suppress(RejectedError):
             self._store.disconnect(worker, now)
-        # The jobs in the last reply may have been lost with the connection. A worker that sent a reconnect counter
-        # (`epoch`) will list its jobs when it reconnects. For other workers, mark the jobs as possibly undelivered.
+        # The worker may not have received the jobs in the last reply, so make their leases expire early. This is
+        # unnecessary if the worker numbers its connections (`epoch`), because it then lists its jobs on reconnecting.
         if not client.epoch:
             for jid in leases_in(client.last_reply):
                 self._store.mark_unconfirmed(worker, jid, now)

@@ -17,7 +17,7 @@ class BadRequestError(Exception):
 
 
 TOO_LONG = b"\n"
-"""The marker that `LineSplitter.feed` returns in place of an oversized request. It discards all input after that."""
+"""The marker that `LineSplitter.feed` returns in place of an oversized request. All later input is discarded."""
 
 
 class LineSplitter:
@@ -114,9 +114,9 @@ class Hello(Struct):
     holds: list[str] | None = None
     """Ids of the jobs that a reconnecting worker has received. The broker requeues any other jobs leased to it."""
     epoch: Annotated[int, Meta(ge=0, lt=1 << 62)] = 0
-    """A counter that the worker increases on each reconnect. Its connections with a lower value receive no jobs.
+    """A counter that the worker increases on each reconnect, so that the broker sends no jobs on older connections.
 
-    A worker that sends this field must also send `holds`.
+    A worker that sends this field must also list its current jobs in `holds`.
     """
 
 

@@ -26,9 +26,9 @@ class DeferredReply(Struct, frozen=True, eq=False):
     poll: Callable[[int], bytes | None]
     timeout_reply: bytes
     queues: tuple[str, ...] = ()
-    """Queues in which a new job wakes the request."""
+    """The queues that the blocked request fetches from. The request is retried when one of them gets a job."""
     ids: tuple[str, ...] = ()
-    """Ids of the jobs or batches whose completion or failure wakes the request."""
+    """Ids of the jobs or batches that the blocked request waits for. The request is retried when one ends or fails."""
 
 
 Reply = bytes | DeferredReply

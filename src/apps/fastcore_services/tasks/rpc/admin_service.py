@@ -194,9 +194,7 @@ class AdminService:
         return pb.DiscardJobsResponse(count=await self._change("discard", request))
 
     async def _change(self, action: str, request: Any) -> int:
-        """Retry or discard (`action`) all matching jobs through the paginated HTTP API. Return how many were
-        changed.
-        """
+        """Apply `action` ("retry" or "discard") to all jobs that match `request`, and return how many were changed."""
         body: dict[str, Any] = {"state": _state(request.state, CHANGEABLE_STATES), **_filter_parameters(request.filter)}
         if request.filter.ids:
             body["jids"] = list(request.filter.ids)

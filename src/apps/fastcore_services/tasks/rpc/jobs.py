@@ -24,7 +24,10 @@ TRACK_SECONDS_MIN = 2
 
 
 def job_to_fields(job: Any, jid: str = "") -> dict[str, Any]:
-    """Convert a `pb.Job` to JSON fields. With an empty `jid`, the broker assigns one later. May raise CallError."""
+    """Convert a protobuf job to the broker's JSON fields, or raise CallError if it is invalid.
+
+    `jid` is the job's id. If it is empty, the broker generates one.
+    """
     custom = parse_object(job.custom, "custom") | _options(job)
     fields: dict[str, Any] = {"jobtype": job.job_type, "args": _args(job)}
     if jid:

@@ -59,7 +59,8 @@ class GrpcProcess:
     def stop(self) -> None:
         """Stop the gRPC server process.
 
-        Stop the broker first. Otherwise it would see the gRPC workers disconnect, and requeue their running jobs.
+        The caller must stop the broker first. A running broker would see the gRPC workers disconnect, and would requeue
+        their jobs.
         """
         self._greenlet.kill()
         self._control.stop()
@@ -93,7 +94,10 @@ class GrpcProcess:
 
 
 def server_settings(settings: Tasks, path: str, control_path: str) -> dict[str, Any]:
-    """Return the values of ServerSettings, given the Unix sockets of the broker and of the control plane."""
+    """Return the settings for the gRPC child process, as the fields of `ServerSettings`.
+
+    `path` and `control_path` are the Unix sockets on which the broker serves its job protocol and its HTTP API.
+    """
     password = f":{quote(settings.password.get_secret_value(), safe='')}@" if settings.password else ""
     return {
         **settings.grpc.model_dump(mode="json"),

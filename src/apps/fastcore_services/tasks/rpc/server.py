@@ -36,7 +36,8 @@ OPTIONS = {
     # Detect a dead client within 15 s, so that its jobs are requeued.
     "grpc.keepalive_time_ms": 10_000,
     "grpc.keepalive_timeout_ms": 5_000,
-    # Keepalive pings are also subject to this timeout. Its default of one minute would delay detecting a dead client.
+    # gRPC applies this general ping timeout to keepalive pings too. The default, one minute, is too slow to detect a
+    # dead client.
     "grpc.http2.ping_timeout_ms": 5_000,
     "grpc.http2.max_pings_without_data": 0,
     # Allow clients one keepalive ping every 5 s. gRPC disconnects clients that keep pinging more often.

@@ -26,7 +26,7 @@ from fastcore_services.tasks.rpc.values import invalid
 CAPACITY_MAX = 10_000
 FETCH_MAX = 1000  # Maximum number of jobs per fetch. The broker also limits a reply to about 1 MB.
 FETCH_SECONDS = 10.0  # How long a fetch blocks when no job is available.
-# Seconds between heartbeats to the broker. Job cancellations arrive in heartbeat replies, so they can take this long.
+# Seconds between heartbeats to the broker. This also bounds how long a worker takes to learn that a job was cancelled.
 BEAT_SECONDS = 2.0
 BEAT_TIMEOUT_SECONDS = 15.0  # The broker considers the worker dead after this long without a heartbeat.
 
@@ -108,8 +108,8 @@ class WorkStream:
                 await self._command_connection.request("BYE")
                 raise CallError(pb.REASON_UNAVAILABLE, "the server is shutting down; reconnect")
             await self._inbox.all_done()
-            # The input ends in the same way whether the client closed the stream cleanly or crashed. This write fails
-            # after a crash, which prevents reporting a clean exit (BYE) to the broker.
+            # Check that the client is still alive before reporting a clean exit (BYE) to the broker. A crash ends the
+            # request stream just as a clean close does, but makes this write raise.
             await self._respond(confirmed=self._confirmed)
             await self._command_connection.request_with_retry("BYE")
         finally:
@@ -157,8 +157,8 @@ class WorkStream:
                 self._held.update(job.id for job in jobs)
                 await self._respond(jobs=jobs)
             else:
-                # An empty reply means that the queues are empty, or that this worker must stop fetching. The reply to a
-                # heartbeat shows which.
+                # The broker returned no jobs. That also happens if it wants this worker to stop fetching, so send a
+                # heartbeat now, whose reply carries any such instruction.
                 await self._beat_once()
 
     async def _beat(self) -> None:
@@ -202,7 +202,7 @@ class WorkStream:
                 )
 
     async def _report(self) -> None:
-        """Forward the worker's job outcomes to the broker. Those that arrive during one request share the next one."""
+        """Forward the worker's job outcomes to the broker, batching those that arrive while a request is in flight."""
         while True:
             requests = await self._inbox.take()
             updates = [self._send_progress(progress) for request in requests for progress in request.progress]

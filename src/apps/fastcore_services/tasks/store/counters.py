@@ -5,7 +5,8 @@ from collections import Counter
 from fastcore.metrics import Histogram, Layout, Metrics
 
 EWMA_WEIGHT = 0.05  # Weight of each new job in the moving average of run time.
-FROM_1_MS_TO_19_HOURS = Layout(sub=1, min_log2=10, max_log2=36)  # Microseconds, with two buckets per power of two.
+# Histogram buckets from 2**10 to 2**36 microseconds, with two buckets per power of two.
+FROM_1_MS_TO_19_HOURS = Layout(sub=1, min_log2=10, max_log2=36)
 
 
 QUEUES_MAX = 250
@@ -66,7 +67,7 @@ class QueueCounters:
         )
 
     def started(self, queue: str, waited: int) -> None:
-        """Record a job's wait time in milliseconds. This is on the hot path and takes 0.2 us."""
+        """Record that a job started after waiting in its queue for `waited` milliseconds."""
         self.waits[queue].observe(waited / 1000)
 
     def served(self, queue: str, run_time_ms: float) -> None:

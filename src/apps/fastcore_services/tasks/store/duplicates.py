@@ -40,8 +40,8 @@ def make_receipt(options: Custom, succeeded: bool, now: int) -> Receipt | None:
     keep_for = max(blocks_for, options.enqueue_token_ttl if options.enqueue_token else 0)
     if not keep_for:
         return None
-    # Without `dedupe_for`, the job id may be reused at once. Store 0 instead of `now` as `blocks_until` in that case,
-    # because `now` would still be in the future for a broker with a slow clock.
+    # If the job id may be reused immediately, store 0 instead of `now` as the end of the blocking period. A broker with
+    # a slow clock would see `now` as a future time, and would reject the id.
     return Receipt(options.enqueue_token or "", now + blocks_for * 1000 if blocks_for else 0, now + keep_for * 1000)
 
 
@@ -85,9 +85,9 @@ def is_harmless(reply: str) -> bool:
 
 
 def is_repeated_step(job: Job, existing: Job | Receipt) -> bool:
-    """Return whether the workflow step `job` can be skipped because `existing` is an identical job.
+    """Return whether the workflow step `job` is already enqueued as `existing`, and can therefore be skipped.
 
-    This happens when the preceding step runs twice. A job that belongs to a batch is never skipped.
+    A step is enqueued twice if its preceding step runs twice. Always returns False for a member of a batch.
     """
     return isinstance(existing, Job) and _is_same(job, existing) and not job.options.bid
 

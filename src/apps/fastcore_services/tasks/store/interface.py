@@ -55,8 +55,9 @@ class StoreRules(Struct, frozen=True, kw_only=True):
     jobs_max: int = 10_000_000
     """Maximum number of waiting and leased jobs. Further pushes are rejected with FULL."""
     receipts_max: int = 10_000_000
-    """Maximum number of job deduplication and Idempotency-Key records. Requests that need another are rejected with
-    FULL.
+    """Maximum number of stored deduplication records, for ended jobs and for HTTP Idempotency-Key headers.
+
+    At the limit, requests that would add a record are rejected with the error code FULL.
     """
     crashes_max: int = 5
     dead_days: float = 180.0
@@ -71,7 +72,7 @@ class QueueStats(Struct, kw_only=True):
     ready: int = 0
     delayed: int = 0
     held_back: int = 0
-    """Number of jobs blocked by their `custom.limit`."""
+    """Number of jobs that cannot start because their own rate or concurrency limit is exhausted."""
     leased: int = 0
     paused: bool = False
     oldest: int | None = None
@@ -137,10 +138,11 @@ class Track(Struct, omit_defaults=True):
 
     @classmethod
     def of_step(cls, jid: str, parent: Job | Group | None) -> "Track | None":
-        """Return the status of the future workflow job `jid`, or None if it does not wait for `parent`.
+        """Return the status of job `jid`, a workflow step that will be enqueued once the job or batch `parent`
+        finishes.
 
-        `parent` is the job or batch that must finish first. If it has failed permanently, the future job is reported as
-        dead too, so that clients stop waiting. It becomes pending again if the failed job is retried.
+        The state is "pending", or "dead" if `parent` has failed permanently, so that clients stop waiting. Returns None
+        if `jid` is not one of the steps that follow `parent`.
         """
         if isinstance(parent, Job) and jid in parent.options.later_steps:
             failure = parent.failure_info() if parent.died and parent.failure else None
@@ -192,7 +194,9 @@ class JobStore(Protocol):
         """Parse and enqueue one job from UTF-8 JSON. Raises InvalidJobError or RejectedError on failure."""
 
     def push_array(self, text: bytes, now: int) -> dict[str, str]:
-        """Enqueue a JSON array of jobs, and return the errors by jid or array index.
+        """Enqueue a JSON array of jobs, and return an error message for each job that was rejected.
+
+        The result is keyed by job id, or by array index for a job that has no readable id.
 
         Raises:
             InvalidJobError: `text` is not a JSON array.
@@ -208,9 +212,10 @@ class JobStore(Protocol):
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
     ) -> bytes | None:
-        """Atomically replace the record of an Idempotency-Key if it equals `expected`, and return the current one.
+        """Compare and swap the record stored for an HTTP Idempotency-Key: if it equals `expected`, store `record`.
 
-        None stands for no record. The new record expires at `until`.
+        Returns the record that is stored afterwards. None stands for no record. `until` is the new record's expiry
+        time, in Unix milliseconds.
         """
 
     # --- workers ---
@@ -264,7 +269,7 @@ class JobStore(Protocol):
         ignored.
         """
 
-    # --- time ---
+    # --- timers and periodic maintenance ---
 
     def next_at(self) -> int | None:
         """Return when store maintenance (`tick`) is next due, in Unix milliseconds, or None if none is scheduled."""
@@ -364,7 +369,7 @@ class LocalStore(JobStore, Protocol):
     """An in-process store, with batch operations that amortize the cost of writing."""
 
     def group_commit(self) -> AbstractContextManager[None]:
-        """Return a context manager that combines the writes inside it into one fsync. `sync` can force one earlier."""
+        """Return a context manager that makes all writes inside it share one fsync, unless `sync` is called earlier."""
 
     def mark_unconfirmed(self, worker: Worker, jid: str, now: int) -> None:
         """Record that the worker may not have received job `jid`, because its connection broke just after the send.

@@ -20,10 +20,9 @@ KEYS_MAX = 10_000_000
 QUEUES_MAX = 65_536
 """Maximum number of distinct queues that producers can push to between two restarts of the broker."""
 INDEX_QUEUES_MAX = (1 << 24) - 1
-"""Maximum number of queues in the in-memory job index.
+"""Capacity of the in-memory job index, in queues.
 
-It is far above QUEUES_MAX, the limit for producers, because indexing a job that is already on disk must not fail, and
-jobs that the broker creates itself are exempt from QUEUES_MAX.
+Indexing a job that is already on disk must never fail, so this is far more than producers may create (QUEUES_MAX).
 """
 SINGLE_QUEUE = "all"  # A placeholder queue name for a `JobIndex` that is used only to order entries by time.
 
@@ -104,7 +103,10 @@ class QueueIndex:
     # --- claiming ---
 
     def take(self, queues: Sequence[str], n: int, now: int) -> list[IndexEntry]:
-        """Remove and return up to `n` due jobs. The caller passes each to `start` or `put_back`."""
+        """Remove and return up to `n` due jobs from `queues`.
+
+        For each job, the caller must then call either `start` to run it, or `put_back` to return it to the index.
+        """
         if self._wakes:
             self.wake(now)
         if not self.queue_limits:
@@ -146,7 +148,10 @@ class QueueIndex:
         self.ready.add(entry.id, entry.queue, entry.priority, entry.run_at)
 
     def ended(self, queue: str, key: str, now: int) -> None:
-        """Free a stopped job's slot in the concurrency limit of its `queue`, and in its own limit `key`, if any."""
+        """Release the concurrency permits of a job that has stopped running.
+
+        `queue` is the job's queue, which may have a limit. `key` names the job's own limit, or is empty if it has none.
+        """
         if key and (limit_state := self.key_limits.get(key)) is not None:
             limit_state.usage.running -= 1
             self._admit(key, now)
@@ -173,7 +178,7 @@ class QueueIndex:
             limit_state = self.key_limits[limit.key] = LimitState(limit, Usage())
         limit_state.usage.running += 1
 
-    # --- time ---
+    # --- timers ---
 
     def next_due(self, queues: Iterable[str], now: int) -> int | None:
         """Return the earliest time at which one of the queues may have a job to claim, or None."""
@@ -196,11 +201,7 @@ class QueueIndex:
             self._admit(str(entry.id), now)
 
     def _admit(self, key: str, now: int) -> None:
-        """Move jobs with the limit key `key` from `throttled` to `ready`, as far as their rate or concurrency limit
-        allows.
-
-        Also schedules the next check of that limit.
-        """
+        """Unblock as many waiting jobs as the rate or concurrency limit `key` allows, and schedule its next check."""
         limit_state = self.key_limits[key]
         free = limit_state.available(now) - limit_state.admitted
         if free > 0:

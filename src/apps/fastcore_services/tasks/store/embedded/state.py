@@ -30,8 +30,9 @@ TOKEN_BLOCK = 100_000  # Number of fencing tokens reserved per disk write.
 CLOSED = b"closed"
 """Metadata key that marks a clean shutdown, in which every reply was sent."""
 UNCONFIRMED_MS = 1000
-"""After a broker crash, jobs that were leased within this many milliseconds before the last stored lease are treated as
-possibly not delivered to their workers.
+"""Length in milliseconds of the period before a broker crash in which fetch replies may not have been sent.
+
+Recovery treats jobs leased in that period as possibly undelivered. It takes the newest lease as the time of the crash.
 """
 
 log = logging.getLogger("fastcore.tasks")
@@ -88,8 +89,8 @@ class MemoryState:
             if lease.unconfirmed or (not clean_shutdown and lease.claimed > newest - UNCONFIRMED_MS):
                 self.mark_unconfirmed(lease, now)
         if clean_shutdown:
-            # Delete the clean-shutdown marker, so that the next startup can detect a crash. A disk-full error is
-            # harmless: the marker only affects the recovery of leases, and no new lease can be written either.
+            # Delete the clean-shutdown marker, so that the next startup can detect a crash. Failing on a full disk is
+            # harmless: crash detection only matters for new leases, and those cannot be written either.
             with contextlib.suppress(RejectedError):
                 db.delete(db.meta, CLOSED)
         leases, add = self.leases, self.waiting.add

@@ -162,8 +162,8 @@ class EmbeddedStore(AdminMixin, PushMixin):
 
     def hello(self, wid: str, hello: dict[str, Any], now: int, timeout: int | None = None) -> Worker:
         worker = self.workers.hello(wid, hello, timeout or self._memory.rules.worker_timeout, now)
-        # A fastcore SDK worker lists the jobs that it has received, and `release_unheld` requeues the others. Its
-        # leases therefore do not need the early expiry that is used for possibly undelivered jobs.
+        # Cancel the early expiry of leases whose jobs may not have reached this worker. It is unnecessary for
+        # fastcore's own workers, which list their jobs on connecting, so that lost ones are requeued at once.
         if "fastcore" in hello:
             for jid in worker.jobs:
                 self._memory.confirm(self._memory.leases[jid])
@@ -347,7 +347,7 @@ class EmbeddedStore(AdminMixin, PushMixin):
         if worker is not None and worker.state != "terminate":
             worker.state = state
 
-    # --- time ---
+    # --- timers and periodic maintenance ---
 
     def next_at(self) -> int | None:
         times = (
@@ -364,14 +364,8 @@ class EmbeddedStore(AdminMixin, PushMixin):
                 self._remove_worker(worker, now)
         txn = self._begin(now)
         for expired in self._memory.lease_expiries.claim(SINGLE_QUEUE, now, CHUNK_SIZE):
-            self._memory.lease_expiries.add(
-                expired.id,
-                SINGLE_QUEUE,
-                0,
-                expired.run_at,
-                # `claim` removed the lease from the expiry index. Add it back, so that it is still there if the commit
-                # fails.
-            )
+            # `claim` removed the lease from the expiry index. Add it back, in case the commit below fails.
+            self._memory.lease_expiries.add(expired.id, SINGLE_QUEUE, 0, expired.run_at)
             lease = self._memory.leases[str(expired.id)]
             if lease.unconfirmed:
                 txn.released(lease, 0)

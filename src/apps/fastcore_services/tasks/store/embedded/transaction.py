@@ -69,8 +69,8 @@ class Transaction:
         if (existing := self._holder_of_id(job)) is not None:
             return duplicates.resolve_id_conflict(job, existing, job.jid in memory.leases)
         holder = self._unique_holder(job) if job.unique else ""
-        # An earlier job with this id has finished, but its option `unique_until: end` keeps its uniqueness lock for the
-        # whole `unique_for` period. Report the new job as a duplicate.
+        # The uniqueness lock is still held by a finished job with the same id, so the new job is a duplicate. A lock
+        # outlives its job if the job sets `unique_until: end`.
         if holder == job.jid:
             return duplicates.resolve_id_conflict(job, None)
         if holder:
@@ -159,8 +159,7 @@ class Transaction:
             job = self._memory.job(lease.jid)
             options = job.options
             self._unlink(job, options, "success", result)
-            # Enqueue the chain's next job only after `_unlink` has released this job's uniqueness lock, which it may
-            # need.
+            # Enqueue the chain's next job last, because it may need the uniqueness lock that was released above.
             if options.then:
                 successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self._now)
                 successor.batch_position = job.batch_position
@@ -323,7 +322,7 @@ class Transaction:
         return group
 
     def save_group(self, group: Group) -> None:
-        """Store a batch of jobs. Also map its future callback jobs' ids to it, so that their status can be queried."""
+        """Store a batch. Also index the ids of its callback jobs, so that clients can query them before they exist."""
         self._groups[group.bid] = group
         for jid in group.pending_steps():
             parent = BATCH_PARENT + group.bid.encode()
@@ -375,9 +374,8 @@ class Transaction:
             memory.db.write(self._batch, urgent=not self._pushed or bool(self._ended_leases))
         for lease in self._ended_leases.values():
             memory.remove_lease(lease, now)
-        # Remove throttled jobs from the index before ready jobs. Removing a ready job frees capacity in its limit,
-        # which makes the index load the next throttled job from disk. That load fails if this transaction deleted the
-        # job.
+        # The order matters. Removing a runnable job frees capacity in its limit, which makes the index load a blocked
+        # job from disk. Remove the blocked jobs first, so that the index never loads one that was just deleted.
         for job in sorted(self._removed, key=lambda job: job.jid in memory.waiting.ready):
             memory.waiting.discard(job, now)
         for job in self._added.values():

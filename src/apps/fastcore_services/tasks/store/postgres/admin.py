@@ -62,8 +62,9 @@ class AdminMixin:
         self._sessions = Sessions(db, membership)
         self.counters = QueueCounters()
         self._removed: set[str] = set()
-        """Names of deleted queues, hidden from listings until they are used again. Their rows in the `lanes` table
-        remain, because brokers cache those row ids.
+        """Names of deleted queues, which are hidden from listings until they are used again.
+
+        The database keeps the rows that define a deleted queue, because other brokers have cached their ids.
         """
 
     # --- statistics ---

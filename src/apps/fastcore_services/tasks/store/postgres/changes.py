@@ -83,22 +83,21 @@ class Change(Struct):
     tracks: list[dict[str, Any]] = field(default_factory=list)
     removed_steps: list[dict[str, str]] = field(default_factory=list)
     added_steps: list[dict[str, str]] = field(default_factory=list)
-    """`removed_steps` and `added_steps` update the table that maps future workflow jobs to the jobs they wait for.
+    """Rows to delete from (`removed_steps`) and insert into (`added_steps`) the `workflow_steps` table.
 
-    They are passed to the SQL function `fastcore.index_steps`.
+    Each row maps a workflow job that is not enqueued yet to the job that must finish first.
     """
 
     def names(self) -> tuple[set[str], set[str]]:
-        """Return identifiers of the jobs, limits and other rows that this change depends on, to detect conflicts.
+        """Return identifiers of the database rows that this change uses, as two sets: (exclusive, shared).
 
-        The result is two sets: rows that the change needs exclusively, and rows that it can share. Two changes can be
-        merged into one transaction only if every row that both use is shared. `ConflictError` reports the same
-        identifiers.
+        As with read-write locks, two changes conflict if both use a row and at least one needs it exclusively.
+        Conflicting changes are not merged into one transaction.
         """
         # This runs for every request and most of the lists are empty, so plain loops are cheaper than generators.
         own = {"term"} if self.terms else set()
-        # Include pushed jobs: the database reports a rejected push only by job ID, so two pushes with one ID must not
-        # share a statement.
+        # New jobs count as exclusive too. The database reports a rejected insert only by job id, so two inserts with
+        # the same id must not share a statement.
         for jobs in (self.ends, self.moves, self.pushes):
             for job in jobs:
                 own.add(job.jid)
@@ -132,9 +131,9 @@ class Outcome(Struct):
     """The result of a committed change."""
 
     refused: dict[str, RejectedError]
-    """Rejected pushes, by jid."""
+    """The error for each new job that the database rejected, by job id."""
     limits: list[str]
-    """Names of the limits whose definition changed."""
+    """Names of the rate and concurrency limits whose settings were changed."""
 
 
 class ChangeWriter:

@@ -24,8 +24,9 @@ REQUEST_BYTES_MAX, BATCH_BYTES_MAX = 1 << 20, 16 << 20
 ROUNDS_MAX = 10
 """Maximum number of queries per fetch. The query is repeated if some jobs that it found are expired or throttled."""
 FLOOR_UPDATE_JOBS = 1000
-"""After this many jobs are fetched from one queue and priority, the stored start position of its index scans is moved
-forward. Later scans then avoid the dead index entries that those jobs left in PostgreSQL.
+"""Number of jobs fetched from a queue and priority between updates of the position at which its index scans start.
+
+Fetched jobs leave dead index entries until PostgreSQL vacuums them. Starting after those entries keeps scans fast.
 """
 LEASE_CACHE_MS = 10_000
 """Milliseconds for which a new lease is cached, so that its job can be acknowledged without reading its row."""
@@ -59,7 +60,7 @@ class UncertainClaim(Struct):
     """A query for leasing jobs whose reply was lost. It may have leased jobs that no worker received."""
 
     delivered: set[int]
-    """Fencing tokens of the leases that did reach this broker. Any other job that the query leased is requeued."""
+    """Fencing tokens of the leases that this broker did receive. Any other lease from the query must be released."""
     until: int | None = None
 
 
@@ -83,8 +84,9 @@ class Claims:
         self._admission = Admission(limits, committer)
         self._claimed_from: set[Lane] = set()
         self.recent: dict[str, Lease] = {}
-        """This broker's recent leases by job id, so that simple jobs can be acknowledged without reading their rows.
-        The database validates each entry on use.
+        """The leases that this broker granted recently, by job id. They save a database read when a job completes.
+
+        Stale entries are harmless, because the database checks the lease's fencing token.
         """
         self._number = 0
         self._uncertain: dict[int, UncertainClaim] = {}
@@ -115,8 +117,8 @@ class Claims:
         return claimed
 
     def _mark_uncertain(self, delivered: set[int]) -> None:
-        # Remember the failed query, so that `clean_up` can requeue any jobs that it leased. The cap is only reached in
-        # a long outage, when further queries do not reach the database and so lease nothing.
+        # The query may have leased jobs that no worker will receive. Remember it, so that `clean_up` requeues them.
+        # Dropping entries above the cap is safe: it takes a long outage to reach, during which nothing is leased.
         if len(self._uncertain) < UNCERTAIN_MAX:
             self._uncertain[self._number] = UncertainClaim(delivered)
 

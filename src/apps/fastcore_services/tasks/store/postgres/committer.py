@@ -51,7 +51,7 @@ class Committer:
         self._changes = ChangeWriter(db)
         self.ids = JobIds(db)
         self.ended: set[str] = set()
-        """Ids of ended jobs, and of batches with a failed job, whose waiting clients the server has yet to wake."""
+        """Ids of the jobs that have ended and the batches that have failed. The server wakes their waiting clients."""
 
     def begin(self, now: int) -> Transaction:
         return Transaction(self._lanes, self._rules, now, self._rng, self._unique_holder, self.ids)
@@ -94,9 +94,7 @@ class Committer:
         self.reopen(txn.reopened.union(outcome.limits), txn.now)
 
     def reopen(self, limits: Iterable[str], now: int) -> None:
-        """Requeue jobs held back by the named rate or concurrency limits, as far as these allow, and wake waiting
-        workers.
-        """
+        """Requeue the blocked jobs that the named rate or concurrency limits now allow, and wake waiting workers."""
         if limits := frozenset(limits):
             self._notify(self._limits.reopen(limits, now), [])
 

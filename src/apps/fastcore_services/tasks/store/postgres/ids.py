@@ -38,10 +38,10 @@ class JobIds:
             self._count_at = now + round((time.monotonic() - started) * 1000 / TIME_FRACTION_MAX)
 
     def holders(self, jobs: Sequence[Job], now: int) -> dict[str, JobRow | Receipt]:
-        """Return, by job id, the stored job or deduplication record that already has the id of one of `jobs`.
+        """Find out which ids of `jobs` are in use, and map each to the existing job's row or deduplication record.
 
-        A job's row is replaced by a deduplication record when it ends. Reading the rows first therefore finds a job
-        that ends between the two queries.
+        When a job ends, a deduplication record replaces its row. The rows are read first, so that a job that ends
+        between the two queries is not missed.
         """
         found: dict[str, JobRow | Receipt] = {**self._lookup([job.jid for job in jobs])}
         others = {job.jid: job for job in jobs if job.jid not in found and job.options.uses_receipts}
@@ -53,9 +53,9 @@ class JobIds:
         return found
 
     def holder_of_step(self, job: Job, now: int) -> Job | Receipt | None:
-        """Return the job or deduplication record that already has this workflow step's id.
+        """Return the existing job or deduplication record that has the same id as the workflow job `job`, or None.
 
-        Returns None without a query, unless an earlier commit has reported a conflict for the id.
+        To save a query, the id is assumed to be free unless it has already made a commit fail.
         """
         if job.jid not in self.suspected:
             return None

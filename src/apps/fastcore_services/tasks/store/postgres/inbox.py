@@ -126,13 +126,13 @@ class Inbox:
 
 
 def _dead_letter(job: Job, holder: JobRow | Receipt | None, now: int) -> bool:
-    """Handle a job from the `inbox` staging table that the database refused to enqueue.
+    """Decide whether to keep a job that was enqueued through SQL but could not be inserted into its queue.
+
+    A duplicate is dropped, and False is returned. Any other job is marked as permanently failed, so that an operator
+    can inspect it, and True is returned.
 
     Args:
         holder: The existing job or deduplication record with the same id, if there is one.
-
-    Returns:
-        False if the job is a duplicate and must be dropped. True if it has been marked as dead and must be stored.
     """
     if holder is None and not job.died and (bid := job.options.bid):
         _mark_dead(job, f"there is no open batch {bid}", now)

@@ -29,13 +29,13 @@ class Lane:
     def __init__(self, id: int, queue: str, priority: int, due: int | None):
         self.id, self.queue, self.priority = id, queue, priority
         self.due = due
-        """A lower bound on when the lane's next job is due, or None if the lane is empty."""
+        """A lower bound on when the next job with this queue and priority is due, or None if there is no such job."""
         self.version = 0
-        """Incremented for each new job. `update_due` uses it to ignore the results of queries that predate the job."""
+        """Incremented whenever a job is added, to detect that the result of a concurrent database query is stale."""
         self.claimed = self.claimed_until = 0
-        """The number of jobs fetched since `Claims._raise_floors` last ran for this lane, and their latest due time.
+        """The number of jobs fetched recently (`claimed`), and the latest due time among them (`claimed_until`).
 
-        They determine when, and how far, the start position of index scans moves past the jobs already fetched.
+        Once enough jobs were fetched, index scans are made to start at that time, which skips their dead index entries.
         """
 
     def expect(self, due: int) -> None:
@@ -61,7 +61,7 @@ class Lanes:
         self._lock, self._create_lock = threading.Lock(), threading.Lock()
         self.by_id: dict[int, Lane] = {}
         self._by_queue: dict[str, list[Lane]] = {}
-        """Each queue's lanes, highest priority first."""
+        """For each queue name, one `Lane` per priority in use, highest priority first."""
         self.paused: set[str] = set()
         self.limits: dict[str, Limit] = {}
         """Queue-level limits, by queue name."""

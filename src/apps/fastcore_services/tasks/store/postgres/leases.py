@@ -21,10 +21,10 @@ BATCH_JOBS = 200
 # Maximum number of leases per maintenance pass, so that the leader broker has time to renew its own heartbeat.
 PASS_JOBS = 5000
 AUDIT_MS = RESERVE_RANGE[0] * 1000 // 3
-"""Milliseconds between runs of `Leases.audit`, which creates expiry timers for leases that are at least this old.
+"""Milliseconds between scans for leases that need an expiry timer, and the age at which a lease gets one.
 
-Jobs that finish sooner never need a timer. The interval is a third of the minimum lease duration, so every lease gets
-its timer before it is due to expire.
+Timers are created lazily, so that short jobs avoid the write. At a third of the minimum lease duration, every lease
+still gets its timer before it expires.
 """
 
 Tokens = dict[str, int]
@@ -137,7 +137,7 @@ class Leases:
         abandoned = {jid: token for jid, token, has_session in rows if not has_session}
         for batch in _batches({jid: token for jid, token, has_session in rows if has_session}):
             current = self._current(batch)
-            # A job that is still TAKEN was claimed by a broker that stopped before it sent the job to the worker.
+            # TAKEN is the brief state between dequeuing a job and sending it. An old job in that state was never sent.
             abandoned |= {row.job.jid: row.token for row in current if row.state == TAKEN}
             self.set_timers([(row, row.reserved_until) for row in current if row.is_leased], replace=False)
         self._end(abandoned, now, _lose, self._metrics.lost)

@@ -48,9 +48,7 @@ class LimitState(Struct):
 
 
 class Limits:
-    """Reads the usage of rate and concurrency limits, holds back (parks) jobs that exceed them, and requeues those
-    later.
-    """
+    """Loads the usage of rate and concurrency limits, and blocks and unblocks the jobs that are subject to them."""
 
     def __init__(self, db: ConnectionPool, lanes: Lanes):
         self._db, self._lanes = db, lanes
@@ -119,8 +117,8 @@ class Limits:
         lanes = [(lane.id, now) for queue in queues for lane in self._lanes.of_queue(queue)]
         for limit_state in self.load(name for name in names if name.startswith("key:")).values():
             available_at = limit_state.next_available_at(now) if limit_state.has_parked else None
-            # Requeue the jobs that this limit was blocking, to become due when it next has capacity. That time is None
-            # if no job is blocked, or if a running job must end first.
+            # Requeue the jobs that this limit blocks, with `available_at` as their due time. Skip this if no job is
+            # blocked, or if capacity only returns when a running job ends.
             if available_at is not None:
                 available = min(max(1, limit_state.available(available_at)), UNPARK_MAX)
                 rows = self._db.run("SELECT fastcore.let_in(%s, %s, %s)", (limit_state.name, available, available_at))

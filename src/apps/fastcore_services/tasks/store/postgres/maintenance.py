@@ -69,8 +69,8 @@ class Maintenance:
         """Run the maintenance tasks that are due, if this broker is the leader."""
         if self._membership.term is None:
             return
-        # A database outage blocks heartbeats, so the caller extends the workers' timeouts if it detects one. Check for
-        # timed-out workers first, before a new outage could make live workers look dead.
+        # Expire workers first, while their heartbeat times are known to be current. If the database stalled during one
+        # of the other steps, heartbeats could not be recorded, and live workers would look dead.
         if self._expire_at <= now:
             self._expire_at = now + SWEEP_MS
             self._expire_at = min(self._expire_at, self._leases.expire_workers(now) or self._expire_at)

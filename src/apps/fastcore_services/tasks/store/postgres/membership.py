@@ -37,8 +37,11 @@ class Membership:
         """The election term number if this broker is the leader, otherwise None."""
         self.brokers = 1
         self.ahead = 0
-        """Milliseconds by which the database's clock is ahead of this broker's. Memberships and workers expire by the
-        database's clock, so that a broker with a wrong clock does not expire them."""
+        """Milliseconds by which the database's clock is ahead of this broker's.
+
+        All heartbeat timeouts use the database's clock, so that a broker with a wrong clock cannot declare live brokers
+        or workers dead.
+        """
         self._skew = self._boot_time = 0
         """The last measured offset of the database's clock from the system clock, and this host's boot time, both in
         milliseconds. They are used to detect clock changes.
@@ -54,8 +57,8 @@ class Membership:
         """Measure how far the database's clock is ahead of this host's, and adjust the stored offset (`ahead`)."""
         boot_time, before = _boot_time(), _system_time()
         [(db_time,)] = self._db.run("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")
-        # Compute bounds for the offset between the database's clock and ours. A slow query only widens them, so latency
-        # is not mistaken for a clock change.
+        # The database read its clock at some point during the query, so its offset from the local clock lies in this
+        # range. Using a range keeps a slow query from being mistaken for a clock change.
         minimum, maximum = db_time - _system_time(), db_time - before
         if not minimum - CLOCK_TOLERANCE_MS <= self._skew <= maximum + CLOCK_TOLERANCE_MS:
             # Extend the worker sessions, because their expiry times may be based on the outdated clock offset.
@@ -88,7 +91,8 @@ class Membership:
     def _was_interrupted(self) -> bool:
         """Return whether this broker may have missed worker heartbeats because of a database outage or a stall.
 
-        That is assumed if, since its own last heartbeat, a query has failed or half of `self.lease` has elapsed.
+        That is assumed if a query has failed since the broker's own last heartbeat, or if that heartbeat is older than
+        half of its timeout.
         """
         return self._db.failures != self._failures or self._timer() - self._renewed > self.lease / 2000
 
@@ -107,9 +111,7 @@ class Membership:
         self._db.run("SELECT fastcore.extend_sessions(%s)", (self.at(now),))
 
     def condition(self) -> dict[str, Any]:
-        """Return a precondition for `Change.terms` that fails the transaction if this broker is no longer the
-        leader.
-        """
+        """Return a transaction precondition that holds only while this broker is the leader."""
         return {"broker": self.id, "term": self.term}
 
     def leave(self) -> None:

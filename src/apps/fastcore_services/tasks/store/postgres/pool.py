@@ -16,7 +16,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
 
-# Without these, libpq waits forever for an unreachable host. The connection string can override them.
+# Default connection timeouts, which the connection string can override. libpq would otherwise wait forever.
 DEFAULT_TIMEOUTS = {
     "connect_timeout": 5,
     "keepalives_idle": 5,

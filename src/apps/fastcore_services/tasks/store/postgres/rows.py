@@ -77,9 +77,8 @@ class JobLookup:
         return self([jid]).get(jid)
 
     def _lookup_batch(self, requests: list[list[str]]) -> list[dict[str, JobRow]]:
-        jids = list(
-            {jid for request in requests for jid in request if "\0" not in jid}
-        )  # PostgreSQL rejects NUL characters, so one such id would fail the query for all batched callers.
+        # Skip ids that contain NUL. PostgreSQL rejects them, which would fail the query for all batched callers.
+        jids = list({jid for request in requests for jid in request if "\0" not in jid})
         rows = self._db.run("SELECT " + COLUMNS + " FROM fastcore.jobs WHERE jid = ANY (%s)", (jids,))  # noqa: S608
         by_jid = {row[0]: row for row in rows}
         return [{jid: decode_row(by_jid[jid]) for jid in request if jid in by_jid} for request in requests]

@@ -19,9 +19,7 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 FLUSH_MS = 250
 """Milliseconds for which updates to workers' last-seen times are buffered before they are written to the database."""
 RESOLUTION = 60
-"""Limits database writes: fetches and reports update a worker's stored last-seen time only if that time is at least
-`worker.timeout / RESOLUTION` old.
-"""
+"""Maximum number of times per heartbeat timeout that a worker's requests update its last-seen time in the database."""
 RECONNECT_MS_MIN = 5000
 HELLO_BYTES_MAX = 4096
 
@@ -42,10 +40,10 @@ _decode_info = msgspec.json.Decoder(Info).decode
 
 
 def reconnect_ms(timeout: int) -> int:
-    """Return the milliseconds that a worker has to reconnect after its last connection closes.
+    """Return the milliseconds that a disconnected worker has to reconnect, given its heartbeat `timeout` in ms.
 
-    `timeout` is the worker's heartbeat timeout in milliseconds. A proxy may close a healthy worker's connection, and a
-    busy worker only notices at its next heartbeat. With default settings, the result exceeds the heartbeat interval.
+    The grace period is needed because a proxy may close a healthy worker's connection, and the worker only notices when
+    it sends its next heartbeat.
     """
     return min(timeout, max(RECONNECT_MS_MIN, timeout // 3))
 

@@ -295,8 +295,7 @@ class PostgresStore(AdminMixin, PushMixin):
 
     def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:
         if graceful:
-            # Write the worker's buffered registration first. Writing it after the departure would mark the worker as
-            # alive again.
+            # Flush the worker's buffered heartbeats before recording its exit. A later flush would mark it as alive.
             self._sessions.flush()
             self._leases.release_unheld(worker.wid, (), now, departs=True)
         self._sessions.disconnect(worker, now)
@@ -306,7 +305,7 @@ class PostgresStore(AdminMixin, PushMixin):
         self._sessions.beat(worker, now)
         return sorted(worker.cancelled)
 
-    # --- time ---
+    # --- timers and periodic maintenance ---
 
     def next_at(self) -> int | None:
         times = (
@@ -358,7 +357,7 @@ class PostgresStore(AdminMixin, PushMixin):
 
     def _on_notification(self, notification: Notification) -> None:
         """Handle a notification from another broker."""
-        # Another broker sent this, so there are at least two, even if the cached count predates its startup.
+        # A notification from another broker proves that at least two are running, even if the cached count is stale.
         if notification.broker:
             self._membership.brokers = max(2, self._membership.brokers)
         if not notification.is_all or any(id not in self._lanes.by_id for id in notification.lanes):

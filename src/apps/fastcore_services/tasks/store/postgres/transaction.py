@@ -45,9 +45,7 @@ class Transaction:
         self.reopened: set[str] = set()
         """Names of the rate and concurrency limits whose blocked jobs may be able to start after the commit."""
         self.awaited: list[tuple[int, int]] = []
-        """(id of the queue and priority pair, due time) for each enqueued job, used to wake workers after the
-        commit.
-        """
+        """(lane id, due time) for each enqueued job, used to wake workers. A lane is one queue and priority."""
         self.now = now
         self._lanes, self._rules, self._rng = lanes, rules, rng
         self._holder, self._ids = holder, ids
@@ -109,10 +107,10 @@ class Transaction:
         self.require(job)
 
     def require(self, job: Job) -> None:
-        """Make the whole transaction fail if the database rejects `job`, which must have been passed to `admit`.
+        """Make the whole transaction fail if the database rejects the insertion of `job`, instead of skipping the job.
 
-        By default, a job whose id is in use or whose batch is closed is skipped, and the rest commits. If `job` is
-        already marked as dead, this method also counts it as a failure in its batch.
+        Call this after `admit(job)`. A job that is inserted as permanently failed is also counted as a failure in its
+        batch.
         """
         self.change.steps.append(job.jid)
         if job.died:
@@ -155,8 +153,7 @@ class Transaction:
         if row.job.linked:
             options = row.job.options
             self._unlink(row, "success", result)
-            # Enqueue the chain's next job only after `_unlink` has released this job's uniqueness lock, which it may
-            # need.
+            # Enqueue the chain's next job last, because it may need the uniqueness lock that was released above.
             if options.then:
                 successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self.now)
                 successor.batch_position = _batch_position(row) if options.bid else 0
@@ -224,8 +221,9 @@ class Transaction:
             self.reopened.add(name)
 
     def done_unlinked(self, jid: str, queue: str, token: int) -> None:
-        """Complete a leased job without reading its row. The job must have no chain, batch, limit or similar
-        options.
+        """Complete a leased job without reading its database row.
+
+        Only valid if the job has no option that needs bookkeeping when it ends, such as chaining or uniqueness.
         """
         if queue in self._lanes.limits:
             self.reopened.add(f"queue:{queue}")
@@ -307,8 +305,8 @@ class Transaction:
             self.change.counts.append({"bid": bid, "ended": ended, "done": done})
             if ended > done:
                 self.ended.append(bid)
-            # Save the job's result for the batch's callback. `position` comes from the job's row id, so it is 0 for a
-            # job that has not been inserted yet, which has no result to save.
+            # Save the job's result for the batch's callback. Position 0 marks a job that was never stored, and so has
+            # no result.
             if position:
                 self.change.results.append({"bid": bid, "member": position, "result": (result or b"null").decode()})
 

@@ -36,7 +36,7 @@ class Notification(Struct, omit_defaults=True):
     ended: list[str] = []
     """Ids of tracked jobs that have ended."""
     is_all: bool = True
-    """False if `lanes` is incomplete, in which case the receiving broker must poll the database for new jobs."""
+    """Whether this message lists all queues that have new jobs. If not, the receiver must poll the database."""
 
 
 _decode_notification = msgspec.json.Decoder(Notification).decode
@@ -131,12 +131,11 @@ class Wakeups:
                 # Check again: if `close` ran before `listens` was set, it did not wake this listener.
                 if self._closing.is_set():
                     return
-                # Notifications may have been missed while disconnected. A synthetic, incomplete one makes the store
-                # poll for jobs.
+                # Notifications may have been missed while disconnected. Deliver one that is marked as incomplete, which
+                # makes the store poll the database.
                 self._on_notification(Notification(0, is_all=False))
-                self._send(
-                    Notification(self._membership.id)
-                )  # Announce this broker, because the others send notifications only if they know of another broker.
+                # Announce this broker, because a broker that believes it is alone sends no notifications.
+                self._send(Notification(self._membership.id))
                 self._first_attempt_done.set()
                 for message in connection.notifies():
                     if self._closing.is_set():
