@@ -50,7 +50,7 @@ def describe_file_limit() -> str:
 
 
 class RejectionReporter:
-    """Copies a reactor's counts of rejected connections, accept errors and descriptor shortages to metrics and log."""
+    """Reports connections that a worker rejected or could not accept or open, in the metrics and in the log."""
 
     def __init__(
         self, reactor: "Reactor", metrics: "Metrics", log: Logger, clock: Callable[[], float] = time.monotonic

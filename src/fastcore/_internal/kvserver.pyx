@@ -163,9 +163,9 @@ def take_events():
 
 
 def set_fatal_log(int fd):
-    """Set the file descriptor that receives the queued events and the reason when a node aborts the process.
+    """Set the file descriptor to which a node writes its pending log messages and the error before a fatal abort.
 
-    The default is standard error. Python code cannot run at that point, because memory may be exhausted.
+    The default is standard error. The messages bypass Python's logging, because memory may be exhausted.
     """
     fc_fatal_set_fd(fd)
 
@@ -370,10 +370,11 @@ cdef class Node:
         fc_kvserver_send(self.started(), to, fc_slice(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)))
 
     def open_group(self, uint32_t number, initial_voters=()):
-        """Open this node's replica of a group, using any stored data.
+        """Open this node's replica of Raft group `number`, loading its data from disk if there is any.
 
         Args:
-            initial_voters: All voters of a new group, identical on each of them. Empty for an existing group.
+            initial_voters: The node IDs of a new group's voters; each of them must pass the same list. Leave it empty
+                for an existing group.
 
         Raises:
             FileExistsError: The group is already open.
@@ -404,7 +405,9 @@ cdef class Node:
 
     @property
     def stored_groups(self):
-        """The numbers of the groups that have data in the directory, whether open or not."""
+        """The numbers of the Raft groups that have data in this node's directory, including groups that are not
+        open.
+        """
         found = []
         cdef uint32_t number = fc_kvserver_next_stored_group(self.started(), 0)
         while number < FC_KV_GROUPS_MAX:
@@ -432,9 +435,9 @@ cdef class Node:
             free(ranges)
 
     def set_leaderless_nodes(self, nodes):
-        """Set the nodes that store leaderless keys, including this one. Each item is (ID, whether it is draining).
+        """Set the nodes that store the keys with leaderless (Dynamo-style) replication.
 
-        Only the 32 nodes with the lowest IDs are used.
+        `nodes` lists (node ID, whether it is draining) pairs and includes this node. Only the 32 lowest IDs are used.
         """
         cdef fc_leaderless_node all[FC_LEADERLESS_NODES]
         cdef uint32_t count = 0
@@ -445,9 +448,10 @@ cdef class Node:
         check(fc_kvserver_set_leaderless_nodes(self.started(), all, count))
 
     def set_prefixes(self, policies):
-        """Set the quorums of the leaderless key prefixes. Each policy is (prefix, read quorum, write quorum, refusal).
+        """Set the read and write quorums for the key prefixes that use leaderless replication.
 
-        If the text `refusal` is not empty, commands on keys with the prefix fail with CLUSTERDOWN and that text.
+        Each policy is (prefix, read quorum, write quorum, error text). A non-empty error text disables the prefix:
+        commands on its keys fail with CLUSTERDOWN and that text.
         """
         cdef bytearray memory = bytearray(len(policies) * sizeof(fc_kv_prefix))
         cdef fc_kv_prefix *all = <fc_kv_prefix *><char *>memory
@@ -516,9 +520,10 @@ cdef class Node:
         check(fc_kvserver_checksum(self.started(), number))
 
     def call(self, uint32_t number, args, callback):
-        """Run a Redis command in a group that this node leads.
+        """Run the Redis command `args` on Raft group `number`, of which this node must be the leader.
 
-        `callback` is called once with the RESP2 reply, which may be an error, and possibly before this method returns.
+        `callback` is called once with the RESP2 reply, which may be an error. This can happen before the method
+        returns.
         """
         cdef list texts = [text.encode() if isinstance(text, str) else bytes(text) for text in args]
         cdef fc_slice *slices = <fc_slice *>malloc((len(texts) + 1) * sizeof(fc_slice))
@@ -649,8 +654,8 @@ cdef class Node:
         cdef fc_wal_report r
         cdef int i
         fc_kvserver_log_report(self.use(), &r)
-        # Represent each histogram bucket by a duration inside it: 17/16 of its lower bound, converted from microseconds
-        # to seconds. Every bucket is at least that wide.
+        # Report each bucket as 17/16 of its lower bound, converted from microseconds to seconds. That value always lies
+        # inside the bucket, whereas the bound itself could be counted in the bucket below.
         return {fc_hist_floor(FC_WAL_SYNC_US, i) * 17 / 16e6: r.sync_us[FC_HIST_FIRST + i]
                 for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if r.sync_us[FC_HIST_FIRST + i] > 0}
 

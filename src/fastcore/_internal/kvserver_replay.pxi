@@ -253,11 +253,12 @@ cdef class Replay:
             raise MemoryError
 
     def load(self, path):
-        """Load a snapshot file, or the intact blocks of a damaged one. Raises OSError.
+        """Load the keys from a snapshot file, skipping damaged blocks. Raises OSError.
 
         Returns:
-            A dict of the header's `applied`, `keys` and `term`, the offset `damaged_at`, and `lost_bytes`, which is 0
-            if the file is intact. If the damage is at offset 0, the header's values may be wrong.
+            A dict. `applied` (log position), `keys` (key count) and `term` (Raft term) come from the file's header.
+            `damaged_at` is the offset of the damage, and `lost_bytes` is 0 if there is none. With damage at offset 0,
+            the header's values may be wrong.
         """
         cdef fc_kv_snapshot_report report
         directory, name = os.path.split(os.fsencode(path))

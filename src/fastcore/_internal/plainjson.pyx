@@ -41,7 +41,9 @@ def have_shapes(values, tuple shapes not None):
 
 
 def have_plain_shapes(values, tuple shapes not None, Py_ssize_t min_count):
-    """Return whether `values` has at least `min_count` items, all plain JSON and of the types given in `shapes`."""
+    """Return whether `values` has at least `min_count` items, and each is a JSON value of the type at its index in
+    `shapes`.
+    """
     return len(values) >= min_count and all_match(values, shapes, True)
 
 
@@ -57,7 +59,7 @@ cdef bint all_match(values, tuple shapes, bint must_be_plain) except -1:
 
 
 cdef bint matches(value, shape) except -1:
-    """Return whether `value` has `shape` (see `has_shape`). The shape's nesting depth bounds the recursion."""
+    """Return whether `value` matches the type description `shape`, whose format `has_shape` documents."""
     if shape is object or shape is type(value):
         return True
     kind = type(shape)

@@ -163,7 +163,7 @@ class _Compiler:
         self.sets: dict[frozenset[int], int] = {}
 
     def program(self, literal: bytes, names: list[str]) -> bytes:
-        """Serialize the program in the format of fc/proxy/regex.h."""
+        """Serialize the compiled regex in the binary format that the C matcher reads (fc/proxy/regex.h)."""
         named = b"".join(bytes([len(name)]) + name.encode("ascii") for name in names)
         header = (pikevm.MAGIC, len(self.insts), len(self.sets), len(names), len(literal), len(named))
         sets = (sum(1 << byte for byte in byte_set).to_bytes(32, "little") for byte_set in self.sets)
@@ -283,7 +283,9 @@ def _members(items: Any) -> Iterator[int]:
 
 
 def _literal_prefix(items: Any, flags: int) -> tuple[bytearray, bool]:
-    """Return the fixed bytes that start every match of the parsed pattern `items`, and whether nothing follows them."""
+    """Return the literal bytes with which every match of the parsed regex `items` starts, and whether they are the
+    entire match.
+    """
     prefix = bytearray()
     for op, value in items:
         if op is sre.LITERAL and not flags & re.IGNORECASE:

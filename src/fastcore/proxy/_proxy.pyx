@@ -349,7 +349,7 @@ cdef class Proxy:
     cdef readonly Authenticator authenticator
     cdef list contexts  # The listeners' TLS contexts, kept alive for the C server.
     cdef dict cells     # Maps a route name to the indexes of its metrics in shared memory.
-    cdef list retired   # Route tables that no request uses any more.
+    cdef list retired   # Replaced route tables whose last request has ended. `sweep` frees them.
     cdef readonly SharedCache cache
     cdef readonly SpanQueue spans
     cdef readonly Hooks hooks
@@ -551,8 +551,8 @@ cdef class Proxy:
         return histogram.cell
 
     cdef int register_route_metrics(self, fc_route *r, str route, Upstream upstream) except -1:
-        """Register a route's metrics and store their indexes in `r`. They are cached by route name to speed up
-        reloads.
+        """Register the metrics of `route` and its upstream, and store their shared memory indexes in the C route
+        `r`.
         """
         cdef Histogram histogram
         cdef int i

@@ -1,6 +1,7 @@
 # Authentication support in the proxy: cache lookups, and a queue of credentials for Python code to verify.
 
-# Authentication outcomes, in the order of fc_auth_reason. They label the counter of rejected requests.
+# The possible results of authenticating a request, in the order of the C enum fc_auth_reason. They are also the values
+# of the `reason` label in metrics.
 REASONS = ("ok", "missing", "malformed", "algorithm", "unknown_key", "signature", "critical", "issuer", "audience", "expired",
            "early", "claim", "unknown", "inactive", "revoked", "scope", "unavailable", "busy")
 

@@ -121,7 +121,7 @@ cdef extern from "fc/proxy/limit.h" nogil:
 
 
 cdef struct tables:
-    fc_limiter rates[2]    # Two views of one table: when it is full, [0] admits new keys and [1] rejects them.
+    fc_limiter rates[2]    # Two handles to the rate limit table. If it is full, [0] admits new keys; [1] rejects them.
     fc_limiter allowances
 
 

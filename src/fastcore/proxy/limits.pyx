@@ -157,7 +157,11 @@ class Limit:
 
 
 cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint has_shared) except 0:
-    """Open the rate limit tables in `region`. Return how many times the caller must later call `region.unpin()`."""
+    """Open the rate limit tables in the shared memory `region`, and store their handles in `held`.
+
+    Each table pins the region, which keeps it mapped. Returns the number of pins, which the caller must later release
+    with `region.unpin()`.
+    """
     cdef bytes seed = os.urandom(16)
     cdef fc_hash_key random
     cdef str section = f"limits.{FC_LIMITER_VERSION}"
@@ -199,7 +203,9 @@ cdef void _wake_queue(fc_quota_queue *queue) noexcept with gil:
 
 @cython.final
 cdef class QuotaRequest:
-    """A request for units of one key of a distributed limit. Resolve it with `grant` or `refuse`.
+    """A request to reserve quota from Redis for one key, such as a client IP, of a distributed rate limit.
+
+    Quota is counted in units. Pass Redis's decision to `grant` or `refuse`.
 
     Attributes:
         name: The limit's `shared_name()`, which is the same on all machines.
@@ -208,7 +214,7 @@ cdef class QuotaRequest:
         waiting: Number of HTTP requests that wait for this key.
         interval: Nanoseconds to replenish one unit.
         span: Nanoseconds to replenish the whole burst.
-        lease: Lease duration in nanoseconds.
+        lease: Nanoseconds for which reserved units may be used.
         debt: The key's last known usage, as nanoseconds until it is fully replenished.
     """
 
@@ -247,7 +253,8 @@ cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
 
 
 @cython.final
-@cython.no_gc_clear  # __dealloc__ needs the queue to resume the waiting requests.
+# The garbage collector must not clear `queue`, because __dealloc__ needs it to resume the waiting requests.
+@cython.no_gc_clear
 cdef class Batch:
     """A batch of HTTP requests that wait for quota from a distributed rate limit, returned by `QuotaQueue.take`.
 
@@ -430,7 +437,10 @@ cdef class Limits:
                 "concurrency limit table"
             )
         if error:
-            raise RegionError("the concurrency limit table has an incompatible layout")
+            raise RegionError(
+                "the concurrency limit table has an incompatible layout in shared memory; restart all "
+                "processes that use it"
+            )
         return 0
 
     cdef fc_slice slice(self, str text):

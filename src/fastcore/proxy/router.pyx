@@ -76,7 +76,7 @@ cdef object _compile_for_paths(pattern):
 
 @cython.final
 cdef class _Slices:
-    """Bytes objects kept alive together with an array of slices over them."""
+    """A C array of (pointer, length) strings, together with the bytes objects that own their memory."""
 
     cdef list texts
     cdef fc_slice *items
@@ -270,7 +270,7 @@ cdef class RouterBuilder:
             access_guards_len=len(access_ids),
             responds=not forwards,
         )
-        # For most upstreams "/a%2Fb" is "/a/b", so the route must match both.
+        # Most upstreams decode "/a%2Fb" to "/a/b", so register the route under both spellings.
         for spelling in dict.fromkeys((_INNER_ENCODED_SLASH.sub(b"/", encoded_path), encoded_path)):
             rule.path = as_slice(spelling)
             if fc_router_builder_add(self.builder, &rule, &error) != 0:
@@ -332,7 +332,8 @@ cdef class _Request:
             fields=self.fields,
             fields_len=len(pairs),
             buf=self.buf,
-            is_stripped=NULL,  # Cython leaves omitted members uninitialized.
+            # Set the unused fields explicitly, because Cython leaves omitted struct members uninitialized.
+            is_stripped=NULL,
             context=NULL,
             tested=NULL,
         )

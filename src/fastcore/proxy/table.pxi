@@ -8,12 +8,15 @@ cdef struct owned_table:
 @cython.final
 @cython.no_gc_clear  # The garbage collector must not clear the attributes, because C code may still point into them.
 cdef class _Table:
-    """Owns a C route table and everything it points to. The table holds a reference to this object while in use."""
+    """Owns a C route table and all memory that it points to. The C proxy keeps this object alive while it uses the
+    table.
+    """
 
     cdef owned_table owned
     cdef fc_route_table *table
     cdef list references
-    cdef list retired  # The proxy's list of tables to free. This table is added when its last request ends.
+    # The proxy's list of route tables that can be freed. This table adds itself once no request uses it.
+    cdef list retired
     cdef fc_path_part **parts
     cdef _Credentials credentials
     cdef _Policies policies
@@ -53,7 +56,8 @@ cdef class _Table:
     cdef int fill(self, Router router, list routes, list identity_headers, list secret, Proxy proxy, Limits limits, object maybe_yield) except -1:
         cdef uint32_t i, n, matchable = len(routes)
         self.references = [limits]
-        # The array holds the routes that the router can match, then the split branches, then the mirror routes.
+        # Put all routes into one C array: first those that the router matches, then the branches of traffic splits, and
+        # then the routes for mirrored requests.
         mirrored = [route.mirror.route for route in routes if route.mirror is not None]
         routes = routes + [share for route in routes if route.split is not None for _, share in route.split.shares]
         first_mirror = len(routes)

@@ -33,7 +33,8 @@ class Section(BaseModel):
 
     @classmethod
     def __get_pydantic_json_schema__(cls, core_schema: Any, handler: GetJsonSchemaHandler) -> dict[str, Any]:
-        # pydantic's `use_attribute_docstrings` gives the same result, but parses the source at every start-up.
+        # Use each field's docstring as its description in the JSON Schema. pydantic's `use_attribute_docstrings` option
+        # would do the same, but it parses the source code at every start-up.
         schema = handler(core_schema)
         properties = handler.resolve_ref_schema(schema).get("properties", {})
         for base in reversed(cls.__mro__[: cls.__mro__.index(Section)]):
@@ -42,8 +43,8 @@ class Section(BaseModel):
                     properties[key]["description"] = text
         return schema
 
-    # Set order differs between processes. Sorting makes equal settings pickle to identical bytes, which the gateway
-    # relies on.
+    # The gateway compares settings by their pickled bytes. Sets iterate in a different order in each process, so sort
+    # the set of field names to make equal settings pickle identically.
     def __getstate__(self) -> dict[Any, Any]:
         state = super().__getstate__()
         return {**state, "__pydantic_fields_set__": sorted(state["__pydantic_fields_set__"])}
@@ -97,7 +98,7 @@ def check_url_syntax(url: str) -> None:
     URL parsers split a password at an unencoded delimiter, treat part of it as the host, port or path, and then leak
     that part in their error messages. The error raised here never includes the URL.
     """
-    # Leave the query values out of the search for "@", because they may legally contain it.
+    # An extra "@" indicates an unencoded password. Remove the query values first, because they may legally contain one.
     rest = re.sub(r"(?<=[?&])(\w+=)[^&]*", r"\1", url.partition("://")[2])
     if re.search(r"\s|%(?![0-9a-fA-F]{2})|%00", url) or re.search(r"[/?#@].*@", rest):
         raise ValueError("spaces, and the characters % @ / ? # in a user name or password, must be percent-encoded")

@@ -17,7 +17,9 @@ SECRET_PARAMETERS = (
     *("token", "secret", "password", "passwd", "pwd", "apikey", "accesskey", "key"),
     *("signature", "sig", "credential", "credentials", "authorization", "auth", "jwt"),
 )
-"""Query parameters that the gateway's access log masks. Names of five letters or more also match as suffixes."""
+"""Names of the query parameters whose values the gateway hides in its access log. A name of five or more letters also
+matches the end of a longer name, so "token" covers "access_token".
+"""
 
 _WORD = re.compile(r'[^\s"]+')
 _QUERY = re.compile(r"\?[\w%.~\[\]-]{1,128}[=&]")
@@ -90,5 +92,5 @@ class _MaskedRecord(logging.LogRecord):
 
 
 def mask_logs() -> None:
-    """Mask all log records of this process and its forks, including gunicorn's."""
+    """Hide secrets, such as passwords in URLs, in everything that this process and its forks log."""
     logging.setLogRecordFactory(_MaskedRecord)

@@ -1,4 +1,4 @@
-"""`{env.NAME}` and `{file.PATH}` in a setting, which insert a secret when the settings are loaded (as in Caddy)."""
+"""Expands `{env.NAME}` and `{file.PATH}` in settings, so that secrets can be kept outside the config file."""
 
 import os
 import re

@@ -18,7 +18,7 @@ from fastcore_services.common.config.yaml_source import Path
 if TYPE_CHECKING:
     import ssl
 
-HOURS_MAX = 168  # RFC 8446, section 4.6.1, limits a ticket's lifetime to a week
+HOURS_MAX = 168  # Maximum lifetime of a TLS session ticket: one week (RFC 8446, section 4.6.1).
 
 Version = Literal["1.2", "1.3"]
 
@@ -40,8 +40,9 @@ class ClientCertificates(Section):
     ca_file: str
     """PEM file with the CAs that may sign client certificates."""
     required: bool = True
-    """false also accepts clients without a certificate. In the gateway, an auth provider with `certificates` can
-    then require one for some routes."""
+    """Whether to reject clients that present no certificate. If false, the gateway can still require one on some
+    routes, through an auth provider with `certificates`.
+    """
     depth: Annotated[int, Field(ge=1, le=16), Whole] = 4
     """Maximum number of intermediate certificates between a client's certificate and a CA."""
 
@@ -122,7 +123,9 @@ class ClientTls(Section):
     ca_file: str | None = None
     """PEM file with the CAs that may sign the server's certificate. The default is the system's trust store."""
     verify: bool = True
-    """false accepts any certificate, so anyone on the path can read and change the traffic."""
+    """Whether to verify the server's certificate. If false, an attacker on the network can read and change the
+    traffic.
+    """
     certificate: Certificate | None = None
     """The client certificate, for servers that ask for one."""
     minimum_version: Version = "1.2"

@@ -98,7 +98,7 @@ _NULL = re.compile(r"~|null|Null|NULL|")
 _BOOL = re.compile(r"true|True|TRUE|false|False|FALSE")
 _INT = re.compile(r"[-+]?[0-9]+|0o[0-7]+|0x[0-9a-fA-F]+")
 _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
-_DIGITS_MAX = 400  # Longer scalars stay strings, because int() takes quadratic time.
+_DIGITS_MAX = 400  # Numbers with more characters than this are kept as strings, because int() takes quadratic time.
 
 
 def plain_scalar(text: str) -> Any:
@@ -117,7 +117,7 @@ def plain_scalar(text: str) -> Any:
 
 @dataclass(slots=True)
 class _OpenContainer:
-    """A mapping or list that is being filled."""
+    """A YAML mapping or list whose end the parser has not reached yet."""
 
     value: dict[str, Any] | list[Any]
     path: Path

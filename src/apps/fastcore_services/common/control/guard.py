@@ -29,12 +29,12 @@ SECURITY_HEADERS = {
 DENY_ALL_POLICY = "default-src 'none'; frame-ancestors 'none'"
 LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
 MONITORING_PATHS = frozenset({"/metrics", "/status", "/statistics", "/config", "/openapi.json"})
-"""GET on these paths shows neither client data nor secrets."""
+"""Read-only endpoints that expose no client data or secrets, so local clients need no data plane password for them."""
 
 
 @dataclass(frozen=True, slots=True)
 class DataPlaneAuth:
-    """Records that the client port requires credentials. The admin API reaches the same data, so it needs them too."""
+    """Describes how a service's clients authenticate, so that its admin API can require credentials too."""
 
     password: SecretStr | None
     """The client password, which also protects the control plane if `control_token` is not set. None if clients

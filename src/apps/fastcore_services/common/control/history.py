@@ -15,7 +15,7 @@ LATENCIES = {"median": 0.5, "p99": 0.99}
 
 
 class Columns(NamedTuple):
-    """The metrics to record, named without the service's prefix."""
+    """The metrics that a web UI charts. Each name omits `prefix`, and `levels` lists the gauges."""
 
     prefix: str
     levels: tuple[str, ...]

@@ -21,7 +21,9 @@ TIME_FRACTION_MAX = 0.02
 
 Sample = TypeVar("Sample")
 Rows = tuple[Sequence[float], Mapping[str, Sequence[float]]]
-"""The values of one interval: the total, and a row for each label. NaN marks a missing value."""
+"""The metric values of one sampling interval, as (overall values, values per label such as a queue name). NaN marks a
+missing value.
+"""
 
 
 class TimeSeries:
@@ -32,7 +34,9 @@ class TimeSeries:
         self.times: deque[float] = deque(maxlen=length)
         self.rows: deque[array[float]] = deque(maxlen=length)
         self.labelled: dict[str, deque[array[float]]] = {}
-        """The rows of each label, such as a queue name. A recently added label has rows only for the newest `times`."""
+        """The recorded metric values for each label, such as a queue name. A label that appeared recently has fewer
+        rows than there are timestamps; they belong to the newest ones.
+        """
 
     def append(self, at: float, total: Sequence[float], labelled: Mapping[str, Sequence[float]]) -> None:
         """Append one sample, taken at Unix time `at`.

@@ -66,7 +66,7 @@ class KeySources(Section):
     """The sources of the keys that verify tokens."""
 
     keys: Annotated[tuple[TokenKey, ...], Field(max_length=64)] = ()
-    """Static keys."""
+    """Verification keys that are read from files or environment variables when the settings are loaded."""
     jwks: Annotated[dict[str, Any], WithJsonSchema({"type": "object"}), masking.Secret] | None = None
     """A JWK Set (RFC 7517) of public keys."""
     jwks_file: str | None = None

@@ -19,7 +19,7 @@ ALGORITHMS = (
 
 RSA_BITS_MIN = 2048  # Minimum RSA key size, as RFC 7518, section 3.3, requires.
 SET_KEYS_MAX = 64
-KEYS_TRIED_MAX = 4  # Limits the signature checks for a token without a `kid`.
+KEYS_TRIED_MAX = 4  # Maximum number of keys to try for one token. A token without a key ID (`kid`) can match several.
 
 CURVES = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
 PUBLIC = tuple(name for name in ALGORITHMS if not name.startswith("HS"))
@@ -177,7 +177,7 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
     if raw.get("use", "sig") != "sig" or "verify" not in raw.get("key_ops", ["verify"]):
         raise ValueError("the key is not for signatures, according to its `use` or `key_ops`")
     if alg is not None and alg not in allowed:
-        raise ValueError(f"algorithm {alg!r} is not accepted")
+        raise ValueError(f"algorithm {alg!r} is not accepted: a key in a JWK Set must use one of {', '.join(allowed)}")
     if kty == "oct":
         raise ValueError("a JWK Set must not contain a secret key (kty oct)")
     if "d" in raw:

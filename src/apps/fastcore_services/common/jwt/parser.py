@@ -47,7 +47,8 @@ def parse(text: bytes) -> Token:
     head, payload, signature = (base64url(part) for part in parts)
     header = json_object(head)
     if "crit" in header or "b64" in header:
-        # No extension is supported, so any `crit` header is rejected, even an empty or malformed one.
+        # The `crit` header lists JWS extensions that a verifier must understand, and `b64` is one of them. None is
+        # supported, so reject the token.
         raise CredentialError("critical")
     if "enc" in header or "zip" in header:
         raise CredentialError("malformed", "encrypted or compressed tokens are not supported")

@@ -90,7 +90,9 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         super().stop(graceful)
 
     def handle_ttin(self) -> None:
-        if self.app.single_worker:  # A second worker would fail to lock the data directory, and stop the master.
+        # SIGTTIN adds a worker. A second worker could not lock the data directory, and its failure would stop the
+        # master.
+        if self.app.single_worker:
             log.warning("TTIN ignored: this service supports only one worker")
         else:
             super().handle_ttin()
@@ -201,10 +203,9 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         log.info("reload complete; listening at %s", ", ".join(map(str, self.app.plan.addresses)))
 
     def _abandon_generation(self, pending: PendingReload) -> None:
-        """Release the old workers from waiting for the new workers of a cancelled reload.
+        """Mark the new workers of a cancelled reload as serving, although they never will be.
 
-        A stopping worker waits until its replacements are serving. Those will never serve, so mark them as serving
-        anyway.
+        An old worker does not stop until its replacements are serving, so it would otherwise keep waiting for them.
         """
         if pending.new_workers:
             handoff = self.worker_class.handoff
@@ -220,7 +221,11 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         pending.plan.refuse_reload(reason)
 
     def _finish(self, pending: PendingReload, workers: set[int], listeners: list[Any], pidfile: Any) -> None:
-        """End a reload: stop `workers`, and close `listeners` and delete `pidfile` unless they are still in use."""
+        """Clean up after a reload: stop the surplus `workers`, and release `listeners` and `pidfile` if they are now
+        unused.
+
+        These belong to the old settings if the reload succeeded, and to the new settings if it was rolled back.
+        """
         self._drain(workers)
         for listener in listeners:
             if listener not in self.LISTENERS:

@@ -48,7 +48,10 @@ def run_under_init() -> None:
 
 
 def discard_signal(number: int) -> None:
-    """Disable a signal's default action until a handler is installed. Unlike SIG_IGN, this does not survive exec."""
+    """Ignore signal `number` by installing a handler that does nothing, unless its action is already customized.
+
+    SIG_IGN is not used, because programs started with exec would inherit it.
+    """
     if signal.getsignal(number) == signal.SIG_DFL:
         signal.signal(number, lambda *_: None)
 
@@ -77,8 +80,8 @@ def _supervise(command: int) -> int:
                 if child.si_pid != command:
                     continue
                 if child.si_code == os.CLD_STOPPED:
-                    # Resume a command that Ctrl-Z has suspended. If its process group is outside the container (ID 0),
-                    # leave that to the user's shell.
+                    # Resume the child if Ctrl-Z has suspended it. A process group ID of 0 means that the group belongs
+                    # to a shell outside the container, which resumes the child itself.
                     if child.si_status == signal.SIGTSTP and (group := os.getpgid(command)):
                         _send(-group, signal.SIGCONT)
                 elif _parent_of(successor) == 1:
@@ -91,7 +94,8 @@ def _supervise(command: int) -> int:
         elif received.si_signo == SUCCESSOR_SIGNAL:
             if _parent_of(received.si_pid) == command:
                 successor = received.si_pid
-                # Forward any earlier stop signal. If there was none, this sends signal 0, which has no effect.
+                # If a stop signal arrived earlier, send it to the new master too. Otherwise `stop_signal` is 0, and
+                # sending it has no effect.
                 _send(successor, stop_signal)
         else:
             if received.si_signo in STOP_SIGNALS:

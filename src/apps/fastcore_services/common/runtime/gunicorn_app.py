@@ -1,6 +1,7 @@
-"""gunicorn as a library: one application class for every service of the `fastcore` command.
+"""Embeds gunicorn in the `fastcore` command.
 
-A service supplies a function that reads its settings and returns a `Plan`. HUP calls it again; see `arbiter`.
+Each service supplies a function that loads its settings and returns a `Plan` (gunicorn options and callbacks). It is
+called at start-up and again on each SIGHUP.
 """
 
 import gc
@@ -59,7 +60,9 @@ class ServiceApplication(BaseApplication):  # type: ignore[misc]
         return self.plan.load()
 
     def use_plan(self, plan: Plan) -> None:
-        """Replace `plan` and `cfg`. Unlike gunicorn's `reload`, this raises instead of exiting on an invalid option."""
+        """Switch to the gunicorn options in `plan`. An invalid option raises an exception, whereas gunicorn would
+        exit.
+        """
         self.plan = plan
         self.load_default_config()
         self.load_config()

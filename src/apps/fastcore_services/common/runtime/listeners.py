@@ -58,7 +58,7 @@ def probe_added(wanted: Iterable[Address], held: Sequence[Address]) -> None:
 def bind(address: Address, umask: int) -> Any:
     """Return a gunicorn listener with the same options as those bound at start. Raises CommandError."""
     cfg = Config()
-    # The owner of a Unix socket. The default is the master's user.
+    # Make the current user the owner of a Unix socket. gunicorn would use the master's user by default.
     owner = {"user": os.geteuid(), "group": os.getegid()}
     for name, value in {"bind": [str(address)], "backlog": BACKLOG, "umask": umask, **owner}.items():
         cfg.set(name, value)
@@ -79,7 +79,8 @@ def _listen_on(address: Address) -> socket.socket:
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((address.host, address.port))
-        listener.listen(1)  # With SO_REUSEADDR, two sockets can bind the same address, but only one can listen.
+        # Call listen() too: with SO_REUSEADDR, bind() alone does not detect that two sockets share an address.
+        listener.listen(1)
     except OSError as error:
         listener.close()
         raise bind_error(address, error) from None

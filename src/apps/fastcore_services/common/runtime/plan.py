@@ -15,7 +15,7 @@ from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.runtime.exits import CommandError
 
 START_ERRORS = (InvalidSettingsError, FileError, CommandError)
-"""The expected reasons for which a start or a reload is refused."""
+"""The exceptions that report an expected start-up or reload failure, and are therefore logged without a traceback."""
 WORKER_FAILED = "a worker failed to start with the new settings; see the server log for the cause"
 
 log = logging.getLogger("fastcore")
@@ -67,9 +67,10 @@ class Plan:
         return [parse_address(address) for address in self.options["bind"]]
 
     def added_helper_addresses(self, running: Sequence[Address]) -> list[Address]:
-        """Return the addresses of this plan's helper processes that do not collide with an address in `running`.
+        """Return the addresses that helper processes need after a reload, except those that overlap one in `running`.
 
-        Only those must be free before a reload, because the running helpers release theirs before new helpers start.
+        `running` lists the addresses of the current helpers. They need not be free yet, because the current helpers
+        exit before the new ones start.
         """
         return [new for new in self.helper_addresses if not any(collide(new, old) for old in running)]
 

@@ -55,9 +55,10 @@ def create_process_directory(prefix: str, parent: Path | None = None, *, owner: 
             if leftover.lstat().st_uid == os.geteuid():
                 os.close(_lock(leftover, fcntl.LOCK_EX))
                 shutil.rmtree(leftover)
-    # Cleanup in other processes deletes unlocked directories that end in SUFFIX, so add the suffix only after locking.
+    # Lock the directory before giving it its final name. Other processes delete any unlocked directory whose name ends
+    # in SUFFIX, because they assume that its owner has crashed.
     #
-    # Not durable: the directory is only used while its owner runs.
+    # Not durable: the directory is temporary, so it needs no fsync.
     created = Path(tempfile.mkdtemp(prefix=f"{prefix}{owner or os.getpid()}-", dir=parent))
     hold_directory(created)
     return created.rename(f"{created}{SUFFIX}")

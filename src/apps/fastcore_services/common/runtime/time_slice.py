@@ -10,7 +10,7 @@ STEPS_PER_CLOCK_READ = 64
 
 
 def yield_to_loop() -> None:
-    """Yield until the event loop has polled its sockets. `gevent.sleep(0)` can return 50 times without a poll."""
+    """Yield to the event loop and let it poll its sockets. `gevent.sleep(0)` is not enough, as it may skip the poll."""
     gevent.sleep(1e-6)
 
 

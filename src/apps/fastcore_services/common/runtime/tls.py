@@ -84,7 +84,8 @@ class TlsWatcher:
         settings = self.settings
         try:
             arguments = in_thread(self._read, settings)
-            # A concurrent call of `follow` replaced the settings, and will load the new ones itself.
+            # The TLS settings changed while the files were being read. The `follow` call that changed them loads the
+            # new files, so discard these.
             if settings is not self.settings:
                 return True
             self.context.replace(**arguments)

@@ -19,8 +19,8 @@ from fastcore_services.common.runtime.container_init import run_under_init
 
 def load_app(package: str) -> object:
     """Import the service in `package` and return its `app` object."""
-    # Detect an import by a gunicorn master with --preload, which has no SIGTERM handler yet. As PID 1 it would ignore
-    # SIGTERM during the slow imports below, so start the container init process first.
+    # A gunicorn master with --preload imports this module before it installs its SIGTERM handler. As PID 1 of a
+    # container it would then ignore SIGTERM during the slow imports below, so start an init process first.
     if "gunicorn.arbiter" in sys.modules and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
         run_under_init()
     from fastcore_services.common.stock_gunicorn.entry_point import entry_point

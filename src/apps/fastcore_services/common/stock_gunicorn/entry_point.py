@@ -46,8 +46,8 @@ def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:
         if application.cfg.worker_class is not GeventWorker:
             _refuse(f"{_usage(service)}, but the worker class is {application.cfg.worker_class_str!r}")
         logstream.install()
-        # Without --preload, the master's log writes block when the log pipe is full, so workers must leave part of the
-        # pipe free.
+        # Without --preload, the gunicorn master writes its log with blocking calls. Make the workers leave space in the
+        # shared log pipe, so that they cannot fill it and stall the master.
         if not application.cfg.preload_app:
             logstream.reserve_capacity()
         _replace_main_loop()

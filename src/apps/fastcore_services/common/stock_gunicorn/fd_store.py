@@ -29,7 +29,7 @@ from fastcore_services.common.runtime.process_directory import hold_directory, i
 DESCRIPTORS_MAX = 253  # The most file descriptors that Linux passes in one socket message (SCM_MAX_FD).
 POLL_SECONDS = 0.05
 LOCK_SECONDS = 120.0  # Timeout for the fd store's lock, so that a stuck worker cannot block the others forever.
-HEADER = struct.Struct("=qQ")  # the sender's process ID and the length of the message
+HEADER = struct.Struct("=qQ")  # Header of each message: the sender's process ID and the payload length.
 CREDENTIALS = struct.Struct("=iII")  # Layout of the C `struct ucred`: the peer's PID, UID and GID.
 
 
@@ -81,7 +81,8 @@ class StoreLock:
 
 
 def _connect(master: int) -> socket.socket:
-    # Containers can share a network namespace, and process IDs are reused, so the ID alone is not unique.
+    # Add the PID namespace and the master's start time to the socket name. Its PID alone is not unique, because PIDs
+    # are reused and containers can share a network namespace.
     name = f"\0fastcore-fd-store-{Path('/proc/self/ns/pid').stat().st_ino}-{master}-{start_ticks(master)}"
     deadline = time.monotonic() + LOCK_SECONDS
     while time.monotonic() < deadline:

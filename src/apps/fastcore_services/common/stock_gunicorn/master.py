@@ -21,7 +21,7 @@ class NewWorkersExitedError(Exception):
 
 
 def reload_master(master: Any) -> None:
-    """Run `Arbiter.reload`, or log why gunicorn's new options cannot be used and change nothing."""
+    """Reload the gunicorn master. If its new options are unusable, log the reason and keep the current ones."""
     try:
         master.app.reload()
         if master.app.cfg.address != master.cfg.address:

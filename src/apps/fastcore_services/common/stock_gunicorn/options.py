@@ -62,7 +62,8 @@ def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Seq
         )
     if service.http_setting == "control" and len(bound) != 1:
         raise InvalidSettingsError(
-            f"--bind: the {service.name} service has one HTTP address, but {len(bound)} were given"
+            f"--bind: the {service.name} service has one HTTP address, but {len(bound)} were given; pass --bind "
+            "only once"
         )
     if any(address.path.startswith("@") for address in bound):
         raise InvalidSettingsError("--bind: abstract Unix sockets are not supported; use a path")

@@ -1,4 +1,7 @@
-"""The state shared by the workers of one stock gunicorn master. The first worker of each generation prepares it."""
+"""The settings, sockets and shared memory that workers share when they run under an unmodified gunicorn master.
+
+The first worker after each start or reload prepares this state for the others.
+"""
 
 import logging
 import os
@@ -39,7 +42,9 @@ class SharedState:
     reloads: int = -1
     """The gunicorn master's reload count at the time when it forked the newest workers."""
     plan: bytes = b""
-    """The active `Plan`, pickled. It is unpickled only on demand, because a reload may change the code that it uses."""
+    """The active settings, as a pickled `Plan`. They are unpickled only when needed, because the classes that they
+    refer to may have changed if fastcore was upgraded before a reload.
+    """
     pending_plan: bytes = b""
     """The pickled `Plan` of a reload in progress. It is cleared once a new worker has started or has failed to
     start.
@@ -51,9 +56,9 @@ class SharedState:
     previous_workers: list[int] = field(default_factory=list)
     """The process IDs of the workers that keep serving if the pending reload is refused."""
     helper_addresses: Sequence[Address] = ()
-    """`Plan.helper_addresses` of the running plan."""
+    """The addresses on which the service's helper processes currently listen."""
     restart_only: Mapping[str, Any] = field(default_factory=dict)
-    """`Plan.restart_only` of the running plan."""
+    """The current values of the settings that a reload must not change, by dotted name."""
     failed: bool = False
     """A worker has reported that the service cannot start, and the master is shutting down."""
     region: int | None = None
@@ -61,8 +66,8 @@ class SharedState:
     listeners: dict[str, int] = field(default_factory=dict)
     """The descriptors of the listeners that gunicorn does not own, by address."""
     borrowed: set[str] = field(default_factory=set)
-    """The addresses in `listeners` that workers reopened after a failed reload removed them from gunicorn's
-    `--bind`.
+    """Addresses that gunicorn stopped listening on during a reload, and that the workers reopened because the reload
+    failed.
     """
 
     @classmethod
@@ -98,16 +103,17 @@ class SharedState:
             reloads: The number of reloads that the master has performed.
             bound: The addresses that gunicorn listens on.
         """
-        # The old workers may survive a refused reload only if --bind is unchanged. Otherwise they would keep the
-        # previous address open, and gunicorn could not bind it again.
+        # If the reload fails, the old workers can keep serving, but only if gunicorn's --bind option is unchanged.
+        # Otherwise they would hold the previous address, and gunicorn could never bind it again.
         may_stay = self.plan and not self.pending_plan and set(bound) <= set(self.load_plan().addresses)
         self.previous_workers = self.workers if may_stay else []
         self.reloads, self.workers = reloads, []
 
     def forget_dead_workers(self, reloads: int) -> None:
-        """Remove the workers that have exited. If one belonged to the pending reload, roll that reload back.
+        """Remove exited processes from `workers`. If a new worker of a reload in progress has exited, cancel that
+        reload.
 
-        `reloads` is the master's reload count, which identifies the caller's generation.
+        `reloads` is the number of reloads that the master had performed when it forked the calling worker.
         """
         if self.pending_plan and reloads == self.reloads and not all(map(is_alive, self.workers)):
             self.roll_back(WORKER_FAILED)

@@ -159,11 +159,11 @@ class StockWorker(FastcoreWorker):
                 state.roll_back(WORKER_FAILED)
 
     def _watch_master_listener(self, address: Address, inode: int) -> None:
-        """Stop this worker if gunicorn's --bind option changes again after a failed reload.
+        """Stop this worker once the gunicorn master closes its listening socket `inode` on `address`.
 
-        The failed reload left the master listening on `address` (socket number `inode`), while this worker serves the
-        previous address. If that socket closes, --bind has changed and the master may need the previous address back.
-        The master exits unless it can bind within five seconds.
+        After a failed reload that changed --bind, the master holds the new address while this worker serves the old
+        one. If the master closes its socket, --bind has changed again, perhaps back to the old address. This worker
+        must then release that address, because the master exits unless it can bind within five seconds.
         """
         while not self._stopping.wait(MASTER_POLL_SECONDS):
             if not is_listening(address, inode):
@@ -192,7 +192,9 @@ class StockWorker(FastcoreWorker):
                 else:
                     if reloads > state.reloads:
                         self._begin_generation(lock, state, service, reloads)
-                    if len(state.workers) >= self._worker_count:  # The reload was refused, and the old workers stay.
+                    # Enough workers are running, because the reload failed and the old ones remain. This new worker
+                    # must exit.
+                    if len(state.workers) >= self._worker_count:
                         lock.replace(state.to_contents())
                         return False
                     obstacle = self._try_to_enter(state, service)
@@ -208,7 +210,9 @@ class StockWorker(FastcoreWorker):
         return False
 
     def _may_have_predecessor(self) -> bool:
-        """Return whether an older worker of the same master may still be running, and so could restore lost state."""
+        """Return whether an older worker of the same master may be running. If the workers' shared state was lost, that
+        worker can restore it from its own copy.
+        """
         is_initial = self._reloads == 0 and self.age <= self.cfg.workers
         return not is_initial and any(started <= start_ticks(os.getpid()) for started in self._siblings().values())
 
@@ -304,7 +308,8 @@ class StockWorker(FastcoreWorker):
                 return
             self.alive = True
             self._stopping.clear()
-            # Discount the SIGTERM that each failed reload sent. Any remaining signal is a real request to stop.
+            # gunicorn sends one SIGTERM per reload. Ignore those of the failed reloads; any other is a real request to
+            # stop.
             self._stop_signals = max(0, self._stop_signals - (self._reloads - reloads))
             if self._stop_signals:
                 self.alive = False
@@ -328,12 +333,14 @@ class StockWorker(FastcoreWorker):
             gevent.sleep(RELOAD_POLL_SECONDS)
 
     def _check_refusal(self, state: SharedState, is_starting: bool) -> bool | None:
-        """Return True if the reload was refused, False if this worker must stop, or None if that is not yet known.
-
-        A worker that must stop is removed from `state`.
+        """Decide whether this old worker keeps serving after gunicorn sent it SIGTERM, possibly for a reload.
 
         Args:
             is_starting: The master has just forked a worker that may not have read the settings yet.
+
+        Returns:
+            True if the reload failed, so this worker continues. False if it must stop, in which case it is removed from
+            `state`. None if the outcome is not yet known.
         """
         if reloads := max(0, state.reloads - self._reloads):
             state.forget_dead_workers(state.reloads)
@@ -342,8 +349,8 @@ class StockWorker(FastcoreWorker):
                 self._state.workers = state.workers
                 return True
             is_starting = self.pid in state.previous_workers and not (self.service and self.service.exclusive)
-        # Each reload sends one SIGTERM. An additional one means that the master is shutting down, or no longer waits
-        # for the reload.
+        # Keep waiting for the new workers, unless there were more SIGTERMs than reloads. Each reload sends only one, so
+        # an extra one means that the master wants this worker to stop now.
         if is_starting and self._stop_signals <= max(1, reloads):
             return None
         for workers in (state.workers, state.previous_workers):
@@ -380,7 +387,9 @@ def _vacate_standard_descriptor(listener: socket.socket) -> socket.socket:
     if listener.fileno() > 2:
         return listener
     moved = socket.socket(fileno=fcntl.fcntl(listener, fcntl.F_DUPFD_CLOEXEC, 3))
-    # Not durable: the null device needs no fsync. It occupies the descriptor that the listener has vacated.
+    # Point the freed standard descriptor at /dev/null, so that no other file reuses its number.
+    #
+    # Not durable: /dev/null needs no fsync.
     with Path(os.devnull).open("r+b") as null:
         os.dup2(null.fileno(), listener.detach())
     return moved

@@ -298,9 +298,8 @@ class AuthService:
         if state is None:
             self._refuse(None, key, "unavailable")
         elif state.provider.introspection is not None:
-            gevent.spawn(
-                self._verify_and_complete, (state, key, presented)
-            )  # The `auth.max_pending` setting limits how many of these greenlets run at once.
+            # The `auth.max_pending` setting limits how many of these greenlets run at once.
+            gevent.spawn(self._verify_and_complete, (state, key, presented))
         elif state.provider.jwt is not None and self._thread is not None:
             self._thread.submit((state, key, presented))
         else:

@@ -34,7 +34,7 @@ class Introspector:
             try:
                 response = self._post(urlencode({"token": credential, "token_type_hint": "access_token"}).encode())
                 document = json_object(response)
-            except Exception as error:  # Socket, TLS, HTTP or JSON errors.
+            except Exception as error:  # Any socket, TLS, HTTP or JSON error means that the token could not be checked.
                 raise CredentialError("unavailable", str(error)) from None
         return self._validate_response(document, now)
 

@@ -94,8 +94,8 @@ class Revocations:
                 is_stored = self._add_to_index(mark, seconds) and self._table.add(mark, _ISSUED.pack(now), ttl=seconds)
             else:
                 now, seconds = max(now, _ISSUED.unpack(earlier.value)[0]), max(seconds, earlier.ttl or 0.0)
-                # Call `touch` before `set` to test that the table's lock is available. A `set` that fails to lock would
-                # delete the existing revocation.
+                # The item is already revoked, so update its entry. `set` deletes the entry if it cannot get the table's
+                # lock, so first check with the harmless `touch` that the lock is free.
                 is_stored = (
                     self._add_to_index(mark, seconds)
                     and self._table.touch(mark, seconds)

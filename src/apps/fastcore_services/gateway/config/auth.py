@@ -51,7 +51,7 @@ def _digest(value: str) -> str:
 
 
 def _accepted_values(value: Any) -> Any:
-    """Convert a claim's accepted values to a sequence. null becomes the empty one, which accepts any value."""
+    """Convert a `required_claims` entry to a sequence of accepted values. None becomes (), meaning any value."""
     return () if value is None else value if isinstance(value, list | tuple) else (value,)
 
 
@@ -178,7 +178,9 @@ class RouteAuth(Section):
     [NAME]}`.
     """
     required: bool = True
-    """false admits requests without a credential as anonymous. Invalid credentials are always rejected."""
+    """Whether to reject requests without a credential. If false, they are admitted as anonymous. Invalid credentials
+    are always rejected.
+    """
     scopes: Annotated[tuple[Scope, ...], Listed] = ()
     """Scopes that the credential must have. All of them are required."""
 

@@ -49,7 +49,9 @@ def _interval(value: int) -> int:
 
 def _check_path(value: str) -> str:
     if not isinstance(value, str) or not _REQUEST_PATH.fullmatch(value):
-        raise ValueError("the path must start with / and must not contain spaces or '#'")
+        raise ValueError(
+            "the path must start with / and must not contain spaces or '#'; a typical health check path is /healthz"
+        )
     return value
 
 
@@ -79,8 +81,11 @@ def status_codes(statuses: Iterable[str]) -> tuple[int, ...]:
 
 
 def failure_status_codes(statuses: Iterable[str]) -> tuple[int, ...]:
-    """Return the codes that count as upstream failures. 501 and 505 count only if they are listed by number, because
-    any client can provoke them with an unknown method or protocol version."""
+    """Expand patterns such as `5xx` to the HTTP status codes that count as upstream failures.
+
+    501 and 505 count only if they are listed by number, because any client can provoke them with an unknown method or
+    protocol version.
+    """
     listed = tuple(statuses)
     return tuple(code for code in status_codes(listed) if code not in (501, 505) or str(code) in listed)
 
@@ -126,8 +131,8 @@ class Outlier(Section):
     interval: Timeout = 10_000
     """How often the failure percentage is evaluated."""
     ejection: Timeout = 30_000
-    """How long a failing target is first removed from load balancing. The time doubles with each further ejection, and
-    halves again for each such period in which the target is not ejected.
+    """How long a failing target is removed from load balancing the first time. Each further ejection doubles the
+    duration. It is halved again whenever the target stays in service for `ejection`.
     """
     max_ejection: Timeout = 300_000
     """Upper limit on the duration of repeated ejections. The first one always lasts for `ejection`."""
@@ -145,7 +150,7 @@ class Adaptive(Section):
     tolerance: Annotated[float, Field(ge=1, le=10)] = 1.1
     """Factor by which latency may exceed the upstream's baseline before the concurrency limit is reduced."""
     window: Annotated[Duration, Field(ge=10, le=60_000)] = 500
-    """How often the concurrency limit is recalculated. A window contains at least ten responses."""
+    """How often the concurrency limit is recalculated. The interval is extended until ten responses have arrived."""
     probe: Duration = 0
     """How often the baseline latency is measured again, by lowering the limit to `minimum` for one window. 0 means
     never.

@@ -47,7 +47,9 @@ class HookSettings(Section):
     renamed_keys = {"folder": "directory", "waiting": "max_pending"}
 
     directory: str | None = None
-    """Directory that is searched first for hook modules. Modules are imported once, so send HUP after changing them."""
+    """Directory that is searched first for hook modules. Each worker imports them once, so send SIGHUP after changing
+    them.
+    """
     max_pending: Annotated[int, Field(ge=1, le=1_000_000)] = 1024
     """Maximum number of queued and running hook calls per worker. Requests beyond that receive 503."""
 

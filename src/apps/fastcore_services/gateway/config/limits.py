@@ -71,9 +71,9 @@ class RateLimit(Section):
     shared: bool = False
     """Enforce the rate across all gateways that use the same `redis`. Workers reserve quota from Redis in batches."""
     lease: Annotated[Duration, Field(ge=0, le=60_000)] = 100
-    """With `shared`: how long a worker may use quota that it has reserved from Redis in advance. So that late use
-    cannot exceed the limit, `burst` is reduced by the quota that refills in this time, at most by half. If this is
-    shorter than 5ms or than `period` / `rate`, every request queries Redis.
+    """With `shared`: how long a worker may use quota that it has reserved from Redis in advance. Reserved quota may be
+    spent late, so `burst` is reduced (at most by half) to keep the total within the limit. With a lease shorter than
+    5ms or than `period` / `rate`, nothing is reserved and every request queries Redis.
     """
     on_redis_error: Literal["local", "admit", "refuse"] = "local"
     """With `shared`: the policy while Redis is unreachable. `local` enforces the limit on each machine separately,

@@ -213,7 +213,9 @@ class Limits(Section):
 
 class Target(Section):
     address: SocketAddress
-    """`host:port`, `[ipv6]:port` or `unix:/path`. Each address of a host name becomes a target with this weight."""
+    """The server's address: `host:port`, `[ipv6]:port` or `unix:/path`. If a host name resolves to several IP
+    addresses, each becomes a separate target with the same `weight`.
+    """
     weight: Annotated[int, Field(ge=0, le=1000), Whole] = 1
     """Load-balancing weight relative to the other targets. A target with weight 0 receives no traffic."""
 
@@ -281,7 +283,7 @@ class Condition(Section):
     regex: Annotated[Regex, masking.Secret] | None = None
     """Linear-time regular expression the whole value must match."""
     present: bool | None = None
-    """true matches any value, and false requires the header or parameter to be absent."""
+    """If true, the header or query parameter must be present, with any value. If false, it must be absent."""
 
 
 class Rewrite(Section):
@@ -345,7 +347,9 @@ class Route(Section):
     name: Name | None = None
     """Unique name for logs, metrics and /routes. The default is the route's index, such as `#3`."""
     host: HostPattern | None = None
-    """Host to match: a name, or `*.example.com` for its subdomains. Without host and hosts every host matches."""
+    """Host to match: a name, or `*.example.com` for its subdomains. If neither `host` nor `hosts` is set, any host
+    matches.
+    """
     hosts: Annotated[tuple[HostPattern, ...], Listed] = ()
     """List of hosts to match, as an alternative to `host`."""
     path: AbsolutePath | None = None
@@ -420,7 +424,7 @@ class Route(Section):
     low 60%.
     """
     access_log: bool = True
-    """false leaves this route out of the access log."""
+    """Whether requests on this route are written to the access log."""
     retries: bool = True
     """Whether failed requests on this route may be retried according to the upstream's `retries` policy."""
     retry_any_method: bool = False
@@ -449,7 +453,9 @@ class Gateway(ProcessSettings):
     control_hosts: Annotated[tuple[HostPattern, ...], Listed] = ()
     """Host names that the control plane accepts in addition to its address and localhost. Prevents DNS rebinding."""
     workers: Annotated[int, Field(ge=0, le=1024), Whole, BeforeValidator(_auto)] = 0
-    """Worker processes; 0 or `auto` is one for each CPU that the affinity mask and the cgroup's quota allow."""
+    """Number of worker processes. 0 or `auto` starts one per available CPU, considering CPU affinity and cgroup
+    quotas.
+    """
     access_log: Annotated[AccessLog, short_for("path")] = AccessLog()
     """Access log in JSON Lines format (see PROTOCOL.md): `off`, `-` for standard output, a file path, or a mapping."""
     audit_log: Annotated[str, Field(min_length=1)] = "-"
@@ -496,7 +502,7 @@ class Gateway(ProcessSettings):
     hooks: HookSettings = HookSettings()
     """Module directory and concurrency limit for Python hooks."""
     upstreams: Annotated[dict[Name, Upstream], Field(max_length=10_000)] = {}
-    """Groups of targets by name."""
+    """The upstreams by name. Each is a load-balanced group of backend servers to which routes forward requests."""
     routes: Annotated[tuple[Route, ...], Field(max_length=100_000)] = ()
     """The route table. Requests that match no route receive 404."""
 

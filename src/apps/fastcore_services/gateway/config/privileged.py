@@ -18,7 +18,9 @@ PRIVILEGED_KEY = re.compile(
     r"(.*_)?(file|env|folder|directory)|key|certificate|revocations|on_request|on_response|control_token"
 )
 USER_NAMED = {"set", "add", "default", "rename", "headers", "query", "json", "jwks", "required_claims", "rate_limits"}
-"""Config sections whose keys are user-chosen names, such as header names. PRIVILEGED_KEY is not applied to them."""
+"""Config sections whose keys are chosen by the user, such as header names. A key such as `file` has no special meaning
+there, so it does not make the section privileged.
+"""
 NAMES_SHOWN = 10
 
 

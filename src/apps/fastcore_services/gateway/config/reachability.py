@@ -57,7 +57,11 @@ def find_shadows(routes: Mapping[int, Route], router: Router) -> Iterator[Shadow
 
 
 def _winners(route: Route, routes: Mapping[int, Route], router: Router) -> Iterator[int | None]:
-    """Route sample requests for `route`, and yield for each the index of the route that shadows it, or None."""
+    """Match sample requests that are meant for `route`, and yield for each the index of the route that takes it
+    instead.
+
+    Yields None for a request that no other route is known to take.
+    """
     headers, query = _values(route.headers), urlencode(_values(route.query))
     for host in _hosts(route) or (f"{_WORD}.invalid",):
         for method in route.methods or (_WORD.upper(),):
@@ -67,15 +71,17 @@ def _winners(route: Route, routes: Mapping[int, Route], router: Router) -> Itera
 
 
 def _hides(winner: Route, route: Route) -> bool:
-    """Return whether `winner`, which matched a sample request for `route`, would also win for all similar requests."""
+    """Return whether the route `winner` takes precedence over `route` in general, and not just for one sample
+    request.
+    """
     if winner is route or not (
         winner.headers.items() <= route.headers.items() and winner.query.items() <= route.query.items()
     ):
         return False
     if route.regex is None and all(item.regex is None for item in (*route.headers.values(), *route.query.values())):
         return True
-    # The sample request may not match the regexes of `route`, so the result proves nothing. Compare the precedence of
-    # the two routes directly.
+    # Sample requests are not generated to satisfy regexes, so `route` may have lost only because its regex did not
+    # match. Compare the precedence of the two routes directly instead.
     if winner.priority != route.priority:
         return winner.priority > route.priority
     return set(_hosts(route)) <= set(_hosts(winner)) and _kind(winner) < _kind(route)

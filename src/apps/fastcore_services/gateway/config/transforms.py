@@ -136,7 +136,7 @@ class Cors(Section):
     methods: Annotated[tuple[str, ...], Listed] | None = None
     """Allowed methods. By default, any method that the route matches is allowed."""
     headers: Annotated[tuple[FieldToken, ...], Listed] | None = None
-    """Allowed request headers. By default, all headers that the preflight requests are allowed."""
+    """Allowed request headers. By default, any header that the browser asks for in its preflight request is allowed."""
     expose: Annotated[tuple[FieldToken, ...], Listed] = ()
     """Response headers that scripts may read, in addition to the CORS-safelisted ones."""
     credentials: bool = False

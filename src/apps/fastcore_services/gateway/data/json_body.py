@@ -21,7 +21,8 @@ DIGEST_HEADERS = ("content-md5", "content-digest", "digest", "repr-digest")
 # and parse the body as a form.
 JSON_TYPE = re.compile(r"application/(?!x-www-form-urlencoded)([\w.!#$&^+-]+\+)?json[ \t]*(;[^,]*)?")
 OTHER_CHARSET = re.compile(r"""charset(?!=("?)(utf-?8|us-ascii|iso-8859-1)\1[ \t]*(;|$))""")
-# Non-JSON media types in which an upstream may return the same data through content negotiation.
+# Matches structured formats other than JSON. A client could request one of them with Accept to obtain the fields that
+# the JSON transform removes.
 OTHER_DATA_TYPE = re.compile(r"(application|text)/(?!xhtml)([^;]*[+.-])?(xml|yaml|csv|msgpack|cbor|bson)\b")
 # Matches the start of a JSON object or array, after any whitespace, byte order mark or record separator (RFC 7464).
 CONTAINER_START = re.compile(rb"[\s\x1e\xef\xbb\xbf\xfe\xff]*[\[{]")
@@ -55,9 +56,7 @@ class JsonEditor:
         try:
             self._transform_body(request, self._request_transform, self._other_types or "refuse")
         except UnknownCodingError as error:
-            return DirectResponse(
-                415, f"{error}; send gzip or an uncompressed body\n", {"Accept-Encoding": "gzip"}
-            )  # RFC 9110, section 15.5.16, defines status 415 (Unsupported Media Type).
+            return DirectResponse(415, f"{error}; send gzip or an uncompressed body\n", {"Accept-Encoding": "gzip"})
         except MediaTypeError as error:
             return DirectResponse(415, f"{error}\n", {"Accept": "application/json"})
         except TooLargeError as error:
@@ -148,7 +147,7 @@ def _decompressed(message: Request | Response, bytes_max: int) -> bytes:
 
 
 def _gunzip(data: bytes, bytes_max: int) -> bytes:
-    """Decompress gzip `data`, including concatenated members (RFC 1952, section 2.2).
+    """Decompress `data`, which may consist of several concatenated gzip streams (RFC 1952, section 2.2).
 
     Raises TooLargeError as soon as the output exceeds `bytes_max`, and ValueError for invalid data.
     """
@@ -165,4 +164,6 @@ def _gunzip(data: bytes, bytes_max: int) -> bytes:
             raise ValueError("the gzip body is truncated")
         if not (data := member.unused_data):
             return output
-    raise ValueError(f"the body has more than {GZIP_MEMBERS_MAX} gzip members")
+    raise ValueError(
+        f"the body has more than {GZIP_MEMBERS_MAX} gzip members (concatenated streams); compress it as one stream"
+    )

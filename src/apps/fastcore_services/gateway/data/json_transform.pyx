@@ -41,7 +41,8 @@ cdef enum:
 cdef enum:  # Values of Node.kind.
     SCALAR, NULL_VALUE, ARRAY, OBJECT
 
-# Flags of Node.projected: the node is an ancestor of a selected value (ON_PATH) or is itself selected (WHOLE).
+# Flags that mark the nodes to keep when a document is reduced to selected fields. WHOLE marks a selected value, and
+# ON_PATH an object or array that leads to one.
 cdef enum:
     ON_PATH = 1
     WHOLE = 2
@@ -72,8 +73,8 @@ cdef struct Node:
 cdef struct Token:
     const Name *name
     int64_t index
-    # The accepted spellings of member names at this level, stored as the keys of a JSON object. A member that matches
-    # `name` only when case is ignored must be listed here, or the document is rejected. NULL disables the check.
+    # A JSON object whose keys are the permitted spellings of `name`. A document is rejected if it uses another one,
+    # such as "Admin" for "admin". NULL disables the check.
     const Node *spellings
 
 
@@ -281,8 +282,9 @@ cdef class Tree:
     # --- operations ---
 
     cdef int apply(self, const Operation *operation, size_t position, Node *node) except -1 nogil:
-        """Follow the operation's JSON Pointer from `node`, starting at segment `position`, and apply it to each
-        match.
+        """Apply `operation` to each value below `node` that its JSON Pointer selects.
+
+        `position` is the index of the first pointer segment that has not been followed yet.
         """
         cdef const Token *token = &operation.tokens[position]
         cdef Node *element = node.first
@@ -412,7 +414,9 @@ cdef uint32_t short_escape(uint32_t letter) noexcept nogil:
 
 
 cdef Text unescape(Text text, uint32_t *decoded) noexcept nogil:
-    """Decode the content of a valid string into `decoded`, which must be as long as `text`."""
+    """Decode the backslash escapes of a valid JSON string into the buffer `decoded`, which must be as long as
+    `text`.
+    """
     cdef const uint32_t *at = text.start
     cdef size_t length = 0
     cdef uint32_t character
@@ -505,12 +509,12 @@ cdef uint32_t *write_value(uint32_t *output, const Node *node) noexcept nogil:
 
 @cython.final
 cdef class JsonTransform:
-    """A fixed list of operations, run in the order of the arguments. Several threads may use it at once.
+    """Edits JSON documents: keeps the fields in `project`, and then applies `remove`, `rename` and `set`. Thread-safe.
 
     Args:
-        growth_max: How many characters `rename` and `set` may add to a document, beyond one use of each.
-        refuse_other_case: Refuse a document with a member whose name differs only in letter case from a token of
-            `remove`, `rename` or `set`, unless another pointer or a new name has that spelling at the same location.
+        growth_max: How many characters `rename` and `set` may add to a document, beyond applying each of them once.
+        refuse_other_case: Reject a document that spells an edited field in another letter case, such as "Admin" for
+            "/admin". A spelling that the operations themselves use at that location is allowed.
     """
 
     cdef Tree _settings

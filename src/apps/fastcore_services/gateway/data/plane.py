@@ -63,7 +63,7 @@ class DataPlane:
         self._tracer: Tracer | None = None
         self._statsd: StatsdPush | None = None
 
-    # --- fastcore.worker.Service ---
+    # --- Lifecycle methods that the gunicorn worker calls ---
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         """Start proxying, and return the listeners that the data plane has taken over.
@@ -180,7 +180,7 @@ class DataPlane:
         except OSError as error:
             log.error("access log: %s: %s; the old file stays in use", self.settings.access_log.path, error.strerror)
 
-    # --- control.app.Service ---
+    # --- Methods that the admin API calls ---
 
     def not_ready(self) -> list[str]:
         """Return the reasons why this worker is not ready. A failed upstream does not count, as other routes work."""

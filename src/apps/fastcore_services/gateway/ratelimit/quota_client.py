@@ -88,9 +88,8 @@ class QuotaClient:
             # Wake up periodically, because another worker may have marked Redis unreachable.
             self._wakeup.wait(self._settings.retry_interval / 1000)
             self._wakeup.clear()
-            # `epoch` counts how often Redis was marked unreachable or reachable, and is odd while it is unreachable.
-            # Read it before taking the batch, so that an outage that makes the batch's usage counts stale is always
-            # detected.
+            # The epoch increases whenever Redis goes down or comes back, and is odd while Redis is down. Read it before
+            # taking the batch, so that any later outage is noticed and the outdated replies are discarded.
             epoch = self.queue.epoch
             batch = self.queue.take()
             try:

@@ -17,9 +17,13 @@ from redis.exceptions import NoScriptError
 
 from fastcore.limiter.redis_time import LUA_FUNCTIONS
 
-# ARGV: the units requested, the cost of a request, and then four (seconds, ns) pairs: the interval per unit, the burst
-# duration, the reported usage and the maximum reply delay.
-# Reply: the units granted, and then two pairs: the current usage and the time until one request would be admitted.
+# The Lua script that takes quota from one rate limit key. Each duration is a (seconds, nanoseconds) pair.
+#
+# Arguments: the units wanted, the units per request, the time to refill one unit, the time to refill the whole burst,
+# the usage that the gateway knows of, and the gateway's Redis timeout.
+#
+# Reply: the units granted, the current usage, and the wait until the next request can be admitted. Usage is expressed
+# as the time until the quota is full again.
 GRANT = LUA_FUNCTIONS
 GRANT += """
 local want, cost = tonumber(ARGV[1]), tonumber(ARGV[2])

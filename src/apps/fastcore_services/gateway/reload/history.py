@@ -245,7 +245,8 @@ class History:
 
     def _write(self, name: str, data: bytes) -> None:
         """Replace a file atomically."""
-        # Not durable: these files describe running processes and are rewritten at every start, so they need no fsync.
+        # Not durable: the files written here hold runtime state that is recreated at every start, so they need no
+        # fsync.
         temporary = self.directory / f".{name}.{os.getpid()}.{next(self._temp_ids)}"
         temporary.touch(0o600)
         temporary.write_bytes(data)

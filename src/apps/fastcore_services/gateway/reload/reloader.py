@@ -255,8 +255,8 @@ class Reloader:
             in_thread(durable.write, file, text.encode())
             yield
         except Exception:
-            # Restore the file only if it has changed. A failed atomic write leaves it unchanged, unless only the final
-            # directory fsync failed.
+            # The change failed, so put the previous config file back. Skip this if the write failed before it replaced
+            # the file.
             if previous is not None and in_thread(_read_if_exists, file) != previous:
                 try:
                     in_thread(durable.write, file, previous)
@@ -398,8 +398,8 @@ class Reloader:
                 gevent.sleep(RETRY_SECONDS)
                 continue
             self._number.set(self.number if self._metrics.is_leader() else 0)
-            # Wake up periodically to refresh the config number gauge. Only the leader worker sets it, and the leader
-            # can change.
+            # Wait for a new configuration, but wake up periodically to update the `config_number` metric. Only one
+            # worker (the leader) reports it, and this worker may have become the leader.
             with contextlib.suppress(TimeoutError):
                 wait_read(watch.fileno(), timeout=POLL_SECONDS)
             if watch.read() is None:  # The history directory was deleted, so the gateway is shutting down.

@@ -110,7 +110,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ignore Ctrl-C; the worker stops this process by closing stdin.
     configure_helper_logging()
     if not (line := _read_line()):
-        return  # The worker exited before it sent the settings.
+        return  # The parent worker exited before it sent the settings.
     settings = json.loads(line)
     queue = SpanQueue(Region.attach(settings["region"]))
     exporter = OTLPSpanExporter(endpoint=settings["export"], headers=settings["headers"], timeout=settings["timeout"])

@@ -53,8 +53,8 @@ class Tracer:
         try:
             with contextlib.suppress(TimeoutError), gevent.Timeout(FLUSH_SECONDS, TimeoutError()):
                 if self._process is None and self._metrics.is_leader():
-                    # Start an exporter process just to flush the queued spans. None is running, and only the leader
-                    # worker starts one.
+                    # This worker is responsible for exporting spans but has no exporter process yet, so start one to
+                    # send the queued spans.
                     self._start()
                 if self._process is not None and self._process.poll() is None:
                     self._process.stdin.close()
@@ -106,8 +106,8 @@ class Tracer:
         )
         process.send_settings(options)
         self._process = process
-        # Read the exporter's output in a separate greenlet. `stop` kills the current one, which could lose a partly
-        # read line.
+        # Read the exporter's output in its own greenlet. `stop` kills the calling greenlet, and a report that it was
+        # reading at that moment would be lost.
         self._reader = gevent.spawn(self._read_reports, process)
 
     def _read_reports(self, process: Any) -> object:

@@ -27,7 +27,7 @@ RESOLVER_SETTINGS = ("targets", "resolve_interval")
 
 @dataclass(slots=True)
 class ManagedUpstream:
-    """An upstream with its resolver, health checker and reporter."""
+    """An upstream together with the objects that resolve its host names, check its health and log health changes."""
 
     model: UpstreamModel
     global_settings: tuple[int, ...]
