@@ -75,7 +75,9 @@ def test_init_process_forwards_signals_to_its_command(container: Container) -> N
 
 
 @pytest.mark.parametrize("wrapper", [(), ("setsid", "--ctty")], ids=["unshare", "session-leader"])
-def test_command_receives_ctrl_c_once_and_can_read_the_terminal(container: Container, wrapper: tuple[str, ...]) -> None:
+def test_command_under_the_init_process_receives_ctrl_c_once_and_can_read_the_terminal(
+    container: Container, wrapper: tuple[str, ...]
+) -> None:
     keyboard, terminal = os.openpty()
     try:
         attach = None if wrapper else lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0)
@@ -95,7 +97,7 @@ def test_command_receives_ctrl_c_once_and_can_read_the_terminal(container: Conta
         os.close(terminal)
 
 
-def test_ctrl_z_does_not_leave_the_command_suspended(container: Container) -> None:
+def test_init_process_resumes_its_command_after_ctrl_z(container: Container) -> None:
     keyboard, terminal = os.openpty()
     try:
         script = f"signal.signal(signal.SIGCONT, lambda *_: os._exit(7)); print('ready', flush=True){WAIT}"
@@ -108,7 +110,7 @@ def test_ctrl_z_does_not_leave_the_command_suspended(container: Container) -> No
         os.close(terminal)
 
 
-def test_helper_process_can_finish_after_the_command_has_exited(container: Container) -> None:
+def test_init_process_lets_leftover_children_clean_up_after_its_command_exits(container: Container) -> None:
     helper = "trap 'echo cleaned up >&2; exit' TERM; echo; while :; do sleep 0.01; done"
     script = f"subprocess.Popen(['sh', '-c', {helper!r}], stdout=subprocess.PIPE).stdout.readline()"
     start_script(container, f"input(); {script}", stdin=subprocess.PIPE)

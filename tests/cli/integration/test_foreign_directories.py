@@ -76,7 +76,7 @@ def make_unrelated(directory: Path) -> None:
         pytest.param(make_unrelated, "unrelated files such as 'photos'", id="unrelated"),
     ],
 )
-def test_store_and_its_commands_do_not_modify_a_directory_of_another_format(
+def test_lsm_store_and_store_cli_leave_a_data_directory_of_another_format_unchanged(
     make: Callable[[Path], object], description: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     other, ours, new = tmp_path / "other", tmp_path / "ours", tmp_path / "new"

@@ -237,7 +237,7 @@ def test_copied_revocation_file_survives_a_power_cut_once_the_gateway_has_loaded
 
 
 @ONLY_XFS
-def test_repointed_config_symlink_survives_a_power_cut_once_the_gateway_has_read_through_it(
+def test_new_target_of_a_config_symlink_survives_a_power_cut_once_the_gateway_has_loaded_it(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     for name in ("releases/old", "releases/new", "links"):

@@ -128,7 +128,7 @@ def test_reload_picks_up_new_hook_code_and_broken_hook_code_cannot_stop_the_mast
         assert gateway.serves(gateway.port)
 
 
-def test_reload_is_refused_if_an_import_exits_with_a_boot_error_status(
+def test_service_refuses_a_reload_and_keeps_serving_if_a_user_module_exits_on_import(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "exiting.py").write_text("import os\nos._exit(3)")

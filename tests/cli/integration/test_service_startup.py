@@ -29,7 +29,7 @@ def run(service: str, file: Path, before: str = "pass") -> subprocess.CompletedP
 
 
 @pytest.mark.parametrize("service", ["kv", "tasks"])
-def test_data_directory_is_created_and_locked_by_one_process(service: str, tmp_path: Path) -> None:
+def test_second_service_process_fails_to_start_on_a_data_directory_in_use(service: str, tmp_path: Path) -> None:
     settings = f"data: {tmp_path / 'missing/parent/data'}\n{SMALL[service]}"
     first = ServiceProcess(service, tmp_path / "first.yaml", write_settings(tmp_path / "first.yaml", settings))
     try:
@@ -46,7 +46,7 @@ def test_data_directory_is_created_and_locked_by_one_process(service: str, tmp_p
         first.stop()
 
 
-def test_missing_database_driver_is_a_settings_error(tmp_path: Path) -> None:
+def test_task_broker_exits_with_a_config_error_if_the_postgres_driver_is_missing(tmp_path: Path) -> None:
     write_settings(tmp_path / "tasks.yaml", "store: postgresql:///jobs\n")
     ended = run("tasks", tmp_path / "tasks.yaml", before="sys.modules['psycopg'] = None")
     assert ended.returncode == CONFIG

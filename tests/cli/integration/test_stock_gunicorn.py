@@ -137,7 +137,7 @@ def test_gateway_workers_share_one_rate_limit_across_a_reload(
 
 
 @pytest.mark.parametrize("stop", [signal.SIGHUP, signal.SIGTERM], ids=["HUP", "TERM"])
-def test_request_in_flight_finishes_after_signal(
+def test_gateway_finishes_an_in_flight_request_after_a_signal_stops_its_worker(
     start: Start, upstream: RawUpstream, tmp_path: Path, stop: signal.Signals
 ) -> None:
     port, control = free_ports(2)
@@ -180,7 +180,9 @@ def test_put_config_moves_the_admin_port_only_if_the_new_port_is_free(
 
 
 @pytest.mark.full
-def test_old_worker_serves_until_its_successor_is_ready(start: Start, upstream: RawUpstream, tmp_path: Path) -> None:
+def test_old_worker_keeps_serving_during_a_reload_until_the_new_worker_is_ready(
+    start: Start, upstream: RawUpstream, tmp_path: Path
+) -> None:
     port, control = free_ports(2)
     os.mkfifo(gate := tmp_path / "gate")
     hooks = tmp_path / "hooks.py"
@@ -221,7 +223,7 @@ def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
 
 
 @pytest.mark.full
-def test_idle_extra_kv_worker_waits_for_the_active_one_to_restart_the_descriptor_store_process(
+def test_standby_kv_worker_waits_for_the_active_worker_to_restart_a_killed_fd_store_process(
     start: Start, tmp_path: Path
 ) -> None:
     port, control = free_ports(2)
@@ -238,7 +240,7 @@ def test_idle_extra_kv_worker_waits_for_the_active_one_to_restart_the_descriptor
 
 
 @pytest.mark.full
-def test_worker_stopping_for_a_reload_restarts_the_killed_process_that_stores_descriptors(
+def test_kv_node_survives_a_reload_with_invalid_settings_after_its_fd_store_process_is_killed(
     start: Start, tmp_path: Path
 ) -> None:
     port, control = free_ports(2)
@@ -390,7 +392,7 @@ def test_unprivileged_workers_bind_unix_sockets_and_refuse_config_changes_that_n
         assert file.read_text() == settings
 
 
-def test_publication_reaches_clients_on_both_workers(start: Start) -> None:
+def test_realtime_publication_reaches_clients_connected_to_different_gunicorn_workers(start: Start) -> None:
     port, control = free_ports(2)
     settings = f"control: 127.0.0.1:{control}\napi_key: {KEY}\n{OPEN}"
     server = start("realtime", settings, control, "-w", "2", "-b", f"127.0.0.1:{port}")
@@ -443,7 +445,7 @@ def test_kv_data_survives_kill_and_reload_and_a_second_gunicorn_worker_stays_idl
 
 
 @pytest.mark.full
-def test_worker_that_is_stopped_before_it_has_signal_handlers_exits(start: Start, tmp_path: Path) -> None:
+def test_worker_exits_if_sigterm_arrives_before_its_signal_handlers_are_installed(start: Start, tmp_path: Path) -> None:
     """gunicorn loses such a signal. After two quick reloads, the stale worker would keep the data directory locked."""
     port, control = free_ports(2)
     hooks = tmp_path / "hooks.py"
@@ -456,7 +458,7 @@ def test_worker_that_is_stopped_before_it_has_signal_handlers_exits(start: Start
 
 
 @pytest.mark.full
-def test_start_up_error_goes_to_the_error_log(tmp_path: Path) -> None:
+def test_port_conflict_at_startup_is_written_to_the_gunicorn_error_log(tmp_path: Path) -> None:
     port, control = free_ports(2)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         settings = f"listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{taken.getsockname()[1]}\n"

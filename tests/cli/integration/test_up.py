@@ -86,7 +86,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     assert "Traceback" not in "\n".join(instance.lines)
 
 
-def test_log_states_the_limits_of_each_service_once(up: Up) -> None:
+def test_fastcore_up_logs_the_resource_limits_of_each_service_once_at_startup(up: Up) -> None:
     def services() -> list[str]:
         return sorted(re.findall(r"(\w+) limits: CPUs .* open-file limit", "\n".join(up.lines)))
 
@@ -204,13 +204,13 @@ def test_demos_work_in_a_browser_through_the_gateway(up: Up, tmp_path: Path) -> 
         browser.close()
 
 
-def test_printed_redis_cli_command_works_and_kv_data_stays_below_50_mib(up: Up) -> None:
+def test_redis_cli_example_printed_by_fastcore_up_succeeds_and_kv_data_stays_below_50_mib(up: Up) -> None:
     result = subprocess.run(shlex.split(up.command("redis-cli")), capture_output=True, text=True, check=True)
     assert result.stdout == "OK\n"
     assert sum(file.stat().st_size for file in (up.directory / "var/kv").iterdir()) < 50 << 20
 
 
-def test_printed_curl_commands_and_job_page_work(up: Up) -> None:
+def test_curl_examples_and_job_page_url_printed_by_fastcore_up_succeed(up: Up) -> None:
     examples = up.lines[up.lines.index("Try:") + 1 :]
     for line in examples[: examples.index("")]:
         if line.strip().startswith("curl") and "|" not in line:

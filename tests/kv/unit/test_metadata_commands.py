@@ -3,8 +3,7 @@
 import msgspec
 import pytest
 
-from fastcore.hashing import crc16_slot
-from fastcore_services.kv.cluster.metadata import commands
+from fastcore_services.kv.cluster import messages
 from fastcore_services.kv.cluster.metadata.commands import (
     Assign,
     CommandRejectedError,
@@ -49,7 +48,7 @@ def small_cluster() -> Cluster:
 )
 def test_invalid_metadata_command_is_rejected_with_a_reason(command, reason):
     with pytest.raises(CommandRejectedError, match=reason):
-        apply(small_cluster(), commands.decode(commands.encode(command)))
+        apply(small_cluster(), messages.decode(messages.encode(messages.CommandRequest(1, command))).command)
 
 
 @pytest.mark.parametrize(
@@ -80,17 +79,14 @@ def test_rejoining_node_keeps_its_draining_state():
 
 @pytest.mark.parametrize("host", ["", "a b", "a\n", "x" * 254])
 def test_join_with_an_invalid_host_name_is_rejected(host):
-    with pytest.raises(msgspec.ValidationError, match=r"\$\.node\.host"):
-        commands.decode(commands.encode(Join(Node(4, host, 1))))
+    with pytest.raises(msgspec.ValidationError, match=r"\$\[2\]\.node\.host"):
+        messages.decode(messages.encode(messages.CommandRequest(1, Join(Node(4, host, 1)))))
 
 
 def test_every_hash_slot_belongs_to_exactly_one_group():
     cluster = initial_metadata(NODES, groups=100)
     ranges = sorted(group.slots for group in cluster.groups.values() if group.slots)
     assert [slot for first, last in ranges for slot in range(first, last + 1)] == list(range(SLOTS))
-    for key in ("a", "user:{17}:name", b"{17}"):
-        first, last = cluster.groups[cluster.group_of(key)].slots
-        assert first <= crc16_slot(key) <= last
 
 
 def test_failed_node_that_may_have_applied_a_skipped_log_entry_must_be_removed_before_rejoining():

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from fastcore_services.kv.cluster import messages
 from fastcore_services.kv.cluster.metadata import commands, state
 from fastcore_services.kv.cluster.metadata.commands import (
     Assign,
@@ -158,7 +159,9 @@ class World:
         reports = self.reports()
         plan = plan_actions(self.cluster, reports, self.downtime, self.PLANNER_OPTIONS)
         for command in plan.commands:
-            self.cluster = apply(self.cluster, commands.decode(commands.encode(command)))
+            self.cluster = apply(
+                self.cluster, messages.decode(messages.encode(messages.CommandRequest(1, command))).command
+            )
             self.moves += isinstance(command, Move)
         for group, leader, to in plan.transfers:
             assert self.leaders[group] == leader and to in self.members[group][1]

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from fastcore_services.cli.commands.common import command
+from fastcore_services.cli.commands.common import command, parse_argument, positive
 from fastcore_services.common.config.units import format_duration, parse_duration
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 
@@ -69,19 +69,9 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.set_defaults(run=run)
 
 
-def positive(text: str) -> int:
-    """Parse a positive integer argument."""
-    if not text.isdigit() or int(text) == 0:
-        raise argparse.ArgumentTypeError(f"{text!r} must be a positive integer")
-    return int(text)
-
-
 def duration(text: str) -> int:
     """Parse a non-zero duration argument and return it in milliseconds."""
-    try:
-        milliseconds = parse_duration(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
+    milliseconds = parse_argument(parse_duration, text)
     if milliseconds == 0:
         raise argparse.ArgumentTypeError(f"the duration must be longer than {format_duration(0)}")
     return milliseconds

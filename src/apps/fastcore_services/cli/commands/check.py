@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from fastcore_services.cli.commands.common import command
+from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.loader import Loaded
-from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.runtime.exits import CONFIG, OK, USAGE, CommandError
 
 COUNTED = {"gateway": ("routes", "upstreams"), "tasks": (), "realtime": ("namespaces",), "kv": ()}
@@ -71,10 +71,8 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _load(service: str, file: str) -> Loaded[Any]:
-    try:
+    with translate_settings_errors():
         loaded: Loaded[Any] = importlib.import_module(f"fastcore_services.{service}.config").load_settings(file)
-    except FileError as error:
-        raise file_error(error) from None
     return loaded
 
 

@@ -1,24 +1,32 @@
-"""Argument parsing helpers that the subcommands share."""
+"""Argument parsing and output helpers that the subcommands share."""
 
 import argparse
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Sequence
 from os import PathLike
-from typing import Any
+from typing import TYPE_CHECKING, TypeVar
 
 from fastcore import directories
-from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.runtime.exits import CONFIG, EXIT_STATUSES, CommandError
+
+if TYPE_CHECKING:
+    from fastcore_services.common.config.service_settings import Flags
+
+T = TypeVar("T")
 
 
 def command(
-    subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]", name: str, summary: str, examples: str
+    subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]",
+    name: str,
+    summary: str,
+    examples: str,
+    exit_statuses: str = EXIT_STATUSES,
 ) -> argparse.ArgumentParser:
     """Add and return a subcommand parser whose help ends with `examples` and the exit statuses."""
     return subparsers.add_parser(
         name,
         help=summary,
         description=summary,
-        epilog=f"examples:\n{examples}\n\n{EXIT_STATUSES}",
+        epilog=f"examples:\n{examples}\n\n{exit_statuses}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
 
@@ -35,13 +43,42 @@ def add_service_flags(parser: argparse.ArgumentParser, config_variable: str) -> 
     )
 
 
-def flags(arguments: argparse.Namespace) -> Mapping[Path, tuple[str, Any]]:
-    """Return the service flags that were given, as {setting path: (flag name, value)}."""
+def flags(arguments: argparse.Namespace, *extra: str) -> "Flags":
+    """Return the settings given on the command line, as {setting path: (flag name, value)}.
+
+    This covers --workers, --listen, --control and the flags named in `extra`.
+    """
     return {
         (name,): (f"--{name}", value)
-        for name in ("workers", "listen", "control")
+        for name in ("workers", "listen", "control", *extra)
         if (value := getattr(arguments, name, None)) is not None
     }
+
+
+def positive(text: str) -> int:
+    """Parse a command-line argument that must be a positive integer."""
+    if not text.isdigit() or int(text) == 0:
+        raise argparse.ArgumentTypeError(f"must be a positive integer, not {text!r}")
+    return int(text)
+
+
+def parse_argument(parse: Callable[[str], T], text: str) -> T:
+    """Return `parse(text)`. A ValueError is converted so that argparse prints its message instead of a generic one."""
+    try:
+        return parse(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def format_table(rows: Sequence[Sequence[str]], text_columns: int) -> Iterator[str]:
+    """Yield the lines of a table. The first `text_columns` columns are aligned left, and the others right."""
+    widths = [max(len(row[i]) for row in rows) for i in range(len(rows[0]))]
+    for cells in rows:
+        aligned = [
+            cell.ljust(width) if i < text_columns else cell.rjust(width)
+            for i, (cell, width) in enumerate(zip(cells, widths, strict=True))
+        ]
+        yield "  ".join(aligned).rstrip()
 
 
 def refuse_database_directory(path: PathLike[str]) -> None:

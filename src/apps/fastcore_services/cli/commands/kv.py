@@ -66,8 +66,4 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 def run(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv` and return its exit status."""
-    given = dict(flags(arguments))
-    for name in ("data", "write", "read"):
-        if (value := getattr(arguments, name)) is not None:
-            given[(name,)] = (f"--{name}", value)
-    return run_service(SERVICE, arguments.config, given)
+    return run_service(SERVICE, arguments.config, flags(arguments, "data", "write", "read"))

@@ -6,11 +6,10 @@ import os
 from typing import Any
 
 from fastcore import logformat, logstream
-from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.service_settings import Flags
-from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.runtime import listeners, process_log
-from fastcore_services.common.runtime.exits import CONFIG, OK, CommandError
+from fastcore_services.common.runtime.exits import OK
 from fastcore_services.common.runtime.gunicorn_app import ServiceApplication
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
 
@@ -20,17 +19,13 @@ def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags)
     process_log.install()
     file = file or os.environ.get(service.config_variable)
     launches = (Launch(file, flags, is_reload=number > 0) for number in itertools.count())
-    try:
+    with translate_settings_errors():
         loaded = service.load_settings(file, flags)
         settings: Any = loaded.settings
         logformat.configure(settings.log_level, settings.log_format)
         if not listeners.is_inherited():
             listeners.probe(service.addresses(settings))
         application = ServiceApplication(lambda: service.plan(next(launches)), single_worker=service.single_worker)
-    except FileError as error:
-        raise file_error(error) from None
-    except InvalidSettingsError as error:
-        raise CommandError(str(error), CONFIG) from None
     logstream.install()
     for warning in loaded.warnings:
         logging.getLogger("fastcore").warning("%s", warning)

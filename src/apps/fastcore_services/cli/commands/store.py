@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fastcore import directories
+from fastcore_services.cli.commands.common import command, format_table, parse_argument, positive
 from fastcore_services.cli.dump_format import json_line, text_line, unescaped
 from fastcore_services.common.runtime.exits import FAILED, OK, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
@@ -43,7 +44,7 @@ next steps:
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the `store` command and its actions."""
-    parser = _parser(subparsers, "store", SUMMARY, EXAMPLES)
+    parser = command(subparsers, "store", SUMMARY, EXAMPLES, EXIT_STATUSES)
     actions = parser.add_subparsers(metavar="ACTION", required=True)
     _add_verify(actions)
     _add_stats(actions)
@@ -54,18 +55,6 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     _add_restore(actions)
 
 
-def _parser(
-    subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]", name: str, summary: str, examples: str
-) -> argparse.ArgumentParser:
-    return subparsers.add_parser(
-        name,
-        help=summary,
-        description=summary,
-        epilog=f"examples:\n{examples}\n\n{EXIT_STATUSES}",
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-
-
 def _action(
     actions: "argparse._SubParsersAction[argparse.ArgumentParser]",
     name: str,
@@ -73,7 +62,7 @@ def _action(
     examples: str,
     run: Callable[[argparse.Namespace], int],
 ) -> argparse.ArgumentParser:
-    parser = _parser(actions, name, summary, examples)
+    parser = command(actions, name, summary, examples, EXIT_STATUSES)
     parser.set_defaults(run=lambda arguments: _run_action(run, arguments))
     return parser
 
@@ -107,17 +96,8 @@ def _open(arguments: argparse.Namespace) -> "Store":
     return Store(arguments.dir, create_if_missing=False, segment_bytes=1 << 20, ballast=False)
 
 
-def _positive(text: str) -> int:
-    if not text.isdigit() or int(text) == 0:
-        raise argparse.ArgumentTypeError(f"{text!r} must be a positive integer")
-    return int(text)
-
-
 def _key(text: str) -> bytes:
-    try:
-        return unescaped(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
+    return parse_argument(unescaped, text)
 
 
 def _count(n: int, noun: str) -> str:
@@ -182,8 +162,8 @@ def _advise_kv_repair(directory: str) -> str:
     """
     for store in Path(directory).absolute(), Path(directory).resolve():
         if store.name == "available" and directories.identify(store.parent) is directories.Format.KV:
-            command = f"fastcore kv repair --data {shlex.quote(str(store.parent))}"
-            return f"this store belongs to a key-value node; to repair it, stop the node and run `{command}`"
+            repair = f"fastcore kv repair --data {shlex.quote(str(store.parent))}"
+            return f"this store belongs to a key-value node; to repair it, stop the node and run `{repair}`"
     return ""
 
 
@@ -287,14 +267,7 @@ def _table(stats: "StoreStats") -> str:
     rows: list[tuple[str, ...]] = [("keyspace", "level", "tables", "bytes", "entries", "deletions")]
     for name, keyspace in sorted(stats.keyspaces.items()):
         rows += _keyspace_rows(name, keyspace)
-    widths = [max(len(row[i]) for row in rows) for i in range(len(rows[0]))]
-    lines = [
-        "  ".join(
-            cell.ljust(width) if i < 2 else cell.rjust(width)
-            for i, (cell, width) in enumerate(zip(row, widths, strict=True))
-        )
-        for row in rows
-    ]
+    lines = list(format_table(rows, text_columns=2))
     log = stats.log
     lines.append("")
     lines.append(
@@ -302,7 +275,7 @@ def _table(stats: "StoreStats") -> str:
     )
     lines.append(f"manifest  {readable_bytes(stats.manifest_bytes)}")
     lines.append(f"sequence  {stats.sequence:,}")
-    return "\n".join(line.rstrip() for line in lines)
+    return "\n".join(lines)
 
 
 def _keyspace_rows(name: str, keyspace: "KeyspaceStats") -> list[tuple[str, ...]]:
@@ -335,7 +308,7 @@ json: one object per line with "key" and "value", or "key_base64" and "value_bas
     parser.add_argument("--prefix", type=_key, metavar="KEY", help="print only keys with this prefix")
     parser.add_argument("--from", type=_key, dest="start", metavar="KEY", help="start of the key range (inclusive)")
     parser.add_argument("--to", type=_key, dest="stop", metavar="KEY", help="end of the key range (exclusive)")
-    parser.add_argument("--limit", type=_positive, metavar="N", help="print at most N entries")
+    parser.add_argument("--limit", type=positive, metavar="N", help="print at most N entries")
     parser.add_argument("--reverse", action="store_true", help="print in descending key order")
     parser.add_argument("--format", choices=("text", "json"), default="text", help="output format (default: text)")
 
@@ -398,7 +371,7 @@ def _add_backup(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") 
     parser.add_argument("dir", metavar="DIR", nargs="?", help="the store's directory (omit with --list)")
     parser.add_argument("backups", metavar="BACKUPS", help="the backup directory; created if it does not exist")
     parser.add_argument(
-        "--keep", type=_positive, metavar="N", help="after the backup, remove all but the newest N backups"
+        "--keep", type=positive, metavar="N", help="after the backup, remove all but the newest N backups"
     )
     parser.add_argument("--list", action="store_true", help="list the existing backups instead of creating one")
 
@@ -433,7 +406,7 @@ Every block is checked first, unless --no-verify is given."""
     parser = _action(actions, "restore", "Restore a store from a backup.", examples, _restore)
     parser.add_argument("backups", metavar="BACKUPS", help="the backup directory")
     parser.add_argument("path", metavar="PATH", help="a new or empty directory, such as the root of a new volume")
-    parser.add_argument("--number", type=_positive, metavar="N", help="the backup to restore (default: the newest)")
+    parser.add_argument("--number", type=positive, metavar="N", help="the backup to restore (default: the newest)")
     parser.add_argument(
         "--no-verify",
         action="store_true",

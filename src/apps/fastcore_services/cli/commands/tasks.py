@@ -32,8 +32,4 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    given = dict(flags(arguments))
-    for name in ("data", "store", "grpc"):
-        if (value := getattr(arguments, name)) is not None:
-            given[(name,)] = (f"--{name}", value)
-    return run_service(SERVICE, arguments.config, given)
+    return run_service(SERVICE, arguments.config, flags(arguments, "data", "store", "grpc"))

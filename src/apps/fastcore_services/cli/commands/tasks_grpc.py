@@ -6,10 +6,9 @@ import sys
 
 from fastcore import logstream
 from fastcore_services.cli.commands.common import command, flags
-from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.config.settings_file import FileError, file_error
+from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.runtime import listeners, process_log
-from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, CommandError
+from fastcore_services.common.runtime.exits import OK, UNAVAILABLE, CommandError
 
 EXAMPLES = """\
   fastcore tasks-grpc --proto > fastcore_tasks_v1.proto      export the schema to generate clients
@@ -45,15 +44,8 @@ def run(arguments: argparse.Namespace) -> int:
     # This import is deferred so that other commands do not load gRPC or the SDK.
     from fastcore_services.tasks.rpc.server_config import checked
 
-    given = dict(flags(arguments))
-    if arguments.broker is not None:
-        given[("broker",)] = ("--broker", arguments.broker)
-    try:
-        settings = checked(arguments.config or os.environ.get(CONFIG_VARIABLE), given)
-    except FileError as error:
-        raise file_error(error) from None
-    except InvalidSettingsError as error:
-        raise CommandError(str(error), CONFIG) from None
+    with translate_settings_errors():
+        settings = checked(arguments.config or os.environ.get(CONFIG_VARIABLE), flags(arguments, "broker"))
     listeners.probe(settings.listen)
     from fastcore_services.tasks.rpc.server import serve
 

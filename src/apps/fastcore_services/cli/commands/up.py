@@ -16,9 +16,8 @@ from fastcore._internal.descriptors import INHERITED_FILES_MAX, raise_file_limit
 from fastcore_services.cli import supervisor
 from fastcore_services.cli.commands.common import add_service_flags, command, flags, refuse_database_directory
 from fastcore_services.cli.commands.up_files import Files
+from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.supervisor import Child
-from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CONFIG, CommandError
@@ -71,12 +70,8 @@ def run(arguments: argparse.Namespace) -> int:
         )
     config = arguments.config or os.environ.get(CONFIG_VARIABLE)
     files = Files(Path(arguments.var))
-    try:
+    with translate_settings_errors():
         settings = checked(config or files.find_modified_gateway(), flags(arguments)).settings
-    except FileError as error:
-        raise file_error(error) from None
-    except InvalidSettingsError as error:
-        raise CommandError(str(error), CONFIG) from None
     assert settings is not None
     raise_file_limit(INHERITED_FILES_MAX)
     refuse_database_directory(Path(arguments.var))

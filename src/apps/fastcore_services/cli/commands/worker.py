@@ -5,10 +5,10 @@ import inspect
 import os
 import traceback
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 from fastcore.logformat import LogFormat, LogLevel
-from fastcore_services.cli.commands.common import command
+from fastcore_services.cli.commands.common import command, parse_argument, positive
 from fastcore_services.common.config.units import parse_address, parse_duration, parse_size
 from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, USAGE, CommandError
 
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from fastcore.tasks._worker.settings import GroupConfig, Pool, Settings
     from fastcore.tls import ServerContext
 
-T = TypeVar("T")
 
 ENV_PREFIX = "FASTCORE_WORKER_"
 RENAMED_FLAGS = {"--wait": "--target-wait", "--cleanup": "--cleanup-timeout", "--timeout": "--heartbeat-timeout"}
@@ -72,13 +71,13 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     flag(
         "--concurrency",
         "number of processes, or concurrent jobs per process for the other pools",
-        type=_count,
+        type=positive,
         metavar="N",
     )
     flag(
         "--workers",
         "number of processes for the threads, greenlets and asyncio pools (default: 1)",
-        type=_count,
+        type=positive,
         metavar="N",
     )
     flag(
@@ -125,7 +124,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         type=_seconds,
         metavar="TIME",
     )
-    flag("--max-jobs", "replace a process after this many jobs", type=_count, metavar="N")
+    flag("--max-jobs", "replace a process after this many jobs", type=positive, metavar="N")
     flag("--max-memory", "gracefully replace a process that uses more memory than this", type=_size, metavar="SIZE")
     flag(
         "--kill-memory",
@@ -149,12 +148,6 @@ def _variable(flag: str) -> str:
     return ENV_PREFIX + flag.removeprefix("--").replace("-", "_").upper()
 
 
-def _count(text: str) -> int:
-    if not text.isdigit() or int(text) == 0:
-        raise argparse.ArgumentTypeError(f"must be a positive integer, not {text!r}")
-    return int(text)
-
-
 def _range(text: str) -> tuple[int, int]:
     min_children, _, max_children = text.partition(":")
     if not (
@@ -168,25 +161,18 @@ def _range(text: str) -> tuple[int, int]:
 
 
 def _seconds(text: str) -> float:
-    return _read(parse_duration, text) / 1000
+    return parse_argument(parse_duration, text) / 1000
 
 
 def _size(text: str) -> int:
-    return _read(parse_size, text)
+    return parse_argument(parse_size, text)
 
 
 def _address(text: str) -> tuple[str, int]:
-    address = _read(parse_address, text)
+    address = parse_argument(parse_address, text)
     if address.path:
         raise argparse.ArgumentTypeError("must be a TCP address HOST:PORT, not a Unix socket")
     return address.host, address.port
-
-
-def _read(parse: Callable[[str], T], text: str) -> T:
-    try:
-        return parse(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _one_of(literal: Any) -> Callable[[str], str]:
@@ -276,7 +262,7 @@ def settings(arguments: argparse.Namespace) -> "Settings":
 def _dedicated_group(names: str, spec: str) -> "GroupConfig":
     pool, has_number, number = spec.partition(":")
     try:
-        jobs = _count(number) if has_number else None
+        jobs = positive(number) if has_number else None
     except argparse.ArgumentTypeError as error:
         raise CommandError(f"--queue {names}={spec}: {error}", USAGE) from None
     return _group(names.split(","), pool, jobs)

@@ -9,8 +9,8 @@ from fastcore import logstream
 from fastcore_services.cli import supervisor
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.node_directory import PEERS_SECRET, create_cluster, free_ports, preparing, write_secret
+from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.supervisor import Child
-from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CONFIG, CommandError
 from fastcore_services.common.runtime.helper_process import helper_command
@@ -49,10 +49,8 @@ def run(arguments: argparse.Namespace) -> int:
             "or choose another directory with --data",
             CONFIG,
         )
-    try:
+    with translate_settings_errors():
         nodes = [settings for file in files if (settings := checked(str(file)).settings)]
-    except InvalidSettingsError as error:
-        raise CommandError(str(error), CONFIG) from None
     listeners.probe(address for node in nodes for address in node.addresses())
     logstream.install()
     return supervisor.run(

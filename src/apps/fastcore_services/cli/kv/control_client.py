@@ -11,13 +11,12 @@ from typing import Any
 import msgspec
 
 from fastcore_services.cli.commands.common import flags
-from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.referenced_files import describe_error
-from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.control.client import connect, pinned_context
 from fastcore_services.common.control.guard import bearer_header
-from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, UNAVAILABLE, CommandError
+from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.view import ClusterView
 from fastcore_services.kv.config import CONFIG_VARIABLE, checked
 
@@ -52,12 +51,8 @@ class ControlClient:
     """A client of the control plane that the command-line flags or the config file select."""
 
     def __init__(self, arguments: argparse.Namespace):
-        try:
+        with translate_settings_errors():
             settings = checked(arguments.config or os.environ.get(CONFIG_VARIABLE), flags(arguments)).settings
-        except FileError as error:
-            raise file_error(error) from None
-        except InvalidSettingsError as error:
-            raise CommandError(str(error), CONFIG) from None
         assert settings is not None
         self._address = settings.control
         self._token = settings.control_token or settings.password

@@ -12,8 +12,8 @@ from typing import Any
 
 from fastcore import durable
 from fastcore_services.cli.commands.common import refuse_database_directory
+from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.damage import with_end_marker
-from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, CommandError
 from fastcore_services.kv.cluster import node_record
@@ -79,10 +79,8 @@ def write_settings(file: Path, settings: Mapping[str, Any]) -> None:
 
 def bootstrap_nodes(files: Sequence[Path]) -> str:
     """Initialize the data directories of a new cluster, given each node's config file. Return the cluster ID."""
-    try:
+    with translate_settings_errors():
         return bootstrap_local([settings for file in files if (settings := checked(str(file)).settings)])
-    except InvalidSettingsError as error:
-        raise CommandError(str(error), CONFIG) from None
 
 
 def create_cluster(nodes: Mapping[Path, Mapping[str, Any]]) -> str:

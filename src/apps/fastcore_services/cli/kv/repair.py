@@ -6,9 +6,8 @@ import re
 from pathlib import Path
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.config.settings_file import FileError, file_error
-from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, OK, USAGE, CommandError
+from fastcore_services.cli.settings_errors import translate_settings_errors
+from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.kv.cluster.metadata.state import EntryId
 from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked
 
@@ -117,11 +116,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _load_settings(file: str | None) -> Kv:
-    try:
+    with translate_settings_errors():
         settings = checked(file or os.environ.get(CONFIG_VARIABLE), {}).settings
-    except FileError as error:
-        raise file_error(error) from None
-    except InvalidSettingsError as error:
-        raise CommandError(str(error), CONFIG) from None
     assert settings is not None
     return settings

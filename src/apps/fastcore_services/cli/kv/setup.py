@@ -72,24 +72,15 @@ def init(arguments: argparse.Namespace) -> int:
             write_secret(directory / CLIENTS_SECRET)
         peer, settings = _make_settings(directory, arguments, arguments.host, secret, {"node": 1})
         cluster_id = create_cluster({file: settings})
-    copy_step = [] if address.is_loopback else [f"  scp {shlex.quote(str(directory))}/*.secret MACHINE:DIR/"]
-    join_flags = (
-        f"--secrets {shlex.quote(str(directory))} --dir {shlex.quote(str(directory))}-2"
-        if address.is_loopback
-        else "--dir DIR"
-    )
-    print(
-        "\n".join(
-            [
-                f"Bootstrapped cluster {cluster_id}. Start its first node:",
-                f"  fastcore kv -c {shlex.quote(str(file))}",
-                "",
-                "Prepare each additional node:",
-                *copy_step,
-                f"  fastcore kv join {peer} {join_flags}",
-            ]
-        )
-    )
+    quoted = shlex.quote(str(directory))
+    print(f"Bootstrapped cluster {cluster_id}. Start its first node:")
+    print(f"  fastcore kv -c {shlex.quote(str(file))}")
+    print("\nPrepare each additional node:")
+    if address.is_loopback:
+        print(f"  fastcore kv join {peer} --secrets {quoted} --dir {quoted}-2")
+    else:
+        print(f"  scp {quoted}/*.secret MACHINE:DIR/")
+        print(f"  fastcore kv join {peer} --dir DIR")
     return OK
 
 

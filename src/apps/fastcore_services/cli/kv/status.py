@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from fastcore_services.cli.commands.common import command
+from fastcore_services.cli.commands.common import command, format_table
 from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
 from fastcore_services.common.runtime.exits import FAILED, OK
 from fastcore_services.common.runtime.progress import readable_bytes
@@ -73,7 +73,7 @@ def format_status(cluster: ClusterView) -> Iterator[str]:
         yield f"Cluster {cluster.cluster_id}"
         yield f"{len(cluster.nodes)} nodes, {len(groups)} groups of keys, {cluster.replicas} replicas of each"
         yield ""
-        yield from format_table([HEADER, *(format_row(node) for node in cluster.nodes)])
+        yield from format_table([HEADER, *(format_row(node) for node in cluster.nodes)], text_columns=4)
         yield ""
     yield from _describe_moves(cluster)
     for diagnostic in diagnose_cluster(cluster):
@@ -106,17 +106,6 @@ def format_row(node: NodeView) -> tuple[str, ...]:
         f"{node.lag:,}",
         f"{node.load} %",
     )
-
-
-def format_table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    """Yield the lines of a table, with text columns aligned left and numeric columns aligned right."""
-    widths = [max(len(format_row[i]) for format_row in rows) for i in range(len(rows[0]))]
-    for cells in rows:
-        aligned = [
-            cell.ljust(width) if i < 4 else cell.rjust(width)
-            for i, (cell, width) in enumerate(zip(cells, widths, strict=True))
-        ]
-        yield "  ".join(aligned).rstrip()
 
 
 def _describe_moves(cluster: ClusterView) -> Iterator[str]:

@@ -63,21 +63,9 @@ class Plane:
         if node is None:
             return {}
         stats = node.stats()
-        shown = (
-            "clients",
-            "blocked",
-            "subscribers",
-            "keys",
-            "expires",
-            "bytes",
-            "log_bytes",
-            "commands",
-            *(
-                ("groups", "led_groups", "groups_without_leader", "connected")
-                if self._service.settings.is_clustered
-                else ()
-            ),
-        )
+        shown = ["clients", "blocked", "subscribers", "keys", "expires", "bytes", "log_bytes", "commands"]
+        if self._service.settings.is_clustered:
+            shown += ["groups", "led_groups", "groups_without_leader", "connected"]
         return {"node": node.id} | {name: stats[name] for name in shown}
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:

@@ -26,6 +26,7 @@ from fastcore_services.kv.repair.diagnosis import Diagnosis, truncated
 from fastcore_services.kv.repair.directory import RepairError, repair_command
 from fastcore_services.kv.repair.replay import Outcome, replay
 
+REPLAY_DIFFERED = "a log entry that was applied during the diagnosis failed on the second replay; run the repair again"
 FIRST_INDEX = 2
 """The lowest log index for a rebuilt snapshot. It must exceed 1, the index at which a new Raft group starts."""
 
@@ -227,9 +228,7 @@ def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
         # hold every write ever made, so a later repair could wrongly use it in place of a damaged snapshot.
         end = create_log(staged, (max(diagnosis.log.beyond, source.position) + 8) // 8 * 8)
         if replay(source, diagnosis.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
-            raise RepairError(
-                "a log entry that was applied during the diagnosis failed on the second replay; run the repair again"
-            )
+            raise RepairError(REPLAY_DIFFERED)
         durable.write(staged / node_record.SERVER_ID_FILE, diagnosis.node_name or secrets.token_hex(20).encode())
         leaderless.rebuild(_leaderless_sources(diagnosis), staged)
 
@@ -265,10 +264,7 @@ def _rebuild_groups(
                 continue
             skip = {*origin.outcomes[number].unappliable, *origin.agreed_skips(number)}
             if replay(origin.sources[number], diagnosis.timeout, skip, save).unappliable:
-                raise RepairError(
-                    "a log entry that was applied during the diagnosis failed on the second replay; run the "
-                    "repair again"
-                )
+                raise RepairError(REPLAY_DIFFERED)
         create_log(staged, 0)
         durable.write(staged / node_record.SERVER_ID_FILE, b"%040x" % identity.node)
         node_record.save(staged, replace(identity, unappliable=()))
@@ -307,7 +303,8 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
     old, node = diagnosis.cluster, diagnosis.node_id
     if old is None or node not in old.nodes:
         raise RepairError(
-            "cannot force a new cluster: the directory has no cluster metadata that names this node; use another node's directory"
+            "cannot force a new cluster: the directory has no cluster metadata that names this node; "
+            "use another node's directory"
         )
     me = replace(old.nodes[node], draining=False, failed=False, replaced=False)
     groups = {number: Group((node,), (node,), group.slots) for number, group in old.groups.items()}

@@ -1,14 +1,14 @@
 """Routes and API key check for `POST /api/<method>`."""
 
 import hmac
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 import falcon
 
 from fastcore_services.common.control import openapi, problems
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.realtime.api.methods import Method, Methods
+from fastcore_services.realtime.api.documents import Documents
+from fastcore_services.realtime.api.methods import Methods
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.collab.room_manager import RoomManager
@@ -23,7 +23,7 @@ def create_app(node: "Node", rooms: "RoomManager | None" = None) -> "falcon.App[
     key = node.settings.api_key.get_secret_value() if node.settings.api_key else None
     app: falcon.App[Any, Any] = falcon.App(middleware=[KeyGuard(key)])
     problems.install(app)
-    methods = Methods(node, _document_methods(rooms) if rooms is not None else {})
+    methods = Methods(node, Documents(rooms).table if rooms is not None else {})
     endpoints = [
         Endpoint(
             f"/api/{name}",
@@ -44,13 +44,6 @@ def create_app(node: "Node", rooms: "RoomManager | None" = None) -> "falcon.App[
     endpoints.append(Endpoint(OPENAPI_PATH, "Return this OpenAPI document.", describe))
     openapi.add_routes(app, endpoints)
     return app
-
-
-def _document_methods(rooms: "RoomManager") -> Mapping[str, Method]:
-    # Imported lazily, because it is only needed if collaborative editing is enabled.
-    from fastcore_services.realtime.api.documents import Documents
-
-    return Documents(rooms).table
 
 
 def _handler(methods: Methods, name: str) -> openapi.Handler:

@@ -1,6 +1,7 @@
 """The methods of the server API. Each returns its `result` as encoded JSON, or raises CommandError."""
 
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -11,7 +12,7 @@ from fastcore_services.realtime.core import claims, codes
 from fastcore_services.realtime.core.codes import CommandError, ErrorCode
 from fastcore_services.realtime.core.messages import UNSET, ClientInfo, encode, one_line
 from fastcore_services.realtime.core.publications import Entry, Position
-from fastcore_services.realtime.data.request_handlers import history_object, presence_object, run_function, stats_object
+from fastcore_services.realtime.data.request_handlers import presence_object, read_history, run_function, stats_object
 from fastcore_services.realtime.engine.base import EngineError
 
 if TYPE_CHECKING:
@@ -132,11 +133,7 @@ class Methods:
     def history(self, request: requests.History) -> bytes:
         options = self._options(request.channel, "history_size")
         limit = options.history_size if request.limit < 0 else min(request.limit, options.history_size)
-        since = Position(request.since.offset, request.since.epoch) if request.since is not None else None
-        publications, position = self._node.engine.history(request.channel, options, since, limit, request.reverse)
-        if since is not None and since.epoch not in ("", position.epoch):
-            raise CommandError(codes.UNRECOVERABLE_POSITION)
-        return history_object(publications, position)
+        return read_history(self._node, request.channel, options, request.since, limit, request.reverse)
 
     def history_remove(self, request: requests.Channel) -> bytes:
         self._options(request.channel, "history_size")
@@ -144,10 +141,9 @@ class Methods:
         return b"{}"
 
     def channels(self, request: requests.Channels) -> bytes:
-        totals: dict[str, int] = {}
+        totals: Counter[str] = Counter()
         for counts in self._node.query("channels", pattern=request.pattern):
-            for channel, count in counts.items():
-                totals[channel] = totals.get(channel, 0) + count
+            totals.update(counts)
         return encode({"channels": {name: {"num_clients": count} for name, count in totals.items()}})
 
     def info(self, request: requests.Info) -> bytes:

@@ -5,6 +5,7 @@ echo every update back to the server, so entries that are not newer must be drop
 """
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from fastcore_services.realtime.collab.protocol import (
@@ -38,17 +39,14 @@ class Entry(NamedTuple):
         return number(self.client_id) + number(self.clock) + block(self.state)
 
 
+@dataclass(slots=True, eq=False)
 class ClientState:
     """A client's latest awareness entry, with its owning connection and the time of its last renewal."""
 
-    __slots__ = ("editor", "entry", "updated_at")
-
-    def __init__(self, entry: Entry, editor: Any, updated_at: float):
-        self.entry = entry
-        """The client's latest awareness entry."""
-        self.editor = editor
-        """The connection that owns this Yjs client ID, or None if the client is connected to another worker."""
-        self.updated_at = updated_at
+    entry: Entry
+    editor: Any
+    """The connection that owns this Yjs client ID, or None if the client is connected to another worker."""
+    updated_at: float
 
 
 def read_entries(update: bytes) -> list[Entry]:

@@ -86,7 +86,7 @@ class QueryHandlers:
 
     def _list_channels(self, details: Details) -> list[str]:
         """Return one page of this worker's channel names for `GET /channels`. `details` holds the query parameters."""
-        counts, rates, text = self._counts(), self._node.metrics.rates, details["text"]
+        counts, rates, text = self._node.count_subscribers(), self._node.metrics.rates, details["text"]
         names = [name for name in counts.keys() | rates.channels() if text in name]
         match details["order"]:
             case "clients":
@@ -97,12 +97,5 @@ class QueryHandlers:
 
     def _describe_channels(self, details: Details) -> list[tuple[int, float]]:
         """Return the client count and publications per second of each channel in `names`."""
-        counts, rates = self._counts(), self._node.metrics.rates
+        counts, rates = self._node.count_subscribers(), self._node.metrics.rates
         return [(counts.get(name, 0), rates.of(name)) for name in details["names"]]
-
-    def _counts(self) -> Mapping[str, int]:
-        counts: dict[str, int] = {}
-        for session in self._node.sessions.values():
-            for name in session.subscriptions:
-                counts[name] = counts.get(name, 0) + 1
-        return counts

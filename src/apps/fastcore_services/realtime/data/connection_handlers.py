@@ -32,12 +32,10 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
     principal = _authenticate(session, request)
     if session.client.closing:  # The client disconnected during authentication.
         raise DisconnectError(codes.CONNECTION_CLOSED)
-    session.user, session.info, session.meta, session.expires = (
-        principal.user,
-        principal.info,
-        principal.meta,
-        principal.expires,
-    )
+    session.user = principal.user
+    session.info = principal.info
+    session.meta = principal.meta
+    session.expires = principal.expires
     session.headers = node.webhooks.headers_to_retain(session.headers)
     session.awaits_connect = False
     node.add_session(session)

@@ -3,7 +3,6 @@
 import logging
 import resource
 import time
-from collections import Counter
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
@@ -72,9 +71,7 @@ class ControlCommands:
     def _channels(self, details: Details) -> dict[str, int]:
         """Return this worker's number of subscribers by channel, for the channels that match the glob `pattern`."""
         pattern = details.get("pattern")
-        counts: Counter[str] = Counter()
-        for session in self._node.sessions.values():
-            counts.update(session.subscriptions.keys())
+        counts = self._node.count_subscribers()
         return {name: count for name, count in counts.items() if not pattern or fnmatchcase(name, pattern)}
 
     def _info(self, details: Details) -> dict[str, Any]:
@@ -88,7 +85,7 @@ class ControlCommands:
             "num_clients": len(sessions),
             "num_users": len(self._node.users),
             "num_subs": sum(len(session.subscriptions) for session in sessions.values()),
-            "num_channels": len(self._channels({})),
+            "num_channels": len(self._node.count_subscribers()),
             "uptime": int(time.monotonic() - self._started),
             "process": {"cpu": round(usage.ru_utime + usage.ru_stime, 3), "rss": usage.ru_maxrss * 1024},
             "deliveries": stats["deliveries"],

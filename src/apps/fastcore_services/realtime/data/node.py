@@ -7,7 +7,7 @@ import os
 import secrets
 import socket
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -124,6 +124,10 @@ class Node:
             return self.users.of(user)
         session = self.sessions.get(client)
         return () if session is None or user not in ("", session.user) else (session,)
+
+    def count_subscribers(self) -> Counter[str]:
+        """Return the number of this worker's clients that are subscribed to each channel."""
+        return Counter(channel for session in self.sessions.values() for channel in session.subscriptions)
 
     def drain(self, seconds: float, others: "Callable[[], Iterable[Connection]]" = tuple) -> None:
         """Disconnect all clients gradually, so that other workers are not flooded with reconnects.

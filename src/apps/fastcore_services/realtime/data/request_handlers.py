@@ -14,6 +14,7 @@ from fastcore_services.realtime.core.messages import (
     HistoryRequest,
     PublishRequest,
     RpcRequest,
+    Since,
     encode,
     one_line,
 )
@@ -85,15 +86,20 @@ def history(session: "Session", request: HistoryRequest) -> bytes:
     options = _options(session, request.channel, "history", requires="history_size")
     max_limit = session.node.settings.limits.history
     limit = max_limit if request.limit < 0 else min(request.limit, max_limit)
-    since = Position(request.since.offset, request.since.epoch) if request.since is not None else None
-    publications, position = session.node.engine.history(request.channel, options, since, limit, request.reverse)
+    return read_history(session.node, request.channel, options, request.since, limit, request.reverse)
+
+
+def read_history(
+    node: "Node", channel: str, options: "ChannelOptions", since: Since | None, limit: int, reverse: bool
+) -> bytes:
+    """Return up to `limit` publications from a channel's history as JSON.
+
+    Raises CommandError if the history has been reset since the position `since` was issued.
+    """
+    start = Position(since.offset, since.epoch) if since is not None else None
+    publications, position = node.engine.history(channel, options, start, limit, reverse)
     if since is not None and since.epoch not in ("", position.epoch):
         raise CommandError(codes.UNRECOVERABLE_POSITION)
-    return history_object(publications, position)
-
-
-def history_object(publications: list[bytes], position: Position) -> bytes:
-    """Encode the result of a history request."""
     return b'{"publications":[%s],"offset":%d,"epoch":%s}' % (
         b",".join(publications),
         position.offset,

@@ -102,9 +102,7 @@ def add_subscription(
     by_stream = recoverable and request.recover and options.force_recovery_mode == "stream"
     since = Position(request.offset, request.epoch) if by_stream else None
     cursor = _open_cursor(session, channel, options, since)
-    subscription = Subscription(
-        channel, cursor.slot, options, grant, is_positioned=positioned, is_server_side=is_server_side
-    )
+    subscription = Subscription(channel, cursor.slot, options, grant.info, grant.expires, positioned, is_server_side)
     result = SubscribeResult(
         recoverable=recoverable,
         positioned=positioned,

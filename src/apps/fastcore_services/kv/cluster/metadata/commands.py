@@ -6,7 +6,6 @@ delayed commands are therefore harmless.
 
 from typing import assert_never
 
-import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -92,10 +91,6 @@ class SkipEntry(Struct, tag=True, frozen=True):
 
 
 Command = Join | Drain | Resume | Fail | Remove | Replicate | Assign | Move | SkipEntry
-
-encode = msgspec.json.Encoder().encode
-decode = msgspec.json.Decoder(Command).decode
-"""Decode a command from JSON. Raises msgspec.DecodeError."""
 
 
 def apply(cluster: Cluster, command: Command) -> Cluster:

@@ -11,13 +11,10 @@ The metadata describes the desired state. Each node reconciles its replicas with
 Versions are ordered by `epoch`, and a node never reverts to an earlier one.
 """
 
-from bisect import bisect_right
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Struct
-
-from fastcore.hashing import crc16_slot
 
 SLOTS = 16384
 """The number of hash slots, as in Redis Cluster."""
@@ -130,12 +127,6 @@ class Cluster(Struct, frozen=True):
         An excluded node must be replaced.
         """
         return any(node in group.excluded for group in self.groups.values())
-
-    def group_of(self, key: str | bytes) -> int:
-        """Return the Raft group that owns a key's hash slot. Avoid this on hot paths: each call sorts the groups."""
-        slot = crc16_slot(key)
-        ranges = sorted((group.slots[0], number) for number, group in self.groups.items() if group.slots)
-        return ranges[bisect_right(ranges, (slot, GROUPS_MAX)) - 1][1]
 
 
 encode = msgspec.json.Encoder().encode

@@ -9,6 +9,7 @@ import math
 import secrets
 import time
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -49,47 +50,32 @@ OFFSET_MAX = 1 << 62
 RING_ERRORS = (ChannelsError, TimeoutError, ValueError)
 
 
+@dataclass(slots=True, eq=False)
 class Topic:
     """The state of one channel's Redis subscription."""
 
-    __slots__ = (
-        "channel",
-        "epoch",
-        "history_ttl",
-        "is_confirmed",
-        "is_idle",
-        "is_open",
-        "is_pinned",
-        "key",
-        "last_error",
-        "link",
-        "name",
-        "offset",
-        "renew_at",
-        "waiters",
-    )
-
-    def __init__(self, channel: str, key: bytes, name: str, history_ttl: int, *, is_pinned: bool):
-        self.channel, self.key, self.name = channel, key, name
-        """`channel` is the name that clients use, `key` the name in Redis, and `name` the name in the local ring
-        buffer.
-        """
-        self.history_ttl, self.is_pinned = history_ttl, is_pinned
-        self.offset = self.epoch = 0
-        """Offset and epoch of the last publication copied to the ring buffer. Epoch 0 means that they are not known
-        yet.
-        """
-        self.link: Link | None = None
-        self.is_confirmed = False
-        """Whether Redis has confirmed the subscription."""
-        self.is_open = gevent.event.Event()
-        """Set once the Redis subscription is active and its messages can be delivered to clients."""
-        self.is_idle = False
-        self.waiters = 0
-        """Number of `Topics.open` calls that are waiting for this subscription to become active."""
-        self.renew_at = math.inf
-        self.last_error: object = "no reply"
-        """The reason why the subscription is not active."""
+    channel: str
+    key: bytes
+    """The channel's name in Redis."""
+    name: str
+    """The channel's name in the local ring buffer."""
+    history_ttl: int
+    is_pinned: bool
+    offset: int = 0
+    """The sequence number of the channel's latest known publication."""
+    epoch: int = 0
+    """The ID of the channel history to which `offset` refers, or 0 if it is not known yet."""
+    link: Link | None = None
+    is_confirmed: bool = False
+    """Whether Redis has confirmed the subscription."""
+    is_open: gevent.event.Event = field(default_factory=gevent.event.Event)
+    """Set once the Redis subscription is active and its messages can be delivered to clients."""
+    is_idle: bool = False
+    waiters: int = 0
+    """Number of `Topics.open` calls that are waiting for this subscription to become active."""
+    renew_at: float = math.inf
+    last_error: object = "no reply"
+    """The reason why the subscription is not active."""
 
 
 class Topics:
