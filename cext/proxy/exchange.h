@@ -9,8 +9,6 @@
 #include "fc/proxy/proxy.h"
 #include "fc/proxy/query.h"
 
-/* Maximum length of an X-Request-Id accepted from a trusted proxy. UUIDs and ULIDs fit. */
-
 enum fc_exchange_state {
     EX_ROUTE,
     EX_AUTH_WAIT,
@@ -38,8 +36,8 @@ struct fc_exchange {
     uint8_t state;
     bool request_chunked; /* The request body is forwarded with chunked encoding. */
     bool request_done;    /* The whole request has been queued for the upstream. */
-    bool body_sent;       /* Some of the body has been taken from the client. */
-    /* Part of the request body has been read from the client for forwarding. */
+    bool body_sent;       /* Part of the request body has been read from the client for forwarding. */
+    /* The request cannot be retried, because part of its body was forwarded without being saved in `replay`. */
     bool body_lost;
     bool write_failed;     /* A write to the upstream failed. Data that it already sent is still read. */
     bool client_fin;       /* The client has half-closed the tunnel. */
@@ -61,16 +59,17 @@ struct fc_exchange {
     uint64_t hash;       /* Key hash for consistent hashing. */
     uint32_t timeout_ms; /* Duration of the timeout that is currently set on the upstream connection. */
     uint64_t leased_ns, first_byte_ns;
-    /* Time from the end of the request to the response head; 0 if the client's speed affected it. */
+    /* Upstream latency: the time from sending the end of the request to receiving the response headers. It is 0 if a
+     * slow client may have distorted it. */
     uint64_t latency_ns;
     /* When the adaptive concurrency limiter admitted the request, for measuring its latency; 0 if it holds no
      * permit. */
     uint64_t admitted_ns;
     fc_timer total;
-    fc_task flush;   /* Flushes request bytes once per event batch. */
-    fc_buf *req_mem; /* Keeps the memory of `flush` alive while it is queued. */
+    fc_task flush; /* Flushes request bytes once per event batch. */
     /* Reference to the buffer that contains this struct, held while the `flush` task is queued. */
-    fc_buf *framing;
+    fc_buf *req_mem;
+    fc_buf *framing;                    /* Buffer for the request's chunk-size lines and trailers. */
     fc_slice subject;                   /* The authenticated subject; points into `identity`. */
     fc_buf *limit_state;                /* Holds an fc_limit_state, or NULL if the route has no limits. */
     const char *error;                  /* Error code for the access log (see PROTOCOL.md), or NULL. */
@@ -94,8 +93,8 @@ struct fc_exchange {
     struct decompressor *response_decoder, *request_decoder; /* Body decompressors, or NULL. */
     bool coding_varies;                                      /* The response depends on Accept-Encoding. */
     const fc_mirror *mirror_to;     /* The route's mirror settings; cleared once mirroring starts. */
-    struct exchange_mirror *mirror; /* The mirrored request, which also receives the body. */
-    struct cached_context *cache;   /* The copy of this request that is being sent to a mirror upstream, or NULL. */
+    struct exchange_mirror *mirror; /* The copy of this request that is being sent to a mirror upstream, or NULL. */
+    struct cached_context *cache;   /* NULL if the request does not use the cache. */
     fc_buf *cache_mem;
     bool invalidates; /* Whether a successful response must invalidate the cache entries for this URL. */
     fc_router_tested tested_headers;
@@ -150,7 +149,7 @@ bool exchange_max_forwards(const fc_http_req *req, uint64_t *hops);
 bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name);
 /* Return whether ordinary clients may not send this header: Forwarded, X-Forwarded-*, X-Real-IP, Proxy and the like. */
 bool exchange_is_restricted_header(fc_http_field id, fc_slice name);
-/* Return whether an end-to-end header is removed on every route. This is fc_router_request.is_stripped. */
+/* Return whether the gateway removes this request header on every route. Used as the router's is_stripped callback. */
 bool exchange_strips_header(const void *exchange, const fc_http1_field *field);
 
 /* Return whether the peer is a trusted proxy. */
@@ -260,7 +259,7 @@ void exchange_preflight(fc_exchange *ex, fc_slice method);
 
 /* Return whether the request is a gRPC call over HTTP/2. */
 bool exchange_is_grpc(const fc_http_req *req);
-/* Return the grpc-timeout of any request in ms, or 0 if it has none. */
+/* Return the request's grpc-timeout header in milliseconds, or 0 if it is absent or invalid. */
 uint32_t exchange_grpc_timeout(const fc_http_req *req);
 /* Write the grpc-status and grpc-message headers for `problem`. REQUIRES ex->grpc. */
 void exchange_put_grpc_headers(fc_exchange *ex, enum problem problem, const char *detail, fc_text *out);
@@ -329,10 +328,8 @@ int exchange_send_block(fc_exchange *ex, fc_buf *buf);
 
 enum decode_state {
     DECODE_NEEDS_INPUT, /* All input is consumed, and more may be supplied. */
-    DECODE_BLOCKED,     /* Blocked on the receiver, or yielding to other connections. A drain callback resumes it. */
-    /* Decompression is paused, because the receiver is slow or other connections need to run. It resumes
-     * automatically. */
-    DECODE_ENDED,
+    DECODE_BLOCKED,     /* Paused for a slow receiver or to let other connections run. Resumes automatically. */
+    DECODE_ENDED,       /* The request has finished or failed, so `ex` must not be used. */
 };
 
 /* Start decompressing the response. Sets ex->response_decoder unless allocation fails. */
@@ -465,7 +462,7 @@ void proxy_write_access_log(fc_exchange *ex);
 /* --- exchange.c: lifecycle ---------------------------------------------------------------------------------------- */
 
 extern const fc_http_ops exchange_http_ops;
-/* Describe the request for the router. */
+/* Return the request's method, host, path, query and headers in the form that the router takes. */
 fc_router_request exchange_router_request(fc_exchange *ex);
 /* Resume a suspended exchange at the authentication stage. */
 void exchange_resume_auth(fc_exchange *ex);
@@ -520,11 +517,10 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, cons
 
 /* Return whether the upstream caused `problem`, rather than the client or the gateway. */
 bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem);
+/* Record a failed attempt if the upstream caused `problem`, and return whether it did. */
+bool exchange_report_error(fc_exchange *ex, enum problem problem);
 /* Report the response status to the upstream's health tracking, and set ex->latency_ns. Returns false, and reports
  * nothing, if the client may have caused the status, for example by an unfinished upload. */
-bool exchange_report_error(fc_exchange *ex, enum problem problem);
-/* Report the response status to the upstream's health tracking, and set ex->latency_ns. Returns false if the client may
- * have caused the status. */
 bool exchange_report_status(fc_exchange *ex, uint32_t status);
 
 /* --- upstream/retry.c --------------------------------------------------------------------------------------------- */

@@ -67,12 +67,11 @@ static void submit(fc_exchange *ex)
     fc_hook_submit(ex->hook);
 }
 
+/* --- requests ----------------------------------------------------------------------------------------------------- */
+
 /* Validate the request headers that the hook returned, and store them in ex->head_out. If the hook received the body,
  * Content-Length must match the body that it returned. Otherwise Content-Length and Transfer-Encoding must be
  * unchanged. Returns false on failure. */
-
-/* Validate the hook's request head and make it ex->head_out. Its framing must match the new body if the hook received
- * one, and must otherwise be unchanged. */
 static bool apply_request_head(fc_exchange *ex, fc_hook_call *call)
 {
     fc_http1_field fields[256];

@@ -18,6 +18,7 @@
 #include "fc/base/grow.h"
 #include "fc/net/loop.h"
 
+/* Maximum length of an X-Request-Id accepted from a trusted proxy. UUIDs and ULIDs fit. */
 #define FC_REQUEST_ID_MAX 64
 
 typedef struct fc_hooks fc_hooks;

@@ -126,8 +126,7 @@ typedef enum fc_lease_failure {
     /* connect_timeout_ms elapsed while waiting for a free connection, or while connecting to the last untried
      * endpoint. */
     FC_LEASE_TIMEOUT,
-    /* All untried endpoints are unhealthy, and too many others are healthy for the panic threshold to allow using
-     * them. */
+    /* All untried endpoints are unhealthy. They would be used only if fewer than panic_percent of all were healthy. */
     FC_LEASE_UNHEALTHY,
     FC_LEASE_BREAKER_OPEN, /* The upstream's breaker is open, or those of the remaining endpoints are. */
 } fc_lease_failure;
