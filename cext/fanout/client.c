@@ -438,9 +438,7 @@ int fc_client_open(fc_client *c, fc_fanout *f, int fd, const fc_client_options *
         c->ping_at_ms = now_ms(c) + o->policy->ping_ms / 2 + fc_hash_next(&seed) % (o->policy->ping_ms / 2 + 1);
     }
     fanout_arm_deadline(c);
-    if (rest_len) {
-        c->conn.readable = true;
-        fc_conn_schedule_read(&c->conn);
-    }
+    if (rest_len)
+        fc_conn_force_read(&c->conn);
     return 0;
 }

@@ -191,7 +191,8 @@ static fc_slice compressed_frame(fc_fanout *f, record *r)
     return (fc_slice){frame, r->end - r->begin};
 }
 
-fc_slice fanout_batch_bytes(fc_fanout *f, uint64_t records, bool compressed)
+/* Return the concatenated frames of the records in a bitmask, or an empty slice if out of memory. */
+static fc_slice batch_bytes(fc_fanout *f, uint64_t records, bool compressed)
 {
     batch *batch = &f->batch;
     uint32_t first = (uint32_t)__builtin_ctzll(records), last = 63 - (uint32_t)__builtin_clzll(records);
@@ -249,7 +250,7 @@ static void deliver(fc_client *c)
     c->due = 0;
     if (!records || c->conn.dead || c->closing)
         return;
-    fc_slice bytes = fanout_batch_bytes(f, records, c->compresses);
+    fc_slice bytes = batch_bytes(f, records, c->compresses);
     ssize_t sent = bytes.n ? fc_conn_send(&c->conn, bytes.p, bytes.n) : 0;
     f->stats.sends++;
     if (FC_LIKELY(sent == (ssize_t)bytes.n && sent > 0)) {

@@ -187,12 +187,7 @@ static void drop_if_empty(fc_fanout *f, fc_topic *t)
 }
 
 /* Ensure capacity for one more member. The array starts at one, because most topics have a single member. */
-static bool reserve_member(fc_topic *t)
-{
-    if (t->len < t->cap)
-        return true;
-    return FC_ARRAY_GROW(t->members, t->cap, 1);
-}
+static bool reserve_member(fc_topic *t) { return t->len < t->cap || FC_ARRAY_GROW(t->members, t->cap, 1); }
 
 int fc_fanout_listen(fc_fanout *f, fc_slice channel, fc_channels_position *where)
 {

@@ -129,8 +129,6 @@ void fanout_schedule(fc_fanout *f);
 bool fanout_deliver_batch(fc_fanout *f, uint64_t until_ns);
 /* Read a batch of records and match them to subscribers. Returns false if there is nothing new. */
 bool fanout_read_batch(fc_fanout *f);
-/* Return the concatenated frames of the records in a bitmask, or an empty slice if out of memory. */
-fc_slice fanout_batch_bytes(fc_fanout *f, uint64_t records, bool compressed);
 /* Compress a payload into f->compressed. Returns false if it should be sent uncompressed. */
 bool fanout_compress(fc_fanout *f, uint8_t byte0, const char *p, size_t n);
 

@@ -4,8 +4,8 @@
  * first, and no connection-specific headers. The HTTP/1.1 parser checks the remaining rules. */
 #include <errno.h>
 #include <string.h>
-#include <strings.h>
 
+#include "fc/base/slice.h"
 #include "internal.h"
 
 static fc_slice slice_of(nghttp2_rcbuf *rc)
@@ -94,24 +94,19 @@ static int put_start_line(fc_h2 *h2)
     return 0;
 }
 
-static void clear(h2_block *b)
+void h2_block_clear(h2_block *b)
 {
     for (unsigned i = 0; i < H2_PSEUDOS; i++)
         release(&b->pseudo[i]);
     release(&b->length);
-    release(&b->host);
-    if (b->buf)
-        fc_buf_unref(b->buf);
-    if (b->cookies)
-        fc_buf_unref(b->cookies);
+    fc_buf_clear(&b->buf);
+    fc_buf_clear(&b->cookies);
     *b = (h2_block){0};
 }
 
-void h2_block_drop(fc_h2 *h2) { clear(&h2->block); }
-
 void h2_block_begin(fc_h2 *h2, fc_h2_stream *s, bool trailers)
 {
-    clear(&h2->block);
+    h2_block_clear(&h2->block);
     h2->block.stream = s;
     h2->block.open = true;
     h2->block.trailers = trailers;
@@ -143,33 +138,23 @@ int h2_block_field(fc_h2 *h2, nghttp2_rcbuf *name_rc, nghttp2_rcbuf *value_rc)
     int rc = put_start_line(h2);
     if (rc < 0 || b->trailers)
         return rc ? rc : put_line(h2, name, value);
-    switch (name.n) {
-    case 4:
-        /* Drop a Host header that equals :authority. A different one yields two Host headers, which the HTTP/1.1 parser
-         * rejects (RFC 9113 8.3.1). */
-        if (h2->server && EQUALS(name, "host")) {
-            fc_slice authority = b->pseudo[H2_AUTHORITY] ? slice_of(b->pseudo[H2_AUTHORITY]) : (fc_slice){NULL, 0};
-            if (authority.n && authority.n == value.n && strncasecmp(authority.p, value.p, value.n) == 0)
-                return 0;
-        }
-        break;
-    case 6:
-        if (h2->server && EQUALS(name, "cookie")) {
-            if (b->cookies)
-                rc = put(h2, &b->cookies, "; ", 2);
-            return rc ? rc : put(h2, &b->cookies, value.p, value.n);
-        }
-        break;
-    case 12:
-        if (EQUALS(name, "content-type") && value.n >= 16 && memcmp(value.p, "application/grpc", 16) == 0)
-            b->grpc = value.n == 16 || value.p[16] != '-'; /* Exclude types such as application/grpc-web. */
-        break;
-    case 14:
-        if (EQUALS(name, "content-length")) {
-            retain(&b->length, value_rc);
+    /* Drop a Host header that equals :authority. A different one yields two Host headers, which the HTTP/1.1 parser
+     * rejects (RFC 9113 8.3.1). */
+    if (h2->server && EQUALS(name, "host")) {
+        fc_slice authority = b->pseudo[H2_AUTHORITY] ? slice_of(b->pseudo[H2_AUTHORITY]) : (fc_slice){NULL, 0};
+        if (authority.n && fc_slice_equal_nocase(authority, value))
             return 0;
-        }
-        break;
+    }
+    if (h2->server && EQUALS(name, "cookie")) {
+        if (b->cookies)
+            rc = put(h2, &b->cookies, "; ", 2);
+        return rc ? rc : put(h2, &b->cookies, value.p, value.n);
+    }
+    if (EQUALS(name, "content-type") && value.n >= 16 && memcmp(value.p, "application/grpc", 16) == 0)
+        b->grpc = value.n == 16 || value.p[16] != '-'; /* Exclude types such as application/grpc-web. */
+    if (EQUALS(name, "content-length")) {
+        retain(&b->length, value_rc);
+        return 0;
     }
     return put_line(h2, name, value);
 }
@@ -249,7 +234,7 @@ int h2_block_end(fc_h2 *h2, bool end_stream)
     int rc = 0;
     /* HTTP/1.1 cannot carry trailers after a Content-Length body. */
     if (!s || (b->trailers && (!s->conn || !s->in_chunked))) {
-        clear(b);
+        h2_block_clear(b);
         return 0;
     }
     rc = put_start_line(h2);
@@ -267,6 +252,6 @@ int h2_block_end(fc_h2 *h2, bool end_stream)
         rc = deliver_text(h2, &s->trailers, 0);
     else if (rc == 0 && (rc = deliver_text(h2, &s->text, s->text_pos)) == 0)
         s->text_pos = 0, s->in_head = !interim;
-    clear(b);
+    h2_block_clear(b);
     return rc;
 }

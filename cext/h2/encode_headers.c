@@ -7,6 +7,7 @@
 /* Limits on the trailers of one message. */
 #define TRAILER_BYTES (16u * 1024u)
 #define TRAILERS_MAX 64u
+static const fc_http1_limits trailer_limits = {.head_bytes_max = TRAILER_BYTES, .target_bytes_max = 0};
 
 typedef struct head_text {
     const char *base;
@@ -76,8 +77,7 @@ static int find_head(fc_h2_stream *s, head_text *t)
     if (n > 0)
         parse(s, p, (size_t)n, t);
     if (n <= 0 || t->len <= 0) {
-        fc_buf_unref(t->hold);
-        t->hold = NULL;
+        fc_buf_clear(&t->hold);
         return n < 0 ? FC_HTTP1_ERROR : t->len;
     }
     return t->len;
@@ -152,8 +152,7 @@ int h2_write_head(fc_h2_stream *s)
     rc = h2_write_body(s); /* Process the body first, so that HEADERS can carry END_STREAM if it is empty. */
     if (rc == 0)
         rc = submit_head(s, &t);
-    if (t.hold)
-        fc_buf_unref(t.hold);
+    fc_buf_clear(&t.hold);
     return rc;
 }
 
@@ -171,13 +170,12 @@ static int write_length(fc_h2_stream *s)
 /* Move the trailers from the output queue to out_trailers. Returns 1 if complete, 0 if incomplete, or -errno. */
 static int take_trailers(fc_h2_stream *s)
 {
-    static const fc_http1_limits limits = {.head_bytes_max = TRAILER_BYTES, .target_bytes_max = 0};
     char scratch[TRAILER_BYTES];
     const char *p;
     fc_http1_field fields[TRAILERS_MAX];
     fc_http1_head head = {.fields = fields, .fields_max = TRAILERS_MAX};
     ssize_t n = fc_outq_peek(&s->conn->out, scratch, sizeof scratch, &p);
-    int rc = n > 0 ? fc_http1_parse_trailers(p, (size_t)n, 0, &limits, &head) : FC_HTTP1_PARTIAL;
+    int rc = n > 0 ? fc_http1_parse_trailers(p, (size_t)n, 0, &trailer_limits, &head) : FC_HTTP1_PARTIAL;
     if (rc == FC_HTTP1_PARTIAL)
         return 0;
     if (rc < 0)
@@ -194,12 +192,11 @@ static int take_trailers(fc_h2_stream *s)
 
 int h2_write_trailers(fc_h2_stream *s)
 {
-    static const fc_http1_limits limits = {.head_bytes_max = TRAILER_BYTES, .target_bytes_max = 0};
     fc_http1_field fields[TRAILERS_MAX];
     nghttp2_nv out[TRAILERS_MAX];
     fc_http1_head head = {.fields = fields, .fields_max = TRAILERS_MAX};
     const char *base = s->out_trailers->data;
-    if (fc_http1_parse_trailers(base, s->out_trailers->used, 0, &limits, &head) < 0)
+    if (fc_http1_parse_trailers(base, s->out_trailers->used, 0, &trailer_limits, &head) < 0)
         return -EPROTO;
     return nghttp2_submit_trailer(s->h2->session, s->id, out, put_fields(out, 0, base, &head, false)) ? -ENOMEM : 0;
 }

@@ -4,7 +4,6 @@
 
 #include <nghttp2/nghttp2.h>
 
-#include "fc/base/text.h"
 #include "fc/net/h2.h"
 #include "fc/proto/chunked.h"
 #include "fc/proto/http1.h"
@@ -24,9 +23,8 @@ typedef struct h2_block {
     fc_h2_stream *stream; /* NULL if there is no block or it is being discarded. */
     nghttp2_rcbuf *pseudo[H2_PSEUDOS];
     nghttp2_rcbuf *length; /* Value of the content-length header, or NULL. */
-    nghttp2_rcbuf *host;
-    fc_buf *buf;     /* HTTP/1.1 text generated so far. */
-    fc_buf *cookies; /* The cookie fields received so far, joined into one Cookie header value. */
+    fc_buf *buf;           /* HTTP/1.1 text generated so far. */
+    fc_buf *cookies;       /* The cookie fields received so far, joined into one Cookie header value. */
     bool open, begun, too_large, grpc, trailers;
     uint64_t received; /* Total bytes that the session had received when this header block began. */
 } h2_block;
@@ -136,7 +134,7 @@ void h2_block_begin(fc_h2 *h2, fc_h2_stream *s, bool trailers);
 int h2_block_field(fc_h2 *h2, nghttp2_rcbuf *name, nghttp2_rcbuf *value);
 /* Finish the header block and pass its text to the stream. Returns 0 or -ENOMEM. */
 int h2_block_end(fc_h2 *h2, bool end_stream);
-void h2_block_drop(fc_h2 *h2);
+void h2_block_clear(h2_block *b);
 
 /* --- encode_headers.c */
 /* Remove the HTTP/1.1 headers from the front of the stream's output queue and submit them to nghttp2. Returns 1 if

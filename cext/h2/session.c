@@ -25,7 +25,6 @@ fc_h2_settings fc_h2_settings_default(void)
 }
 
 void *fc_h2_owner(const fc_h2 *h2) { return h2->owner; }
-fc_conn *fc_h2_conn(const fc_h2 *h2) { return h2->conn; }
 uint64_t fc_h2_queued(const fc_h2 *h2) { return h2->queued; }
 uint32_t fc_h2_streams(const fc_h2 *h2) { return h2->open; }
 bool fc_h2_in_header(const fc_h2 *h2) { return h2->block.open; }
@@ -224,8 +223,7 @@ int h2_put(fc_h2 *h2, const char *p, size_t n)
 {
     while (n) {
         if (!h2->framing || !fc_buf_available(h2->framing)) {
-            if (h2->framing)
-                fc_buf_unref(h2->framing);
+            fc_buf_clear(&h2->framing);
             if (!(h2->framing = fc_buf_get(h2->conn->loop->bufs, FC_BUF_SMALL)))
                 return -ENOMEM;
         }
@@ -322,10 +320,8 @@ void fc_h2_write(fc_h2 *h2)
             h2->ops->flush(h2);
         /* If the flush emptied a full queue, no drain callback follows, so continue writing here. */
     } while (!h2->dead && h2->blocked && !fc_conn_full(h2->conn));
-    if (!h2->dead && h2->framing && !h2->streams) {
-        fc_buf_unref(h2->framing);
-        h2->framing = NULL;
-    }
+    if (!h2->dead && !h2->streams)
+        fc_buf_clear(&h2->framing);
     if (!h2->dead && !nghttp2_session_want_read(h2->session) && !nghttp2_session_want_write(h2->session))
         h2->ops->failed(h2, h2->error_text ? h2->error_text : "the HTTP/2 session was closed");
 }
@@ -370,8 +366,7 @@ void fc_h2_feed(fc_h2 *h2, const char *p, size_t n)
         size_t part = n < h2->in->cap ? n : h2->in->cap;
         memcpy(h2->in->data, p, part);
         bool ok = process_input(h2, part);
-        fc_buf_unref(h2->in);
-        h2->in = NULL;
+        fc_buf_clear(&h2->in);
         if (!ok)
             return;
         p += part;
@@ -392,8 +387,7 @@ int fc_h2_read(fc_h2 *h2)
             break;
         }
         if (!h2->in || h2->in->refs > 1) {
-            if (h2->in)
-                fc_buf_unref(h2->in);
+            fc_buf_clear(&h2->in);
             if (!(h2->in = fc_buf_get(c->loop->bufs, FC_BUF_LARGE))) {
                 fail(h2, NGHTTP2_INTERNAL_ERROR, "out of buffers for HTTP/2 input");
                 return 0;
@@ -408,9 +402,7 @@ int fc_h2_read(fc_h2 *h2)
             break;
         h2_schedule(h2);
     }
-    if (h2->in)
-        fc_buf_unref(h2->in);
-    h2->in = NULL;
+    fc_buf_clear(&h2->in);
     return rc;
 }
 
@@ -493,14 +485,12 @@ void fc_h2_free(fc_h2 *h2)
     if (h2->dead)
         return;
     h2->dead = true;
-    h2_block_drop(h2);
+    h2_block_clear(&h2->block);
     while (h2->streams)
         h2_stream_session_lost(h2->streams);
     nghttp2_session_del(h2->session);
     h2->session = NULL;
-    if (h2->framing)
-        fc_buf_unref(h2->framing);
-    h2->framing = NULL;
+    fc_buf_clear(&h2->framing);
     fc_loop_later(h2->conn->loop, &h2->task);
 }
 

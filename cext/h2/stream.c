@@ -4,6 +4,7 @@
 #include <string.h>
 #include <sys/epoll.h>
 
+#include "fc/ds/list.h"
 #include "internal.h"
 
 static const fc_transport_ops transport_ops;
@@ -12,20 +13,13 @@ static fc_h2_stream *stream_of(const fc_conn *c) { return (fc_h2_stream *)c->tra
 
 /* --- lifecycle --- */
 
-static void drop_buf(fc_buf **buf)
-{
-    if (*buf)
-        fc_buf_unref(*buf);
-    *buf = NULL;
-}
-
 static void drop_input(fc_h2_stream *s)
 {
     size_t held = s->body.bytes;
     fc_outq_clear(&s->body);
-    drop_buf(&s->text);
-    drop_buf(&s->trailers);
-    drop_buf(&s->tail);
+    fc_buf_clear(&s->text);
+    fc_buf_clear(&s->trailers);
+    fc_buf_clear(&s->tail);
     if (s->h2 && held)
         h2_release(s->h2, held);
 }
@@ -37,13 +31,10 @@ static void free_if_unused(fc_h2_stream *s, fc_loop *loop)
         return;
     drop_input(s);
     fc_outq_clear(&s->ready);
-    drop_buf(&s->out_trailers);
+    fc_buf_clear(&s->out_trailers);
     fc_loop_timer_cancel(loop, &s->linger);
-    if (s->link) {
-        *s->link = s->next;
-        if (s->next)
-            s->next->link = s->link;
-    }
+    if (s->link)
+        FC_LIST_REMOVE(s);
     free(s);
 }
 
@@ -109,11 +100,7 @@ fc_h2_stream *h2_stream_new(fc_h2 *h2, int32_t id)
     s->linger.fn = on_linger;
     fc_outq_init(&s->body);
     fc_outq_init(&s->ready);
-    s->next = h2->streams;
-    if (s->next)
-        s->next->link = &s->next;
-    s->link = &h2->streams;
-    h2->streams = s;
+    FC_LIST_PUSH(&h2->streams, s);
     h2->open++;
     return s;
 }
@@ -195,10 +182,7 @@ void h2_stream_session_lost(fc_h2_stream *s)
     s->error_text = stream_error_text(s);
     if (s->error != -ECONNREFUSED)
         s->error = client && !s->head_sent ? -ECONNREFUSED : -ECONNRESET;
-    *s->link = s->next;
-    if (s->next)
-        s->next->link = s->link;
-    s->link = NULL;
+    FC_LIST_REMOVE(s);
     s->h2 = NULL;
     h2_stream_event(s, EPOLLIN | EPOLLOUT | EPOLLERR);
     free_if_unused(s, loop);
@@ -213,19 +197,10 @@ int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n)
     s->in_left -= s->in_chunked ? 0 : n;
     /* Keep a reference to the 64 KB input buffer only for a payload of about 4 KB or more. Copy smaller payloads, so
      * that they do not keep the whole buffer allocated. */
-    if (n >= FC_BUF_SMALL) {
+    if (n >= FC_BUF_SMALL)
         rc = fc_outq_push(&s->body, buf, p, n);
-    } else {
-        if (!s->tail || fc_buf_available(s->tail) < n) {
-            drop_buf(&s->tail);
-            if (!(s->tail = fc_buf_get(s->conn->loop->bufs, FC_BUF_SMALL)))
-                return -ENOMEM;
-        }
-        char *at = s->tail->data + s->tail->used;
-        memcpy(at, p, n);
-        s->tail->used += (uint32_t)n;
-        rc = fc_outq_push(&s->body, s->tail, at, n);
-    }
+    else
+        rc = fc_outq_push_small(&s->body, s->conn->loop->bufs, &s->tail, p, n);
     if (rc == 0)
         h2_stream_event(s, EPOLLIN);
     return rc;
@@ -237,7 +212,7 @@ static size_t read_text(fc_h2_stream *s, char *p, size_t n)
     memcpy(p, s->text->data + s->text_pos, part);
     s->text_pos += (uint32_t)part;
     if (part == left) {
-        drop_buf(&s->text);
+        fc_buf_clear(&s->text);
         s->text_pos = 0;
     }
     return part;
@@ -254,7 +229,7 @@ static size_t read_data(fc_h2_stream *s, char *p, size_t n)
         memcpy(p, at, (size_t)got);
     fc_outq_consume(&s->body, (size_t)got);
     if (!s->body.bytes)
-        drop_buf(&s->tail);
+        fc_buf_clear(&s->tail);
     if (s->h2) {
         if (!s->closed)
             nghttp2_session_consume_stream(s->h2->session, s->id, (size_t)got);

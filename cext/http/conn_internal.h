@@ -13,9 +13,7 @@ static inline uint64_t now_ms(const fc_http_conn *c) { return fc_loop_now_ms(c->
 static inline size_t input_len(const fc_http_conn *c) { return c->in ? c->in->used - c->pos : 0; }
 static inline void drop_input(fc_http_conn *c)
 {
-    if (c->in)
-        fc_buf_unref(c->in);
-    c->in = NULL;
+    fc_buf_clear(&c->in);
     c->pos = 0;
 }
 
@@ -44,8 +42,6 @@ void fc_http_conn_req_free(fc_http_conn *c);
 bool fc_http_conn_input_reserve(fc_http_conn *c, size_t want);
 /* Read into the input buffer. Returns the number of bytes, 0 at EOF, -EAGAIN or another -errno. */
 ssize_t fc_http_conn_input_read(fc_http_conn *c);
-/* Schedule ops->read for the end of the event batch, even if the only input is already buffered. */
-void fc_http_conn_schedule_read(fc_http_conn *c);
 void fc_http_conn_flush(fc_http_conn *c);
 void fc_http_conn_idle(fc_http_conn *c, bool idle);
 /* Set the read timeout to expire in `in_ms` milliseconds. 0 clears it. */

@@ -99,7 +99,7 @@ static int start_session(fc_http_conn *c)
         fc_buf_unref(in);
     }
     if (!c->conn.dead)
-        fc_http_conn_schedule_read(c);
+        fc_conn_force_read(&c->conn);
     return 1;
 }
 

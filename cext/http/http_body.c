@@ -18,7 +18,7 @@ static void body_complete(fc_http_conn *c, const char *base, const fc_http1_head
         c->server->ops->body_end(req, base, trailers);
 }
 
-static bool parse_trailers(fc_http_conn *c)
+static void parse_trailers(fc_http_conn *c)
 {
     fc_http1_field fields[32];
     fc_http1_head head = {.fields = fields, .fields_max = FC_ARRAY_LEN(fields)};
@@ -29,16 +29,15 @@ static bool parse_trailers(fc_http_conn *c)
     int rc = fc_http1_parse_trailers(base, len, c->last_len, &limits, &head);
     if (rc == FC_HTTP1_PARTIAL) {
         c->last_len = (uint32_t)len;
-        return false;
+        return;
     }
     c->last_len = 0;
     if (rc < 0) {
         fc_http_conn_fail(c, FC_HTTP_BODY_MALFORMED);
-        return false;
+        return;
     }
     c->pos += (uint32_t)rc;
     body_complete(c, base, head.fields_len ? &head : NULL);
-    return true;
 }
 
 static void deliver_body(fc_http_conn *c, const char *p, size_t n)

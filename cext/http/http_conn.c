@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "conn_internal.h"
+#include "fc/ds/list.h"
 
 /* Duration of a lingering close. Closing with unread input would send a reset, which can destroy the response in
  * transit (RFC 9112 9.6). The server therefore sends a FIN and discards up to FC_HTTP_LINGER_BYTES first. */
@@ -128,14 +129,6 @@ ssize_t fc_http_conn_input_read(fc_http_conn *c)
     return n;
 }
 
-/* Set `readable` so that the read callback runs even if the only input is already buffered. If the socket is empty,
- * this costs one recv that returns EAGAIN. */
-void fc_http_conn_schedule_read(fc_http_conn *c)
-{
-    c->conn.readable = true;
-    fc_conn_schedule_read(&c->conn);
-}
-
 /* --- request allocation --- */
 
 static fc_http_req *req_new(fc_http_conn *c)
@@ -188,9 +181,7 @@ static void on_closed(fc_conn *conn)
 {
     fc_http_conn *c = http_conn_of(conn);
     fc_http_server *server = c->server;
-    *c->link = c->next;
-    if (c->next)
-        c->next->link = c->link;
+    FC_LIST_REMOVE(c);
     if (c->stream)
         server->stats.streams--;
     else
@@ -252,7 +243,7 @@ static void linger_or_close(fc_http_conn *c)
     c->write_deadline_ms = 0;
     fc_http_conn_read_deadline(c, LINGER_MS);
     fc_conn_resume(&c->conn);
-    fc_http_conn_schedule_read(c);
+    fc_conn_force_read(&c->conn);
 }
 
 void fc_http_conn_finish(fc_http_conn *c)
@@ -295,7 +286,7 @@ void fc_http_conn_after_response(fc_http_conn *c)
         drop_input(c);
     await_request(c);
     if ((c->in || c->conn.readable) && !c->processing)
-        fc_http_conn_schedule_read(c);
+        fc_conn_force_read(&c->conn);
 }
 
 /* --- request headers --- */
@@ -479,7 +470,7 @@ static void on_read(fc_conn *conn)
     /* Parsing of pipelined requests stops while the output queue is full. If the flush above emptied the queue, no
      * drain callback will follow, so resume parsing here. */
     else if (c->state == FC_HTTP_HEAD && input_len(c) > c->last_len && !fc_conn_full(&c->conn))
-        fc_http_conn_schedule_read(c);
+        fc_conn_force_read(&c->conn);
 }
 
 static void on_sent(fc_conn *conn)
@@ -501,7 +492,7 @@ static void on_drain(fc_conn *conn)
     else if (c->req && !c->req->ended)
         c->server->ops->drain(c->req);
     else if (c->state == FC_HTTP_HEAD)
-        fc_http_conn_schedule_read(c);
+        fc_conn_force_read(&c->conn);
 }
 
 static void head_timeout(fc_http_conn *c)
@@ -594,11 +585,7 @@ static void register_conn(fc_http_conn *c, fc_http_server *server, const fc_addr
     c->conn.out_low = server->settings.out_low;
     c->server = server;
     c->peer = *peer;
-    c->next = server->conns;
-    if (c->next)
-        c->next->link = &c->next;
-    c->link = &server->conns;
-    server->conns = c;
+    FC_LIST_PUSH(&server->conns, c);
 }
 
 int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, fc_securer *securer)

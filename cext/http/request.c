@@ -45,7 +45,7 @@ void fc_http_resume(fc_http_req *req)
         fc_http_conn_body_deadline(c);
     }
     if (input_len(c) || c->conn.readable)
-        fc_http_conn_schedule_read(c);
+        fc_conn_force_read(&c->conn);
 }
 
 void fc_http_send_continue(fc_http_req *req)
@@ -116,7 +116,7 @@ void fc_http_end(fc_http_req *req, bool keep)
             if (req->head.framing == FC_BODY_CHUNKED)
                 req->body_left = FC_HTTP_SKIP_BYTES;
             fc_http_resume(req);
-            fc_http_conn_schedule_read(c);
+            fc_conn_force_read(&c->conn);
             return;
         }
         c->close_after = true;
@@ -164,5 +164,5 @@ void fc_http_tunnel(fc_http_req *req)
     fc_http_conn_read_deadline(c, 0);
     fc_conn_resume(&c->conn);
     if (input_len(c) || c->conn.readable)
-        fc_http_conn_schedule_read(c);
+        fc_conn_force_read(&c->conn);
 }

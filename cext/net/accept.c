@@ -11,6 +11,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "fc/ds/list.h"
+
 #define SHARES 16
 #define SHARE_MAX 1024
 #define STARTUP_FILES 32 /* A worker has about this many open files before the first client connects. */
@@ -52,23 +54,12 @@ uint32_t fc_fd_extra_max(uint32_t clients)
     return (uint32_t)(extra > share ? extra : share);
 }
 
-void fc_fd_pool_add(fc_loop *loop, fc_fd_pool *pool)
-{
-    pool->next = loop->fd_pools;
-    if (pool->next)
-        pool->next->link = &pool->next;
-    pool->link = &loop->fd_pools;
-    loop->fd_pools = pool;
-}
+void fc_fd_pool_add(fc_loop *loop, fc_fd_pool *pool) { FC_LIST_PUSH(&loop->fd_pools, pool); }
 
 void fc_fd_pool_remove(fc_fd_pool *pool)
 {
-    if (!pool->link)
-        return;
-    *pool->link = pool->next;
-    if (pool->next)
-        pool->next->link = pool->link;
-    pool->link = NULL;
+    if (pool->link)
+        FC_LIST_REMOVE(pool);
 }
 
 static bool close_idle_descriptor(fc_loop *loop)

@@ -4,7 +4,6 @@
 #include <linux/sockios.h>
 #include <linux/tcp.h>
 #include <netinet/in.h>
-#include <string.h>
 #include <sys/epoll.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
@@ -287,23 +286,13 @@ void fc_conn_resume(fc_conn *c)
 
 void fc_conn_schedule_read(fc_conn *c) { fc_loop_later(c->loop, &c->task); }
 
-int fc_conn_write_copy(fc_conn *c, const char *p, size_t n)
+void fc_conn_force_read(fc_conn *c)
 {
-    while (n) {
-        fc_buf *buf = fc_buf_get(c->loop->bufs, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
-        if (!buf)
-            return -ENOMEM;
-        size_t part = n < buf->cap ? n : buf->cap;
-        memcpy(buf->data, p, part);
-        int rc = fc_outq_push(&c->out, buf, buf->data, part);
-        fc_buf_unref(buf);
-        if (rc < 0)
-            return rc;
-        p += part;
-        n -= part;
-    }
-    return 0;
+    c->readable = true;
+    fc_loop_later(c->loop, &c->task);
 }
+
+int fc_conn_write_copy(fc_conn *c, const char *p, size_t n) { return fc_outq_push_copy(&c->out, c->loop->bufs, p, n); }
 
 int fc_conn_flush(fc_conn *c)
 {

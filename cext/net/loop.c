@@ -56,6 +56,13 @@ static void signal_wake(fc_loop *loop)
         ;
 }
 
+static void lock_and_wake(fc_loop *loop)
+{
+    pthread_mutex_lock(&loop->jobs_lock);
+    signal_wake(loop);
+    pthread_mutex_unlock(&loop->jobs_lock);
+}
+
 static void on_trim(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
@@ -136,11 +143,8 @@ void fc_loop_later(fc_loop *loop, fc_task *task)
     task->next = NULL;
     *loop->tasks_end = task;
     loop->tasks_end = &task->next;
-    if (!loop->running) {
-        pthread_mutex_lock(&loop->jobs_lock);
-        signal_wake(loop);
-        pthread_mutex_unlock(&loop->jobs_lock);
-    }
+    if (!loop->running)
+        lock_and_wake(loop);
 }
 
 void fc_loop_post(fc_loop *loop, fc_job *job)
@@ -227,11 +231,8 @@ int fc_loop_run(fc_loop *loop, int timeout_ms, uint64_t budget_ns)
     }
     loop->running = false;
     loop->stats.wakeups += handled > 0;
-    if (loop->tasks) {
-        pthread_mutex_lock(&loop->jobs_lock);
-        signal_wake(loop);
-        pthread_mutex_unlock(&loop->jobs_lock);
-    }
+    if (loop->tasks)
+        lock_and_wake(loop);
     if (!fc_timer_armed(&loop->trim) && fc_bufpool_has_spare(loop->bufs))
         fc_wheel_set(&loop->wheel, &loop->trim, fc_loop_now_ms(loop) + TRIM_MS);
     fc_loop_arm(loop);

@@ -87,6 +87,37 @@ int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n)
     return 0;
 }
 
+int fc_outq_push_copy(fc_outq *q, fc_bufpool *pool, const char *p, size_t n)
+{
+    while (n) {
+        fc_buf *buf = fc_buf_get(pool, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
+        if (!buf)
+            return -ENOMEM;
+        size_t part = n < buf->cap ? n : buf->cap;
+        memcpy(buf->data, p, part);
+        int rc = fc_outq_push(q, buf, buf->data, part);
+        fc_buf_unref(buf);
+        if (rc < 0)
+            return rc;
+        p += part;
+        n -= part;
+    }
+    return 0;
+}
+
+int fc_outq_push_small(fc_outq *q, fc_bufpool *pool, fc_buf **shared, const char *p, size_t n)
+{
+    if (!*shared || fc_buf_available(*shared) < n) {
+        fc_buf_clear(shared);
+        if (!(*shared = fc_buf_get(pool, FC_BUF_SMALL)))
+            return -ENOMEM;
+    }
+    char *at = (*shared)->data + (*shared)->used;
+    memcpy(at, p, n);
+    (*shared)->used += (uint32_t)n;
+    return fc_outq_push(q, *shared, at, n);
+}
+
 int fc_outq_push_file(fc_outq *q, int fd, off_t off, size_t n)
 {
     /* Do not queue an empty file. The preceding bytes would be sent with MSG_MORE, and the kernel would delay them for

@@ -10,6 +10,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "fc/base/bytes.h"
 #include "tls_internal.h"
 
 #define KEY_BLOCK 32u
@@ -18,8 +19,7 @@ static bool derive(const fc_tls *tls, uint64_t epoch, unsigned char which, unsig
 {
     unsigned char input[24] = "fastcore ticket";
     unsigned int n = 0;
-    for (int i = 0; i < 8; i++)
-        input[15 + i] = (unsigned char)(epoch >> (56 - 8 * i));
+    fc_store_be64(input + 15, epoch);
     input[23] = which;
     return HMAC(EVP_sha256(), tls->secret, (int)sizeof tls->secret, input, sizeof input, out, &n) && n == KEY_BLOCK;
 }

@@ -4,7 +4,8 @@
 #include <time.h>
 
 #include "exchange.h"
-#include "fc/proxy/query.h"
+#include "fc/proto/utf8.h"
+#include "percent.h"
 
 /* Large enough for any line: path and query are truncated to TARGET_MAX each, and escaping expands a byte to at most
  * six. */
@@ -19,16 +20,9 @@
  * the log is always valid UTF-8. */
 static size_t utf8_len(const unsigned char *p, const unsigned char *end)
 {
-    size_t n = *p >= 0xF0 && *p <= 0xF4 ? 4 : *p >= 0xE0 && *p < 0xF0 ? 3 : *p >= 0xC2 && *p < 0xE0 ? 2 : 0;
-    if (!n || (size_t)(end - p) < n)
-        return 0;
-    for (size_t i = 1; i < n; i++)
-        if ((p[i] & 0xC0) != 0x80)
-            return 0;
-    if ((p[0] == 0xE0 && p[1] < 0xA0) || (p[0] == 0xED && p[1] > 0x9F) || (p[0] == 0xF0 && p[1] < 0x90) ||
-        (p[0] == 0xF4 && p[1] > 0x8F))
-        return 0;
-    return n;
+    size_t n = *p >= 0xF0 ? 4 : *p >= 0xE0 ? 3 : 2;
+    fc_utf8 state = 0;
+    return (size_t)(end - p) >= n && fc_utf8_check(&state, (const char *)p, n) == n ? n : 0;
 }
 
 static void put_escaped(fc_text *out, fc_slice s)
@@ -67,12 +61,6 @@ static void put_string(fc_text *out, fc_slice s)
     FC_TEXT_LIT(out, "\"");
 }
 
-static void put_two(char *at, unsigned v)
-{
-    at[0] = (char)('0' + v / 10);
-    at[1] = (char)('0' + v % 10);
-}
-
 /* Write an RFC 3339 timestamp with milliseconds. The part up to the seconds is cached, which saves 200 ns per line. */
 static void put_time(fc_proxy *proxy, fc_text *out)
 {
@@ -82,37 +70,16 @@ static void put_time(fc_proxy *proxy, fc_text *out)
         time_t t = (time_t)proxy->log_second;
         struct tm tm;
         gmtime_r(&t, &tm);
-        unsigned year = (unsigned)tm.tm_year + 1900;
-        char *at = proxy->log_time;
-        memcpy(at, "0000-00-00T00:00:00", sizeof proxy->log_time);
-        put_two(at, year / 100 % 100);
-        put_two(at + 2, year % 100);
-        put_two(at + 5, (unsigned)tm.tm_mon + 1);
-        put_two(at + 8, (unsigned)tm.tm_mday);
-        put_two(at + 11, (unsigned)tm.tm_hour);
-        put_two(at + 14, (unsigned)tm.tm_min);
-        put_two(at + 17, (unsigned)tm.tm_sec);
+        strftime(proxy->log_time, sizeof proxy->log_time, "%Y-%m-%dT%H:%M:%S", &tm);
     }
     unsigned ms = (unsigned)(now_ms % 1000);
     char tail[6] = {'.', (char)('0' + ms / 100), (char)('0' + ms / 10 % 10), (char)('0' + ms % 10), 'Z', '"'};
     FC_TEXT_LIT(out, "{\"time\":\"");
-    fc_text_put(out, proxy->log_time, sizeof proxy->log_time);
+    fc_text_put(out, proxy->log_time, sizeof proxy->log_time - 1);
     fc_text_put(out, tail, sizeof tail);
 }
 
 static fc_slice clip(fc_slice s, size_t max) { return (fc_slice){s.p, s.n < max ? s.n : max}; }
-
-/* Return the byte at *at, percent-decoded, and advance *at. */
-static unsigned char next_decoded(fc_slice text, size_t *at)
-{
-    const unsigned char *p = (const unsigned char *)text.p + *at;
-    bool encoded = *p == '%' && text.n - *at > 2 && isxdigit(p[1]) && isxdigit(p[2]);
-    char decoded = (char)*p;
-    if (encoded)
-        fc_query_decode((fc_slice){text.p + *at, 3}, &decoded, 1);
-    *at += encoded ? 3 : 1;
-    return (unsigned char)decoded;
-}
 
 /* Return whether the parameter `name` equals the configured name `secret`, or ends with it (see SUFFIX_MIN). Case and
  * punctuation in `secret` are ignored. `name` must hold only lowercase letters and digits. */
@@ -147,7 +114,7 @@ static void put_query(const fc_exchange *ex, fc_text *out)
     size_t name_len = 0;
     for (size_t at = 0; at < query.n && fc_text_len(&masked) < TARGET_MAX;) {
         size_t begin = at;
-        unsigned char c = next_decoded(query, &at);
+        unsigned char c = (unsigned char)percent_decode_next(query, &at);
         fc_text_put(&masked, query.p + begin, at - begin);
         if (c == '=' && table && is_secret(table, (fc_slice){name, name_len})) {
             FC_TEXT_LIT(&masked, "***");
@@ -247,23 +214,6 @@ static void put_limits(const fc_exchange *ex, fc_text *out)
         KEY(out, "limit_dry_run");
         put_string(out, dry_run->name);
     }
-}
-
-bool exchange_trace_id(const fc_exchange *ex, char out[32])
-{
-    const fc_http_req *req = ex->req;
-    fc_trace trace = ex->trace;
-    bool found = trace.span != 0;
-    for (uint32_t i = 0; !ex->trace.span && i < req->head.fields_len; i++) {
-        if (req->head.fields[i].id != FC_FIELD_TRACEPARENT)
-            continue;
-        if (found || !fc_traceparent_read(&trace, fc_http_slice(req, req->head.fields[i].value)))
-            return false;
-        found = true;
-    }
-    if (found)
-        fc_trace_id_write(trace.id, out);
-    return found;
 }
 
 /* Write the request ID and the optional log fields. If User-Agent or Referer is repeated, log its first value. */

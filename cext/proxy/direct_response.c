@@ -46,11 +46,7 @@ void exchange_send_direct_response(fc_exchange *ex, const fc_router_match *match
     if (!buf)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);
-    FC_TEXT_LIT(&out, "HTTP/1.1 ");
-    fc_text_u64(&out, fixed->status);
-    FC_TEXT_LIT(&out, " ");
-    fc_text_slice(&out, reason_of(fixed->status));
-    FC_TEXT_LIT(&out, "\r\n");
+    put_status_line(&out, fixed->status, reason_of(fixed->status));
     if (fixed->location.parts_len) {
         FC_TEXT_LIT(&out, "Location: ");
         char *location = out.p;
@@ -62,16 +58,10 @@ void exchange_send_direct_response(fc_exchange *ex, const fc_router_match *match
             exchange_merge_leading_slashes(&out, location);
         FC_TEXT_LIT(&out, "\r\n");
     }
-    if (fixed->type.n && has_body) {
-        FC_TEXT_LIT(&out, "Content-Type: ");
-        fc_text_slice(&out, fixed->type);
-        FC_TEXT_LIT(&out, "\r\n");
-    }
-    if (has_body) {
-        FC_TEXT_LIT(&out, "Content-Length: ");
-        fc_text_u64(&out, fixed->body.n);
-        FC_TEXT_LIT(&out, "\r\n");
-    }
+    if (fixed->type.n && has_body)
+        put_header(&out, "Content-Type: ", fixed->type);
+    if (has_body)
+        put_number_header(&out, "Content-Length: ", fixed->body.n);
     if (ex->limit_state)
         exchange_put_limit_headers(ex, &out);
     proxy_send_response(ex, buf, &out, fixed->status, send_body ? fixed->body : (fc_slice){NULL, 0});

@@ -2,12 +2,14 @@
 #ifndef FC_PROXY_EXCHANGE_H
 #define FC_PROXY_EXCHANGE_H
 
+#include "fc/base/slice.h"
 #include "fc/base/text.h"
 #include "fc/proxy/auth.h"
 #include "fc/proxy/header_name.h"
 #include "fc/proxy/path_variant.h"
 #include "fc/proxy/proxy.h"
 #include "fc/proxy/query.h"
+#include "header_text.h"
 
 enum fc_exchange_state {
     EX_ROUTE,
@@ -101,6 +103,7 @@ struct fc_exchange {
 };
 
 static inline fc_exchange *exchange_of(fc_http_req *req) { return (fc_exchange *)fc_http_app(req); }
+static inline fc_exchange *exchange_of_lease(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
 static inline fc_proxy *proxy_of(const fc_http_req *req) { return (fc_proxy *)req->server->app; }
 
 static inline void count(fc_proxy *proxy, fc_proxy_cell cell, uint64_t n)
@@ -160,8 +163,12 @@ bool exchange_peer_is_trusted(const fc_http_req *req);
 /* Return why the method, host or a header name must be rejected with 400, or NULL. */
 const char *exchange_check_request(const fc_http_req *req);
 
-/* --- trace.c; REQUIRES: tracing is on ----------------------------------------------------------------------------- */
+/* --- trace.c ------------------------------------------------------------------------------------------------------ */
 
+/* Write the request's trace ID as 32 hex digits. Return false and write nothing if tracing is off and the client did
+ * not send exactly one valid traceparent header. */
+bool exchange_trace_id(const fc_exchange *ex, char out[32]);
+/* Continue or start a trace. This and the following functions require that tracing is on. */
 void exchange_trace_begin(fc_exchange *ex);
 /* Return whether an incoming trace header must be dropped in favor of the gateway's trace context. */
 bool exchange_trace_replaces(const fc_exchange *ex, fc_http_field id, fc_slice name);
@@ -201,7 +208,6 @@ enum problem {
     PROBLEM_LOOP,
     PROBLEM_HOOK,
     PROBLEM_AUTH, /* First of the authentication errors, one per fc_auth_reason. */
-    PROBLEM_COUNT = PROBLEM_AUTH + FC_AUTH_REASON_COUNT
 };
 
 /* Map an HTTP error status to a problem. Unknown statuses map to PROBLEM_BAD_REQUEST. */
@@ -221,10 +227,6 @@ fc_buf *proxy_alloc_response(fc_exchange *ex, size_t n);
 /* Append the common headers to the head in `out`, send it with `body`, and end the exchange. Takes ownership of `buf`.
  * If the head overflows, responds with 431 instead, because client-supplied values caused that. */
 void proxy_send_response(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t status, fc_slice body);
-static inline void proxy_send_empty_response(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t status)
-{
-    proxy_send_response(ex, buf, out, status, (fc_slice){NULL, 0});
-}
 
 /* --- transform/edit.c --------------------------------------------------------------------------------------------- */
 
@@ -454,9 +456,6 @@ bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head,
 
 /* --- access_log.c ------------------------------------------------------------------------------------------------- */
 
-/* Write the request's trace ID as 32 hex digits. Return false and write nothing if tracing is off and the client did
- * not send exactly one valid traceparent header. */
-bool exchange_trace_id(const fc_exchange *ex, char out[32]);
 void proxy_write_access_log(fc_exchange *ex);
 
 /* --- exchange.c: lifecycle ---------------------------------------------------------------------------------------- */
@@ -541,6 +540,8 @@ void exchange_on_upstream_closed(fc_exchange *ex, bool clean_end);
 /* --- relay.c: from the upstream ----------------------------------------------------------------------------------- */
 
 extern const fc_lease_ops exchange_lease_ops;
+/* Release the upstream connection after a complete response. It is pooled only if both messages ended cleanly. */
+void exchange_release_upstream(fc_exchange *ex);
 /* Release the upstream connection and finish the exchange, after the whole response has been read. */
 void exchange_complete(fc_exchange *ex);
 void exchange_drop_input(fc_exchange *ex);

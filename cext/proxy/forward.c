@@ -3,7 +3,6 @@
 
 #include "exchange.h"
 
-static fc_exchange *exchange_of_lease(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
 static int replay_body(fc_exchange *ex, fc_conn *to);
 
 void exchange_set_timeout(fc_exchange *ex, uint32_t in_ms)
@@ -106,9 +105,7 @@ static void fail_breaker_open(fc_exchange *ex)
     char line[40];
     fc_text out = fc_text_at(line, sizeof line - 1);
     uint64_t wait_ms = fc_upstream_wait_ms(ex->route->upstream);
-    FC_TEXT_LIT(&out, "Retry-After: ");
-    fc_text_u64(&out, wait_ms ? (wait_ms + 999) / 1000 : 1);
-    FC_TEXT_LIT(&out, "\r\n");
+    put_number_header(&out, "Retry-After: ", wait_ms ? (wait_ms + 999) / 1000 : 1);
     *out.p = 0;
     exchange_fail(ex, PROBLEM_BREAKER_OPEN, "the upstream's circuit breaker is open after repeated failures", line);
 }
@@ -159,16 +156,7 @@ void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why)
 /* Queue chunk framing bytes. They share one buffer to avoid an allocation per piece. */
 static int put_framing(fc_exchange *ex, fc_conn *to, const char *p, size_t n)
 {
-    if (!ex->framing || fc_buf_available(ex->framing) < n) {
-        if (ex->framing)
-            fc_buf_unref(ex->framing);
-        if (!(ex->framing = fc_buf_get(to->loop->bufs, FC_BUF_SMALL)))
-            return -ENOMEM;
-    }
-    char *at = ex->framing->data + ex->framing->used;
-    memcpy(at, p, n);
-    ex->framing->used += (uint32_t)n;
-    return fc_conn_write(to, ex->framing, at, n);
+    return fc_outq_push_small(&to->out, to->loop->bufs, &ex->framing, p, n);
 }
 
 static int frame_body(fc_exchange *ex, fc_conn *to, fc_buf *buf, const char *p, size_t n)

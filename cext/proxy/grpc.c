@@ -7,7 +7,6 @@
 /* The subset of google.rpc.Code that the gateway uses. */
 enum {
     UNKNOWN = 2,
-    INVALID_ARGUMENT = 3,
     DEADLINE_EXCEEDED = 4,
     PERMISSION_DENIED = 7,
     UNIMPLEMENTED = 12,

@@ -126,7 +126,7 @@ static bool route_expects(const fc_route *route, fc_slice name)
 {
     for (uint32_t i = 0; route->auth && i < route->auth->providers_len; i++) {
         const fc_auth_provider *p = route->auth->providers[i];
-        if (p->source == FC_AUTH_HEADER && p->name.n == name.n && strncasecmp(p->name.p, name.p, name.n) == 0)
+        if (p->source == FC_AUTH_HEADER && fc_slice_equal_nocase(p->name, name))
             return true;
     }
     return exchange_request_header_action(route, name) == FC_ACTION_RENAME;
@@ -159,10 +159,14 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
 
 static void put_field(fc_text *out, const char *base, const fc_http1_field *field)
 {
-    fc_text_slice(out, fc_slice_at(base, field->name));
-    FC_TEXT_LIT(out, ": ");
-    fc_text_slice(out, fc_slice_at(base, field->value));
-    FC_TEXT_LIT(out, "\r\n");
+    put_named_header(out, fc_slice_at(base, field->name), fc_slice_at(base, field->value));
+}
+
+static void put_upgrade_fields(fc_text *out, const char *base, const fc_http1_head *head)
+{
+    for (uint32_t i = 0; i < head->fields_len; i++)
+        if (head->fields[i].id == FC_FIELD_UPGRADE)
+            put_field(out, base, &head->fields[i]);
 }
 
 static void put_edited(fc_text *out, const char *base, const fc_http1_field *field, const fc_edits *edits,
@@ -176,10 +180,7 @@ static void put_edited(fc_text *out, const char *base, const fc_http1_field *fie
         put_field(out, base, field);
         return;
     case FC_ACTION_RENAME:
-        fc_text_slice(out, renamed);
-        FC_TEXT_LIT(out, ": ");
-        fc_text_slice(out, fc_slice_at(base, field->value));
-        FC_TEXT_LIT(out, "\r\n");
+        put_named_header(out, renamed, fc_slice_at(base, field->value));
     }
 }
 
@@ -215,11 +216,7 @@ fc_addr exchange_client(const fc_http_req *req)
             size_t start = list.n;
             while (start && list.p[start - 1] != ',')
                 start--;
-            fc_slice one = {list.p + start, list.n - start};
-            while (one.n && (*one.p == ' ' || *one.p == '\t'))
-                one.p++, one.n--;
-            while (one.n && (one.p[one.n - 1] == ' ' || one.p[one.n - 1] == '\t'))
-                one.n--;
+            fc_slice one = fc_slice_trim((fc_slice){list.p + start, list.n - start});
             fc_addr hop;
             if (!fc_addr_parse(one.p, one.n, &hop))
                 return client;
@@ -270,11 +267,8 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route 
         FC_TEXT_LIT(out, "\r\n");
         if (!ROUTE_KEEPS(route, "X-Forwarded-For"))
             out->p = line;
-        if (!has_proto && ROUTE_KEEPS(route, "X-Forwarded-Proto")) {
-            FC_TEXT_LIT(out, "X-Forwarded-Proto: ");
-            fc_text_slice(out, exchange_scheme(req));
-            FC_TEXT_LIT(out, "\r\n");
-        }
+        if (!has_proto && ROUTE_KEEPS(route, "X-Forwarded-Proto"))
+            put_header(out, "X-Forwarded-Proto: ", exchange_scheme(req));
         if (!has_host && head->authority.len && ROUTE_KEEPS(route, "X-Forwarded-Host")) {
             FC_TEXT_LIT(out, "X-Forwarded-Host: ");
             put_authority(out, req, route);
@@ -310,7 +304,7 @@ static const fc_router_param *find_param(const fc_router_match *match, const fc_
     if (!part->text.n)
         return part->number < match->params_len ? &match->params[part->number] : NULL;
     for (uint32_t i = 0; i < match->params_len; i++)
-        if (match->params[i].name.n == part->text.n && memcmp(match->params[i].name.p, part->text.p, part->text.n) == 0)
+        if (fc_slice_equal(match->params[i].name, part->text))
             return &match->params[i];
     return NULL;
 }
@@ -505,8 +499,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     if (has_via && count_hops(proxy, req) >= proxy->settings.hops_max)
         return 508;
     put_forwarding(&out, req, route, peer_trusted);
-    if (ex->identity_fields.n)
-        fc_text_slice(&out, ex->identity_fields);
+    fc_text_slice(&out, ex->identity_fields);
     FC_TEXT_LIT(&out, "Via: ");
     fc_text_put(&out, fc_http_version(req), 3);
     FC_TEXT_LIT(&out, " ");
@@ -515,13 +508,9 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     if (head->framing == FC_BODY_CHUNKED || ex->request_decoder) {
         FC_TEXT_LIT(&out, "Transfer-Encoding: chunked\r\n");
     } else if (head->has_length) {
-        FC_TEXT_LIT(&out, "Content-Length: ");
-        fc_text_u64(&out, head->content_length);
-        FC_TEXT_LIT(&out, "\r\n");
+        put_number_header(&out, "Content-Length: ", head->content_length);
     }
-    FC_TEXT_LIT(&out, "X-Request-Id: ");
-    fc_text_put(&out, ex->request_id, ex->request_id_len);
-    FC_TEXT_LIT(&out, "\r\n");
+    put_header(&out, "X-Request-Id: ", (fc_slice){ex->request_id, ex->request_id_len});
     if (tracing)
         exchange_put_trace_headers(ex, &out);
     if (head->expect_continue)
@@ -529,9 +518,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     if (head->te_trailers)
         FC_TEXT_LIT(&out, "TE: trailers\r\n");
     if (ex->upgrade) {
-        for (uint32_t i = 0; i < head->fields_len; i++)
-            if (head->fields[i].id == FC_FIELD_UPGRADE)
-                put_field(&out, req->base, &head->fields[i]);
+        put_upgrade_fields(&out, req->base, head);
         if (head->te_trailers)
             FC_TEXT_LIT(&out, "Connection: upgrade, TE\r\n");
         else
@@ -540,11 +527,8 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
         FC_TEXT_LIT(&out, "Connection: TE\r\n");
     }
     uint64_t hops;
-    if (head->method_id == FC_METHOD_OPTIONS && exchange_max_forwards(req, &hops)) {
-        FC_TEXT_LIT(&out, "Max-Forwards: ");
-        fc_text_u64(&out, hops - 1); /* Requests with Max-Forwards: 0 are never forwarded. */
-        FC_TEXT_LIT(&out, "\r\n");
-    }
+    if (head->method_id == FC_METHOD_OPTIONS && exchange_max_forwards(req, &hops))
+        put_number_header(&out, "Max-Forwards: ", hops - 1); /* Requests with Max-Forwards: 0 are never forwarded. */
     if (route->host_mode != FC_HOST_UPSTREAM)
         FC_TEXT_LIT(&out, "\r\n");
     if (out.overflow)
@@ -570,15 +554,6 @@ bool exchange_finalize_request(fc_exchange *ex)
 }
 
 /* --- response ----------------------------------------------------------------------------------------------------- */
-
-static void put_status(fc_text *out, unsigned status, fc_slice reason)
-{
-    FC_TEXT_LIT(out, "HTTP/1.1 ");
-    fc_text_u64(out, status);
-    FC_TEXT_LIT(out, " ");
-    fc_text_slice(out, reason);
-    FC_TEXT_LIT(out, "\r\n");
-}
 
 /* Return whether `name` is an Access-Control-* header. A route's CORS policy replaces those from the upstream. */
 static bool is_cors(fc_slice name) { return name.n > 15 && strncasecmp(name.p, "access-control-", 15) == 0; }
@@ -644,13 +619,11 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
 {
     fc_http_req *req = ex->req;
     fc_proxy *proxy = proxy_of(req);
-    put_status(out, head->status, fc_slice_at(base, head->reason));
+    put_status_line(out, head->status, fc_slice_at(base, head->reason));
     uint64_t seen = 0;
     if (!put_fields(out, base, head, ex->reply_chunked && req->head.te_trailers && !ex->response_decoder, ex->route,
                     ex->encoder || ex->response_decoder, &seen)) {
-        FC_TEXT_LIT(out, "Date: ");
-        fc_text_put(out, fc_date_now(&proxy->date), FC_DATE_LEN);
-        FC_TEXT_LIT(out, "\r\n");
+        put_header(out, "Date: ", (fc_slice){fc_date_now(&proxy->date), FC_DATE_LEN});
     }
     put_via(out, ex, head->minor);
     if (ex->limit_state)
@@ -663,15 +636,11 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
     if (ex->reply_chunked) {
         FC_TEXT_LIT(out, "Transfer-Encoding: chunked\r\n");
     } else if (head->has_length && head->status != 204 && !ex->response_decoder) {
-        FC_TEXT_LIT(out, "Content-Length: ");
-        fc_text_u64(out, head->content_length);
-        FC_TEXT_LIT(out, "\r\n");
+        put_number_header(out, "Content-Length: ", head->content_length);
     }
     bool offers_upgrade = head->status == 426 && head->has_upgrade;
     if (offers_upgrade)
-        for (uint32_t i = 0; i < head->fields_len; i++)
-            if (head->fields[i].id == FC_FIELD_UPGRADE)
-                put_field(out, base, &head->fields[i]);
+        put_upgrade_fields(out, base, head);
     if (!ex->keep_client && offers_upgrade)
         FC_TEXT_LIT(out, "Connection: close, upgrade\r\n");
     else if (!ex->keep_client)
@@ -691,13 +660,11 @@ bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head,
 
 void exchange_build_interim(fc_exchange *ex, const char *base, const fc_http1_head *head, fc_text *out)
 {
-    put_status(out, head->status, fc_slice_at(base, head->reason));
+    put_status_line(out, head->status, fc_slice_at(base, head->reason));
     put_fields(out, base, head, false, NULL, false, NULL);
     if (head->status == 101) {
         put_via(out, ex, head->minor);
-        for (uint32_t i = 0; i < head->fields_len; i++)
-            if (head->fields[i].id == FC_FIELD_UPGRADE)
-                put_field(out, base, &head->fields[i]);
+        put_upgrade_fields(out, base, head);
         FC_TEXT_LIT(out, "Connection: upgrade\r\n");
     }
     FC_TEXT_LIT(out, "\r\n");

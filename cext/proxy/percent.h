@@ -14,4 +14,13 @@ static inline int percent_escape_at(fc_slice text, size_t at)
     return high < 0 || low < 0 ? -1 : high << 4 | low;
 }
 
+/* Return the byte at text.p[*at], decoded if a valid escape starts there, and advance *at past it. */
+static inline char percent_decode_next(fc_slice text, size_t *at)
+{
+    int escaped = percent_escape_at(text, *at);
+    char c = escaped < 0 ? text.p[*at] : (char)escaped;
+    *at += escaped < 0 ? 1 : 3;
+    return c;
+}
+
 #endif

@@ -15,23 +15,20 @@
 /* Maximum number of 1xx responses before the final response. */
 #define INTERIM_MAX 32
 
-static fc_exchange *exchange_of_lease(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
-
 /* --- towards the client ------------------------------------------------------------------------------------------- */
 
-/* Release the upstream connection after a complete response, and commit the cache entry if there is one. */
-static void end_upstream(fc_exchange *ex)
+void exchange_release_upstream(fc_exchange *ex)
 {
     bool clean =
         ex->upstream_reusable && ex->request_done && !ex->write_failed && ex->pos == (ex->in ? ex->in->used : 0);
     fc_lease_release(&ex->lease, clean, ex->latency_ns, false);
-    if (ex->cache && exchange_cache_storing(ex))
-        exchange_cache_commit(ex);
 }
 
 void exchange_complete(fc_exchange *ex)
 {
-    end_upstream(ex);
+    exchange_release_upstream(ex);
+    if (ex->cache && exchange_cache_storing(ex))
+        exchange_cache_commit(ex);
     if (ex->response_decoder) {
         ex->state = EX_DECOMPRESS;
         exchange_decode_end(ex);
@@ -432,9 +429,7 @@ static bool parse_head(fc_exchange *ex)
 
 void exchange_drop_input(fc_exchange *ex)
 {
-    if (ex->in)
-        fc_buf_unref(ex->in);
-    ex->in = NULL;
+    fc_buf_clear(&ex->in);
     ex->pos = 0;
 }
 
@@ -580,8 +575,7 @@ static void on_broken(fc_lease *lease, int err)
     fc_conn *c = exchange_upstream(ex);
     ex->write_failed = true;
     fc_outq_clear(&c->out);
-    c->readable = true;
-    fc_conn_schedule_read(c);
+    fc_conn_force_read(c);
 }
 
 const fc_lease_ops exchange_lease_ops = {

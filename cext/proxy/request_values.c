@@ -47,7 +47,7 @@ static uint32_t find_cookies(const fc_http_req *req, fc_slice name, fc_slice *fi
                 stop = end;
             const char *equals = memchr(p, '=', (size_t)(stop - p));
             fc_slice found = trimmed(p, equals ? equals : p);
-            if (equals && found.n == name.n && memcmp(found.p, name.p, name.n) == 0 && count++ == 0)
+            if (equals && fc_slice_equal(found, name) && count++ == 0)
                 *first = (fc_slice){equals + 1, (size_t)(stop - equals - 1)};
         }
     }
@@ -109,6 +109,6 @@ fc_slice exchange_host(const fc_http_req *req, char lower[FC_HOST_MAX])
     if (host.n > 255)
         host.n = 255;
     for (size_t i = 0; i < host.n; i++)
-        lower[i] = host.p[i] >= 'A' && host.p[i] <= 'Z' ? (char)(host.p[i] | 0x20) : host.p[i];
+        lower[i] = fc_ascii_lower(host.p[i]);
     return (fc_slice){lower, host.n};
 }

@@ -11,25 +11,33 @@ static uint64_t new_id(fc_proxy *proxy)
 }
 
 /* Parse the incoming traceparent. Returns false if it is absent, invalid or repeated (W3C Trace Context 4.2). */
-static bool extract_context(fc_exchange *ex)
+static bool extract_context(const fc_http_req *req, fc_trace *trace)
 {
-    const fc_http_req *req = ex->req;
     bool found = false;
     for (uint32_t i = 0; i < req->head.fields_len; i++) {
         const fc_http1_field *f = &req->head.fields[i];
         if (f->id != FC_FIELD_TRACEPARENT)
             continue;
-        if (found || !fc_traceparent_read(&ex->trace, fc_http_slice(req, f->value)))
+        if (found || !fc_traceparent_read(trace, fc_http_slice(req, f->value)))
             return false;
         found = true;
     }
     return found;
 }
 
+bool exchange_trace_id(const fc_exchange *ex, char out[32])
+{
+    fc_trace trace = ex->trace;
+    if (!trace.span && !extract_context(ex->req, &trace))
+        return false;
+    fc_trace_id_write(trace.id, out);
+    return true;
+}
+
 void exchange_trace_begin(fc_exchange *ex)
 {
     fc_proxy *proxy = proxy_of(ex->req);
-    if (!(proxy->tracing.trust || exchange_peer_is_trusted(ex->req)) || !extract_context(ex)) {
+    if (!(proxy->tracing.trust || exchange_peer_is_trusted(ex->req)) || !extract_context(ex->req, &ex->trace)) {
         uint64_t high = new_id(proxy), low = new_id(proxy);
         memcpy(ex->trace.id, &high, 8);
         memcpy(ex->trace.id + 8, &low, 8);
@@ -45,16 +53,14 @@ bool exchange_trace_replaces(const fc_exchange *ex, fc_http_field id, fc_slice n
     if (id == FC_FIELD_TRACEPARENT)
         return true;
     /* Drop tracestate unless the incoming traceparent was accepted (W3C Trace Context 3.3.1). */
-    return !ex->trace.parent && id == FC_FIELD_OTHER && name.n == 10 && strncasecmp(name.p, "tracestate", 10) == 0;
+    return !ex->trace.parent && id == FC_FIELD_OTHER && fc_slice_is_nocase(name, "tracestate");
 }
 
 void exchange_put_trace_headers(const fc_exchange *ex, fc_text *out)
 {
     char value[FC_TRACEPARENT_LEN];
     fc_traceparent_write(&ex->trace, ex->trace.client, value);
-    FC_TEXT_LIT(out, "traceparent: ");
-    fc_text_put(out, value, sizeof value);
-    FC_TEXT_LIT(out, "\r\n");
+    put_header(out, "traceparent: ", (fc_slice){value, sizeof value});
 }
 
 static void put(char *out, size_t capacity, fc_slice text)

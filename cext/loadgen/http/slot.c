@@ -9,13 +9,6 @@
 
 static slot *slot_of(fc_conn *c) { return FC_CONTAINER_OF(c, slot, conn); }
 
-static void drop_carry(slot *s)
-{
-    if (s->carry)
-        fc_buf_unref(s->carry);
-    s->carry = NULL;
-}
-
 void load_slot_push(slot *s, uint64_t start_ns)
 {
     s->start_ns[(s->head + s->len++) % s->load->options.pipeline] = start_ns;
@@ -48,7 +41,7 @@ static void fail(slot *s, uint32_t n, fc_load_failure kind, int detail)
 void load_slot_close(slot *s)
 {
     load_unlist(s);
-    drop_carry(s);
+    fc_buf_clear(&s->carry);
     s->load->status.bytes_sent -= s->conn.out.bytes;
     s->queued = 0;
     s->state = SLOT_CLOSING;
@@ -116,8 +109,7 @@ void load_slot_write(slot *s, bool fresh)
     load->status.bytes_sent += bytes;
     if (fc_conn_write(&s->conn, NULL, load->block, bytes) < 0 || fc_conn_flush(&s->conn) < 0) {
         /* Let the read path handle the failure, because a response may have arrived before the reset. */
-        s->conn.readable = true;
-        fc_conn_schedule_read(&s->conn);
+        fc_conn_force_read(&s->conn);
     }
     if (first)
         set_response_deadline(s, fc_monotonic_ns());
@@ -202,7 +194,7 @@ static bool consume(slot *s, size_t n, uint64_t now_ns)
             return false;
         }
     }
-    drop_carry(s);
+    fc_buf_clear(&s->carry);
     if (!n)
         return true;
     s->carry = fc_buf_get(load->loop->bufs, n);
@@ -261,8 +253,7 @@ static void on_broken(fc_conn *c, int err)
         connect_failed(s, -err);
         load_slot_close(s);
     } else { /* A write failed, but a response may have arrived before that. */
-        c->readable = true;
-        fc_conn_schedule_read(c);
+        fc_conn_force_read(c);
     }
 }
 

@@ -44,18 +44,11 @@ static request pop(node_conn *k)
     return r;
 }
 
-static void drop_carry(node_conn *k)
-{
-    if (k->carry)
-        fc_buf_unref(k->carry);
-    k->carry = NULL;
-}
-
 void respload_conn_close(node_conn *k)
 {
     if (k->state != CONN_OPEN && k->state != CONN_CONNECTING)
         return;
-    drop_carry(k);
+    fc_buf_clear(&k->carry);
     k->state = CONN_CLOSING;
     k->sent = 0;
     fc_conn_close(&k->conn);
@@ -94,8 +87,7 @@ static void send_bytes(node_conn *k, const char *p, size_t n)
     if (sent >= 0 && ((size_t)sent == n ||
                       (fc_conn_write_copy(&k->conn, p + sent, n - (size_t)sent) == 0 && fc_conn_flush(&k->conn) == 0)))
         return;
-    k->conn.readable = true;
-    fc_conn_schedule_read(&k->conn);
+    fc_conn_force_read(&k->conn);
 }
 
 static void set_reply_deadline(node_conn *k)
@@ -179,7 +171,7 @@ static bool consume(node_conn *k, size_t n, uint64_t now_ns)
             k->type = 0;
         }
     } while (status != FC_RESP_MORE);
-    drop_carry(k);
+    fc_buf_clear(&k->carry);
     if (n && (n > CARRY_BYTES || !(k->carry = fc_buf_get(load->loop->bufs, n))))
         return false;
     if (n) {

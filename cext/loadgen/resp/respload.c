@@ -350,8 +350,7 @@ void fc_respload_free(fc_respload *load)
     for (uint32_t i = 0; load->clients && i < load->options.clients; i++)
         for (uint32_t j = 0; j < load->nodes_count; j++)
             respload_conn_free(load->clients[i].conns[j]);
-    if (load->loop)
-        fc_loop_free(load->loop);
+    fc_loop_free(load->loop);
     free(load->clients);
     free(load->status.read_latency);
     free(load->status.write_latency);

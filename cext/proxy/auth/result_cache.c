@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "fc/base/clock.h"
+#include "fc/ds/list.h"
 #include "fc/proxy/auth.h"
 
 struct fc_auth_pending {
@@ -140,11 +141,7 @@ int fc_auth_enqueue(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *p
             auth->wake(auth);
     }
     wait->pending = pending;
-    wait->next = pending->waiters;
-    wait->link = &pending->waiters;
-    if (wait->next)
-        wait->next->link = &wait->next;
-    pending->waiters = wait;
+    FC_LIST_PUSH(&pending->waiters, wait);
     return 0;
 }
 
@@ -152,9 +149,7 @@ void fc_auth_cancel(fc_auth_wait *wait)
 {
     if (!wait->pending)
         return;
-    *wait->link = wait->next;
-    if (wait->next)
-        wait->next->link = wait->link;
+    FC_LIST_REMOVE(wait);
     wait->pending = NULL;
 }
 

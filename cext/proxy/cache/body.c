@@ -6,6 +6,7 @@
  * limit, further requests for large entries go to the upstream, which can be paused for a slow client. */
 #include <stdlib.h>
 
+#include "fc/ds/list.h"
 #include "internal.h"
 
 /* A worker's private copies of cached bodies may total this many bytes plus the size of the largest cache entry. */
@@ -63,10 +64,7 @@ cached_body *cached_body_open(fc_proxy *proxy, fc_cache_item *item, uint64_t at,
         return NULL;
     }
     if (large) {
-        if ((body->next = proxy->downloads))
-            body->next->link = &body->next;
-        body->link = &proxy->downloads;
-        proxy->downloads = body;
+        FC_LIST_PUSH(&proxy->downloads, body);
         proxy->download_bytes += n;
     }
     return body;
@@ -85,8 +83,7 @@ void cached_body_close(fc_proxy *proxy, cached_body *body)
     if (--body->refs)
         return;
     if (body->link) {
-        if ((*body->link = body->next))
-            body->next->link = body->link;
+        FC_LIST_REMOVE(body);
         proxy->download_bytes -= body->n;
     }
     for (uint32_t i = 0; i < body->pieces_len; i++)

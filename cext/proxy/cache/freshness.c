@@ -7,15 +7,6 @@
 #include "fc/base/slice.h"
 #include "structured_field.h"
 
-static fc_slice trim(fc_slice s)
-{
-    while (s.n && (*s.p == ' ' || *s.p == '\t'))
-        s.p++, s.n--;
-    while (s.n && (s.p[s.n - 1] == ' ' || s.p[s.n - 1] == '\t'))
-        s.n--;
-    return s;
-}
-
 /* Consume the next member of a comma-separated list, ignoring commas in quoted strings. Returns false at the end. */
 static bool next_member(fc_slice *list, fc_slice *member)
 {
@@ -30,7 +21,7 @@ static bool next_member(fc_slice *list, fc_slice *member)
             i++;
     }
     i = i < list->n ? i : list->n;
-    *member = trim((fc_slice){list->p, i});
+    *member = fc_slice_trim((fc_slice){list->p, i});
     i += i < list->n;
     list->p += i;
     list->n -= i;
@@ -100,8 +91,8 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
     while (next_member(&list, &member)) {
         const char *equals = memchr(member.p, '=', member.n);
         size_t n = equals ? (size_t)(equals - member.p) : member.n;
-        fc_slice name = trim((fc_slice){member.p, n});
-        fc_slice value = equals ? trim((fc_slice){equals + 1, member.n - n - 1}) : (fc_slice){NULL, 0};
+        fc_slice name = fc_slice_trim((fc_slice){member.p, n});
+        fc_slice value = equals ? fc_slice_trim((fc_slice){equals + 1, member.n - n - 1}) : (fc_slice){NULL, 0};
         /* Treat a malformed directive as `private`, because it may contain a `private` or `no-store` that we failed to
          * parse. */
         if (has_separator(name) || (has_separator(value) && !is_quoted(value)))
@@ -136,8 +127,6 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
             cc->proxy_revalidate = true;
         else if (fc_slice_is_nocase(name, "must-understand"))
             cc->must_understand = true;
-        else if (fc_slice_is_nocase(name, "no-transform"))
-            cc->no_transform = true;
         else if (fc_slice_is_nocase(name, "only-if-cached"))
             cc->only_if_cached = true;
         else if (contains(name, "private") || contains(name, "no-store") || contains(name, "no-cache"))
@@ -253,7 +242,7 @@ int64_t fc_http_date(fc_slice t)
 static bool varies_on(const fc_response_info *f, fc_slice name)
 {
     for (uint32_t i = 0; i < f->vary_len; i++)
-        if (f->vary[i].n == name.n && strncasecmp(f->vary[i].p, name.p, name.n) == 0)
+        if (fc_slice_equal_nocase(f->vary[i], name))
             return true;
     return false;
 }
@@ -282,46 +271,30 @@ void fc_response_info_parse(const fc_http1_head *head, const char *base, int64_t
     f->date = f->expires = f->last_modified = -1;
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
-        switch (name.n) {
-        case 3:
-            if (fc_slice_is_nocase(name, "Age")) {
-                uint32_t age;
-                if (parse_delta(value, &age) && age > f->age)
-                    f->age = age;
-            }
-            break;
-        case 4:
-            if (fc_slice_is_nocase(name, "Date"))
-                f->date = fc_http_date(value);
-            else if (fc_slice_is_nocase(name, "ETag")) {
-                f->has_etag = true;
-                f->etag = value;
-            } else if (fc_slice_is_nocase(name, "Vary"))
-                add_vary(f, value);
-            break;
-        case 7:
-            if (fc_slice_is_nocase(name, "Expires")) {
-                int64_t when = fc_http_date(value);
-                when = when < 0 ? 0 : when;
-                f->expires = f->expires < 0 || when < f->expires ? when : f->expires;
-            }
-            break;
-        case 10:
-            if (fc_slice_is_nocase(name, "Set-Cookie"))
-                f->set_cookie = true;
-            break;
-        case 13:
-            if (fc_slice_is_nocase(name, "Cache-Control"))
-                fc_cache_control_add(&f->cc, value);
-            else if (fc_slice_is_nocase(name, "Last-Modified")) {
-                f->last_modified = fc_http_date(value);
-                f->last_modified_text = value;
-            }
-            break;
-        case 17:
-            if (fc_slice_is_nocase(name, "CDN-Cache-Control"))
-                malformed |= !add_targeted(&targeted, value);
-            break;
+        if (fc_slice_is_nocase(name, "Age")) {
+            uint32_t age;
+            if (parse_delta(value, &age) && age > f->age)
+                f->age = age;
+        } else if (fc_slice_is_nocase(name, "Date")) {
+            f->date = fc_http_date(value);
+        } else if (fc_slice_is_nocase(name, "ETag")) {
+            f->has_etag = true;
+            f->etag = value;
+        } else if (fc_slice_is_nocase(name, "Vary")) {
+            add_vary(f, value);
+        } else if (fc_slice_is_nocase(name, "Expires")) {
+            int64_t when = fc_http_date(value);
+            when = when < 0 ? 0 : when;
+            f->expires = f->expires < 0 || when < f->expires ? when : f->expires;
+        } else if (fc_slice_is_nocase(name, "Set-Cookie")) {
+            f->set_cookie = true;
+        } else if (fc_slice_is_nocase(name, "Cache-Control")) {
+            fc_cache_control_add(&f->cc, value);
+        } else if (fc_slice_is_nocase(name, "Last-Modified")) {
+            f->last_modified = fc_http_date(value);
+            f->last_modified_text = value;
+        } else if (fc_slice_is_nocase(name, "CDN-Cache-Control")) {
+            malformed |= !add_targeted(&targeted, value);
         }
     }
     /* A valid CDN-Cache-Control header overrides Cache-Control and Expires (RFC 9213 2.2). If one of its directives has
@@ -356,12 +329,11 @@ void fc_request_info_parse(const fc_http1_head *head, const char *base, fc_reque
             f->authorized = true;
         else if (head->fields[i].id == FC_FIELD_COOKIE)
             f->has_cookie = true;
-        else if ((name.n == 8 && fc_slice_is_nocase(name, "If-Match")) ||
-                 (name.n == 19 && fc_slice_is_nocase(name, "If-Unmodified-Since")))
+        else if (fc_slice_is_nocase(name, "If-Match") || fc_slice_is_nocase(name, "If-Unmodified-Since"))
             f->has_precondition = true;
-        else if (name.n == 13 && fc_slice_is_nocase(name, "Cache-Control"))
+        else if (fc_slice_is_nocase(name, "Cache-Control"))
             fc_cache_control_add(&f->cc, value);
-        else if (name.n == 6 && fc_slice_is_nocase(name, "Pragma"))
+        else if (fc_slice_is_nocase(name, "Pragma"))
             pragma |= fc_http_list_has(value.p, value.n, "no-cache", 8);
     }
     if (pragma && !f->cc.present) /* Pragma: no-cache applies only without Cache-Control (RFC 9111 5.4). */
@@ -374,23 +346,11 @@ void fc_request_info_parse(const fc_http1_head *head, const char *base, fc_reque
  * statuses count as understood for `Cache-Control: must-understand`. */
 static bool understood(unsigned status)
 {
-    switch (status) {
-    case 200:
-    case 203:
-    case 204:
-    case 300:
-    case 301:
-    case 308:
-    case 404:
-    case 405:
-    case 410:
-    case 414:
-    case 451:
-    case 501:
-        return true;
-    default:
-        return false;
-    }
+    static const uint16_t statuses[] = {200, 203, 204, 300, 301, 308, 404, 405, 410, 414, 451, 501};
+    for (size_t i = 0; i < FC_ARRAY_LEN(statuses); i++)
+        if (statuses[i] == status)
+            return true;
+    return false;
 }
 
 /* Return whether the status describes one particular request rather than the resource, as 401 and 429 do. Such
@@ -527,11 +487,11 @@ bool fc_not_modified(const fc_http1_head *head, const char *base, fc_slice etag,
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value),
                  member;
-        if (name.n == 13 && fc_slice_is_nocase(name, "If-None-Match")) {
+        if (fc_slice_is_nocase(name, "If-None-Match")) {
             has_none_match = true;
             while (next_member(&value, &member)) /* weak comparison (RFC 9110 13.1.2) */
                 matches |= fc_slice_is_nocase(member, "*") || (etag.n && fc_slice_equal(opaque(member), opaque(etag)));
-        } else if (name.n == 17 && fc_slice_is_nocase(name, "If-Modified-Since") && last_modified >= 0) {
+        } else if (fc_slice_is_nocase(name, "If-Modified-Since") && last_modified >= 0) {
             int64_t when = fc_http_date(value);
             since = when >= 0 && last_modified <= when;
         }
@@ -575,16 +535,16 @@ fc_range_result fc_range_of(const fc_http1_head *head, const char *base, fc_slic
     fc_slice range = {NULL, 0};
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
-        if (name.n == 5 && fc_slice_is_nocase(name, "Range")) {
+        if (fc_slice_is_nocase(name, "Range")) {
             if (range.p)
                 return FC_RANGE_NONE;
             range = value;
-        } else if (name.n == 8 && fc_slice_is_nocase(name, "If-Range") && !if_range_holds(value, etag, last_modified))
+        } else if (fc_slice_is_nocase(name, "If-Range") && !if_range_holds(value, etag, last_modified))
             return FC_RANGE_NONE;
     }
     if (head->method_id != FC_METHOD_GET || range.n < 7 || strncasecmp(range.p, "bytes=", 6) != 0)
         return FC_RANGE_NONE;
-    range = trim((fc_slice){range.p + 6, range.n - 6});
+    range = fc_slice_trim((fc_slice){range.p + 6, range.n - 6});
     uint64_t first, last;
     if (range.n && *range.p == '-') { /* Suffix range: the last N bytes. */
         range.p++, range.n--;

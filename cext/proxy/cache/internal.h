@@ -33,6 +33,8 @@
 #define CACHED_PASS_NS (10 * FC_NS_PER_S)
 #define CACHED_FIELDS_MAX 256
 
+static inline fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char *)key, CACHED_KEY_BYTES}; }
+
 enum cached_kind { CACHED_RESPONSE = 1, CACHED_VARIES, CACHED_PASS };
 
 typedef struct cached_head {

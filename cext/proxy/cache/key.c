@@ -16,10 +16,6 @@ static bool starts_with(fc_slice s, const char *text)
     return s.n >= strlen(text) && strncasecmp(s.p, text, strlen(text)) == 0;
 }
 
-static bool named(fc_slice name, const char *text) { return name.n == strlen(text) && starts_with(name, text); }
-
-static bool equal(fc_slice a, fc_slice b) { return a.n == b.n && strncasecmp(a.p, b.p, a.n) == 0; }
-
 static fc_slice skip(fc_slice s, size_t n) { return (fc_slice){s.p + n, s.n - n}; }
 
 /* Consume and return the text of `rest` up to, but not including, the first character that is in `stops`. */
@@ -37,11 +33,7 @@ static fc_slice take_member(fc_slice *list, const char *separators)
 {
     fc_slice member = take_until(list, separators);
     *list = skip(*list, list->n > 0);
-    while (member.n && (*member.p == ' ' || *member.p == '\t'))
-        member = skip(member, 1);
-    while (member.n && (member.p[member.n - 1] == ' ' || member.p[member.n - 1] == '\t'))
-        member.n--;
-    return member;
+    return fc_slice_trim(member);
 }
 
 /* --- keys --------------------------------------------------------------------------------------------------------- */
@@ -133,7 +125,7 @@ static bool mix_header(fc_exchange *ex, uint64_t kind, const char *base, const f
             continue;
         /* Some upstreams treat the header X_Name as X-Name and others ignore it, so the two spellings must give
          * different cache keys. */
-        mix(proxy_of(ex->req)->cache, ex->cache->key, kind + !equal(name, wanted),
+        mix(proxy_of(ex->req)->cache, ex->cache->key, kind + !fc_slice_equal_nocase(name, wanted),
             fc_slice_at(base, head->fields[i].value));
         found = true;
     }
@@ -145,7 +137,7 @@ static bool edits_read_header(const fc_edits *edits, fc_slice name)
     for (uint32_t i = 0; edits && i < edits->len; i++) {
         const fc_value *value = &edits->edits[i].value;
         for (uint32_t k = 0; k < value->parts_len; k++)
-            if (value->parts[k].kind == FC_VALUE_FIELD && equal(value->parts[k].text, name))
+            if (value->parts[k].kind == FC_VALUE_FIELD && fc_slice_equal_nocase(value->parts[k].text, name))
                 return true;
     }
     return false;
@@ -366,7 +358,7 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
         if (!add_url_tags(ex, stamp, requested))
             return false;
     }
-    return equal(requested.authority, received.authority) || add_url_tags(ex, stamp, received);
+    return fc_slice_equal_nocase(requested.authority, received.authority) || add_url_tags(ex, stamp, received);
 }
 
 /* Return whether the tag is plain UTF-8, so that a purge request can match it. Django encodes non-ASCII tags as Latin-1
@@ -381,7 +373,7 @@ const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, 
                                   const fc_http1_head *head)
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
-        if (!named(fc_slice_at(base, head->fields[i].name), "Cache-Tag"))
+        if (!fc_slice_is_nocase(fc_slice_at(base, head->fields[i].name), "Cache-Tag"))
             continue;
         for (fc_slice list = fc_slice_at(base, head->fields[i].value); list.n;) {
             fc_slice name = take_member(&list, ",");
@@ -410,8 +402,8 @@ bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft)
     }
     url_parts parts = split_reference(text);
     canonical url;
-    if ((!named(parts.scheme, "http") && !named(parts.scheme, "https")) || !parts.authority.n ||
-        memchr(parts.authority.p, '@', parts.authority.n) || memchr(text.p, '#', text.n) ||
+    if ((!fc_slice_is_nocase(parts.scheme, "http") && !fc_slice_is_nocase(parts.scheme, "https")) ||
+        !parts.authority.n || memchr(parts.authority.p, '@', parts.authority.n) || memchr(text.p, '#', text.n) ||
         !canonical_url(proxy->table, parts, &url))
         return false;
     if (kind == FC_PURGE_PREFIX && (url.len != url.query_at || url.text[url.len - 1] != '/'))
@@ -455,7 +447,7 @@ void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1
     invalidate_tag(proxy_of(ex->req)->cache, FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
-        if (value.n && (named(name, "Location") || named(name, "Content-Location")))
+        if (value.n && (fc_slice_is_nocase(name, "Location") || fc_slice_is_nocase(name, "Content-Location")))
             invalidate_reference(ex, request, &url, value);
     }
 }

@@ -59,14 +59,6 @@ bool cached_parse_forwarded(fc_exchange *ex)
     return false;
 }
 
-static void put_header(fc_text *out, fc_slice name, const char *value, size_t n)
-{
-    fc_text_slice(out, name);
-    FC_TEXT_LIT(out, ": ");
-    fc_text_put(out, value, n);
-    FC_TEXT_LIT(out, "\r\n");
-}
-
 static void put_conditional(const fc_exchange *ex, fc_text *out)
 {
     const cached_context *use = ex->cache;
@@ -77,15 +69,15 @@ static void put_conditional(const fc_exchange *ex, fc_text *out)
         const fc_http1_field *f = &head->fields[i];
         fc_slice name = {base + f->name.off, f->name.len};
         if (!exchange_is_condition(name))
-            put_header(out, name, base + f->value.off, f->value.len);
+            put_named_header(out, name, fc_slice_at(base, f->value));
     }
     if (use->head.etag_len)
-        put_header(out, (fc_slice){"If-None-Match", 13}, stored + use->head.etag_at, use->head.etag_len);
+        put_header(out, "If-None-Match: ", (fc_slice){stored + use->head.etag_at, use->head.etag_len});
     /* Send If-Modified-Since only if the cached response has a freshness lifetime. A response without one may be
      * user-specific, and a date cannot distinguish two users' documents, so a 304 could make us serve the wrong user's
      * copy. */
     if (use->head.modified_len && use->head.lifetime)
-        put_header(out, (fc_slice){"If-Modified-Since", 17}, stored + use->head.modified_at, use->head.modified_len);
+        put_header(out, "If-Modified-Since: ", (fc_slice){stored + use->head.modified_at, use->head.modified_len});
     if (ex->route->host_mode != FC_HOST_UPSTREAM)
         FC_TEXT_LIT(out, "\r\n");
 }

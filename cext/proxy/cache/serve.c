@@ -1,6 +1,4 @@
 /* Serves responses from the cache: lookup, freshness checks and request collapsing. store.c writes the entries. */
-#include <strings.h>
-
 #include "internal.h"
 #include "proxy/exchange.h"
 
@@ -11,16 +9,7 @@
 #define PIECES_PER_ITERATION 16
 #define HEAD_EXTRA 512 /* Maximum bytes that exchange_build_reply adds, excluding route and cache headers. */
 
-static fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char *)key, CACHED_KEY_BYTES}; }
-
 static uint64_t now_ns(const fc_exchange *ex) { return ex->req->server->loop->now_ns; }
-
-static void drop_text(cached_context *use)
-{
-    if (use->text)
-        fc_buf_unref(use->text);
-    use->text = NULL;
-}
 
 void exchange_cache_end(fc_exchange *ex)
 {
@@ -39,16 +28,13 @@ void exchange_cache_end(fc_exchange *ex)
         else if (state == FC_CACHE_STALE)
             fc_cache_touch(cache, key_slice(use->key), item.fresh_until, item.keep_until, NULL, now_ns(ex));
     }
-    drop_text(use);
+    fc_buf_clear(&use->text);
     if (use->body)
         cached_body_close(proxy_of(ex->req), use->body);
-    if (use->forwarded_text) {
-        fc_buf_unref(use->forwarded_text);
-        fc_buf_unref(use->forwarded_parsed);
-    }
-    fc_buf_unref(ex->cache_mem);
+    fc_buf_clear(&use->forwarded_text);
+    fc_buf_clear(&use->forwarded_parsed);
+    fc_buf_clear(&ex->cache_mem);
     ex->cache = NULL;
-    ex->cache_mem = NULL;
 }
 
 /* --- sending ------------------------------------------------------------------------------------------------------ */
@@ -109,7 +95,7 @@ static bool stays_in_304(fc_slice name)
     static const char *const names[] = {"Cache-Control", "Content-Location", "Date", "ETag",
                                         "Expires",       "Set-Cookie",       "Vary"};
     for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
-        if (name.n == strlen(names[i]) && strncasecmp(name.p, names[i], name.n) == 0)
+        if (fc_slice_is_nocase(name, names[i]))
             return true;
     return false;
 }
@@ -118,7 +104,7 @@ static void keep_for_304(fc_http1_head *head, const char *base)
 {
     uint32_t kept = 0;
     for (uint32_t i = 0; i < head->fields_len; i++)
-        if (stays_in_304((fc_slice){base + head->fields[i].name.off, head->fields[i].name.len}))
+        if (stays_in_304(fc_slice_at(base, head->fields[i].name)))
             head->fields[kept++] = head->fields[i];
     head->fields_len = kept;
     head->has_length = false;
@@ -268,7 +254,7 @@ enum lookup_result {
 static bool read_head(fc_exchange *ex)
 {
     cached_context *use = ex->cache;
-    drop_text(use);
+    fc_buf_clear(&use->text);
     if (use->item.meta_len < sizeof(cached_head) || use->item.meta_len > FC_BUF_LARGE ||
         !(use->text = fc_buf_get(exchange_loop(ex)->bufs, use->item.meta_len)))
         return false;
@@ -307,7 +293,7 @@ static fc_cache_state find_variant(fc_exchange *ex)
 static bool has_any(const fc_http1_head *head, const char *base, bool (*is_wanted)(fc_slice name))
 {
     for (uint32_t i = 0; i < head->fields_len; i++)
-        if (is_wanted((fc_slice){base + head->fields[i].name.off, head->fields[i].name.len}))
+        if (is_wanted(fc_slice_at(base, head->fields[i].name)))
             return true;
     return false;
 }
@@ -576,7 +562,7 @@ bool exchange_is_condition(fc_slice name)
     static const char *const names[] = {"If-None-Match",       "If-Modified-Since", "If-Match",
                                         "If-Unmodified-Since", "If-Range",          "Range"};
     for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
-        if (name.n == strlen(names[i]) && strncasecmp(name.p, names[i], name.n) == 0)
+        if (fc_slice_is_nocase(name, names[i]))
             return true;
     return false;
 }
@@ -589,11 +575,8 @@ void exchange_put_cache_headers(const fc_exchange *ex, fc_text *out)
 {
     const cached_context *use = ex->cache;
     const fc_proxy *proxy = proxy_of(ex->req);
-    if (use->hit) {
-        FC_TEXT_LIT(out, "Age: ");
-        fc_text_u64(out, use->age);
-        FC_TEXT_LIT(out, "\r\n");
-    }
+    if (use->hit)
+        put_number_header(out, "Age: ", use->age);
     if (use->partial || use->unsatisfiable) {
         FC_TEXT_LIT(out, "Content-Range: bytes ");
         if (use->partial) {

@@ -1,11 +1,7 @@
 /* Storing an upstream's response while it is relayed, and renewing a stored response after a 304. */
-#include <strings.h>
-
 #include "fc/base/slice.h"
 #include "internal.h"
 #include "proxy/exchange.h"
-
-static fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char *)key, CACHED_KEY_BYTES}; }
 
 static int64_t wall_s(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_S); }
 
@@ -16,11 +12,7 @@ static int64_t wall_s(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_S); }
 static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head, const fc_response_info *info,
                        cached_head *h)
 {
-    FC_TEXT_LIT(out, "HTTP/1.1 ");
-    fc_text_u64(out, head->status);
-    FC_TEXT_LIT(out, " ");
-    fc_text_slice(out, fc_slice_at(base, head->reason));
-    FC_TEXT_LIT(out, "\r\n");
+    put_status_line(out, head->status, fc_slice_at(base, head->reason));
     bool has_date = false;
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
@@ -41,9 +33,7 @@ static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head
     }
     if (!has_date) {
         fc_date date = {0};
-        FC_TEXT_LIT(out, "Date: ");
-        fc_text_put(out, fc_date_now(&date), FC_DATE_LEN);
-        FC_TEXT_LIT(out, "\r\n");
+        put_header(out, "Date: ", (fc_slice){fc_date_now(&date), FC_DATE_LEN});
     }
     FC_TEXT_LIT(out, "\r\n");
     return fc_text_len(out);
@@ -191,8 +181,7 @@ static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, 
     if (fc_may_store(&use->request, &info, ex->route->cache, &use->detail)) {
         fc_buf *text = make_metadata(ex, base, head, head_len, &info);
         use->detail = text ? begin(ex, base, head, &info, text, length) : "no-space";
-        if (text)
-            fc_buf_unref(text);
+        fc_buf_clear(&text);
     }
     if (!use->storing)
         mark_uncacheable(ex);
@@ -227,7 +216,7 @@ static bool has_header(const fc_http1_head *head, const char *base, fc_slice nam
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice other = fc_slice_at(base, head->fields[i].name), text = fc_slice_at(base, head->fields[i].value);
-        if (other.n == name.n && strncasecmp(other.p, name.p, name.n) == 0 &&
+        if (fc_slice_equal_nocase(other, name) &&
             (!value || (text.n == value->n && memcmp(text.p, value->p, text.n) == 0)))
             return true;
     }

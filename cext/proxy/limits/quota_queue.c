@@ -50,17 +50,6 @@ fc_quota_wait *fc_quota_wait_new(fc_quota_queue *queue, void *owner, void (*on_c
     return wait;
 }
 
-bool fc_quota_put(fc_quota_wait *wait, const void *p, size_t n)
-{
-    if (n == 0)
-        return true;
-    if (!fc_grow_reserve(&wait->text, n))
-        return false;
-    memcpy(wait->text.p + wait->text.len, p, n);
-    wait->text.len += n;
-    return true;
-}
-
 void fc_quota_submit(fc_quota_wait *wait)
 {
     fc_quota_queue *queue = wait->queue;

@@ -237,9 +237,7 @@ static void reject(fc_exchange *ex, struct fc_limit_state *state)
         count_limit(proxy_of(ex->req), limit, FC_LIMIT_REFUSED);
     }
     FC_TEXT_LIT(&json, "]");
-    FC_TEXT_LIT(&out, "Retry-After: ");
-    fc_text_u64(&out, fc_limit_retry_after(state->uses, state->n));
-    FC_TEXT_LIT(&out, "\r\n");
+    put_number_header(&out, "Retry-After: ", fc_limit_retry_after(state->uses, state->n));
     fc_limit_put_headers(&out, state->uses, state->n, true);
     *out.p = *json.p = 0;
     proxy_send_error_with(ex, PROBLEM_QUOTA, "a rate or concurrency limit was exceeded", lines, members);
@@ -259,12 +257,12 @@ static bool add_quota_request(fc_quota_wait *wait, const fc_exchange *ex, const 
                                   .reject_when_full = limit->reject_when_full,
                                   .name_at = (uint32_t)wait->text.len,
                                   .name_len = (uint32_t)limit->shared_name.n};
-    bool ok = fc_quota_put(wait, limit->shared_name.p, limit->shared_name.n);
+    bool ok = fc_grow_add(&wait->text, limit->shared_name.p, limit->shared_name.n);
     request->text_at = (uint32_t)wait->text.len;
     for (uint32_t i = 0; ok && i < limit->parts_len; i++) {
         fc_slice value = part_value(ex, limit, &limit->parts[i], &scratch);
         uint32_t n = (uint32_t)value.n;
-        ok = fc_quota_put(wait, &n, sizeof n) && fc_quota_put(wait, value.p, value.n);
+        ok = fc_grow_add(&wait->text, (const char *)&n, sizeof n) && fc_grow_add(&wait->text, value.p, value.n);
     }
     request->text_len = (uint32_t)(wait->text.len - request->text_at);
     return ok;
@@ -407,6 +405,5 @@ void exchange_limit_end(fc_exchange *ex)
             continue;
         count_limit(proxy_of(ex->req), use->limit, use->result.allowed ? FC_LIMIT_ADMITTED : FC_LIMIT_DRY);
     }
-    fc_buf_unref(ex->limit_state);
-    ex->limit_state = NULL;
+    fc_buf_clear(&ex->limit_state);
 }

@@ -6,21 +6,13 @@
 
 /* --- decoding ----------------------------------------------------------------------------------------------------- */
 
-static char decode_once(fc_slice path, size_t *at)
-{
-    int escaped = percent_escape_at(path, *at);
-    char c = escaped < 0 ? path.p[*at] : (char)escaped;
-    *at += escaped < 0 ? 1 : 3;
-    return c;
-}
-
 /* Decode a double-encoded escape such as %252F, whose "%25" has just been read: consume two hex digits and return their
  * byte, or -1 if there are none. */
 static int decode_again(fc_slice path, size_t *at)
 {
     size_t next = *at;
-    int high = next < path.n ? fc_hex_value(decode_once(path, &next)) : -1;
-    int low = next < path.n ? fc_hex_value(decode_once(path, &next)) : -1;
+    int high = next < path.n ? fc_hex_value(percent_decode_next(path, &next)) : -1;
+    int low = next < path.n ? fc_hex_value(percent_decode_next(path, &next)) : -1;
     if (high < 0 || low < 0)
         return -1;
     *at = next;
@@ -38,7 +30,7 @@ static bool is_pchar(char c)
 static inline char decode(fc_slice path, size_t *at, uint32_t variant, uint32_t *flags)
 {
     size_t start = *at;
-    char c = decode_once(path, at);
+    char c = percent_decode_next(path, at);
     if (*at - start == 1)
         return c;
     uint32_t flag = c == '/' ? FC_VARIANT_KEEP_SLASH : is_pchar(c) ? FC_VARIANT_KEEP_ESCAPES : 0;
@@ -165,5 +157,5 @@ fc_slice fc_path_after_prefix(fc_slice path, fc_slice prefix)
     }
     if (at == path.n)
         return (fc_slice){NULL, 0};
-    return decode_once(path, &at) == '/' ? (fc_slice){path.p + at, path.n - at} : everything;
+    return percent_decode_next(path, &at) == '/' ? (fc_slice){path.p + at, path.n - at} : everything;
 }

@@ -148,9 +148,7 @@ void exchange_put_encoding_headers(const fc_exchange *ex, fc_text *out)
 {
     if (ex->encoder) {
         const char *name = fc_coding_name((fc_coding)ex->coding);
-        FC_TEXT_LIT(out, "Content-Encoding: ");
-        fc_text_put(out, name, strlen(name));
-        FC_TEXT_LIT(out, "\r\n");
+        put_header(out, "Content-Encoding: ", (fc_slice){name, strlen(name)});
     }
     FC_TEXT_LIT(out, "Vary: Accept-Encoding\r\n");
 }
@@ -168,8 +166,7 @@ int exchange_send_block(fc_exchange *ex, fc_buf *buf)
 
 int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op)
 {
-    bool more = true;
-    for (int rc = 0; more && rc == 0;) {
+    for (bool more = true; more;) {
         fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, FC_BUF_MEDIUM);
         if (!buf)
             return -ENOMEM;
@@ -177,7 +174,7 @@ int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op)
         size_t capacity = buf->cap - FC_CHUNK_HEAD_MAX - 2;
         more = fc_encoder_step(ex->encoder, &p, &n, &out, &capacity, op);
         buf->used = (uint32_t)(out - buf->data);
-        rc = exchange_send_block(ex, buf);
+        int rc = exchange_send_block(ex, buf);
         fc_buf_unref(buf);
         if (rc < 0)
             return rc;

@@ -20,7 +20,7 @@ bool fc_cors_allows(const fc_cors *cors, fc_slice origin)
     for (uint32_t i = 0; i < cors->origins_len; i++) {
         const fc_origin *o = &cors->origins[i];
         if (!o->pattern) {
-            if (o->text.n == origin.n && memcmp(o->text.p, origin.p, origin.n) == 0)
+            if (fc_slice_equal(o->text, origin))
                 return true;
             continue;
         }
@@ -59,16 +59,11 @@ void exchange_put_cors_headers(const fc_exchange *ex, fc_text *out)
         FC_TEXT_LIT(out, "Vary: Origin\r\n");
     if (!fc_cors_allows(cors, origin))
         return;
-    FC_TEXT_LIT(out, "Access-Control-Allow-Origin: ");
-    fc_text_slice(out, star ? (fc_slice){"*", 1} : origin);
-    FC_TEXT_LIT(out, "\r\n");
+    put_header(out, "Access-Control-Allow-Origin: ", star ? (fc_slice){"*", 1} : origin);
     if (cors->credentials)
         FC_TEXT_LIT(out, "Access-Control-Allow-Credentials: true\r\n");
-    if (cors->expose.n) {
-        FC_TEXT_LIT(out, "Access-Control-Expose-Headers: ");
-        fc_text_slice(out, cors->expose);
-        FC_TEXT_LIT(out, "\r\n");
-    }
+    if (cors->expose.n)
+        put_header(out, "Access-Control-Expose-Headers: ", cors->expose);
 }
 
 bool exchange_wants_preflight(const fc_http_req *req, fc_slice *method)
@@ -91,17 +86,10 @@ void exchange_preflight(fc_exchange *ex, fc_slice method)
     fc_text out = fc_text_at(buf->data, buf->cap);
     FC_TEXT_LIT(&out, "HTTP/1.1 204 No Content\r\n");
     if (fc_cors_allows(cors, origin_of(ex))) {
-        FC_TEXT_LIT(&out, "Access-Control-Allow-Methods: ");
-        fc_text_slice(&out, cors->methods.n ? cors->methods : method);
-        FC_TEXT_LIT(&out, "\r\n");
-        if (cors->headers.n || headers.n) {
-            FC_TEXT_LIT(&out, "Access-Control-Allow-Headers: ");
-            fc_text_slice(&out, cors->headers.n ? cors->headers : headers);
-            FC_TEXT_LIT(&out, "\r\n");
-        }
-        FC_TEXT_LIT(&out, "Access-Control-Max-Age: ");
-        fc_text_u64(&out, cors->max_age_s);
-        FC_TEXT_LIT(&out, "\r\n");
+        put_header(&out, "Access-Control-Allow-Methods: ", cors->methods.n ? cors->methods : method);
+        if (cors->headers.n || headers.n)
+            put_header(&out, "Access-Control-Allow-Headers: ", cors->headers.n ? cors->headers : headers);
+        put_number_header(&out, "Access-Control-Max-Age: ", cors->max_age_s);
     }
-    proxy_send_empty_response(ex, buf, &out, 204);
+    proxy_send_response(ex, buf, &out, 204, (fc_slice){NULL, 0});
 }

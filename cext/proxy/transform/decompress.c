@@ -39,8 +39,7 @@ static struct decompressor *decompressor_new(fc_exchange *ex, fc_coding coding, 
 static void decompressor_free(struct decompressor *u)
 {
     fc_loop_timer_cancel(exchange_loop(u->ex), &u->resume_timer);
-    if (u->input)
-        fc_buf_unref(u->input);
+    fc_buf_clear(&u->input);
     fc_decoder_free(u->decoder);
     proxy_of(u->ex->req)->coders--;
     free(u);
@@ -74,8 +73,7 @@ static fc_buf *next_block(struct decompressor *u, int *rc)
     buf->used = (uint32_t)(out - buf->data);
     u->output_bytes += buf->used - FC_CHUNK_HEAD_MAX;
     if (*rc == 0) {
-        fc_buf_unref(u->input);
-        u->input = NULL;
+        fc_buf_clear(&u->input);
     }
     return buf;
 }
@@ -200,8 +198,7 @@ static enum decode_state pump_request(fc_exchange *ex)
     for (int blocks = 0; u->input; blocks++) {
         if (!ex->lease.conn || ex->write_failed) {
             /* Discard the rest of the body, because the upstream can no longer receive it. */
-            fc_buf_unref(u->input);
-            u->input = NULL;
+            fc_buf_clear(&u->input);
             break;
         }
         if (fc_conn_full(exchange_upstream(ex)) || blocks == BLOCKS_PER_ITERATION) {

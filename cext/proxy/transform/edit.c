@@ -1,6 +1,4 @@
 /* Header and query transforms, and expansion of their value templates. */
-#include <strings.h>
-
 #include "proxy/exchange.h"
 
 /* --- values ------------------------------------------------------------------------------------------------------- */
@@ -9,7 +7,7 @@ static fc_slice param_of(const fc_router_match *match, fc_slice name)
 {
     for (uint32_t i = 0; match && i < match->params_len; i++) {
         const fc_router_param *p = &match->params[i];
-        if (p->name.n == name.n && memcmp(p->name.p, name.p, name.n) == 0 && p->value.off != FC_ROUTER_UNSET)
+        if (fc_slice_equal(p->name, name) && p->value.off != FC_ROUTER_UNSET)
             return (fc_slice){match->path.p + p->value.off, p->value.len};
     }
     return (fc_slice){NULL, 0};
@@ -124,7 +122,7 @@ static bool is_named(const fc_edits *edits, const fc_edit *e, fc_slice name)
 {
     if (edits->target == FC_EDIT_QUERY)
         return fc_query_equals(name, e->name);
-    return name.n == e->name.n && strncasecmp(name.p, e->name.p, name.n) == 0;
+    return fc_slice_equal_nocase(name, e->name);
 }
 
 fc_edit_action exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_slice *renamed)

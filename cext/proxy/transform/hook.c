@@ -1,23 +1,11 @@
 /* Request and response hooks: suspends the exchange, passes the head and optionally the body to the hook, and applies
  * the result. */
-#include <errno.h>
 #include <string.h>
 
 #include "proxy/exchange.h"
 
 static const fc_http1_limits limits = {
     .head_bytes_max = FC_BUF_LARGE - 1024, .target_bytes_max = FC_BUF_LARGE, .flags = FC_HTTP1_LENIENT_MISSING_HOST};
-
-static bool put(fc_grow *g, const char *p, size_t n)
-{
-    if (n == 0)
-        return true;
-    if (!fc_grow_reserve(g, n))
-        return false;
-    memcpy(g->p + g->len, p, n);
-    g->len += n;
-    return true;
-}
 
 static void fail_hook(fc_exchange *ex, const char *detail) { proxy_send_error(ex, PROBLEM_HOOK, detail, NULL); }
 
@@ -54,7 +42,7 @@ static fc_hook_call *create_call(fc_exchange *ex, bool response, void (*on_compl
     exchange_trace_id(ex, call->trace_id);
     ex->hook = call;
     ex->hook_buffering = call->has_body;
-    if (put(&call->subject, ex->subject.p, ex->subject.n))
+    if (fc_grow_add(&call->subject, ex->subject.p, ex->subject.n))
         return call;
     exchange_hook_cancel(ex);
     return NULL;
@@ -111,7 +99,7 @@ static fc_slice request_path(const fc_grow *head)
 static bool adds_dot_segment(const fc_hook_call *call)
 {
     fc_slice before = request_path(&call->head), after = request_path(&call->new_head);
-    bool same = before.n == after.n && memcmp(before.p, after.p, after.n) == 0;
+    bool same = fc_slice_equal(before, after);
     return !same && *after.p == '/' && (fc_path_variant_flags(after) & FC_VARIANT_RESOLVE_DOTS);
 }
 
@@ -124,17 +112,7 @@ static fc_slice header_lines(const fc_grow *head)
 
 static bool changes_headers(const fc_hook_call *call)
 {
-    fc_slice before = header_lines(&call->head), after = header_lines(&call->new_head);
-    return before.n != after.n || memcmp(before.p, after.p, after.n) != 0;
-}
-
-static bool put_chunk_head(fc_exchange *ex, size_t n)
-{
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, FC_CHUNK_HEAD_MAX);
-    int rc = buf ? fc_outq_push(&ex->body, buf, buf->data, fc_chunk_head(buf->data, n)) : -ENOMEM;
-    if (buf)
-        fc_buf_unref(buf);
-    return rc == 0;
+    return !fc_slice_equal(header_lines(&call->head), header_lines(&call->new_head));
 }
 
 /* Store the complete request body in ex->body, so that every attempt can send it. A chunked body becomes a single
@@ -148,21 +126,12 @@ static bool keep_body(fc_exchange *ex, fc_hook_call *call, bool changed)
     fc_outq_init(&ex->body);
     ex->has_body = true;
     ex->request_chunked = false;
-    if (chunked && body->len && !put_chunk_head(ex, body->len))
+    fc_bufpool *pool = exchange_loop(ex)->bufs;
+    char head[FC_CHUNK_HEAD_MAX];
+    if (chunked && body->len && fc_outq_push_copy(&ex->body, pool, head, fc_chunk_head(head, body->len)) < 0)
         return false;
-    for (size_t at = 0; at < body->len;) {
-        fc_buf *buf =
-            fc_buf_get(exchange_loop(ex)->bufs, body->len - at < FC_BUF_LARGE ? body->len - at : FC_BUF_LARGE);
-        if (!buf)
-            return false;
-        size_t n = body->len - at < buf->cap ? body->len - at : buf->cap;
-        memcpy(buf->data, body->p + at, n);
-        int rc = fc_outq_push(&ex->body, buf, buf->data, n);
-        fc_buf_unref(buf);
-        if (rc < 0)
-            return false;
-        at += n;
-    }
+    if (fc_outq_push_copy(&ex->body, pool, body->p, body->len) < 0)
+        return false;
     return !chunked || fc_outq_push(&ex->body, NULL, body->len ? "\r\n0\r\n\r\n" : "0\r\n\r\n", body->len ? 7 : 5) == 0;
 }
 
@@ -183,7 +152,7 @@ static void send_hook_response(fc_exchange *ex, fc_hook_call *call)
     fc_http1_field fields[256];
     fc_http1_head head = {.fields = fields, .fields_max = 256};
     bool no_body = ex->req->head.method_id == FC_METHOD_HEAD;
-    int rc = put(&call->new_head, "\r\n", 2)
+    int rc = fc_grow_add(&call->new_head, "\r\n", 2)
                  ? fc_http1_parse_response(call->new_head.p, call->new_head.len, 0, &limits, FC_METHOD_GET, &head)
                  : FC_HTTP1_ERROR;
     if (rc <= 0 || (size_t)rc != call->new_head.len || head.status < 200 || head.framing == FC_BODY_CHUNKED ||
@@ -232,8 +201,8 @@ void exchange_hook_request(fc_exchange *ex)
     fc_http_req *req = ex->req;
     fc_hook_call *call = create_call(ex, false, on_request_hook_done);
     bool add_host = ex->route->host_mode == FC_HOST_UPSTREAM;
-    if (!call || !put(&call->head, ex->head_out->data, ex->head_out_len) ||
-        (add_host && !put(&call->head, "\r\n", 2))) {
+    if (!call || !fc_grow_add(&call->head, ex->head_out->data, ex->head_out_len) ||
+        (add_host && !fc_grow_add(&call->head, "\r\n", 2))) {
         proxy_send_error(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a hook", "Retry-After: 1\r\n");
         return;
     }
@@ -248,14 +217,12 @@ void exchange_hook_request(fc_exchange *ex)
     fc_http_resume(req);        /* Reading may have been paused during authentication. */
 }
 
-bool exchange_hook_body(fc_exchange *ex, const char *p, size_t n) { return put(&ex->hook->body, p, n); }
+bool exchange_hook_body(fc_exchange *ex, const char *p, size_t n) { return fc_grow_add(&ex->hook->body, p, n); }
 
 void exchange_hook_body_end(fc_exchange *ex)
 {
     if (ex->hook->response) { /* Release the upstream connection while the hook runs. */
-        bool clean =
-            ex->upstream_reusable && ex->request_done && !ex->write_failed && ex->pos == (ex->in ? ex->in->used : 0);
-        fc_lease_release(&ex->lease, clean, ex->latency_ns, false);
+        exchange_release_upstream(ex);
         exchange_drop_input(ex);
     }
     submit(ex);
@@ -297,18 +264,17 @@ static void on_response_hook_done(fc_hook_call *call)
         proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
         return;
     }
-    if (rc == 0 && chunked && body->len)
+    if (chunked && body->len)
         rc = fc_http_send_copy(ex->req, chunk, fc_chunk_head(chunk, body->len));
     if (rc == 0 && call->has_body && ex->req->head.method_id != FC_METHOD_HEAD)
         rc = fc_http_send_copy(ex->req, body->p, body->len);
     if (rc == 0 && chunked)
         rc = fc_http_send_copy(ex->req, body->len ? "\r\n0\r\n\r\n" : "0\r\n\r\n", body->len ? 7 : 5);
+    ex->response_started = true;
     if (rc < 0) {
-        ex->response_started = true; /* Part of the response has been queued. */
         exchange_abort(ex);
         return;
     }
-    ex->response_started = true;
     if (changed)
         ex->status = (uint16_t)((head->p[9] - '0') * 100 + (head->p[10] - '0') * 10 + head->p[11] - '0');
     exchange_after_response_hook(ex, call->has_body);
@@ -317,7 +283,7 @@ static void on_response_hook_done(fc_hook_call *call)
 bool exchange_hook_reply(fc_exchange *ex, const char *head, size_t n)
 {
     fc_hook_call *call = create_call(ex, true, on_response_hook_done);
-    if (!call || !put(&call->head, head, n)) {
+    if (!call || !fc_grow_add(&call->head, head, n)) {
         proxy_send_error(ex, PROBLEM_OVERLOADED, "too many responses are waiting for a hook", NULL);
         return false;
     }

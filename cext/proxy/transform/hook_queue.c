@@ -91,21 +91,10 @@ fc_hook_call *fc_hooks_dequeue(fc_hooks *hooks)
     return NULL;
 }
 
-static bool copy(fc_grow *to, fc_slice from)
-{
-    if (from.n == 0)
-        return true;
-    if (!fc_grow_reserve(to, from.n))
-        return false;
-    memcpy(to->p, from.p, from.n);
-    to->len = from.n;
-    return true;
-}
-
 void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body)
 {
     fc_hooks *hooks = call->hooks;
-    bool ok = copy(&call->new_head, head) && copy(&call->new_body, body);
+    bool ok = fc_grow_add(&call->new_head, head.p, head.n) && fc_grow_add(&call->new_body, body.p, body.n);
     call->result = ok ? result : FC_HOOK_FAILED;
     call->done = true;
     *hooks->completed_end = call;

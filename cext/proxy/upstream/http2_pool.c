@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/ds/list.h"
 #include "fc/net/accept.h"
 #include "internal.h"
 
@@ -24,21 +25,12 @@ typedef struct fc_upstream_session {
 static fc_upstream_session *session_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_upstream_session, conn); }
 static fc_upstream_session *owner(fc_h2 *h2) { return fc_h2_owner(h2); }
 
-static void unlink_session(fc_upstream_session *session)
-{
-    if (!session->link)
-        return;
-    *session->link = session->next;
-    if (session->next)
-        session->next->link = session->link;
-    session->link = NULL;
-}
-
 static void close_session(fc_upstream_session *session)
 {
     if (session->conn.dead)
         return;
-    unlink_session(session);
+    if (session->link)
+        FC_LIST_REMOVE(session);
     fc_h2_free(session->h2);
     fc_conn_close(&session->conn);
 }
@@ -64,10 +56,8 @@ static void on_flush(fc_h2 *h2)
     fc_upstream_session *session = owner(h2);
     /* Defer a write error to the read callback at the end of the event batch. Closing the session here could free a
      * stream that is calling us. */
-    if (fc_conn_flush(&session->conn) < 0) {
-        session->conn.readable = true;
-        fc_conn_schedule_read(&session->conn);
-    }
+    if (fc_conn_flush(&session->conn) < 0)
+        fc_conn_force_read(&session->conn);
 }
 
 static void fail_session(fc_upstream_session *session, int error, const char *why)
@@ -172,11 +162,7 @@ static int connect_session(fc_endpoint *e, fc_upstream_session **out)
         return session->h2 ? rc : -ENOMEM;
     }
     fc_conn_deadline(&session->conn, fc_loop_now_ms(session->conn.loop) + s->connect_timeout_ms);
-    session->next = e->sessions;
-    if (session->next)
-        session->next->link = &session->next;
-    session->link = &e->sessions;
-    e->sessions = session;
+    FC_LIST_PUSH(&e->sessions, session);
     *out = session;
     return 0;
 }
@@ -214,7 +200,7 @@ void fc_endpoint_retire_sessions(fc_endpoint *e)
 {
     while (e->sessions) {
         fc_upstream_session *session = e->sessions;
-        unlink_session(session);
+        FC_LIST_REMOVE(session);
         session->retired = true;
         if (!fc_h2_streams(session->h2))
             close_session(session);

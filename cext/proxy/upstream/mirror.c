@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "fc/ds/list.h"
 #include "proxy/exchange.h"
 
 #define RESPONSE_FIELDS_MAX 256
@@ -47,16 +48,12 @@ static void free_mirror(mirror *m)
 {
     if (m->ex)
         m->ex->mirror = NULL;
-    *m->link = m->next;
-    if (m->next)
-        m->next->link = m->link;
+    FC_LIST_REMOVE(m);
     m->proxy->mirrors_len--;
     fc_outq_clear(&m->pending);
     fc_buf_unref(m->head);
-    if (m->framing)
-        fc_buf_unref(m->framing);
-    if (m->in)
-        fc_buf_unref(m->in);
+    fc_buf_clear(&m->framing);
+    fc_buf_clear(&m->in);
     fc_route_table_unref(m->table);
     free(m);
 }
@@ -95,16 +92,7 @@ static fc_outq *queue(mirror *m) { return m->ready ? &m->lease.conn->conn.out : 
 
 static int put_copy(mirror *m, const char *p, size_t n)
 {
-    if (!m->framing || fc_buf_available(m->framing) < n) {
-        if (m->framing)
-            fc_buf_unref(m->framing);
-        if (!(m->framing = fc_buf_get(m->proxy->server.loop->bufs, FC_BUF_SMALL)))
-            return -ENOMEM;
-    }
-    char *at = m->framing->data + m->framing->used;
-    memcpy(at, p, n);
-    m->framing->used += (uint32_t)n;
-    return fc_outq_push(queue(m), m->framing, at, n);
+    return fc_outq_push_small(queue(m), m->proxy->server.loop->bufs, &m->framing, p, n);
 }
 
 /* Flush the queued request bytes. Returns false if the mirror has been freed. */
@@ -325,10 +313,8 @@ static void on_read(fc_lease *lease)
             return;
         }
     }
-    if (m->in && !m->in->used) { /* Do not hold a buffer while the response is idle. */
-        fc_buf_unref(m->in);
-        m->in = NULL;
-    }
+    if (m->in && !m->in->used) /* Do not hold a buffer while the response is idle. */
+        fc_buf_clear(&m->in);
 }
 
 static void ignore_event(fc_lease *lease) { (void)lease; }
@@ -387,11 +373,7 @@ void exchange_mirror(fc_exchange *ex, const fc_mirror *spec)
     m->request_done = ex->request_done;
     bool stored = !ex->has_body || exchange_hook_put_body(ex, &m->pending) == 0;
     m->method = ex->req->head.method_id;
-    m->next = proxy->mirrors;
-    if (m->next)
-        m->next->link = &m->next;
-    m->link = &proxy->mirrors;
-    proxy->mirrors = m;
+    FC_LIST_PUSH(&proxy->mirrors, m);
     proxy->mirrors_len++;
     ex->mirror = m;
     count(proxy, FC_CELL_MIRRORS, 1);

@@ -70,13 +70,10 @@ static void on_broken(fc_conn *conn, int err)
         fail(conn);
 }
 
-static void on_writable(fc_conn *conn) { (void)conn; }
 static void on_closed(fc_conn *conn) { free(ping_of(conn)); }
 
 static const fc_conn_ops conn_ops = {
     .read = on_read,
-    .drain = on_writable,
-    .sent = on_writable,
     .connected = on_connected,
     .timeout = fail,
     .broken = on_broken,

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "fc/base/hash.h"
+#include "fc/ds/list.h"
 #include "fc/net/accept.h"
 #include "internal.h"
 
@@ -40,10 +41,7 @@ fc_upstream_settings fc_upstream_settings_default(void)
 
 static void idle_remove(fc_upconn *c)
 {
-    *c->link = c->next;
-    if (c->next)
-        c->next->link = c->link;
-    c->link = NULL;
+    FC_LIST_REMOVE(c);
     c->endpoint->idle_count--;
 }
 
@@ -51,11 +49,7 @@ static void idle_push(fc_upconn *c)
 {
     fc_endpoint *e = c->endpoint;
     c->lease = NULL;
-    c->next = e->idle;
-    if (c->next)
-        c->next->link = &c->next;
-    c->link = &e->idle;
-    e->idle = c;
+    FC_LIST_PUSH(&e->idle, c);
     e->idle_count++;
     fc_conn_deadline(&c->conn, fc_loop_now_ms(c->conn.loop) + e->upstream->settings.idle_timeout_ms);
     fc_conn_resume(&c->conn);

@@ -7,6 +7,7 @@
 #include <sys/socket.h>
 
 #include "fc/net/http_server.h"
+#include "h2/internal.h"
 #include "test/support/check.h"
 
 #define BUDGET (5 * FC_NS_PER_MS)
@@ -310,7 +311,7 @@ static const fc_conn_ops session_ops = {
 static void h2_changed(fc_h2 *h2) { (void)h2; }
 static void h2_flush(fc_h2 *h2)
 {
-    fc_conn *c = fc_h2_conn(h2);
+    fc_conn *c = h2->conn;
     if (fc_conn_flush(c) < 0) {
         c->readable = true;
         fc_conn_schedule_read(c);

@@ -61,4 +61,12 @@ static inline void fc_buf_unref(fc_buf *buf)
 
 static inline size_t fc_buf_available(const fc_buf *buf) { return buf->cap - buf->used; }
 
+/* Release the reference in *buf, if there is one, and set *buf to NULL. */
+static inline void fc_buf_clear(fc_buf **buf)
+{
+    if (*buf)
+        fc_buf_unref(*buf);
+    *buf = NULL;
+}
+
 #endif

@@ -46,4 +46,20 @@ static inline int fc_hex_value(char c)
 
 static inline char fc_ascii_lower(char c) { return c >= 'A' && c <= 'Z' ? (char)(c | 0x20) : c; }
 
+/* Return whether two slices without NUL bytes are equal, ignoring case. */
+static inline bool fc_slice_equal_nocase(fc_slice a, fc_slice b)
+{
+    return a.n == b.n && strncasecmp(a.p, b.p, a.n) == 0;
+}
+
+/* Return `s` without leading and trailing spaces and tabs. */
+static inline fc_slice fc_slice_trim(fc_slice s)
+{
+    while (s.n && (*s.p == ' ' || *s.p == '\t'))
+        s.p++, s.n--;
+    while (s.n && (s.p[s.n - 1] == ' ' || s.p[s.n - 1] == '\t'))
+        s.n--;
+    return s;
+}
+
 #endif

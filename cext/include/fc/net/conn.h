@@ -134,6 +134,9 @@ ssize_t fc_conn_recv(fc_conn *c, void *p, size_t n);
 void fc_conn_pause(fc_conn *c);
 void fc_conn_resume(fc_conn *c);        /* Resume reading. Pending input is read at the end of the event batch. */
 void fc_conn_schedule_read(fc_conn *c); /* Yield to other connections and schedule another call of ops->read. */
+/* Schedule ops->read even if the socket has reported no input, so that the callback can process input that is already
+ * buffered or detect a socket error. If the socket is empty, this costs one recv that returns EAGAIN. */
+void fc_conn_force_read(fc_conn *c);
 
 /* Queue bytes without copying. Takes a reference to `buf`, which is NULL for static data. Returns 0 or -ENOMEM. */
 static inline int fc_conn_write(fc_conn *c, fc_buf *buf, const char *p, size_t n)

@@ -70,7 +70,6 @@ fc_h2 *fc_h2_new(fc_conn *conn, bool server, bool secure, const fc_h2_settings *
 /* Fail all streams and free the session at the end of the event batch. Call this before closing the connection. */
 void fc_h2_free(fc_h2 *h2);
 void *fc_h2_owner(const fc_h2 *h2);
-fc_conn *fc_h2_conn(const fc_h2 *h2);
 
 /* Process bytes that were received before the session was created. */
 void fc_h2_feed(fc_h2 *h2, const char *p, size_t n);

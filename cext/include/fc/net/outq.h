@@ -39,6 +39,11 @@ void fc_outq_clear(fc_outq *q);
 int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n); /* Adds a reference to `buf`, if not NULL. */
 /* Append `n` bytes of file `fd`, starting at offset `off`. On success, the queue owns the descriptor. */
 int fc_outq_push_file(fc_outq *q, int fd, off_t off, size_t n);
+/* Append a copy of `n` bytes, using new buffers from `pool`. Returns 0, or -ENOMEM after appending only a part. */
+int fc_outq_push_copy(fc_outq *q, fc_bufpool *pool, const char *p, size_t n);
+/* Append a copy of at most FC_BUF_SMALL bytes. Successive calls fill the same buffer *shared, which is replaced from
+ * `pool` when it is NULL or full. The caller must eventually release *shared. Returns 0 or -ENOMEM. */
+int fc_outq_push_small(fc_outq *q, fc_bufpool *pool, fc_buf **shared, const char *p, size_t n);
 
 /* Send as much as the socket accepts. Returns 0 if the queue is now empty, -EAGAIN if the socket is full, or another
  * -errno, which may be a file's read error. */

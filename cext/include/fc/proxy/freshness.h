@@ -14,7 +14,7 @@
 /* The parsed Cache-Control directives of a request or response. */
 typedef struct fc_cache_control {
     bool present;
-    bool no_store, no_cache, no_transform, only_if_cached;
+    bool no_store, no_cache, only_if_cached;
     bool must_revalidate, proxy_revalidate, must_understand, is_public, is_private;
     bool has_max_age, has_s_maxage, has_min_fresh, has_max_stale, max_stale_any;
     bool has_while_revalidate, has_if_error;

@@ -16,8 +16,6 @@
 
 #include "fc/base/base.h"
 
-#define FC_PROBE_RUN_MAX 1000u
-
 typedef struct fc_probe_settings {
     uint32_t healthy, unhealthy; /* Consecutive results needed to change state; 0 disables checks. */
 } fc_probe_settings;

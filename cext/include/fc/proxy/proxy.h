@@ -277,7 +277,7 @@ struct fc_proxy {
     uint64_t download_bytes; /* Total size of `downloads`. */
     uint32_t coders;         /* Number of active compressors and decompressors. */
     uint64_t log_second;     /* The Unix time that is formatted in `log_time`. */
-    char log_time[19];
+    char log_time[sizeof "2000-01-01T00:00:00"];
     double log_share;
 };
 

@@ -74,8 +74,6 @@ bool fc_quota_advance_epoch(fc_quota_queue *queue, uint64_t epoch);
 /* Allocate a waiter for a request (`owner`) that needs quota from Redis; fc_quota_submit enqueues it. Returns NULL if
  * waiting_max is reached or allocation fails. */
 fc_quota_wait *fc_quota_wait_new(fc_quota_queue *queue, void *owner, void (*on_complete)(fc_quota_wait *wait));
-/* Append `n` bytes of a limit's name or key to wait->text. Returns false if allocation fails. */
-bool fc_quota_put(fc_quota_wait *wait, const void *p, size_t n);
 /* Enqueue a waiter, so that the Redis client fetches the quota that it needs. */
 void fc_quota_submit(fc_quota_wait *wait);
 /* Cancel a waiter, so that its callback does not run. `submitted` is whether fc_quota_submit was called. */

@@ -12,13 +12,10 @@
 
 #include "fc/base/base.h"
 
-#define FC_RETRY_BURST_MAX 4000u
-#define FC_RETRY_PER_SECOND_MAX 4000u
-
 typedef struct fc_retry_budget {
     uint32_t percent;
     uint32_t per_second;
-    uint32_t burst; /* Bucket capacity in retries; 0 means that retries are unlimited. */
+    uint32_t burst; /* Bucket capacity, at most 4,000 retries; 0 means that retries are unlimited. */
 } fc_retry_budget;
 
 /* Credit the retry budget for one request. `word` is the packed token bucket; returns its new value. */

@@ -80,12 +80,12 @@
 #define FC_ROUTER_PARAMS_MAX 16u  /* Maximum parameters per template. */
 #define FC_ROUTER_METHODS_MAX 16u /* Maximum extension methods per rule and per match. */
 
-typedef enum fc_router_kind { /* Kinds of path pattern, in order of precedence. */
-                              FC_ROUTER_EXACT = 0,
-                              FC_ROUTER_TEMPLATE,
-                              FC_ROUTER_REGEX,
-                              FC_ROUTER_PREFIX,
-                              FC_ROUTER_KIND_COUNT
+/* Kinds of path pattern, in order of precedence. */
+typedef enum fc_router_kind {
+    FC_ROUTER_EXACT = 0,
+    FC_ROUTER_TEMPLATE,
+    FC_ROUTER_REGEX,
+    FC_ROUTER_PREFIX,
 } fc_router_kind;
 
 typedef enum fc_cond_source { FC_COND_HEADER = 0, FC_COND_QUERY } fc_cond_source;
