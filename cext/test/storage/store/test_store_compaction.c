@@ -1,6 +1,7 @@
 /* Tests that compaction in a store preserves open snapshots and scans, drops garbage and leaks no files. */
 #include <errno.h>
 #include <pthread.h>
+#include <unistd.h>
 
 #include "fc/base/hash.h"
 #include "fc/storage/store.h"
@@ -112,23 +113,37 @@ static uint64_t tables_of(fc_store *s, uint32_t keyspace, fc_level_stats *total)
     return total->tables;
 }
 
+static bool files_match_tables(fc_store *s, fc_disk *disk)
+{
+    fc_level_stats total;
+    uint64_t tables = 0;
+    for (unsigned space = 0; space < MODEL_SPACES; space++)
+        tables += tables_of(s, space, &total);
+    return files_of(disk) == tables;
+}
+
 /* Compact fully, then check that only live entries and referenced files remain. */
 static void check_all_compacted(fc_store *s, fc_disk *disk, const model *m)
 {
     fc_slice all = {"", 0};
     fc_level_stats total;
-    uint64_t tables = 0;
     for (unsigned space = 0; space < MODEL_SPACES; space++) {
         uint64_t live = 0;
         CHECK(fc_store_compact(s, space, all, all) == 0);
         for (unsigned k = 0; k < MODEL_KEYS; k++)
             live += model_is_live(&m->values[space][k], test_now);
-        tables += tables_of(s, space, &total);
+        tables_of(s, space, &total);
         CHECK(total.entries == live && total.deletes == 0);
     }
     while (fc_store_step(s) == 1)
         ;
-    CHECK(files_of(disk) == tables || fc_store_step(s) == 0); /* A background deletion may be pending. */
+    /* A threaded store deletes obsolete files in the background, so allow it ten seconds. */
+    bool no_leaked_files = files_match_tables(s, disk);
+    for (int ms = 0; ms < 10000 && !no_leaked_files; ms++) {
+        usleep(1000);
+        no_leaked_files = files_match_tables(s, disk);
+    }
+    CHECK(no_leaked_files);
 }
 
 /* Tests */
