@@ -6,7 +6,6 @@
 #include <limits.h>
 #include <poll.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,6 +17,7 @@
 
 #include "fc/base/clock.h"
 #include "fc/base/logline.h"
+#include "fc/base/thread.h"
 
 /* How long a batched log collects lines: long enough for large writes under load, and short enough for tail -f. */
 #define GATHER_MS 100
@@ -59,11 +59,7 @@ struct fc_logfile {
     fc_logfile_stats stats;
 };
 
-static struct timespec after_ms(uint64_t ms)
-{
-    uint64_t ns = fc_monotonic_ns() + ms * FC_NS_PER_MS;
-    return (struct timespec){.tv_sec = (time_t)(ns / FC_NS_PER_S), .tv_nsec = (long)(ns % FC_NS_PER_S)};
-}
+static struct timespec after_ms(uint64_t ms) { return fc_deadline_after(ms * FC_NS_PER_MS); }
 
 static void count_dropped(fc_logfile *log, uint64_t *counter, uint64_t lines)
 {
@@ -234,11 +230,7 @@ static void *run_writer(void *arg)
 
 static int start_thread(fc_logfile *log)
 {
-    sigset_t all, old; /* Block all signals in the new thread, so that the interpreter's thread receives them. */
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &old);
-    int error = pthread_create(&log->thread, NULL, run_writer, log);
-    pthread_sigmask(SIG_SETMASK, &old, NULL);
+    int error = -fc_thread_start(&log->thread, run_writer, log);
     log->has_thread = !error;
     return error;
 }
@@ -280,12 +272,8 @@ static fc_logfile *create(int fd, size_t buffer_bytes)
         return NULL;
     }
     pthread_mutex_init(&log->lock, NULL);
-    pthread_condattr_t attr;
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&log->ready, &attr);
-    pthread_cond_init(&log->idle, &attr);
-    pthread_condattr_destroy(&attr);
+    fc_cond_init_monotonic(&log->ready);
+    fc_cond_init_monotonic(&log->idle);
     return log;
 }
 

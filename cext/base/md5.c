@@ -2,6 +2,8 @@
 
 #include <string.h>
 
+#include "fc/base/varint.h"
+
 /* The MD5 round constants, floor(2^32 * |sin(i + 1)|) (RFC 1321, section 3.4). */
 static const uint32_t SINES[64] = {
     0xD76AA478, 0xE8C7B756, 0x242070DB, 0xC1BDCEEE, 0xF57C0FAF, 0x4787C62A, 0xA8304613, 0xFD469501,
@@ -15,16 +17,11 @@ static const uint32_t SINES[64] = {
 };
 static const uint8_t SHIFTS[4][4] = {{7, 12, 17, 22}, {5, 9, 14, 20}, {4, 11, 16, 23}, {6, 10, 15, 21}};
 
-static inline uint32_t load_le32(const unsigned char *p)
-{
-    return (uint32_t)p[0] | (uint32_t)p[1] << 8 | (uint32_t)p[2] << 16 | (uint32_t)p[3] << 24;
-}
-
 static void process_block(uint32_t state[4], const unsigned char *p)
 {
     uint32_t a = state[0], b = state[1], c = state[2], d = state[3], words[16];
     for (unsigned i = 0; i < 16; i++)
-        words[i] = load_le32(p + 4 * i);
+        words[i] = fc_get32((const char *)p + 4 * i);
 #pragma GCC unroll 64 /* Unrolling makes the indexes and shifts constant, which triples the speed. */
     for (unsigned i = 0; i < 64; i++) {
         uint32_t mixed = i < 16 ? d ^ (b & (c ^ d)) : i < 32 ? c ^ (d & (b ^ c)) : i < 48 ? b ^ c ^ d : c ^ (b | ~d);

@@ -2,15 +2,15 @@
 
 #include <errno.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdlib.h>
 #include <unistd.h>
+
+#include "fc/base/thread.h"
 
 /* One mutex protects the whole pool. Its cost is negligible, because each job takes at least a disk read. */
 struct fc_pool {
     pthread_mutex_t lock;
-    pthread_cond_t work;     /* Signaled when a job is queued or the pool closes. */
-    pthread_cond_t finished; /* Signaled when a job without a completion queue finishes. */
+    pthread_cond_t work; /* Signaled when a job is queued or the pool closes. */
     fc_pool_job *first, *last;
     unsigned queued, idle, threads_n, threads_max;
     bool closing;
@@ -26,24 +26,17 @@ fc_pool *fc_pool_new(unsigned threads_max)
         return NULL;
     pthread_mutex_init(&p->lock, NULL);
     pthread_cond_init(&p->work, NULL);
-    pthread_cond_init(&p->finished, NULL);
     p->threads_max = threads_max;
     return p;
 }
 
 /* Deliver a finished job. The caller holds the pool lock, so that fc_pool_barrier can wait for the eventfd write before
  * the completion queue is destroyed. */
-static void complete_job(fc_pool *p, fc_pool_job *job)
+static void complete_job(fc_pool_job *job)
 {
     fc_pool_completion_queue *queue = job->completions;
-    if (queue == NULL) {
-        job->done = 1;
-        pthread_cond_broadcast(&p->finished);
-        return;
-    }
     fc_pool_job *head = __atomic_load_n(&queue->done, __ATOMIC_RELAXED);
     do {
-        job->done = 1;
         job->next = head;
     } while (!__atomic_compare_exchange_n(&queue->done, &head, job, true, __ATOMIC_RELEASE, __ATOMIC_RELAXED));
     if (head == NULL) {
@@ -72,30 +65,19 @@ static void *run_worker(void *arg)
         pthread_mutex_unlock(&p->lock);
         job->run(job);
         pthread_mutex_lock(&p->lock);
-        complete_job(p, job);
+        complete_job(job);
     }
     pthread_mutex_unlock(&p->lock);
     return NULL;
 }
 
-/* Start another worker thread with all signals blocked. */
-static void start_worker(fc_pool *p)
-{
-    sigset_t all, old;
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &old);
-    if (pthread_create(&p->threads[p->threads_n], NULL, run_worker, p) == 0)
-        p->threads_n++;
-    pthread_sigmask(SIG_SETMASK, &old, NULL);
-}
-
 int fc_pool_submit(fc_pool *p, fc_pool_job *job)
 {
     job->next = NULL;
-    job->done = 0;
     pthread_mutex_lock(&p->lock);
-    if (p->queued >= p->idle && p->threads_n < p->threads_max)
-        start_worker(p);
+    if (p->queued >= p->idle && p->threads_n < p->threads_max &&
+        fc_thread_start(&p->threads[p->threads_n], run_worker, p) == 0)
+        p->threads_n++;
     if (p->threads_n == 0) {
         pthread_mutex_unlock(&p->lock);
         return -EAGAIN;
@@ -123,14 +105,6 @@ fc_pool_job *fc_pool_take(fc_pool_completion_queue *queue)
     return oldest;
 }
 
-void fc_pool_wait(fc_pool *p, fc_pool_job *job)
-{
-    pthread_mutex_lock(&p->lock);
-    while (!job->done)
-        pthread_cond_wait(&p->finished, &p->lock);
-    pthread_mutex_unlock(&p->lock);
-}
-
 void fc_pool_barrier(fc_pool *p)
 {
     pthread_mutex_lock(&p->lock);
@@ -149,6 +123,5 @@ void fc_pool_close(fc_pool *p)
         pthread_join(p->threads[i], NULL);
     pthread_mutex_destroy(&p->lock);
     pthread_cond_destroy(&p->work);
-    pthread_cond_destroy(&p->finished);
     free(p);
 }

@@ -268,14 +268,11 @@ int fc_metrics_family(fc_metrics *m, const fc_metrics_family_def *d)
         if (fc_pidlock_acquire(&head_of(m)->lock, FC_PIDLOCK_WAIT_NS) != 0)
             return FC_METRICS_EBUSY;
         i = find_family(m, d->name);
-        if (i < 0) {
+        if (i < 0)
             i = append_family(m, d);
-            fc_pidlock_release(&head_of(m)->lock);
-            return i;
-        }
         fc_pidlock_release(&head_of(m)->lock);
     }
-    return same_kind(m, i, d);
+    return i < 0 ? i : same_kind(m, i, d);
 }
 
 /* Hash a series' family and labels with FNV-1a. Labels are short and come from configuration, so neither speed nor hash

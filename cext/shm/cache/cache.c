@@ -2,9 +2,8 @@
 
 #define MAGIC 0x3165686361636600ull /* The bytes "\0fcache1" in little-endian order. */
 #define BLOCKS_MAX (1u << 30)
-#define BUCKET_BLOCKS                                                                               \
-    5 /* The hash index has one 8-slot bucket per this many data blocks, so it is at most 5/8 full. \
-       */
+/* The hash index has one 8-slot bucket per this many data blocks, so it is at most 5/8 full. */
+#define BUCKET_BLOCKS 5
 
 static uint64_t align_to(uint64_t n, uint64_t to) { return (n + to - 1) & ~(to - 1); }
 

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "fc/base/clock.h"
+#include "fc/base/text.h"
 #include "fc/proto/websocket.h"
 #include "internal.h"
 
@@ -43,16 +44,9 @@ static void store_history(const fc_channels *c, const channels_slot *s, const fc
     }
 }
 
-static size_t format_decimal(uint64_t n, char out[DIGITS_MAX])
+static fc_channels_record *record_at(const fc_channels *c, uint64_t position)
 {
-    char reversed[DIGITS_MAX];
-    size_t len = 0;
-    do
-        reversed[len++] = (char)('0' + n % 10);
-    while (n /= 10);
-    for (size_t i = 0; i < len; i++)
-        out[i] = reversed[len - 1 - i];
-    return len;
+    return (fc_channels_record *)(void *)(c->ring + (position & c->mask));
 }
 
 /* Reserve `size` contiguous bytes in the ring and return their position. */
@@ -65,8 +59,7 @@ static uint64_t reserve(const fc_channels *c, uint64_t size)
         __atomic_store_n(&h->oldest_valid, oldest_valid, __ATOMIC_RELAXED);
     __atomic_thread_fence(__ATOMIC_SEQ_CST); /* Publish oldest_valid before overwriting old records. */
     if (skipped)
-        *(fc_channels_record *)(void *)(c->ring + (at & c->mask)) =
-            (fc_channels_record){.size = (uint32_t)skipped, .slot = FC_CHANNELS_PADDING};
+        *record_at(c, at) = (fc_channels_record){.size = (uint32_t)skipped, .slot = FC_CHANNELS_PADDING};
     return at + skipped;
 }
 
@@ -87,7 +80,7 @@ static uint64_t append(const fc_channels *c, const channels_intent *next, const 
 {
     size_t n = payload_size(p, number), head = fc_ws_head_size(n, false);
     uint64_t size = (sizeof(fc_channels_record) + head + n + 31) & ~31ull, at = reserve(c, size);
-    fc_channels_record *r = (fc_channels_record *)(void *)(c->ring + (at & c->mask));
+    fc_channels_record *r = record_at(c, at);
     *r = (fc_channels_record){.size = (uint32_t)size,
                               .slot = next->slot,
                               .frame = (uint32_t)(head + n),
@@ -106,11 +99,11 @@ static uint64_t append(const fc_channels *c, const channels_intent *next, const 
 static uint64_t append_position(const fc_channels *c, const channels_intent *next)
 {
     uint64_t at = reserve(c, sizeof(fc_channels_record));
-    *(fc_channels_record *)(void *)(c->ring + (at & c->mask)) = (fc_channels_record){.size = sizeof(fc_channels_record),
-                                                                                     .slot = next->slot,
-                                                                                     .epoch = next->epoch,
-                                                                                     .offset = next->last_offset,
-                                                                                     .at_ns = fc_monotonic_ns()};
+    *record_at(c, at) = (fc_channels_record){.size = sizeof(fc_channels_record),
+                                             .slot = next->slot,
+                                             .epoch = next->epoch,
+                                             .offset = next->last_offset,
+                                             .at_ns = fc_monotonic_ns()};
     return at + sizeof(fc_channels_record);
 }
 
@@ -131,8 +124,11 @@ static int publish(const fc_channels *c, channels_slot *s, const fc_publication 
 {
     bool has_history = p->history && c->history && !p->offset;
     uint64_t offset = has_history ? s->last_offset + 1 : p->offset;
-    char text[DIGITS_MAX];
-    fc_slice number = {text, p->after.n ? format_decimal(offset, text) : 0}, payload;
+    char digits[DIGITS_MAX];
+    fc_text text = fc_text_at(digits, sizeof digits);
+    if (p->after.n)
+        fc_text_u64(&text, offset);
+    fc_slice number = {digits, fc_text_len(&text)}, payload;
     channels_intent next = {.written = c->head->written,
                             .last_offset = offset ? offset : s->last_offset,
                             .slot = (uint32_t)(s - c->slots),

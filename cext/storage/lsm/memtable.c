@@ -163,14 +163,11 @@ static void update_stats(fc_memtable *m, uint64_t seq, uint64_t data_bytes)
     STORE(&m->stats.data_bytes, m->stats.data_bytes + data_bytes);
 }
 
-static int check_order(const fc_memtable *m, uint64_t seq)
-{
-    return seq == 0 || seq > FC_SEQ_MAX || seq <= m->stats.last_seq ? FC_MEMTABLE_EORDER : 0;
-}
+static bool is_in_order(const fc_memtable *m, uint64_t seq) { return seq > m->stats.last_seq && seq <= FC_SEQ_MAX; }
 
 int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key, fc_slice value)
 {
-    if (check_order(m, seq) < 0)
+    if (!is_in_order(m, seq))
         return FC_MEMTABLE_EORDER;
     if (key.n > FC_KEY_MAX || value.n > FC_VALUE_MAX || !fc_type_is_point(type) ||
         (type == FC_KEY_EXPIRING && value.n < FC_EXPIRY_BYTES))
@@ -238,7 +235,7 @@ static size_t merged_set_size(const mem_ranges *old, size_t *kept)
 
 int fc_memtable_delete_range(fc_memtable *m, uint64_t seq, fc_slice begin, fc_slice end)
 {
-    if (check_order(m, seq) < 0)
+    if (!is_in_order(m, seq))
         return FC_MEMTABLE_EORDER;
     if (begin.n > FC_KEY_MAX || end.n > FC_KEY_MAX)
         return FC_MEMTABLE_ESIZE;

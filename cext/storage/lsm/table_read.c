@@ -269,12 +269,12 @@ int fc_table_get(fc_table *t, const fc_lookup *l, fc_found *out)
         status = fc_tag_seq(c.tag) < covered ? FC_DELETED : fill_result(t, l, at, &c, out);
     else
         status = found == BLOCK_END ? miss_result : table_report_corruption(t, at, "cannot decode data block");
-    if (status == FC_FOUND)
+    if (status == FC_FOUND) {
         out->block = b;
-    else
+    } else {
         fc_block_release(b);
-    if (status != FC_FOUND)
         out->value = (fc_slice){0};
+    }
     return status;
 }
 

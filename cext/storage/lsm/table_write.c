@@ -3,6 +3,7 @@
 #include "block.h"
 #include "bloom_filter.h"
 #include "fc/base/array.h"
+#include "fc/base/slice.h"
 #include "fc/base/unsafe.h"
 #include "table_format.h"
 
@@ -103,9 +104,7 @@ static int emit(fc_table_writer *w, const char *p, size_t n, fc_codec codec)
 /* Replace *user with a shorter key in [*user, next) if possible, like LevelDB's FindShortestSeparator. */
 static void shorten(bytes *user, fc_slice next)
 {
-    size_t i = 0;
-    while (i < user->n && i < next.n && user->p[i] == next.p[i])
-        i++;
+    size_t i = fc_slice_common_prefix(bytes_slice(user), next);
     if (i + 1 >= user->n || i >= next.n || (uint8_t)user->p[i] + 1 >= (uint8_t)next.p[i])
         return;
     user->p[i]++;
@@ -124,9 +123,7 @@ static int add_index_entry(fc_table_writer *w, const fc_slice *next)
     }
     if (next && !same)
         shorten(&separator, *next);
-    size_t shared = 0;
-    while (shared < before->n && shared < separator.n && before->p[shared] == separator.p[shared])
-        shared++;
+    size_t shared = fc_slice_common_prefix(bytes_slice(before), bytes_slice(&separator));
     bytes_put_varint(&w->index, shared);
     bytes_put_varint(&w->index, separator.n - shared);
     bytes_put_varint(&w->index, tag);

@@ -6,24 +6,11 @@
 /* Return an item kind's fields in on-disk order, one letter each (see put_item), or NULL if it is unknown. */
 static const char *fields_of(unsigned kind)
 {
-    switch (kind) {
-    case FC_EDIT_NUMBER:
-        return "in";
-    case FC_EDIT_BYTES:
-        return "ib";
-    case FC_EDIT_KEYSPACE:
-        return "kmb";
-    case FC_EDIT_DROP:
-        return "k";
-    case FC_EDIT_ADD_TABLE:
-        return "klt";
-    case FC_EDIT_REMOVE_TABLE:
-        return "klr";
-    case FC_EDIT_CURSOR:
-        return "klb";
-    default:
-        return NULL;
-    }
+    static const char *const fields[] = {
+        [FC_EDIT_NUMBER] = "in",     [FC_EDIT_BYTES] = "ib",         [FC_EDIT_KEYSPACE] = "kmb", [FC_EDIT_DROP] = "k",
+        [FC_EDIT_ADD_TABLE] = "klt", [FC_EDIT_REMOVE_TABLE] = "klr", [FC_EDIT_CURSOR] = "klb",
+    };
+    return kind < FC_ARRAY_LEN(fields) ? fields[kind] : NULL;
 }
 
 #define TABLE_NUMBERS(t)                                                               \

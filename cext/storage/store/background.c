@@ -1,10 +1,10 @@
 /* Background flush and compaction threads, and background error handling. */
 #include <errno.h>
-#include <signal.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
 #include "fc/base/clock.h"
+#include "fc/base/thread.h"
 #include "store_internal.h"
 
 #define RETRY_NS FC_NS_PER_S               /* Retry delay after running out of disk space or memory. */
@@ -132,23 +132,18 @@ static void *compact_thread(void *ctx)
     return NULL;
 }
 
-/* Start the background threads with all signals blocked, so that signals reach application threads. */
 int store_start(fc_store *s)
 {
-    sigset_t all, before;
     if (!s->options.threaded)
         return 0;
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before);
-    int error = -pthread_create(&s->flush_thread, NULL, flush_thread, s);
-    if (error == 0 && (error = -pthread_create(&s->compact_thread, NULL, compact_thread, s)) < 0) {
+    int error = fc_thread_start(&s->flush_thread, flush_thread, s);
+    if (error == 0 && (error = fc_thread_start(&s->compact_thread, compact_thread, s)) < 0) {
         pthread_mutex_lock(&s->lock);
         s->closed = true;
         pthread_cond_broadcast(&s->flush_work);
         pthread_mutex_unlock(&s->lock);
         pthread_join(s->flush_thread, NULL);
     }
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
     s->threads = error == 0;
     return error;
 }

@@ -146,13 +146,11 @@ static int install(fc_store *s)
 static void finish(fc_store *s, bool remove)
 {
     store_flush *f = &s->flush;
-    char name[STORE_NAME];
-    store_table_name(name, f->number);
     fc_iter_close(f->it);
     fc_table_writer_close(f->writer);
     free(f->snapshots);
     if (remove && f->writer)
-        store_remove_file(s, name);
+        store_remove_table_file(s, f->number);
     store_version_unref(s, f->version);
     *f = (store_flush){0};
 }
@@ -248,14 +246,13 @@ int fc_store_flush(fc_store *s, uint32_t keyspace)
     pthread_mutex_lock(&s->writers);
     store_keyspace *ks = store_find(s, keyspace);
     int error = s->closed ? FC_STORE_ECLOSED : LOAD(&s->error) ? LOAD(&s->error) : ks ? 0 : FC_STORE_ENOKEYSPACE;
-    uint64_t seq = s->last_seq;
+    uint64_t seq = 0; /* The last sequence number in any immutable memtable. */
     if (error == 0) {
         store_keyspace_ref(ks);
         if (ks->active && ks->active->last_seq)
             store_switch_memtable(s, ks);
         pthread_mutex_lock(&s->lock);
         const store_version *v = ks->version;
-        seq = 0; /* Find the last sequence number in any immutable memtable. */
         for (size_t i = v->mems_n; i-- > 0;)
             if (v->mems[i]->immutable && v->mems[i]->last_seq > seq)
                 seq = v->mems[i]->last_seq;

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <sys/random.h>
 
+#include "fc/base/thread.h"
 #include "store_internal.h"
 
 static fc_store *allocate_store(fc_disk *disk, const fc_store_options *options)
@@ -19,13 +20,9 @@ static fc_store *allocate_store(fc_disk *disk, const fc_store_options *options)
     pthread_mutex_t *locks[] = {&s->checkpointing, &s->manifest_lock, &s->writers, &s->lock};
     for (size_t i = 0; i < FC_ARRAY_LEN(locks); i++)
         pthread_mutex_init(locks[i], NULL);
-    pthread_condattr_t monotonic;
-    pthread_condattr_init(&monotonic);
-    pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
-    pthread_cond_t *conditions[] = {&s->flush_work, &s->compact_work, &s->progress};
-    for (size_t i = 0; i < FC_ARRAY_LEN(conditions); i++)
-        pthread_cond_init(conditions[i], &monotonic);
-    pthread_condattr_destroy(&monotonic);
+    fc_cond_init_monotonic(&s->flush_work);
+    fc_cond_init_monotonic(&s->compact_work);
+    fc_cond_init_monotonic(&s->progress);
     fc_codecs_open(&s->codecs);
     return s;
 }
@@ -48,8 +45,7 @@ static void release(fc_store *s)
         fc_wal_close(s->log);
     if (s->lock_file)
         fc_file_close(s->lock_file);
-    if (s->cache)
-        fc_block_cache_free(s->cache);
+    fc_block_cache_free(s->cache);
     fc_codecs_close(&s->codecs);
     pthread_mutex_t *locks[] = {&s->checkpointing, &s->manifest_lock, &s->writers, &s->lock};
     for (size_t i = 0; i < FC_ARRAY_LEN(locks); i++)

@@ -124,12 +124,12 @@ static int remove_table(manifest_loader *r, const fc_edit_item *item)
     return corruption(r, "manifest removes an unknown table");
 }
 
-static int read_cursor(manifest_loader *r, const fc_edit_item *item)
+/* Validate a compaction cursor item. The manifest format defines these, but the store does not use them. */
+static int check_cursor(manifest_loader *r, const fc_edit_item *item)
 {
-    store_keyspace *ks = store_find(r->s, item->keyspace);
-    if (ks == NULL || item->level >= FC_STORE_LEVELS)
+    if (store_find(r->s, item->keyspace) == NULL || item->level >= FC_STORE_LEVELS)
         return corruption(r, "manifest has a compaction cursor for an unknown keyspace or level");
-    return store_key_set(&ks->cursors[item->level], item->bytes);
+    return 0;
 }
 
 static int read_item(void *ctx, const fc_edit_item *item)
@@ -155,7 +155,7 @@ static int read_item(void *ctx, const fc_edit_item *item)
     case FC_EDIT_REMOVE_TABLE:
         return remove_table(r, item);
     default:
-        return read_cursor(r, item);
+        return check_cursor(r, item);
     }
 }
 

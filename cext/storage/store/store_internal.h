@@ -96,10 +96,7 @@ typedef struct store_keyspace {
     uint32_t mems;
     uint64_t flushed_seq;   /* Last sequence number flushed to tables. Guarded by the store's `lock`. */
     uint64_t recovered_seq; /* Value of flushed_seq when the store was opened. */
-    /* Key at which each level's compaction resumes. Writing needs the store's `manifest_lock` and `lock` mutexes;
-     * reading needs any one. */
-    store_key cursors[FC_STORE_LEVELS];
-    uint64_t debt; /* Estimated pending compaction bytes. Accessed atomically. */
+    uint64_t debt;          /* Estimated pending compaction bytes. Accessed atomically. */
     /* The keyspace has changed since it was last checked for compaction work. Guarded by the store's `lock`. */
     bool needs_compaction_check;
     /* Value of the snapshot release counter (fc_store.releases) at the last compaction check. Guarded by the store's
@@ -298,6 +295,7 @@ void store_table_drop(fc_store *s, store_table *t, bool remove);
 /* Release a table reference. REQUIRES: no lock is held. */
 void store_table_unref(fc_store *s, store_table *t);
 void store_remove_file(fc_store *s, const char *name);
+void store_remove_table_file(fc_store *s, uint64_t number);
 
 store_mem *store_mem_new(fc_store *s, uint64_t bytes_max, fc_wal_pos log_from);
 void store_mem_unref(store_mem *m);
@@ -316,9 +314,6 @@ typedef struct store_change {
     store_mem *add_mem, *remove_mem;
     const store_level_table *add, *remove;
     size_t add_n, remove_n;
-    bool has_cursor; /* If set, the next compaction of level `cursor_level` resumes at the key `cursor`. */
-    unsigned cursor_level;
-    fc_slice cursor;
 } store_change;
 
 /* Apply a change and make the result the current version. On -ENOMEM nothing changes. REQUIRES: s->lock is held. */
@@ -351,7 +346,7 @@ uint64_t store_new_number(fc_store *s);
  * the caller may delete the new table files. After any other error it must keep them, because the manifest may refer to
  * them. */
 int store_install(fc_store *s, store_keyspace *ks, const store_change *c);
-/* Replace `k` with a copy of `s`. Returns 0 or -ENOMEM. */
+/* Replace `k` with a copy of `s`, followed by a zero byte that k->n does not count. Returns 0 or -ENOMEM. */
 int store_key_set(store_key *k, fc_slice s);
 /* Append an edit to the manifest, rotating it if needed. REQUIRES: s->manifest_lock is held. */
 int store_append_edit(fc_store *s, const fc_edit *edit);

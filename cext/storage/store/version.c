@@ -59,14 +59,19 @@ void store_remove_file(fc_store *s, const char *name)
         fc_disk_remove(s->disk, name); /* On failure, the next open deletes the file. */
 }
 
-void store_table_drop(fc_store *s, store_table *t, bool remove)
+void store_remove_table_file(fc_store *s, uint64_t number)
 {
     char name[STORE_NAME];
-    store_table_name(name, t->meta.number);
+    store_table_name(name, number);
+    store_remove_file(s, name);
+}
+
+void store_table_drop(fc_store *s, store_table *t, bool remove)
+{
     fc_table_close(t->table);
-    free(t);
     if (remove)
-        store_remove_file(s, name);
+        store_remove_table_file(s, t->meta.number);
+    free(t);
 }
 
 void store_table_unref(fc_store *s, store_table *t)
@@ -117,14 +122,10 @@ store_keyspace *store_keyspace_new(uint32_t id, fc_slice name, const fc_store_ke
     store_keyspace *ks = calloc(1, sizeof *ks);
     if (ks == NULL)
         return NULL;
-    ks->name.p = malloc(name.n + 1);
-    if (ks->name.p == NULL) {
+    if (store_key_set(&ks->name, name) < 0) {
         free(ks);
         return NULL;
     }
-    if (name.n)
-        memcpy(ks->name.p, name.p, name.n);
-    ks->name.n = name.n;
     ks->refs = 1;
     ks->id = id;
     ks->options = *options;
@@ -137,8 +138,6 @@ void store_keyspace_unref(store_keyspace *ks)
 {
     if (__atomic_sub_fetch(&ks->refs, 1, __ATOMIC_ACQ_REL) > 0)
         return;
-    for (size_t i = 0; i < FC_STORE_LEVELS; i++)
-        free(ks->cursors[i].p);
     free(ks->name.p);
     free(ks);
 }

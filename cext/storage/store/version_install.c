@@ -26,11 +26,6 @@ static void edit_table(fc_edit *e, fc_edit_kind kind, uint32_t keyspace, unsigne
     fc_edit_add(e, &(fc_edit_item){.kind = kind, .keyspace = keyspace, .level = level, .table = t->meta});
 }
 
-static void edit_cursor(fc_edit *e, uint32_t keyspace, unsigned level, fc_slice key)
-{
-    fc_edit_add(e, &(fc_edit_item){.kind = FC_EDIT_CURSOR, .keyspace = keyspace, .level = level, .bytes = key});
-}
-
 fc_wal_pos store_log_needed(fc_store *s, const store_mem *without)
 {
     /* Find the oldest WAL position of any unflushed memtable, or the end of the WAL if there is none. The result must
@@ -79,9 +74,6 @@ void store_edit_store(fc_store *s, fc_edit *e, uint64_t last_seq, fc_wal_pos log
         store_edit_keyspace(e, ks);
         edit_flushed(e, ks->id, ks->flushed_seq);
         edit_version(e, ks->version);
-        for (unsigned level = 0; level < FC_STORE_LEVELS; level++)
-            if (ks->cursors[level].p)
-                edit_cursor(e, ks->id, level, (fc_slice){ks->cursors[level].p, ks->cursors[level].n});
     }
 }
 
@@ -157,6 +149,7 @@ int store_key_set(store_key *k, fc_slice s)
         return -ENOMEM;
     if (s.n)
         memcpy(p, s.p, s.n);
+    p[s.n] = '\0';
     *k = (store_key){p, s.n};
     return 0;
 }
@@ -167,8 +160,6 @@ static void edit_of(fc_store *s, store_keyspace *ks, const store_change *c, fc_w
         edit_table(e, FC_EDIT_REMOVE_TABLE, ks->id, c->remove[i].level, c->remove[i].table);
     for (size_t i = 0; i < c->add_n; i++)
         edit_table(e, FC_EDIT_ADD_TABLE, ks->id, c->add[i].level, c->add[i].table);
-    if (c->has_cursor)
-        edit_cursor(e, ks->id, c->cursor_level, c->cursor);
     if (c->remove_mem)
         edit_flushed(e, ks->id, c->remove_mem->last_seq);
     edit_numbers(s, e, LOAD(&s->visible), log_begin);
@@ -177,9 +168,7 @@ static void edit_of(fc_store *s, store_keyspace *ks, const store_change *c, fc_w
 static int make_visible(fc_store *s, store_keyspace *ks, const store_change *c, fc_wal_pos log_begin)
 {
     pthread_mutex_lock(&s->lock);
-    int error = c->has_cursor ? store_key_set(&ks->cursors[c->cursor_level], c->cursor) : 0;
-    if (error == 0)
-        error = store_publish(s, ks, c);
+    int error = store_publish(s, ks, c);
     if (error == 0 && c->remove_mem) {
         if (c->remove_mem->last_seq)
             ks->flushed_seq = c->remove_mem->last_seq;
@@ -201,11 +190,8 @@ static void unsafe_delete_early(fc_store *s, const store_change *c, fc_wal_pos l
         fc_wal_truncate_before(s->log, log_begin);
         fc_wal_step(s->log);
     }
-    for (size_t i = 0; FC_UNSAFE(FC_UNSAFE_TABLES_REMOVED_EARLY) && i < c->remove_n && !moves; i++) {
-        char name[STORE_NAME];
-        store_table_name(name, c->remove[i].table->meta.number);
-        store_remove_file(s, name);
-    }
+    for (size_t i = 0; FC_UNSAFE(FC_UNSAFE_TABLES_REMOVED_EARLY) && i < c->remove_n && !moves; i++)
+        store_remove_table_file(s, c->remove[i].table->meta.number);
 }
 
 int store_install(fc_store *s, store_keyspace *ks, const store_change *c)

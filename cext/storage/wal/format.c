@@ -6,40 +6,18 @@
 
 #include "fc/base/crc32c.h"
 #include "fc/base/unsafe.h"
+#include "fc/base/varint.h"
 
 #define MAGIC "fcwal001"
 #define TERMINATOR_SEARCH_BYTES (1u << 20)
-
-/* Numbers on disk are little-endian. */
-static void put32(char *p, uint32_t v)
-{
-    for (int i = 0; i < 4; i++)
-        p[i] = (char)(v >> 8 * i);
-}
-
-static uint32_t get32(const char *p)
-{
-    uint32_t v = 0;
-    for (int i = 0; i < 4; i++)
-        v |= (uint32_t)(uint8_t)p[i] << 8 * i;
-    return v;
-}
-
-static void put64(char *p, uint64_t v)
-{
-    put32(p, (uint32_t)v);
-    put32(p + 4, (uint32_t)(v >> 32));
-}
-
-static uint64_t get64(const char *p) { return get32(p) | (uint64_t)get32(p + 4) << 32; }
 
 /* Seed checksums with the salt and position. This rejects misplaced records, stale records in recycled segments and
  * records embedded in payloads. */
 static uint32_t seed(uint32_t salt, uint64_t begin)
 {
     char bytes[12];
-    put32(bytes, salt);
-    put64(bytes + 4, begin);
+    fc_put32(bytes, salt);
+    fc_put64(bytes + 4, begin);
     return fc_crc32c(0, bytes, sizeof bytes);
 }
 
@@ -56,19 +34,19 @@ bool wal_parse_name(const char *name, uint64_t *base)
 void wal_encode_segment(char out[WAL_HEADER], wal_extent e)
 {
     memcpy(out, MAGIC, 8);
-    put64(out + 8, e.base);
-    put64(out + 16, e.size);
-    put32(out + 24, e.salt);
-    put32(out + 28, fc_crc32c_mask(fc_crc32c(0, out, 28)));
+    fc_put64(out + 8, e.base);
+    fc_put64(out + 16, e.size);
+    fc_put32(out + 24, e.salt);
+    fc_put32(out + 28, fc_crc32c_mask(fc_crc32c(0, out, 28)));
 }
 
 int wal_decode_segment(const char in[WAL_HEADER], uint64_t base, wal_extent *out)
 {
-    if (memcmp(in, MAGIC, 5) != 0 || get32(in + 28) != fc_crc32c_mask(fc_crc32c(0, in, 28)))
+    if (memcmp(in, MAGIC, 5) != 0 || fc_get32(in + 28) != fc_crc32c_mask(fc_crc32c(0, in, 28)))
         return FC_WAL_ECORRUPT;
     if (memcmp(in, MAGIC, 8) != 0)
         return FC_WAL_EFORMAT;
-    *out = (wal_extent){get64(in + 8), get64(in + 16), get32(in + 24)};
+    *out = (wal_extent){fc_get64(in + 8), fc_get64(in + 16), fc_get32(in + 24)};
     bool valid = out->base == base && base <= WAL_POSITION_MAX && out->size >= WAL_SEGMENT_MIN &&
                  out->size <= WAL_SEGMENT_MAX && out->size % WAL_ALIGN == 0;
     return valid ? 0 : FC_WAL_ECORRUPT;
@@ -81,19 +59,19 @@ static uint32_t check_of(const char *p, uint32_t salt, uint64_t begin)
 
 void wal_seal(char *out, uint32_t salt, uint64_t begin, wal_head head)
 {
-    put32(out + 4, head.length);
-    put32(out + 8, head.batch);
+    fc_put32(out + 4, head.length);
+    fc_put32(out + 8, head.batch);
     out[12] = (char)head.type;
     uint32_t check = check_of(out, salt, begin);
     out[13] = (char)check;
     out[14] = (char)(check >> 8);
     out[15] = (char)(check >> 16);
-    put32(out, fc_crc32c_mask(fc_crc32c(seed(salt, begin), out + 4, WAL_RECORD - 4 + head.length)));
+    fc_put32(out, fc_crc32c_mask(fc_crc32c(seed(salt, begin), out + 4, WAL_RECORD - 4 + head.length)));
 }
 
 bool wal_peek(const char *p, uint32_t salt, uint64_t begin, wal_head *head)
 {
-    *head = (wal_head){get32(p + 4), get32(p + 8), (uint8_t)p[12]};
+    *head = (wal_head){fc_get32(p + 4), fc_get32(p + 8), (uint8_t)p[12]};
     uint32_t check = (uint8_t)p[13] | (uint32_t)(uint8_t)p[14] << 8 | (uint32_t)(uint8_t)p[15] << 16;
     return head->type != 0 && head->batch <= begin && check == check_of(p, salt, begin);
 }
@@ -109,7 +87,7 @@ bool wal_check(const char *p, wal_extent e, uint64_t offset, wal_head *head)
     if (bytes + (head->type == WAL_END ? 0 : WAL_RECORD) > remaining)
         return false;
     uint32_t crc = fc_crc32c(seed(e.salt, begin), p + 4, WAL_RECORD - 4 + head->length);
-    return get32(p) == fc_crc32c_mask(crc) || FC_UNSAFE(FC_UNSAFE_LOG_TORN_RECORD);
+    return fc_get32(p) == fc_crc32c_mask(crc) || FC_UNSAFE(FC_UNSAFE_LOG_TORN_RECORD);
 }
 
 uint64_t wal_unreadable_bytes(const char *p, wal_extent e, uint64_t offset, bool terminated)

@@ -13,9 +13,8 @@
 #define WAL_NAME 24 /* Buffer size for "0123456789abcdef.wal". */
 #define WAL_SEGMENT_MIN 4096u
 #define WAL_SEGMENT_MAX (1u << 30)
-#define WAL_POSITION_MAX                                                                        \
-    (UINT64_MAX / 2) /* Limit on segment bases, so that a forged one cannot overflow positions. \
-                      */
+/* Highest accepted start position of a segment, so that a forged header cannot cause an integer overflow. */
+#define WAL_POSITION_MAX (UINT64_MAX / 2)
 
 /* A segment's start position, size and checksum salt. */
 typedef struct wal_extent {

@@ -3,12 +3,12 @@
 
 #include <errno.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/random.h>
 
 #include "fc/base/clock.h"
+#include "fc/base/thread.h"
 #include "wal_internal.h"
 
 const fc_wal_options FC_WAL_OPTIONS = FC_WAL_DEFAULTS;
@@ -223,15 +223,11 @@ static fc_wal *allocate_wal(fc_disk *disk, const fc_wal_options *options)
     w->options = *options;
     w->options.lazy_ms = options->lazy_ms ? options->lazy_ms : 1000;
     w->active = &w->buffers[0];
-    pthread_condattr_t monotonic;
-    pthread_condattr_init(&monotonic);
-    pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_mutex_init(&w->lock, NULL);
     pthread_mutex_init(&w->state_lock, NULL);
-    pthread_cond_init(&w->work, &monotonic);
-    pthread_cond_init(&w->maintenance, &monotonic);
-    pthread_cond_init(&w->progress, &monotonic);
-    pthread_condattr_destroy(&monotonic);
+    fc_cond_init_monotonic(&w->work);
+    fc_cond_init_monotonic(&w->maintenance);
+    fc_cond_init_monotonic(&w->progress);
     return w;
 }
 
@@ -244,16 +240,11 @@ static void end_log_thread(fc_wal *w)
     pthread_join(w->log_thread, NULL);
 }
 
-/* Start the threads with all signals blocked, so that signals reach application threads. */
-static int start(fc_wal *w)
+static int start_threads(fc_wal *w)
 {
-    sigset_t all, before;
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before);
-    int error = -pthread_create(&w->log_thread, NULL, wal_log_thread, w);
-    if (error == 0 && (error = -pthread_create(&w->maintenance_thread, NULL, wal_maintenance_thread, w)) < 0)
+    int error = fc_thread_start(&w->log_thread, wal_log_thread, w);
+    if (error == 0 && (error = fc_thread_start(&w->maintenance_thread, wal_maintenance_thread, w)) < 0)
         end_log_thread(w);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
     w->running = error == 0;
     return error;
 }
@@ -277,7 +268,7 @@ int fc_wal_open(fc_disk *disk, const fc_wal_options *options, fc_wal **out)
     if (options->recovery != NULL)
         fc_wal_get_report(w, options->recovery);
     if (error == 0 && options->threaded)
-        error = start(w);
+        error = start_threads(w);
     if (error == FC_WAL_ECORRUPT) {
         w->error = w->report.error = error;
         w->read_only = true;

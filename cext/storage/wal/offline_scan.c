@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "fc/base/array.h"
+#include "fc/base/varint.h"
 #include "state_file.h"
 
 struct fc_wal_scan {
@@ -137,12 +138,6 @@ static void report_missing(fc_wal_scan *s, uint64_t base, fc_wal_damage_fn fn, v
     fn(ctx, name, 0, WAL_MISSING_SEGMENT);
 }
 
-static uint32_t get32(const char *p)
-{
-    return (uint32_t)(uint8_t)p[0] | (uint32_t)(uint8_t)p[1] << 8 | (uint32_t)(uint8_t)p[2] << 16 |
-           (uint32_t)(uint8_t)p[3] << 24;
-}
-
 /* Read a segment header. A corrupt header is reported, but the scan still uses its checksum salt: if that is damaged
  * too, the records merely fail their checksums. Returns FC_WAL_EFORMAT for an unsupported format version. */
 static int read_header(fc_wal_scan *s, size_t i, fc_wal_damage_fn fn, void *ctx)
@@ -156,7 +151,7 @@ static int read_header(fc_wal_scan *s, size_t i, fc_wal_damage_fn fn, void *ctx)
     if (error < 0) {
         uint64_t size = s->file_bytes[i] & ~(uint64_t)(WAL_ALIGN - 1);
         size = size > WAL_SEGMENT_MAX ? WAL_SEGMENT_MAX : size < WAL_HEADER ? WAL_HEADER : size;
-        *e = (wal_extent){base, size, get32(p + 24)};
+        *e = (wal_extent){base, size, fc_get32(p + 24)};
         report_corruption(s, i, 0, WAL_DAMAGED_HEADER, fn, ctx);
     } else if (s->file_bytes[i] < e->size) {
         report_corruption(s, i, s->file_bytes[i], WAL_SHORT_SEGMENT, fn, ctx);

@@ -12,7 +12,6 @@
 typedef struct bases {
     uint64_t *items;
     size_t n, capacity;
-    int error;
 } bases;
 
 static int collect(void *ctx, const char *name)
@@ -22,7 +21,7 @@ static int collect(void *ctx, const char *name)
     if (!wal_parse_name(name, &base))
         return 0;
     if (b->n == b->capacity && !FC_ARRAY_GROW(b->items, b->capacity, 64))
-        return b->error = -ENOMEM;
+        return -ENOMEM;
     b->items[b->n++] = base;
     return 0;
 }
@@ -163,9 +162,8 @@ static int find_end(fc_wal *w, bytes *buffer, log_end *b)
             bool good = wal_check(p + offset, s->e, offset, &head);
             if (good && head.type == WAL_END && i + 1 < w->segments_len)
                 break;
-            if (!good ||
-                /* An end-of-segment marker without a following segment means that a crash interrupted the write. */
-                head.type == WAL_END) {
+            /* An end-of-segment marker without a following segment means that a crash interrupted the write. */
+            if (!good || head.type == WAL_END) {
                 *b = (log_end){i, offset, s->e.base + offset, offset, batch};
                 broken = true;
                 if (!good)

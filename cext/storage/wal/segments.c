@@ -1,6 +1,5 @@
 /* Preallocation, recycling and deletion of WAL segments. */
 #include <errno.h>
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 

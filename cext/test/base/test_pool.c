@@ -12,6 +12,7 @@
 
 typedef struct task {
     fc_pool_job job;
+    fc_pool_completion_queue own_queue;
     unsigned runs, number;
     pthread_t thread;
     bool signals_blocked;
@@ -67,14 +68,29 @@ static uint64_t wake_ups(int fd)
     return read(fd, &count, sizeof count) == sizeof count ? count : 0;
 }
 
-static void test_wait_returns_after_job_ran_on_worker_thread(void)
+static void submit_with_own_queue(fc_pool *p, task *t)
+{
+    t->own_queue.event_fd = eventfd(0, EFD_NONBLOCK);
+    t->job.completions = &t->own_queue;
+    CHECK(fc_pool_submit(p, &t->job) == 0);
+}
+
+static void await_task(fc_pool *p, task *t)
+{
+    CHECK(poll(&(struct pollfd){t->own_queue.event_fd, POLLIN, 0}, 1, -1) == 1);
+    CHECK(fc_pool_take(&t->own_queue) == &t->job);
+    fc_pool_barrier(p);
+    close(t->own_queue.event_fd);
+}
+
+static void test_job_runs_once_on_worker_thread_with_signals_blocked(void)
 {
     fc_pool *p = fc_pool_new(3);
     for (int i = 0; i < 200; i++) {
         task t = {.job.run = run};
-        CHECK(fc_pool_submit(p, &t.job) == 0);
-        fc_pool_wait(p, &t.job);
-        CHECK(t.runs == 1 && t.job.done && t.signals_blocked);
+        submit_with_own_queue(p, &t);
+        await_task(p, &t);
+        CHECK(t.runs == 1 && t.signals_blocked);
         CHECK(!pthread_equal(t.thread, pthread_self()));
     }
     fc_pool_close(p);
@@ -91,20 +107,21 @@ static void test_single_worker_completes_jobs_in_order_with_one_wakeup(void)
     CHECK(fc_pool_take(&completions) == NULL);
     set_gate(false);
     task gate = {.job.run = run_at_gate}, last = {.job.run = run};
-    CHECK(fc_pool_submit(p, &gate.job) == 0);
+    submit_with_own_queue(p, &gate);
     wait_at_gate(1);
     for (unsigned i = 0; i < N; i++) {
         tasks[i] = (task){.job = {.run = run, .completions = &completions}, .number = i};
         CHECK(fc_pool_submit(p, &tasks[i].job) == 0);
     }
-    CHECK(fc_pool_submit(p, &last.job) == 0);
+    submit_with_own_queue(p, &last);
     CHECK(wake_ups(completions.event_fd) == 0);
     set_gate(true);
-    fc_pool_wait(p, &last.job);
+    await_task(p, &gate);
+    await_task(p, &last);
     CHECK(wake_ups(completions.event_fd) == 1);
     unsigned n = 0;
     for (fc_pool_job *job = fc_pool_take(&completions); job; job = job->next, n++)
-        CHECK(FC_CONTAINER_OF(job, task, job)->number == n && job->done);
+        CHECK(FC_CONTAINER_OF(job, task, job)->number == n);
     CHECK(n == N && fc_pool_take(&completions) == NULL);
     fc_pool_barrier(p);
     close(completions.event_fd);
@@ -120,14 +137,14 @@ static void test_threads_are_started_as_needed(void)
     set_gate(false);
     for (unsigned i = 0; i < N - 1; i++) {
         blocked[i] = (task){.job.run = run_at_gate};
-        CHECK(fc_pool_submit(p, &blocked[i].job) == 0);
+        submit_with_own_queue(p, &blocked[i]);
     }
     wait_at_gate(N - 1);
-    CHECK(fc_pool_submit(p, &unblocked.job) == 0);
-    fc_pool_wait(p, &unblocked.job);
+    submit_with_own_queue(p, &unblocked);
+    await_task(p, &unblocked);
     set_gate(true);
     for (unsigned i = 0; i < N - 1; i++) {
-        fc_pool_wait(p, &blocked[i].job);
+        await_task(p, &blocked[i]);
         for (unsigned k = 0; k < i; k++)
             CHECK(!pthread_equal(blocked[i].thread, blocked[k].thread));
     }
@@ -141,14 +158,14 @@ static void test_closing_the_thread_pool_runs_the_jobs_still_queued(void)
     fc_pool_completion_queue completions = {.event_fd = eventfd(0, EFD_NONBLOCK)};
     fc_pool *p = fc_pool_new(2);
     for (unsigned i = 0; i < N; i++) {
-        tasks[i] = (task){.job = {.run = run, .completions = i % 2 ? &completions : NULL}};
+        tasks[i] = (task){.job = {.run = run, .completions = &completions}};
         CHECK(fc_pool_submit(p, &tasks[i].job) == 0);
     }
     fc_pool_close(p);
     unsigned completed = 0;
     for (fc_pool_job *job = fc_pool_take(&completions); job; job = job->next)
         completed++;
-    CHECK(completed == N / 2);
+    CHECK(completed == N);
     for (unsigned i = 0; i < N; i++)
         CHECK(tasks[i].runs == 1);
     close(completions.event_fd);
@@ -197,7 +214,7 @@ static void test_concurrent_loops_receive_their_own_completions(void)
 
 int main(void)
 {
-    test_wait_returns_after_job_ran_on_worker_thread();
+    test_job_runs_once_on_worker_thread_with_signals_blocked();
     test_single_worker_completes_jobs_in_order_with_one_wakeup();
     test_threads_are_started_as_needed();
     test_closing_the_thread_pool_runs_the_jobs_still_queued();

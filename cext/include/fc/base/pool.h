@@ -1,12 +1,12 @@
 /* Thread pool that runs blocking work for event loops.
  *
  * The caller allocates the jobs. Each event loop has a completion queue that collects finished jobs and signals an
- * eventfd. A job without a completion queue can be awaited with fc_pool_wait.
+ * eventfd.
  *
  * Invariants
  *   1. Every submitted job runs exactly once. fc_pool_close runs the jobs that are still queued.
  *   2. The eventfd is signaled only when its completion queue becomes non-empty.
- *   3. The pool owns a job from fc_pool_submit until it is taken or awaited, or the pool is closed.
+ *   3. The pool owns a job from fc_pool_submit until it is taken or the pool is closed.
  *
  * Any thread may submit; only the owning loop may call fc_pool_take. Pool threads block all signals. A forked child
  * must not use the pool. */
@@ -22,8 +22,7 @@ typedef struct fc_pool_completion_queue fc_pool_completion_queue;
 struct fc_pool_job {
     fc_pool_job *next;
     void (*run)(fc_pool_job *job);
-    fc_pool_completion_queue *completions; /* NULL for a job that is awaited with fc_pool_wait. */
-    uint32_t done;
+    fc_pool_completion_queue *completions; /* Receives the job once it has run. */
 };
 
 struct fc_pool_completion_queue {
@@ -39,8 +38,6 @@ void fc_pool_close(fc_pool *p);
 int fc_pool_submit(fc_pool *p, fc_pool_job *job);
 /* Remove and return the list of finished jobs, oldest first. Returns NULL if there are none. */
 fc_pool_job *fc_pool_take(fc_pool_completion_queue *queue);
-/* Block until the job has finished. The job must not have a completion queue. */
-void fc_pool_wait(fc_pool *p, fc_pool_job *job);
 /* Wait for eventfd notifications in progress. Call this after taking a completion queue's last job and before
  * destroying the queue. */
 void fc_pool_barrier(fc_pool *p);

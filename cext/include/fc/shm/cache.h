@@ -47,9 +47,8 @@
 #define FC_CACHE_VERSION 2
 #define FC_CACHE_ALIGN 4096 /* Required alignment of the cache's memory, in bytes. */
 #define FC_CACHE_SHARDS_MAX 64
-#define FC_CACHE_TAGS_MAX                                                                       \
-    255 /* Maximum tags per entry. Each tag after the first 16 counts 8 bytes against item_max. \
-         */
+/* Maximum tags per entry. Each tag after the first 16 counts 8 bytes against item_max. */
+#define FC_CACHE_TAGS_MAX 255
 #define FC_CACHE_KEY_MAX 65535
 #define FC_CACHE_INSERTIONS 16  /* Maximum concurrent streaming or large insertions per shard. */
 #define FC_CACHE_COPY_MAX 16384 /* Largest value copied under the lock (about 3 us). */

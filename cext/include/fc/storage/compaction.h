@@ -31,7 +31,6 @@ typedef struct fc_pick_table {
     const fc_table_meta *meta;
     uint64_t keys;        /* Number of distinct user keys, used to estimate overwritten entries. 0 if unknown. */
     uint64_t last_expiry; /* Latest expiry time. If 0 (unknown), first_expiry is used. */
-    bool busy;            /* The table is already being compacted. */
 } fc_pick_table;
 
 typedef struct fc_pick_level {
@@ -81,11 +80,11 @@ void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *o
 uint64_t fc_compaction_debt(const fc_pick_level *levels, const fc_pick_options *options);
 /* Pick the next compaction from the level that most exceeds its target size. Prefers tables that overlap little of the
  * next level or have many tombstones. Returns 0 or -ENOMEM; out->reason is FC_PICK_NOTHING if there is no work.
- * REQUIRES: tables marked `busy` belong to compactions that were picked from these same `levels`. */
+ * REQUIRES: no other compaction of these levels is running. */
 int fc_compaction_pick(const fc_pick_level *levels, const fc_pick_options *options, fc_pick *out);
 /* Pick a manual compaction of the tables in `level` that overlap [begin, end). An empty `end` is unbounded. In the last
  * level, only tables with garbage are picked. Below level 0 the input size is limited; call again from the largest
- * picked key. Returns 0 or -ENOMEM. out->reason is FC_PICK_NOTHING if no idle table qualifies. */
+ * picked key. Returns 0 or -ENOMEM. out->reason is FC_PICK_NOTHING if no table qualifies. */
 int fc_compaction_pick_range(const fc_pick_level *levels, const fc_pick_options *options, unsigned level,
                              fc_slice begin, fc_slice end, fc_pick *out);
 void fc_pick_free(fc_pick *p);

@@ -48,7 +48,8 @@ typedef enum fc_edit_kind {
     FC_EDIT_DROP = 4,         /* Drop a keyspace and its SSTables. Uses the item's `keyspace` field. */
     FC_EDIT_ADD_TABLE = 5,    /* Add an SSTable. Uses the item's `keyspace`, `level` and `table` fields. */
     FC_EDIT_REMOVE_TABLE = 6, /* Remove an SSTable. Uses the item's `keyspace`, `level` and `table.number` fields. */
-    /* Set the key at which compaction of a level resumes. Uses the item's `keyspace`, `level` and `bytes` fields. */
+    /* A level's compaction position, which the store ignores. Uses the item's `keyspace`, `level` and `bytes` fields.
+     */
     FC_EDIT_CURSOR = 7,
     FC_EDIT_OPTIONAL = 128, /* Readers may skip unknown kinds from this value up. */
 } fc_edit_kind;

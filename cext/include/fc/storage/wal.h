@@ -125,10 +125,9 @@ enum {
     /* Write the record immediately, but defer the sync until an append without this flag, until a caller waits for
      * durability, or until lazy_ms has passed. */
     FC_WAL_LAZY = 2,
-    FC_WAL_CALLER_WRITES =
-        /* Defer the sync as FC_WAL_LAZY does, and also do not wake the log thread. The caller must write the record by
-         * calling fc_wal_write. */
-    4,
+    /* Defer the sync as FC_WAL_LAZY does, and also do not wake the log thread. The caller must write the record by
+     * calling fc_wal_write. */
+    FC_WAL_CALLER_WRITES = 4,
     /* Allow a record of up to 512 MiB regardless of record_bytes_max, enlarging its segment if needed. The extra disk
      * space is not reserved in advance, so a full disk fails the log permanently. */
     FC_WAL_OVERSIZE = 8,

@@ -107,11 +107,8 @@ static void remove_outputs(fc_store *s)
 {
     const fc_compaction_output *outputs;
     size_t n = s->job.merge ? fc_compaction_outputs(s->job.merge, &outputs) : 0;
-    for (size_t i = 0; i < n; i++) {
-        char file[STORE_NAME];
-        store_table_name(file, outputs[i].number);
-        store_remove_file(s, file);
-    }
+    for (size_t i = 0; i < n; i++)
+        store_remove_table_file(s, outputs[i].number);
 }
 
 /* Build the version change from the new outputs or the trivially moved tables. */

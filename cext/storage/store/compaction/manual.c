@@ -6,16 +6,12 @@
 
 static fc_slice slice_of(const store_key *k) { return (fc_slice){k->p ? k->p : "", k->n}; }
 
-static bool copy(store_key *to, fc_slice from)
+static void request_free(store_manual_compaction *request)
 {
-    char *p = malloc(from.n + 1);
-    if (p == NULL)
-        return false;
-    if (from.n)
-        memcpy(p, from.p, from.n);
-    free(to->p);
-    *to = (store_key){p, from.n};
-    return true;
+    free(request->begin.p);
+    free(request->end.p);
+    free(request->at.p);
+    free(request);
 }
 
 /* Functions that run on the compaction thread */
@@ -41,7 +37,7 @@ int store_manual_advance(store_manual_compaction *request, const fc_pick *pick, 
         return 0;
     }
     const fc_pick_level *l = &levels[pick->level];
-    return copy(&request->at, l->tables[pick->upper[pick->upper_n - 1]].meta->largest) ? 0 : -ENOMEM;
+    return store_key_set(&request->at, l->tables[pick->upper[pick->upper_n - 1]].meta->largest);
 }
 
 /* Release a request reference. REQUIRES: the store's `lock` is held. */
@@ -50,10 +46,7 @@ static void unref(store_manual_compaction *request)
     if (--request->refs)
         return;
     store_keyspace_unref(request->keyspace);
-    free(request->begin.p);
-    free(request->end.p);
-    free(request->at.p);
-    free(request);
+    request_free(request);
 }
 
 void store_manual_finish(fc_store *s, store_manual_compaction *request, int error)
@@ -75,13 +68,12 @@ void store_manual_finish(fc_store *s, store_manual_compaction *request, int erro
 static store_manual_compaction *request_new(fc_slice begin, fc_slice end)
 {
     store_manual_compaction *request = calloc(1, sizeof *request);
-    if (request && copy(&request->begin, begin) && copy(&request->end, end)) {
+    if (request && store_key_set(&request->begin, begin) == 0 && store_key_set(&request->end, end) == 0) {
         request->refs = 2;
         return request;
     }
     if (request)
-        free(request->begin.p);
-    free(request);
+        request_free(request);
     return NULL;
 }
 
@@ -114,9 +106,7 @@ int fc_store_compact(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice en
     error = enqueue(s, keyspace, request);
     if (error < 0) {
         pthread_mutex_unlock(&s->lock);
-        free(request->begin.p);
-        free(request->end.p);
-        free(request);
+        request_free(request);
         return error;
     }
     while (error == 0 && !request->done) {

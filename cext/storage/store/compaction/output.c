@@ -21,7 +21,7 @@ static int open_output(fc_compaction *c)
     table.id = out->number;
     int error = fc_table_writer_open(c->options.disk, name, &table, &c->writer);
     /* Do not list a file that already existed as an output, because cleanup would delete it. */
-    c->outputs_n += error == 0 || error != -EEXIST;
+    c->outputs_n += error != -EEXIST;
     return error;
 }
 

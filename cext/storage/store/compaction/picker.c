@@ -17,20 +17,12 @@
 
 /* --- levels ------------------------------------------------------------------------------------------------------- */
 
-static uint64_t bytes_of(const fc_pick_level *l, bool include_busy)
+static uint64_t bytes_of(const fc_pick_level *l)
 {
     uint64_t bytes = 0;
     for (size_t i = 0; i < l->n; i++)
-        bytes += include_busy || !l->tables[i].busy ? l->tables[i].meta->bytes : 0;
+        bytes += l->tables[i].meta->bytes;
     return bytes;
-}
-
-static bool any_busy(const fc_pick_level *l, size_t from, size_t to)
-{
-    for (size_t i = from; i < to; i++)
-        if (l->tables[i].busy)
-            return true;
-    return false;
 }
 
 size_t fc_pick_find(const fc_pick_level *l, fc_slice key)
@@ -77,7 +69,7 @@ void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *o
     unsigned last = o->levels - 1, base = last, used = last;
     uint64_t size = 0;
     for (unsigned i = o->levels; i-- > 1;) {
-        uint64_t bytes = bytes_of(&levels[i], true);
+        uint64_t bytes = bytes_of(&levels[i]);
         size = bytes > size ? bytes : size;
         used = levels[i].n ? i : used;
         targets[i] = 0;
@@ -102,14 +94,14 @@ uint64_t fc_compaction_debt(const fc_pick_level *levels, const fc_pick_options *
     uint64_t targets[FC_LEVELS_MAX];
     unsigned base;
     fc_compaction_targets(levels, o, targets, &base);
-    double debt = 0, carried = 0, below = (double)bytes_of(&levels[base], true);
+    double debt = 0, carried = 0, below = (double)bytes_of(&levels[base]);
     if (levels[0].n >= o->level0_tables) {
-        carried = (double)bytes_of(&levels[0], true);
+        carried = (double)bytes_of(&levels[0]);
         debt = carried + below;
     }
     for (unsigned i = base; i + 1 < o->levels; i++) {
         double size = below + carried, over = size - (double)targets[i];
-        below = (double)bytes_of(&levels[i + 1], true);
+        below = (double)bytes_of(&levels[i + 1]);
         carried = over > 0 ? over : 0;
         if (carried > 0)
             debt += carried * (1 + below / size);
@@ -203,20 +195,18 @@ static int finish(const fc_pick_level *levels, const fc_pick_options *o, fc_pick
 typedef struct span {
     size_t from, to, lower, lower_to;
     uint64_t upper_bytes, lower_bytes;
-    bool busy;
 } span;
 
 static span span_of(const fc_pick_level *levels, const fc_pick_options *o, unsigned level, size_t from, size_t to)
 {
     const fc_pick_level *l = &levels[level];
-    span s = {.from = from, .to = to, .busy = any_busy(l, from, to)};
+    span s = {.from = from, .to = to};
     for (size_t i = from; i < to; i++)
         s.upper_bytes += l->tables[i].meta->bytes;
     if (level + 1 == o->levels)
         return s;
     const fc_pick_level *next = &levels[level + 1];
     find_overlapping(next, l->tables[from].meta->smallest, l->tables[to - 1].meta->largest, &s.lower, &s.lower_to);
-    s.busy = s.busy || any_busy(next, s.lower, s.lower_to);
     for (size_t i = s.lower; i < s.lower_to; i++)
         s.lower_bytes += next->tables[i].meta->bytes;
     return s;
@@ -244,7 +234,7 @@ static span expand_inputs(const fc_pick_level *levels, const fc_pick_options *o,
             if (side ? s.to == levels[level].n : s.from == 0)
                 continue;
             span wider = span_of(levels, o, level, s.from - !side, s.to + (size_t)side);
-            if (wider.busy || wider.lower < s.lower || wider.lower_to > s.lower_to)
+            if (wider.lower < s.lower || wider.lower_to > s.lower_to)
                 continue;
             s = wider;
             grown = true;
@@ -265,7 +255,7 @@ static int pick_cheapest(const fc_pick_level *levels, const fc_pick_options *o, 
         const fc_table_meta *m = l->tables[i].meta;
         double gain = 1 + 2 * (double)count_garbage(&l->tables[i], o, false) / (double)(m->entries + 1);
         double cost = (double)s.lower_bytes / ((double)s.upper_bytes * gain + 1);
-        if (s.busy || (best.to && cost >= least))
+        if (best.to && cost >= least)
             continue;
         best = s;
         least = cost;
@@ -281,12 +271,11 @@ static int pick_by_garbage(const fc_pick_level *levels, const fc_pick_options *o
     for (unsigned level = 1; level < o->levels; level++)
         for (size_t i = 0; i < levels[level].n; i++) {
             const fc_pick_table *t = &levels[level].tables[i];
-            fc_pick_reason reason = t->busy ? FC_PICK_NOTHING : garbage_reason(t, o, level + 1 == o->levels);
+            fc_pick_reason reason = garbage_reason(t, o, level + 1 == o->levels);
             if (reason == FC_PICK_NOTHING)
                 continue;
             span s = span_of(levels, o, level, i, i + 1);
-            if (!s.busy)
-                return take_span(levels, o, level, &s, reason, out);
+            return take_span(levels, o, level, &s, reason, out);
         }
     return 0;
 }
@@ -307,13 +296,12 @@ static int ascending(const void *a, const void *b)
     return (*x > *y) - (*x < *y);
 }
 
-/* Pick the level 0 tables that transitively overlap [from, to], and their overlap in the base level. Only one such job
- * may run, because outputs could overlap. */
+/* Pick the level 0 tables that transitively overlap [from, to], and their overlap in the base level. */
 static int pick_level0(const fc_pick_level *levels, const fc_pick_options *o, unsigned base, fc_slice from, fc_slice to,
                        fc_pick_reason reason, fc_pick *out)
 {
     const fc_pick_level *l = &levels[0];
-    if (l->n == 0 || any_busy(l, 0, l->n))
+    if (l->n == 0)
         return 0;
     *out = (fc_pick){.output_level = base};
     out->upper = malloc(l->n * sizeof *out->upper);
@@ -330,7 +318,7 @@ static int pick_level0(const fc_pick_level *levels, const fc_pick_options *o, un
     }
     size_t first, end;
     find_overlapping(&levels[base], from, to, &first, &end);
-    if (out->upper_n == 0 || any_busy(&levels[base], first, end)) {
+    if (out->upper_n == 0) {
         fc_pick_free(out);
         return 0;
     }
@@ -348,32 +336,24 @@ static int pick_level0(const fc_pick_level *levels, const fc_pick_options *o, un
 int fc_compaction_pick(const fc_pick_level *levels, const fc_pick_options *o, fc_pick *out)
 {
     uint64_t targets[FC_LEVELS_MAX];
-    double scores[FC_LEVELS_MAX] = {0};
     unsigned base;
     *out = (fc_pick){0};
     fc_compaction_targets(levels, o, targets, &base);
-    scores[0] = (double)levels[0].n / (double)o->level0_tables;
-    for (unsigned i = base; i + 1 < o->levels; i++)
-        scores[i] = (double)bytes_of(&levels[i], false) / (targets[i] ? (double)targets[i] : 1);
-    for (;;) {
-        unsigned level = 0;
-        for (unsigned i = 1; i + 1 < o->levels; i++)
-            level = scores[i] > scores[level] ? i : level;
-        /* Level 0 is compacted when it reaches its limit, and other levels only when they exceed theirs. */
-        if (scores[level] < 1 || (level && scores[level] <= 1))
-            break;
-        scores[level] = 0;
-        int error;
-        if (level == 0) {
-            const fc_table_meta *oldest = levels[0].tables[levels[0].n - 1].meta;
-            error = pick_level0(levels, o, base, oldest->smallest, oldest->largest, FC_PICK_SIZE, out);
-        } else {
-            error = pick_cheapest(levels, o, level, out);
+    unsigned fullest = 0;
+    double highest_score = (double)levels[0].n / (double)o->level0_tables;
+    for (unsigned i = base; i + 1 < o->levels; i++) {
+        double score = (double)bytes_of(&levels[i]) / (targets[i] ? (double)targets[i] : 1);
+        if (score > highest_score) {
+            fullest = i;
+            highest_score = score;
         }
-        if (error < 0 || out->reason)
-            return error;
     }
-    return pick_by_garbage(levels, o, out);
+    /* Level 0 is compacted when it reaches its limit, and other levels only when they exceed theirs. */
+    if (fullest == 0 && highest_score >= 1) {
+        const fc_table_meta *oldest = levels[0].tables[levels[0].n - 1].meta;
+        return pick_level0(levels, o, base, oldest->smallest, oldest->largest, FC_PICK_SIZE, out);
+    }
+    return highest_score > 1 ? pick_cheapest(levels, o, fullest, out) : pick_by_garbage(levels, o, out);
 }
 
 /* Return whether compacting the table would drop any entry. A manual compaction rewrites every such table. */
@@ -402,17 +382,14 @@ int fc_compaction_pick_range(const fc_pick_level *levels, const fc_pick_options 
     for (size_t i = fc_pick_find(l, begin); i < l->n; i++) {
         if (end.n && fc_key_compare(l->tables[i].meta->smallest, end) >= 0)
             break;
-        bool wanted = !l->tables[i].busy && (!last || has_garbage(&l->tables[i], o));
+        bool wanted = !last || has_garbage(&l->tables[i], o);
         if (!wanted && s.to)
             break;
         if (!wanted)
             continue;
         span wider = span_of(levels, o, level, s.to ? s.from : i, i + 1);
-        if (wider.busy || (s.to && wider.upper_bytes + wider.lower_bytes > limit)) {
-            if (s.to)
-                break;
-            continue;
-        }
+        if (s.to && wider.upper_bytes + wider.lower_bytes > limit)
+            break;
         s = wider;
     }
     return s.to ? take_span(levels, o, level, &s, FC_PICK_MANUAL, out) : 0;

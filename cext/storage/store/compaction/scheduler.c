@@ -13,7 +13,7 @@ static fc_pick_table *pick_levels(const store_version *v, fc_pick_level *levels)
     fc_pick_table *tables = calloc(v->level_start[FC_STORE_LEVELS] + 1, sizeof *tables);
     for (size_t i = 0; tables && i < v->level_start[FC_STORE_LEVELS]; i++) {
         const fc_table_properties *p = fc_table_get_properties(v->handles[i]);
-        tables[i] = (fc_pick_table){&v->tables[i]->meta, p->keys, p->last_expiry, false};
+        tables[i] = (fc_pick_table){&v->tables[i]->meta, p->keys, p->last_expiry};
     }
     for (unsigned i = 0; tables && i < FC_STORE_LEVELS; i++)
         levels[i] = (fc_pick_level){tables + v->level_start[i], v->level_start[i + 1] - v->level_start[i]};

@@ -108,15 +108,6 @@ static int put_manifest(fc_store_repair *r)
     return error;
 }
 
-static bool is_in_use(const fc_store_repair *r, uint64_t number)
-{
-    for (size_t i = 0; i < r->inventory.n; i++)
-        for (size_t k = 0; k < r->inventory.keyspaces[i].n; k++)
-            if (r->inventory.keyspaces[i].tables[k].meta.number == number)
-                return true;
-    return false;
-}
-
 /* Remove replaced files and unused tables. CURRENT stays, because it now refers to the new manifest. */
 static int remove_old(fc_store_repair *r)
 {
@@ -130,7 +121,7 @@ static int remove_old(fc_store_repair *r)
         error = error == -ENOENT ? 0 : error;
     }
     for (size_t i = 0; i < r->created_n && error == 0; i++)
-        if (!is_in_use(r, r->created[i])) {
+        if (!inventory_has_table(&r->inventory, r->created[i])) {
             store_table_name(name, r->created[i]);
             error = fc_disk_remove(r->disk, name);
             error = error == -ENOENT ? 0 : error;

@@ -41,7 +41,7 @@ static int ascending(const void *a, const void *b)
     return x < y ? -1 : x > y;
 }
 
-int store_files_list(fc_disk *disk, store_files *f)
+static int list_files(fc_disk *disk, store_files *f)
 {
     *f = (store_files){0};
     int error = fc_disk_list(disk, "", classify_file, f);
@@ -59,8 +59,6 @@ void store_files_free(store_files *f)
     *f = (store_files){0};
 }
 
-bool store_files_any(const store_files *f) { return f->current || f->segments || f->tables_n || f->manifests_n; }
-
 uint64_t store_file_bytes(fc_disk *disk, const char *name)
 {
     fc_file *file;
@@ -71,7 +69,7 @@ uint64_t store_file_bytes(fc_disk *disk, const char *name)
     return size > 0 ? (uint64_t)size : 0;
 }
 
-int store_lock(fc_disk *disk, fc_file **out)
+static int lock_store(fc_disk *disk, fc_file **out)
 {
     int error = fc_disk_lock(disk, FC_STORE_LOCK, out);
     if (error == -EROFS) {
@@ -79,6 +77,25 @@ int store_lock(fc_disk *disk, fc_file **out)
         return 0;
     }
     return error == -EAGAIN ? FC_STORE_ELOCKED : error;
+}
+
+int store_lock_and_list(fc_disk *disk, fc_file **lock, store_files *f)
+{
+    /* List the files before locking too, so that no lock file is created in an unrelated directory. */
+    int error = list_files(disk, f);
+    if (error == 0)
+        error = f->current || f->segments || f->tables_n || f->manifests_n ? lock_store(disk, lock) : FC_STORE_EMISSING;
+    store_files_free(f);
+    return error == 0 ? list_files(disk, f) : error;
+}
+
+const char *store_log_range_problem(const fc_wal_scan_report *log, fc_wal_pos needed)
+{
+    if (log->segments == 0)
+        return needed > 0 && log->damages == 0 ? "the write-ahead log is missing" : NULL;
+    if (log->end < needed)
+        return "the WAL ends before the position required by the manifest";
+    return log->first > needed ? "the WAL starts after the position required by the manifest" : NULL;
 }
 
 /* Table verification */

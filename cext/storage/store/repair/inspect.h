@@ -3,6 +3,7 @@
 #define FC_STORAGE_STORE_REPAIR_INSPECT_H
 
 #include "fc/storage/store_check.h"
+#include "fc/storage/wal_scan.h"
 #include "storage/store/store_internal.h"
 
 /* The files in a store directory, classified by name. */
@@ -14,14 +15,15 @@ typedef struct store_files {
     uint64_t largest; /* Highest file number. */
 } store_files;
 
-int store_files_list(fc_disk *disk, store_files *f);
+/* Lock the store and list its files. Returns 0, FC_STORE_EMISSING, FC_STORE_ELOCKED or another error. On a read-only
+ * file system, it succeeds with *lock NULL. Call store_files_free even after an error. */
+int store_lock_and_list(fc_disk *disk, fc_file **lock, store_files *f);
 void store_files_free(store_files *f);
-/* Return whether any store file exists. */
-bool store_files_any(const store_files *f);
 /* Return a file's size, or 0 if it cannot be opened. */
 uint64_t store_file_bytes(fc_disk *disk, const char *name);
-/* Lock the store. Returns 0, FC_STORE_ELOCKED or an error. On a read-only file system, succeeds with *out NULL. */
-int store_lock(fc_disk *disk, fc_file **out);
+/* Check that a scanned WAL contains the manifest's replay position `needed`. Returns a description of the problem, or
+ * NULL. */
+const char *store_log_range_problem(const fc_wal_scan_report *log, fc_wal_pos needed);
 
 typedef void (*store_problem_fn)(void *ctx, fc_problem_kind kind, const char *name, uint64_t offset, const char *what);
 

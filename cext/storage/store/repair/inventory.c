@@ -73,6 +73,37 @@ static size_t find_table(const inventory_keyspace *ks, uint32_t level, uint64_t 
     return i;
 }
 
+static int by_level_and_key(const void *a, const void *b)
+{
+    const inventory_table *x = a, *y = b;
+    if (x->level != y->level)
+        return x->level < y->level ? -1 : 1;
+    return fc_key_compare(x->meta.smallest, y->meta.smallest);
+}
+
+void inventory_sort_tables(inventory_keyspace *ks)
+{
+    if (ks->n)
+        qsort(ks->tables, ks->n, sizeof *ks->tables, by_level_and_key);
+}
+
+bool inventory_overlaps_previous(const inventory_keyspace *ks, size_t i)
+{
+    const inventory_table *a = &ks->tables[i - 1], *b = &ks->tables[i];
+    int order = a->level == b->level && b->level > 0 ? fc_key_compare(a->meta.largest, b->meta.smallest) : -1;
+    /* A range tombstone's exclusive end key may equal the next table's first key. */
+    return order > 0 || (order == 0 && a->meta.ranges == 0);
+}
+
+bool inventory_has_table(const inventory *v, uint64_t number)
+{
+    for (size_t i = 0; i < v->n; i++)
+        for (size_t k = 0; k < v->keyspaces[i].n; k++)
+            if (v->keyspaces[i].tables[k].meta.number == number)
+                return true;
+    return false;
+}
+
 static int mention(inventory *v, uint64_t number)
 {
     if (v->mentioned_n == v->mentioned_cap && !FC_ARRAY_GROW(v->mentioned, v->mentioned_cap, 16))

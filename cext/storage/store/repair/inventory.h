@@ -45,6 +45,13 @@ inventory_keyspace *inventory_ensure(inventory *v, uint32_t id);
 /* Add a table, copying its key bounds. Returns 0 or -ENOMEM. */
 int inventory_add_table(inventory_keyspace *ks, uint32_t level, const fc_table_meta *meta);
 void inventory_remove_table(inventory_keyspace *ks, size_t i);
+/* Sort the keyspace's tables by level, and then by smallest key. */
+void inventory_sort_tables(inventory_keyspace *ks);
+/* Return whether table `i` overlaps table i - 1 in a level whose tables must be disjoint (any but level 0). REQUIRES:
+ * inventory_sort_tables was called. */
+bool inventory_overlaps_previous(const inventory_keyspace *ks, size_t i);
+/* Return whether any keyspace currently has the table with this file number. */
+bool inventory_has_table(const inventory *v, uint64_t number);
 bool inventory_mentions(const inventory *v, uint64_t number);
 /* Return whether the file KEYSPACES shows that the manifest's last edits are missing. */
 bool inventory_is_truncated(inventory *v, fc_disk *disk);

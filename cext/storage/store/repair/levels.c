@@ -40,9 +40,8 @@ static int open_tables(fc_store_repair *r, repair_merge *m)
 {
     for (size_t i = 0; i < m->n; i++) {
         char name[STORE_NAME];
-        fc_damage damage;
         store_table_name(name, m->inputs[i].meta.number);
-        int error = fc_table_open(r->disk, name, NULL, &r->codecs, &damage, &m->tables[i]);
+        int error = fc_table_open(r->disk, name, NULL, &r->codecs, NULL, &m->tables[i]);
         if (error < 0)
             return error;
         m->ranges_n += fc_table_ranges(m->tables[i])->n;
@@ -181,7 +180,6 @@ static int finish_output(fc_store_repair *r, repair_merge *m, const fc_slice *un
 static int write_entry(fc_store_repair *r, repair_merge *m)
 {
     fc_iter *it = m->it;
-    uint64_t number;
     fc_slice last = {m->last.p, m->last.n};
     bool same_key = m->any && fc_key_equal(it->key, last);
     int error = 0;
@@ -190,7 +188,7 @@ static int write_entry(fc_store_repair *r, repair_merge *m)
     if (m->writer && !same_key && fc_table_writer_bytes(m->writer) >= m->table_bytes)
         error = finish_output(r, m, &it->key);
     if (error == 0 && m->writer == NULL)
-        error = repair_writer(r, m->keyspace, &m->writer, &number);
+        error = repair_writer(r, m->keyspace, &m->writer);
     if (error == 0)
         error = fc_table_add(m->writer, it->key, it->tag, it->value);
     if (error == 0 && !same_key)
@@ -203,10 +201,9 @@ static int write_entry(fc_store_repair *r, repair_merge *m)
 /* Finish the merge and schedule the original tables to be moved to lost/. */
 static int end(fc_store_repair *r, repair_merge *m)
 {
-    uint64_t number;
     int error = m->it->error;
     if (error == 0 && m->writer == NULL && m->ranges_n)
-        error = repair_writer(r, m->keyspace, &m->writer, &number);
+        error = repair_writer(r, m->keyspace, &m->writer);
     if (error == 0 && m->writer)
         error = finish_output(r, m, NULL);
     for (size_t i = 0; i < m->n && error == 0; i++) {
@@ -238,22 +235,12 @@ static int step(fc_store_repair *r, repair_merge *m)
 
 /* Selecting keyspaces to rebuild */
 
-static int by_level(const void *a, const void *b)
-{
-    const inventory_table *x = a, *y = b;
-    return x->level != y->level ? (x->level < y->level ? -1 : 1) : by_smallest(a, b);
-}
-
 static bool overlaps(inventory_keyspace *ks)
 {
-    if (ks->n)
-        qsort(ks->tables, ks->n, sizeof *ks->tables, by_level);
-    for (size_t i = 1; i < ks->n; i++) {
-        const inventory_table *a = &ks->tables[i - 1], *b = &ks->tables[i];
-        int order = a->level == b->level && b->level > 0 ? fc_key_compare(a->meta.largest, b->meta.smallest) : -1;
-        if (order > 0 || (order == 0 && a->meta.ranges == 0))
+    inventory_sort_tables(ks);
+    for (size_t i = 1; i < ks->n; i++)
+        if (inventory_overlaps_previous(ks, i))
             return true;
-    }
     return false;
 }
 

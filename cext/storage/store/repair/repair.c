@@ -20,17 +20,6 @@ repair_keyspace *repair_keyspace_of(fc_store_repair *r, uint32_t id)
     return k;
 }
 
-static bool copy(store_key *k, fc_slice s)
-{
-    k->p = malloc(s.n + 1);
-    if (k->p == NULL)
-        return false;
-    if (s.n)
-        memcpy(k->p, s.p, s.n);
-    k->n = s.n;
-    return true;
-}
-
 inventory_keyspace *repair_ensure_keyspace(fc_store_repair *r, uint32_t id)
 {
     char name[32], options[STORE_OPTIONS_BYTES];
@@ -39,8 +28,9 @@ inventory_keyspace *repair_ensure_keyspace(fc_store_repair *r, uint32_t id)
         return NULL;
     snprintf(name, sizeof name, id ? "recovered-%u" : "default", id);
     fc_slice default_name = {name, strlen(name)};
-    bool ok = (ks->name.p || copy(&ks->name, default_name)) &&
-              (ks->options.p || copy(&ks->options, store_options_put(options, &FC_STORE_KEYSPACE_OPTIONS)));
+    bool ok =
+        (ks->name.p || store_key_set(&ks->name, default_name) == 0) &&
+        (ks->options.p || store_key_set(&ks->options, store_options_put(options, &FC_STORE_KEYSPACE_OPTIONS)) == 0);
     if (id >= r->inventory.next_keyspace)
         r->inventory.next_keyspace = (uint64_t)id + 1;
     return ok ? ks : NULL;
@@ -48,11 +38,12 @@ inventory_keyspace *repair_ensure_keyspace(fc_store_repair *r, uint32_t id)
 
 int repair_report_loss(fc_store_repair *r, const fc_store_loss *loss)
 {
-    store_key from, to;
+    store_key from = {0}, to = {0};
     r->report.bytes_lost += loss->bytes;
-    if ((r->losses_n == r->losses_cap && !FC_ARRAY_GROW(r->losses, r->losses_cap, 16)) || !copy(&from, loss->from))
+    if ((r->losses_n == r->losses_cap && !FC_ARRAY_GROW(r->losses, r->losses_cap, 16)) ||
+        store_key_set(&from, loss->from) < 0)
         return -ENOMEM;
-    if (!copy(&to, loss->to)) {
+    if (store_key_set(&to, loss->to) < 0) {
         free(from.p);
         return -ENOMEM;
     }
@@ -75,13 +66,7 @@ int repair_move(fc_store_repair *r, const char *name)
 
 /* Output tables */
 
-static void number_seen(fc_store_repair *r, uint64_t number)
-{
-    if (number >= r->inventory.next_file)
-        r->inventory.next_file = number + 1;
-}
-
-int repair_writer(fc_store_repair *r, uint32_t keyspace, fc_table_writer **out, uint64_t *number)
+int repair_writer(fc_store_repair *r, uint32_t keyspace, fc_table_writer **out)
 {
     char name[STORE_NAME];
     const inventory_keyspace *ks = inventory_find(&r->inventory, keyspace);
@@ -90,19 +75,19 @@ int repair_writer(fc_store_repair *r, uint32_t keyspace, fc_table_writer **out, 
         o = FC_STORE_KEYSPACE_OPTIONS;
     if (r->created_n == r->created_cap && !FC_ARRAY_GROW(r->created, r->created_cap, 16))
         return -ENOMEM;
-    *number = r->inventory.next_file++;
+    uint64_t number = r->inventory.next_file++;
     fc_table_options t = {.block_bytes = o.block_bytes,
                           .restart_interval = o.restart_interval,
                           .filter_bits = o.filter_bits,
                           .codec = o.codec,
                           .codecs = &r->codecs,
                           .hash_key = {fc_get64(r->inventory.hash_key), fc_get64(r->inventory.hash_key + 8)},
-                          .id = *number,
+                          .id = number,
                           .owner = keyspace};
-    store_table_name(name, *number);
+    store_table_name(name, number);
     int error = fc_table_writer_open(r->disk, name, &t, out);
     if (error == 0)
-        r->created[r->created_n++] = *number;
+        r->created[r->created_n++] = number;
     return error;
 }
 
@@ -259,17 +244,11 @@ static int queue_unlisted_tables(fc_store_repair *r)
 
 static int begin(fc_store_repair *r)
 {
-    int error = store_files_list(r->disk, &r->files);
-    if (error == 0 && !store_files_any(&r->files))
-        error = FC_STORE_EMISSING;
-    if (error == 0)
-        error = store_lock(r->disk, &r->lock);
-    store_files_free(&r->files);
-    if (error == 0)
-        error = store_files_list(r->disk, &r->files);
+    int error = store_lock_and_list(r->disk, &r->lock, &r->files);
     if (error == 0)
         error = read_manifest(r);
-    number_seen(r, r->files.largest);
+    if (r->files.largest >= r->inventory.next_file)
+        r->inventory.next_file = r->files.largest + 1;
     if (error == 0)
         error = queue_listed_tables(r);
     if (error == 0 && r->report.manifest_lost)

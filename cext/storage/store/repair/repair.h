@@ -61,7 +61,6 @@ struct fc_store_repair {
     store_inspector inspector;
     fc_table_salvage *salvage;
     fc_table_writer *writer; /* Current salvage or replay output. */
-    uint64_t writing;        /* File number of the table that `writer` is writing. */
 
     fc_wal_scan *log;
     size_t segment;
@@ -93,7 +92,7 @@ inventory_keyspace *repair_ensure_keyspace(fc_store_repair *r, uint32_t id);
 int repair_report_loss(fc_store_repair *r, const fc_store_loss *loss);
 int repair_move(fc_store_repair *r, const char *name); /* Schedule a file to be moved to lost/ on commit. */
 /* Create an output table for a keyspace and add its number to r->created. */
-int repair_writer(fc_store_repair *r, uint32_t keyspace, fc_table_writer **out, uint64_t *number);
+int repair_writer(fc_store_repair *r, uint32_t keyspace, fc_table_writer **out);
 /* Finish and close an output table. Unless it is empty, sync it and add it to the inventory. */
 int repair_writer_end(fc_store_repair *r, uint32_t keyspace, uint32_t level, fc_table_writer *w);
 

@@ -6,10 +6,9 @@
 static repair_item *current(fc_store_repair *r) { return &r->items[r->next]; }
 
 /* Return the table's keyspace according to the manifest, or else to its footer. */
-static uint32_t owner_of(fc_store_repair *r, uint32_t in_file, bool known)
+static uint32_t owner_of(fc_store_repair *r, uint32_t in_file)
 {
-    uint32_t id = current(r)->keyspace;
-    return id != REPAIR_UNKNOWN_KEYSPACE || !known ? id : in_file;
+    return current(r)->keyspace != REPAIR_UNKNOWN_KEYSPACE ? current(r)->keyspace : in_file;
 }
 
 static int damaged(fc_store_repair *r, uint32_t keyspace)
@@ -38,7 +37,7 @@ static int keep_table(fc_store_repair *r)
     repair_item *i = current(r);
     const fc_table_properties *p = fc_table_get_properties(r->inspector.table);
     fc_table_meta meta = fc_table_meta_of(p);
-    uint32_t id = owner_of(r, p->owner, true);
+    uint32_t id = owner_of(r, p->owner);
     inventory_keyspace *ks = inventory_find(&r->inventory, id);
     if (ks && ks->dropped) { /* The table is left over from a dropped keyspace. */
         r->report.changed = true;
@@ -73,9 +72,7 @@ static void on_loss(void *ctx, const fc_salvage_loss *l)
 {
     fc_store_repair *r = ctx;
     const repair_item *i = current(r);
-    uint32_t in_file, id = owner_of(r, 0, false);
-    if (fc_table_salvage_owner(r->salvage, &in_file))
-        id = owner_of(r, in_file, true);
+    uint32_t id = i->keyspace;
     fc_store_loss loss = {.damage = {.offset = l->offset, .what = l->what},
                           .bytes = l->bytes,
                           .keyspace = id,
@@ -116,7 +113,7 @@ static int begin_salvage(fc_store_repair *r)
     if (error < 0)
         return error;
     if (fc_table_salvage_owner(r->salvage, &in_file))
-        i->keyspace = owner_of(r, in_file, true);
+        i->keyspace = owner_of(r, in_file);
     r->report.changed = true;
     inventory_keyspace *ks = inventory_find(&r->inventory, i->keyspace);
     error = repair_move(r, r->inspector.name);
@@ -127,7 +124,7 @@ static int begin_salvage(fc_store_repair *r)
     if (error == 0)
         error = repair_ensure_keyspace(r, i->keyspace) ? 0 : -ENOMEM;
     if (error == 0)
-        error = repair_writer(r, i->keyspace, &r->writer, &r->writing);
+        error = repair_writer(r, i->keyspace, &r->writer);
     return error < 0 ? error : 1;
 }
 

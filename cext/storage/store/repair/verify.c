@@ -24,7 +24,7 @@ struct fc_store_check {
     inventory inventory;
     uint64_t manifest; /* Number of the active manifest. */
     item *items;
-    size_t items_n, next;
+    size_t items_n, items_cap, next;
     store_inspector inspector;
     fc_wal_scan *log;
     stage stage;
@@ -86,25 +86,14 @@ static int read_manifest(fc_store_check *c)
     return 0;
 }
 
-static int by_smallest(const void *a, const void *b)
-{
-    const inventory_table *x = a, *y = b;
-    if (x->level != y->level)
-        return x->level < y->level ? -1 : 1;
-    return fc_key_compare(x->meta.smallest, y->meta.smallest);
-}
-
-/* Check that tables below level 0 are disjoint. A range tombstone may end at the next table's first key. */
+/* Check that tables below level 0 are disjoint. */
 static void check_levels(fc_store_check *c, inventory_keyspace *ks)
 {
     char name[STORE_NAME];
-    if (ks->n)
-        qsort(ks->tables, ks->n, sizeof *ks->tables, by_smallest);
+    inventory_sort_tables(ks);
     for (size_t i = 1; i < ks->n; i++) {
-        const inventory_table *a = &ks->tables[i - 1], *b = &ks->tables[i];
-        int order = a->level == b->level && b->level > 0 ? fc_key_compare(a->meta.largest, b->meta.smallest) : -1;
-        if (order > 0 || (order == 0 && a->meta.ranges == 0)) {
-            store_table_name(name, b->meta.number);
+        if (inventory_overlaps_previous(ks, i)) {
+            store_table_name(name, ks->tables[i].meta.number);
             report_problem(c, FC_PROBLEM_DAMAGE, name, 0, "the table overlaps another table in the same level");
         }
     }
@@ -114,10 +103,8 @@ static bool add_item(fc_store_check *c, uint64_t number, const fc_table_meta *me
 {
     char name[STORE_NAME];
     store_table_name(name, number);
-    item *grown = realloc(c->items, (c->items_n + 1) * sizeof *grown);
-    if (grown == NULL)
+    if (c->items_n == c->items_cap && !FC_ARRAY_GROW(c->items, c->items_cap, 16))
         return false;
-    c->items = grown;
     uint64_t bytes = meta ? meta->bytes : store_file_bytes(c->disk, name);
     c->items[c->items_n++] = (item){number, bytes, meta};
     c->report.bytes += bytes;
@@ -125,20 +112,11 @@ static bool add_item(fc_store_check *c, uint64_t number, const fc_table_meta *me
     return true;
 }
 
-static bool is_listed(const inventory *v, uint64_t number)
-{
-    for (size_t i = 0; i < v->n; i++)
-        for (size_t k = 0; k < v->keyspaces[i].n; k++)
-            if (v->keyspaces[i].tables[k].meta.number == number)
-                return true;
-    return false;
-}
-
 static void report_obsolete_files(fc_store_check *c)
 {
     char name[FC_MANIFEST_NAME_MAX > STORE_NAME ? FC_MANIFEST_NAME_MAX : STORE_NAME];
     for (size_t i = 0; i < c->files.tables_n; i++)
-        if (!is_listed(&c->inventory, c->files.tables[i])) {
+        if (!inventory_has_table(&c->inventory, c->files.tables[i])) {
             store_table_name(name, c->files.tables[i]);
             report_problem(c, FC_PROBLEM_LEFTOVER, name, 0, "the table is not listed in the manifest");
         }
@@ -181,14 +159,7 @@ static fc_store_check *check_new(fc_disk *disk)
 
 static int begin(fc_store_check *c)
 {
-    int error = store_files_list(c->disk, &c->files);
-    if (error == 0 && !store_files_any(&c->files))
-        error = FC_STORE_EMISSING; /* Do not create a lock file in an unrelated directory. */
-    if (error == 0)
-        error = store_lock(c->disk, &c->lock);
-    store_files_free(&c->files);
-    if (error == 0)
-        error = store_files_list(c->disk, &c->files); /* List the files again under the lock. */
+    int error = store_lock_and_list(c->disk, &c->lock, &c->files);
     if (error == 0)
         error = read_manifest(c);
     if (error == 0)
@@ -296,17 +267,11 @@ static int step_table(fc_store_check *c)
 static void end_log(fc_store_check *c)
 {
     const fc_wal_scan_report *r = fc_wal_scan_get_report(c->log);
-    uint64_t needed = c->inventory.log_begin;
     c->report.log_records = r->records;
     c->report.log_torn_bytes = r->torn_bytes;
-    if (!c->report.manifest)
-        return;
-    if (r->segments == 0 && needed > 0 && r->damages == 0)
-        report_problem(c, FC_PROBLEM_MISSING, "*.wal", 0, "the write-ahead log is missing");
-    else if (r->segments && r->end < needed)
-        report_problem(c, FC_PROBLEM_MISSING, "*.wal", 0, "the WAL ends before the position required by the manifest");
-    else if (r->segments && r->first > needed)
-        report_problem(c, FC_PROBLEM_MISSING, "*.wal", 0, "the WAL starts after the position required by the manifest");
+    const char *problem = store_log_range_problem(r, c->inventory.log_begin);
+    if (c->report.manifest && problem)
+        report_problem(c, FC_PROBLEM_MISSING, "*.wal", 0, problem);
 }
 
 static int step_log(fc_store_check *c)

@@ -7,31 +7,21 @@
 
 /* Scanning the WAL for damage */
 
-static void report_loss(fc_store_repair *r, const char *name, uint64_t offset, const char *what)
+static void on_corruption(void *ctx, const char *name, uint64_t offset, const char *what)
 {
+    fc_store_repair *r = ctx;
+    r->log_damaged = true;
     fc_store_loss loss = {.damage = {.offset = offset, .what = what}};
     snprintf(loss.damage.name, sizeof loss.damage.name, "%s", name);
     r->no_memory = repair_report_loss(r, &loss) < 0 || r->no_memory;
 }
 
-static void on_corruption(void *ctx, const char *name, uint64_t offset, const char *what)
-{
-    fc_store_repair *r = ctx;
-    r->log_damaged = true;
-    report_loss(r, name, offset, what);
-}
-
 /* Check that the WAL contains the manifest's replay position, and decide whether to replay it. */
 static void plan_replay(fc_store_repair *r)
 {
-    const fc_wal_scan_report *log = fc_wal_scan_get_report(r->log);
-    uint64_t needed = r->inventory.log_begin;
-    if (!r->report.manifest_lost && log->segments == 0 && needed > 0 && log->damages == 0)
-        on_corruption(r, "*.wal", 0, "the write-ahead log is missing");
-    else if (!r->report.manifest_lost && log->segments > 0 && log->end < needed)
-        on_corruption(r, "*.wal", 0, "the WAL ends before the position required by the manifest");
-    else if (!r->report.manifest_lost && log->segments > 0 && log->first > needed)
-        on_corruption(r, "*.wal", 0, "the WAL starts after the position required by the manifest");
+    const char *problem = store_log_range_problem(fc_wal_scan_get_report(r->log), r->inventory.log_begin);
+    if (!r->report.manifest_lost && problem)
+        on_corruption(r, "*.wal", 0, problem);
     r->replay = r->log_damaged || r->report.manifest_lost;
     for (size_t i = 0; i < r->keyspaces_n; i++)
         r->replay = r->replay || r->keyspaces[i].damaged;
@@ -59,7 +49,7 @@ static int flush(fc_store_repair *r, repair_keyspace *k)
         return 0;
     fc_memtable_get_stats(k->mem, &stats);
     fc_range *ranges = malloc((stats.ranges + 1) * sizeof *ranges);
-    int error = ranges ? repair_writer(r, k->id, &r->writer, &r->writing) : -ENOMEM;
+    int error = ranges ? repair_writer(r, k->id, &r->writer) : -ENOMEM;
     if (error == 0) {
         it = fc_memtable_iter(k->mem, NULL);
         error = it ? 0 : -ENOMEM;
@@ -85,14 +75,7 @@ static int update_largest(repair_keyspace *k, fc_slice key)
 {
     if (k->largest.p && fc_key_compare(key, (fc_slice){k->largest.p, k->largest.n}) <= 0)
         return 0;
-    char *p = realloc(k->largest.p, key.n + 1);
-    if (p == NULL)
-        return -ENOMEM;
-    if (key.n)
-        memcpy(p, key.p, key.n);
-    p[key.n] = 0; /* Appending a zero byte gives the key's immediate successor. */
-    k->largest = (store_key){p, key.n};
-    return 0;
+    return store_key_set(&k->largest, key);
 }
 
 static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_batch_item *item)
@@ -101,7 +84,8 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
     bool range = item->type == FC_KEY_RANGE_DELETE;
     fc_slice end = item->value;
     int error = update_largest(k, item->key);
-    if (error == 0 && range && end.n == 0) /* The range deletion has no end key, so compute one. */
+    /* End an unbounded range deletion just after the largest key, by including that key's trailing zero byte. */
+    if (error == 0 && range && end.n == 0)
         end = (fc_slice){k->largest.p, k->largest.n < FC_KEY_MAX ? k->largest.n + 1 : k->largest.n};
     for (int attempt = 0; error == 0 && attempt < 2; attempt++) {
         if (k->mem == NULL) {

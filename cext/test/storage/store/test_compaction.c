@@ -72,7 +72,7 @@ static void refresh_metadata(tree *t)
         for (size_t i = 0; i < t->n[l]; i++) {
             const fc_table_properties *p = fc_table_get_properties(t->tables[l][i]);
             t->metas[l][i] = fc_table_meta_of(p);
-            t->picks[l][i] = (fc_pick_table){&t->metas[l][i], p->keys, p->last_expiry, false};
+            t->picks[l][i] = (fc_pick_table){&t->metas[l][i], p->keys, p->last_expiry};
             CHECK(l == 0 || i == 0 || fc_key_compare(t->metas[l][i - 1].largest, t->metas[l][i].smallest) <= 0);
         }
         t->levels[l] = (fc_pick_level){t->picks[l], t->n[l]};

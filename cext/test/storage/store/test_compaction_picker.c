@@ -339,16 +339,9 @@ static void test_level0_pick_includes_all_overlapping_tables(void)
     add(&s, 6, "hk", 10);
     add(&s, 6, "lm", 10);
     SAME(picked(&s), "1 0>6 ac ef bd gh dg +Aa +hk ");
-    s.picks[6][1].busy = true;
-    SAME(picked(&s), "0");
-    s.picks[6][1].busy = false;
-    s.picks[0][1].busy = true; /* Only one level 0 compaction may run. */
-    SAME(picked(&s), "0");
-    s.picks[0][1].busy = false;
     add(&s, 4, "xy", 10); /* A non-empty level cannot be skipped, even if its target size is 0. */
     SAME(picked(&s), "1 4>5 xy move");
-    s.picks[4][0].busy = true;
-    SAME(picked(&s), "1 0>4 ac ef bd gh dg ");
+    SAME(picked_range(&s, 0, "", ""), "4 0>4 ac ef bd gh dg ");
 }
 
 static void test_compaction_picks_table_with_lowest_overlap_ratio(void)
@@ -373,11 +366,6 @@ static void test_compaction_picks_table_with_lowest_overlap_ratio(void)
     SAME(picked(&s), "1 5>6 ab +ab ");
     s.options.oldest_snapshot = 49; /* A snapshot now pins the tombstones. */
     SAME(picked(&s), "1 5>6 cc dd +cd ");
-    s.picks[6][1].busy = true;
-    SAME(picked(&s), "1 5>6 ab +ab ");
-    s.picks[5][0].busy = true;
-    s.picks[6][1].busy = false; /* The remaining idle tables are within the target size. */
-    SAME(picked(&s), "0");
 }
 
 static void test_compaction_picks_tables_with_mostly_deleted_or_expired_entries(void)
@@ -435,16 +423,13 @@ static void test_manual_compaction_picks_bounded_contiguous_inputs(void)
     add(&s, 6, "bc", 600);
     SAME(picked_range(&s, 5, "", ""), "4 5>6 ab cd +bc ");
     SAME(picked_range(&s, 5, "e", "g"), "4 5>6 ef move");
-    s.picks[5][1].busy = true;
-    SAME(picked_range(&s, 5, "", ""), "4 5>6 ab +bc ");
-    s.picks[6][0].busy = true;
-    SAME(picked_range(&s, 5, "", ""), "4 5>6 ef gh move");
+    SAME(picked_range(&s, 5, "e", ""), "4 5>6 ef gh move");
     fc_table_meta *m = add(&s, 6, "de", 100);
     add(&s, 6, "fg", 100)->deletes = 1;
     add(&s, 6, "hi", 100)->deletes = 1;
     SAME(picked_range(&s, 6, "", ""), "4 6>6 fg hi ");
     m->deletes = 1;
-    s.picks[6][2].busy = true;
+    s.metas[6][2].deletes = 0;
     SAME(picked_range(&s, 6, "", ""), "4 6>6 de ");
     SAME(picked_range(&s, 6, "h", ""), "4 6>6 hi ");
 }

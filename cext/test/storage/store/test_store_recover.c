@@ -210,14 +210,12 @@ static fc_store *reopen(fc_store *s, fc_disk *disk, const fc_store_options *o)
 }
 
 /* Move the oldest level 0 table to `level`, as a trivial move would. */
-static void move_oldest(fc_store *s, unsigned level, const char *cursor)
+static void move_oldest(fc_store *s, unsigned level)
 {
     store_keyspace *ks = s->keyspaces[0];
     store_table *t = table_at(s, 0, ks->version->level_start[1] - 1);
     store_level_table from = {0, t}, to = {level, t};
-    store_change change = {.add = &to, .remove = &from, .add_n = 1, .remove_n = 1, .cursor_level = level};
-    change.has_cursor = true;
-    change.cursor = (fc_slice){cursor, strlen(cursor)};
+    store_change change = {.add = &to, .remove = &from, .add_n = 1, .remove_n = 1};
     CHECK(store_install(s, ks, &change) == 0);
 }
 
@@ -235,12 +233,11 @@ static void test_table_moves_and_removals_persist_across_reopen(void)
         CHECK(fc_store_flush(s, 0) == 0);
     }
     for (unsigned i = 0; i < 3; i++)
-        move_oldest(s, 4, i == 2 ? "cursor" : "");
+        move_oldest(s, 4);
     for (int session = 0; session < 2; session++) {
         CHECK(has(s, 0, 0, 40) && table_at(s, 0, 0) && !table_at(s, 0, 1) && !table_at(s, 4, 3));
         for (unsigned i = 0; i < 3; i++)
             CHECK(number_of(table_at(s, 4, i)->meta.smallest) == (i == 0 ? 0 : i * 10 + 10));
-        CHECK(s->keyspaces[0]->cursors[4].n == 6 && memcmp(s->keyspaces[0]->cursors[4].p, "cursor", 6) == 0);
         if (session == 0)
             s = reopen(s, disk, &o);
     }
