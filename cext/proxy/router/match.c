@@ -1,89 +1,16 @@
 /* Route lookup and detection of ambiguous requests. */
-#include <stdlib.h>
 #include <string.h>
 
 #include "build.h"
 #include "fc/proxy/header_name.h"
 #include "fc/proxy/query.h"
+#include "scratch.h"
 
 /* Limit on the bytes processed to check the different ways in which upstreams might decode one path. Each decoding
  * costs the path's length plus LOOKUP_COST, which allows 512 decodings of a short path and 16 of an 8 KB path. */
 #define VARIANT_BYTES_MAX (256u * 1024u)
 #define LOOKUP_COST 128u
 #define OVERRIDE_BYTES_MAX 32u
-
-/* --- scratch ------------------------------------------------------------------------------------------------------ */
-
-typedef struct segment {
-    fc_slice text;
-    uint64_t hash;
-    bool hashed;
-} segment;
-
-struct fc_router_scratch {
-    uint32_t path_max;
-    uint32_t segments_max;
-    uint32_t regex_insts, regex_groups;
-    char *path;        /* Buffer for the normalized path, if it differs from the request's. */
-    char *variant;     /* Buffer for the alternative decoding of the path that is being matched. */
-    char *lower;       /* `variant` in lower case, for case-insensitive matching. */
-    char *query_value; /* Buffer for a percent-decoded query value that is matched against a regex. */
-    segment *segments;
-    fc_regex_scratch *regex;
-    uint32_t slots[FC_REGEX_SLOTS_MAX];      /* Captures of the regex being tried. */
-    uint32_t best_slots[FC_REGEX_SLOTS_MAX]; /* Captures of the best match so far. */
-};
-
-fc_router_scratch *fc_router_scratch_new(void) { return calloc(1, sizeof(fc_router_scratch)); }
-
-int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
-{
-    if (s->path_max < r->path_max || s->path == NULL) {
-        char **buffers[] = {&s->path, &s->variant, &s->lower, &s->query_value};
-        for (size_t i = 0; i < FC_ARRAY_LEN(buffers); i++) {
-            /* Two extra bytes allow a lookup to retry the path with up to two trailing slashes. */
-            char *grown = realloc(*buffers[i], (size_t)r->path_max + 2);
-            if (grown == NULL)
-                return -1;
-            *buffers[i] = grown;
-        }
-        s->path_max = r->path_max;
-    }
-    /* The table that ignores case and trailing slashes can be one level deeper than the main table. */
-    uint32_t segments_max = r->depth + 2;
-    if (s->segments_max < segments_max) {
-        segment *segments = realloc(s->segments, segments_max * sizeof *segments);
-        if (segments == NULL)
-            return -1;
-        s->segments = segments;
-        s->segments_max = segments_max;
-    }
-    if (s->regex_insts < r->regex_insts || s->regex_groups < r->regex_groups) {
-        uint32_t insts = s->regex_insts > r->regex_insts ? s->regex_insts : r->regex_insts;
-        uint32_t groups = s->regex_groups > r->regex_groups ? s->regex_groups : r->regex_groups;
-        fc_regex_scratch *regex = fc_regex_scratch_new(insts, groups);
-        if (regex == NULL)
-            return -1;
-        fc_regex_scratch_free(s->regex);
-        s->regex = regex;
-        s->regex_insts = insts;
-        s->regex_groups = groups;
-    }
-    return 0;
-}
-
-void fc_router_scratch_free(fc_router_scratch *s)
-{
-    if (s == NULL)
-        return;
-    free(s->path);
-    free(s->variant);
-    free(s->lower);
-    free(s->query_value);
-    free(s->segments);
-    fc_regex_scratch_free(s->regex);
-    free(s);
-}
 
 /* --- conditions --------------------------------------------------------------------------------------------------- */
 

@@ -72,9 +72,8 @@ static fc_buf *next_block(struct decompressor *u, int *rc)
     }
     buf->used = (uint32_t)(out - buf->data);
     u->output_bytes += buf->used - FC_CHUNK_HEAD_MAX;
-    if (*rc == 0) {
+    if (*rc == 0)
         fc_buf_clear(&u->input);
-    }
     return buf;
 }
 

@@ -7,6 +7,10 @@
 /* --- pool.c ------------------------------------------------------------------------------------------------------- */
 
 void fc_endpoint_unref(fc_endpoint *e);
+/* Close a removed endpoint's idle connections, and release the upstream's reference to the endpoint. */
+void fc_endpoint_retire(fc_endpoint *e);
+/* Give connections to the waiting requests in order, until one has to keep waiting. */
+void fc_upstream_serve_waiting(fc_upstream *u);
 /* Start TLS on a connection to the endpoint. REQUIRES: the upstream is configured for TLS. */
 int fc_endpoint_secure(fc_endpoint *e, fc_conn *c);
 

@@ -1,4 +1,4 @@
-/* Upstream connection pool: leases, wait queues, connect failover and endpoint updates. */
+/* Upstream connection pool: leases, wait queues and connect failover. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -356,7 +356,7 @@ static void enqueue_lease(fc_upstream *u, fc_lease *lease)
         arm_waiting_timer(u);
 }
 
-static void serve_waiting(fc_upstream *u)
+void fc_upstream_serve_waiting(fc_upstream *u)
 {
     u->out_of_descriptors = false;
     while (u->waiting.first) {
@@ -375,7 +375,7 @@ static void on_waiting_timer(fc_timer *timer, void *ctx)
     fc_upstream *u = FC_CONTAINER_OF(timer, fc_upstream, waiting_timer);
     uint64_t now = fc_loop_now_ms(ctx);
     if (u->out_of_descriptors)
-        serve_waiting(u);
+        fc_upstream_serve_waiting(u);
     while (u->waiting.first && u->waiting.first->since_ms + u->settings.connect_timeout_ms <= now) {
         fc_lease *lease = u->waiting.first;
         wait_remove(lease);
@@ -446,7 +446,7 @@ void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool 
     else
         drop(c);
     if (u->waiting.first)
-        serve_waiting(u);
+        fc_upstream_serve_waiting(u);
     serve_deferred(u);
 }
 
@@ -498,7 +498,7 @@ static void connect_failed(fc_upconn *c, bool timed_out)
         fail(lease, FC_LEASE_TIMEOUT);
     else if (!try_lease(u, lease, timed_out))
         enqueue_lease(u, lease);
-    serve_waiting(u); /* The failed connection no longer counts toward connections_max. */
+    fc_upstream_serve_waiting(u); /* The failed connection no longer counts toward connections_max. */
 }
 
 static void on_connected(fc_conn *conn)
@@ -575,7 +575,7 @@ static const fc_conn_ops conn_ops = {
     .closed = on_closed,
 };
 
-/* --- the set of endpoints ----------------------------------------------------------------------------------------- */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 fc_upstream *fc_upstream_new(fc_loop *loop, const char *name, const fc_upstream_settings *settings, uint64_t seed)
 {
@@ -599,7 +599,7 @@ fc_upstream *fc_upstream_new(fc_loop *loop, const char *name, const fc_upstream_
     return u;
 }
 
-static void retire(fc_endpoint *e)
+void fc_endpoint_retire(fc_endpoint *e)
 {
     e->index = -1;
     while (e->idle)
@@ -614,7 +614,7 @@ void fc_upstream_free(fc_upstream *u)
     if (!u)
         return;
     for (uint32_t i = 0; i < u->endpoints_len; i++)
-        retire(u->endpoints[i]);
+        fc_endpoint_retire(u->endpoints[i]);
     fc_loop_timer_cancel(u->loop, &u->waiting_timer);
     fc_loop_timer_cancel(u->loop, &u->deferred_timer);
     fc_fd_pool_remove(&u->fd_pool);
@@ -638,86 +638,4 @@ int fc_upstream_adapt(fc_upstream *u, const fc_adaptive_options *options)
     free(u->adaptive);
     u->adaptive = a;
     return 0;
-}
-
-static bool same_address(const fc_endpoint_spec *a, const fc_endpoint_spec *b)
-{
-    return a->addr_len == b->addr_len && memcmp(&a->addr, &b->addr, a->addr_len) == 0;
-}
-
-static fc_endpoint *find(const fc_upstream *u, const fc_endpoint_spec *spec)
-{
-    for (uint32_t i = 0; i < u->endpoints_len; i++)
-        if (u->endpoints[i]->index >= 0 && same_address(&u->endpoints[i]->spec, spec))
-            return u->endpoints[i];
-    return NULL;
-}
-
-/* Create a balancer for these endpoints. The caller restores the in-flight counts. */
-static fc_balancer *make_balancer(const fc_upstream *u, const fc_endpoint_spec *specs, uint32_t n)
-{
-    /* The key is fixed, so that all workers compute the same hashes. */
-    static const fc_hash_key name_key = {0x66617374636f7265ull, 0x656e64706f696e74ull};
-    fc_balance_options options = FC_BALANCE_OPTIONS;
-    options.policy = u->settings.balance;
-    options.load_factor = u->settings.load_factor;
-    options.seed = u->seed;
-    fc_balance_target *targets = calloc(n, sizeof *targets);
-    if (!targets)
-        return NULL;
-    for (uint32_t i = 0; i < n; i++)
-        targets[i] = (fc_balance_target){.weight = specs[i].weight,
-                                         .id = fc_hash(&name_key, specs[i].label, strlen(specs[i].label))};
-    fc_balancer *b = fc_balancer_new(&options, targets, n);
-    free(targets);
-    return b;
-}
-
-int fc_upstream_set_endpoints(fc_upstream *u, const fc_endpoint_spec *specs, uint32_t n)
-{
-    if (n > FC_BALANCE_TARGETS_MAX)
-        return -E2BIG;
-    fc_endpoint **table = calloc(n + 1, sizeof *table);
-    fc_balancer *balancer = n ? make_balancer(u, specs, n) : NULL;
-    if (!table || (n && !balancer))
-        goto fail;
-    for (uint32_t i = 0; i < n; i++) {
-        fc_endpoint *e = find(u, &specs[i]);
-        if (!e && (e = calloc(1, sizeof *e))) {
-            e->upstream = u;
-            e->index = -1;
-        }
-        if (!(table[i] = e))
-            goto fail;
-    }
-    for (uint32_t i = 0; i < u->endpoints_len; i++)
-        u->endpoints[i]->index = -1;
-    for (uint32_t i = 0; i < n; i++) {
-        table[i]->spec = specs[i];
-        table[i]->index = (int32_t)i;
-        fc_endpoint_claim(table[i]);
-        /* Take a reference first, so that an endpoint in both the old and the new list is not freed. */
-        table[i]->refs++;
-        for (uint32_t k = 0; k < table[i]->in_use; k++)
-            fc_balancer_started(balancer, i);
-    }
-    for (uint32_t i = 0; i < u->endpoints_len; i++)
-        if (u->endpoints[i]->index < 0)
-            retire(u->endpoints[i]);
-        else
-            u->endpoints[i]->refs--;
-    free(u->endpoints);
-    fc_balancer_free(u->balancer);
-    u->endpoints = table;
-    u->endpoints_len = n;
-    u->balancer = balancer;
-    serve_waiting(u);
-    return 0;
-fail:
-    for (uint32_t i = 0; table && i < n; i++)
-        if (table[i] && table[i]->refs == 0)
-            free(table[i]);
-    free(table);
-    fc_balancer_free(balancer);
-    return n && !balancer ? -EINVAL : -ENOMEM;
 }
