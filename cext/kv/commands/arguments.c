@@ -1,5 +1,3 @@
-#include <math.h>
-
 #include "commands.h"
 
 bool ks_read_at_least(fc_slice text, int64_t min, const char *error, int64_t *v, fc_resp_out *out)
@@ -25,13 +23,15 @@ bool ks_read_signed_count(fc_slice text, int64_t *v, fc_resp_out *out)
 bool ks_check_timeout(fc_slice text, fc_resp_out *out)
 {
     long double seconds;
-    const char *error = !ks_read_long_double(text, &seconds) ? "ERR timeout is not a float or out of range"
-                        : seconds<0 ? "ERR timeout is negative" : seconds * 1000>(long double) INT64_MAX
-                            ? "ERR timeout is out of range"
-                            : NULL;
-    if (error)
-        ks_reply_error(out, error);
-    return error == NULL;
+    if (!ks_read_long_double(text, &seconds))
+        ks_reply_error(out, "ERR timeout is not a float or out of range");
+    else if (seconds < 0)
+        ks_reply_error(out, "ERR timeout is negative");
+    else if (seconds * 1000 > (long double)INT64_MAX)
+        ks_reply_error(out, "ERR timeout is out of range");
+    else
+        return true;
+    return false;
 }
 
 bool ks_read_pop_request(const fc_slice *args, uint32_t argc, uint32_t at, const char *first, const char *second,
@@ -40,15 +40,15 @@ bool ks_read_pop_request(const fc_slice *args, uint32_t argc, uint32_t at, const
     int64_t n;
     if (!ks_read_at_least(args[at], 1, "ERR numkeys should be greater than 0", &n, out))
         return false;
-    if (n >= argc - at - 1 || !(ks_is_word(args[at + 1 + n], first) || ks_is_word(args[at + 1 + n], second))) {
+    if (n >= argc - at - 1 || !(fc_arg_is(args[at + 1 + n], first) || fc_arg_is(args[at + 1 + n], second))) {
         ks_reply_syntax(out);
         return false;
     }
     uint32_t where = at + 1 + (uint32_t)n;
-    *r = (pop_request){args + at + 1, (uint32_t)n, ks_is_word(args[where], second), 1};
+    *r = (pop_request){args + at + 1, (uint32_t)n, fc_arg_is(args[where], second), 1};
     if (argc == where + 1)
         return true;
-    if (argc < where + 3 || !ks_is_word(args[where + 1], "count")) {
+    if (argc < where + 3 || !fc_arg_is(args[where + 1], "count")) {
         ks_reply_syntax(out);
         return false;
     }

@@ -51,20 +51,17 @@ static void reply_pack(scan *s, const void *value)
             reply_dict_item(s, pair);
 }
 
+static void reply_empty_scan(fc_resp_out *out) { ks_reply_scanned(out, 0, 0); }
+
 static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                         kv_type type)
 {
     uint64_t cursor;
     if (!ks_read_cursor(args[2], &cursor, out))
         return 0;
-    const entry *e = ks_find(k, args[1], call);
-    if (e == NULL || entry_type(e) != type) {
-        if (e)
-            ks_reply_wrong_type(out);
-        else
-            ks_reply_scanned(out, 0, 0);
+    const entry *e = ks_find_typed(k, args[1], type, call, out, reply_empty_scan);
+    if (e == NULL)
         return 0;
-    }
     /* Buffer the matching members, because the reply must start with their count. */
     fc_resp_out members = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
     scan s = {.type = type, .out = &members};
@@ -84,9 +81,7 @@ static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
             reply_dict_item(&s, dict_at(value, (uint32_t)i));
 
     ks_reply_scanned(out, to, s.reply_count);
-    fc_resp_put_raw(out, members.p, members.n);
-    out->failed |= members.failed;
-    fc_resp_out_free(&members);
+    ks_reply_buffered(out, &members);
     return 0;
 }
 

@@ -105,14 +105,6 @@ const char *fc_command_check(const fc_command *c, uint32_t argc)
     return arity_errors[find_slot(read_name((fc_slice){c->name, strlen(c->name)}))];
 }
 
-/* Parses numkeys at args[at] and stores the index of the first key. Returns the count, or -1 if it is invalid. */
-static int read_numkeys(const fc_slice *args, uint32_t argc, uint32_t at, uint32_t *first)
-{
-    int64_t n;
-    *first = at + 1;
-    return at < argc && ks_read_integer(args[at], &n) && n > 0 && n < argc - at ? (int)n : -1;
-}
-
 int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity)
 {
     uint32_t n = 0;
@@ -122,18 +114,18 @@ int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, ui
             at[n++] = i;
     }
     if (c->count_at > 0) {
-        uint32_t first;
-        int more = read_numkeys(args, argc, (uint32_t)c->count_at, &first);
-        if (more < 0)
+        uint32_t first = (uint32_t)c->count_at + 1;
+        int64_t numkeys;
+        if (first > argc || !ks_read_integer(args[c->count_at], &numkeys) || numkeys < 1 || numkeys > argc - first)
             return -1;
-        for (int i = 0; i < more && n < capacity; i++)
-            at[n++] = first + (uint32_t)i;
+        for (uint32_t i = 0; i < numkeys && n < capacity; i++)
+            at[n++] = first + i;
     }
     for (uint32_t i = 2; c->key_keyword != NULL && i + 1 < argc && n < capacity; i++)
-        if (ks_is_word(args[i], c->key_keyword))
+        if (fc_arg_is(args[i], c->key_keyword))
             at[n++] = ++i;
     for (uint32_t i = 1; c->keys_keyword != NULL && i < argc; i++)
-        if (ks_is_word(args[i], c->keys_keyword)) {
+        if (fc_arg_is(args[i], c->keys_keyword)) {
             for (uint32_t more = (argc - i - 1) / 2; more > 0 && n < capacity; more--)
                 at[n++] = ++i;
             break;

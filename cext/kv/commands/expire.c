@@ -36,7 +36,7 @@ static bool read_conditions(const fc_slice *args, uint32_t argc, unsigned *condi
     for (uint32_t i = 3; i < argc; i++) {
         unsigned one = 0;
         for (unsigned w = 0; w < FC_ARRAY_LEN(WORDS); w++)
-            if (ks_is_word(args[i], WORDS[w]))
+            if (fc_arg_is(args[i], WORDS[w]))
                 one = 1u << w;
         if (one == 0) {
             char text[160];
@@ -73,7 +73,7 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
                    (conditions & GT && (current == 0 || at <= current)) ||
                    (conditions & LT && current != 0 && at >= current);
     if (!refused && at <= (int64_t)call->now_ms) {
-        ks_delete(k, e, call);
+        ks_remove_entry(k, e);
     } else if (!refused) {
         ks_before_change(k, e);
         ks_after_change(k, ks_set_expiry(k, e, (uint64_t)at), 0, call);

@@ -143,7 +143,7 @@ static void reply_value(const dict *d, fc_slice field, fc_resp_out *out)
 static int hget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    const dict *d = read_hash(k, args[1], call, out, ks_reply_null);
+    const dict *d = read_hash(k, args[1], call, out, fc_resp_put_null);
     if (d)
         reply_value(d, args[2], out);
     return 0;
@@ -152,10 +152,8 @@ static int hget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 static int hmget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     entry *e = ks_find(k, args[1], call);
-    if (e && entry_type(e) != KV_HASH) {
-        ks_reply_wrong_type(out);
+    if (!ks_check_type(e, KV_HASH, out))
         return 0;
-    }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
     for (uint32_t i = 2; i < argc; i++)
         reply_value(e ? entry_value(e) : NULL, args[i], out);
@@ -226,25 +224,6 @@ static int hvals(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     (void)argc;
     return reply_all(read_hash(k, args[1], call, out, ks_reply_empty_array), FC_RESP_ARRAY, false, true, out);
 }
-
-/* --- collection_ops ----------------------------------------------------------------------------------------------- */
-
-static void *read_dict(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, true, key); }
-static void *clone_dict(const void *d) { return dict_clone(d); }
-static const char *encoding(const void *d) { return ((const dict *)d)->pack ? "listpack" : "hashtable"; }
-
-const collection_ops ks_hash_ops = {
-    .free = dict_free,
-    .bytes = dict_bytes,
-    .clone = clone_dict,
-    .track = dict_track,
-    .write = dict_write,
-    .view_begin = dict_view_begin,
-    .view_write = dict_view_write,
-    .view_end = dict_view_end,
-    .read = read_dict,
-    .encoding = encoding,
-};
 
 #define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "hash"
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY, .group = "hash"

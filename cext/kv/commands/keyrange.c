@@ -5,6 +5,7 @@
  * per insert or delete. It is dropped after INDEX_IDLE_MS without use. */
 #include <stdlib.h>
 
+#include "commands.h"
 #include "fc/base/slice.h"
 #include "kv/keyspace/entry.h"
 
@@ -166,15 +167,13 @@ static bool read_range(const fc_slice *args, uint32_t argc, range *r, fc_resp_ou
     int64_t limit;
     *r = (range){.limit = UINT64_MAX / 4};
     for (uint32_t i = 3; i < argc; i++) {
-        if (ks_is_word(args[i], "rev")) {
+        if (fc_arg_is(args[i], "rev")) {
             r->backwards = true;
-        } else if (ks_is_word(args[i], "withvalues")) {
+        } else if (fc_arg_is(args[i], "withvalues")) {
             r->values = true;
-        } else if (ks_is_word(args[i], "limit") && i + 1 < argc) {
-            if (!ks_read_integer(args[++i], &limit) || limit < 0) {
-                ks_reply_error(out, "ERR limit is out of range, must be positive");
+        } else if (fc_arg_is(args[i], "limit") && i + 1 < argc) {
+            if (!ks_read_at_least(args[++i], 0, "ERR limit is out of range, must be positive", &limit, out))
                 return false;
-            }
             r->limit = (uint64_t)limit;
         } else {
             ks_reply_syntax(out);
@@ -213,9 +212,9 @@ static int keyrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
             fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
         fc_resp_put_blob(out, f.at[i]->bytes, f.at[i]->key_n);
         if (r.values && f.at[i]->type == KV_STRING)
-            fc_resp_put_blob(out, string_of(f.at[i]).p, string_of(f.at[i]).n);
+            ks_reply_text(out, string_of(f.at[i]));
         else if (r.values)
-            ks_reply_null(out);
+            fc_resp_put_null(out);
     }
     free(f.at);
     return 0;

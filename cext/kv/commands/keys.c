@@ -10,7 +10,7 @@ static int del(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     for (uint32_t i = 1; i < argc; i++) {
         entry *e = ks_find(k, args[i], call);
         if (e != NULL) {
-            ks_delete(k, e, call);
+            ks_remove_entry(k, e);
             n++;
         }
     }
@@ -53,7 +53,7 @@ static int rename_by(fc_keyspace *k, const fc_slice *args, const fc_call *call, 
     if (target == e || (only_new && target != NULL))
         return 0;
     if (target != NULL)
-        ks_delete(k, target, call);
+        ks_remove_entry(k, target);
     e = ks_rename_entry(k, e, args[2], call);
     if (e->type == KV_LIST || e->type == KV_ZSET || e->type == KV_STREAM)
         ks_signal_ready(k, entry_key(e));
@@ -77,9 +77,9 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     bool replace = false;
     for (uint32_t i = 3; i < argc; i++) {
         int64_t db;
-        if (ks_is_word(args[i], "replace")) {
+        if (fc_arg_is(args[i], "replace")) {
             replace = true;
-        } else if (i + 1 < argc && ks_is_word(args[i], "db")) {
+        } else if (i + 1 < argc && fc_arg_is(args[i], "db")) {
             if (!ks_read_integer_or_reply(args[++i], &db, out))
                 return 0;
             if (db != 0) {
@@ -103,7 +103,7 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         return 0;
     if (can_copy) {
         if (target != NULL)
-            ks_delete(k, target, call);
+            ks_remove_entry(k, target);
         e = ks_copy_entry(k, e, args[2], call);
         if (e->type == KV_LIST || e->type == KV_ZSET || e->type == KV_STREAM)
             ks_signal_ready(k, entry_key(e));
@@ -144,7 +144,7 @@ static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     static const char *const NAMES[] = {"encoding", "refcount", "idletime", "freq"};
     const char *name = NULL;
     for (size_t i = 0; i < FC_ARRAY_LEN(NAMES); i++)
-        if (ks_is_word(args[1], NAMES[i]))
+        if (fc_arg_is(args[1], NAMES[i]))
             name = NAMES[i];
     if (name == NULL || argc != 3) {
         reply_no_subcommand(out, "object", args[1], name);
@@ -152,7 +152,7 @@ static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     }
     entry *e = ks_find(k, args[2], call);
     if (e == NULL)
-        ks_reply_null(out);
+        fc_resp_put_null(out);
     else if (name == NAMES[0])
         fc_resp_put_blob(out, encoding_of(e), strlen(encoding_of(e)));
     else if (name == NAMES[1])
@@ -167,12 +167,12 @@ static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t samples;
-    bool usage = ks_is_word(args[1], "usage");
+    bool usage = fc_arg_is(args[1], "usage");
     if (!usage || argc < 3) {
         reply_no_subcommand(out, "memory", args[1], usage ? "usage" : NULL);
         return 0;
     }
-    if (argc > 3 && (argc != 5 || !ks_is_word(args[3], "samples"))) {
+    if (argc > 3 && (argc != 5 || !fc_arg_is(args[3], "samples"))) {
         ks_reply_syntax(out);
         return 0;
     }
@@ -184,7 +184,7 @@ static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     }
     entry *e = ks_find(k, args[2], call);
     if (e == NULL)
-        ks_reply_null(out);
+        fc_resp_put_null(out);
     else
         fc_resp_put_integer(out, (int64_t)entry_bytes(e));
     return 0;
@@ -203,7 +203,7 @@ static int dbsize(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)call;
-    if (argc > 2 || (argc == 2 && !ks_is_word(args[1], "async") && !ks_is_word(args[1], "sync"))) {
+    if (argc > 2 || (argc == 2 && !fc_arg_is(args[1], "async") && !fc_arg_is(args[1], "sync"))) {
         ks_reply_syntax(out);
         return 0;
     }
@@ -214,7 +214,6 @@ static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 
 #define READS .flags = FC_COMMAND_READS, .group = "generic"
 #define WRITES .flags = FC_COMMAND_WRITES, .group = "generic"
-#define TWO_KEYS .first_key = 1, .last_key = 2, .key_step = 1
 
 const fc_command ks_key_commands[] = {
     KS_COMMAND("copy", -3, copy, "6.2.0", "source destination [DB destination-db] [REPLACE]",

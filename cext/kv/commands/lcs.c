@@ -13,13 +13,13 @@ typedef struct options {
 static bool read_options(const fc_slice *args, uint32_t argc, options *o, fc_resp_out *out)
 {
     for (uint32_t i = 3; i < argc; i++) {
-        if (ks_is_word(args[i], "len")) {
+        if (fc_arg_is(args[i], "len")) {
             o->length = true;
-        } else if (ks_is_word(args[i], "idx")) {
+        } else if (fc_arg_is(args[i], "idx")) {
             o->indexes = true;
-        } else if (ks_is_word(args[i], "withmatchlen")) {
+        } else if (fc_arg_is(args[i], "withmatchlen")) {
             o->lengths = true;
-        } else if (ks_is_word(args[i], "minmatchlen") && i + 1 < argc) {
+        } else if (fc_arg_is(args[i], "minmatchlen") && i + 1 < argc) {
             if (!ks_read_integer_or_reply(args[++i], &o->min_length, out))
                 return false;
         } else {
@@ -135,7 +135,7 @@ static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
 
 const fc_command ks_lcs_commands[] = {
     KS_COMMAND("lcs", -3, lcs, "7.0.0", "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
-               "Find the longest common subsequence of two strings", .flags = FC_COMMAND_READS, .first_key = 1,
-               .last_key = 2, .key_step = 1, .group = "string"),
+               "Find the longest common subsequence of two strings", .flags = FC_COMMAND_READS, TWO_KEYS,
+               .group = "string"),
     {0},
 };

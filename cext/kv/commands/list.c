@@ -43,8 +43,8 @@ static int rpushx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int linsert(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    bool after = ks_is_word(args[2], "after");
-    if (!after && !ks_is_word(args[2], "before")) {
+    bool after = fc_arg_is(args[2], "after");
+    if (!after && !fc_arg_is(args[2], "before")) {
         ks_reply_syntax(out);
         return 0;
     }
@@ -64,7 +64,7 @@ static int linsert(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return 0;
 }
 
-/* --- commands that select items by index --- */
+/* --- commands that select items by index -------------------------------------------------------------------------- */
 
 /* Resolves a negative index relative to the end of n items. The result is negative if it lies before the first item. */
 static int64_t index_in(int64_t index, uint64_t n) { return index < 0 ? index + (int64_t)n : index; }
@@ -82,17 +82,14 @@ static void range_in(int64_t start, int64_t stop, uint64_t n, uint64_t *from, ui
 
 static bool read_two(const fc_slice *args, int64_t *a, int64_t *b, fc_resp_out *out)
 {
-    if (ks_read_integer(args[0], a) && ks_read_integer(args[1], b))
-        return true;
-    ks_reply_not_integer(out);
-    return false;
+    return ks_read_integer_or_reply(args[0], a, out) && ks_read_integer_or_reply(args[1], b, out);
 }
 
 static int lindex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
     int64_t index;
-    const entry *e = ks_find_typed(k, args[1], KV_LIST, call, out, ks_reply_null);
+    const entry *e = ks_find_typed(k, args[1], KV_LIST, call, out, fc_resp_put_null);
     if (e == NULL)
         return 0;
     const list *l = entry_value(e);
@@ -100,7 +97,7 @@ static int lindex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         return 0;
     index = index_in(index, l->count);
     if (index < 0 || (uint64_t)index >= l->count)
-        ks_reply_null(out);
+        fc_resp_put_null(out);
     else
         ks_reply_text(out, list_get(l, list_seek(l, (uint64_t)index)));
     return 0;
@@ -151,9 +148,9 @@ static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 {
     (void)argc;
     int64_t start, stop;
-    edit x = {0};
-    if (read_two(args + 2, &start, &stop, out))
-        x = edit_existing(k, args[1], KV_LIST, call, out, ks_reply_ok);
+    if (!read_two(args + 2, &start, &stop, out))
+        return 0;
+    edit x = edit_existing(k, args[1], KV_LIST, call, out, ks_reply_ok);
     if (x.value == NULL)
         return 0;
     uint64_t from, to;
@@ -164,7 +161,7 @@ static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     return 0;
 }
 
-/* --- commands that search for a value --- */
+/* --- commands that search for a value ----------------------------------------------------------------------------- */
 
 static int lrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -203,8 +200,8 @@ static bool read_search(const fc_slice *args, uint32_t argc, search *s, fc_resp_
 {
     *s = (search){.rank = 1, .count = 1};
     for (uint32_t i = 3; i < argc; i += 2) {
-        bool rank = ks_is_word(args[i], "rank"), count = ks_is_word(args[i], "count");
-        if (i + 1 == argc || !(rank || count || ks_is_word(args[i], "maxlen"))) {
+        bool rank = fc_arg_is(args[i], "rank"), count = fc_arg_is(args[i], "count");
+        if (i + 1 == argc || !(rank || count || fc_arg_is(args[i], "maxlen"))) {
             ks_reply_syntax(out);
             return false;
         }
@@ -228,10 +225,10 @@ static bool read_search(const fc_slice *args, uint32_t argc, search *s, fc_resp_
 static int lpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     search s;
+    if (!read_search(args, argc, &s, out))
+        return 0;
     const entry *e =
-        read_search(args, argc, &s, out)
-            ? ks_find_typed(k, args[1], KV_LIST, call, out, s.has_count ? ks_reply_empty_array : ks_reply_null)
-            : NULL;
+        ks_find_typed(k, args[1], KV_LIST, call, out, s.has_count ? ks_reply_empty_array : fc_resp_put_null);
     if (e == NULL)
         return 0;
     const list *l = entry_value(e);
@@ -257,10 +254,8 @@ static int lpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (s.has_count)
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, found);
     else if (found == 0)
-        ks_reply_null(out);
-    fc_resp_put_raw(out, indexes.p, indexes.n);
-    out->failed |= indexes.failed;
-    fc_resp_out_free(&indexes);
+        fc_resp_put_null(out);
+    ks_reply_buffered(out, &indexes);
     return 0;
 }
 
@@ -274,8 +269,6 @@ static int llen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 }
 
 #define LIST .group = "list"
-#define TWO_KEYS .first_key = 1, .last_key = 2, .key_step = 1
-#define ALL_BUT_LAST .first_key = 1, .last_key = -2, .key_step = 1
 #define READS .flags = FC_COMMAND_READS
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
 #define WRITES .flags = FC_COMMAND_WRITES
@@ -317,10 +310,8 @@ const fc_command ks_list_commands[] = {
     KS_COMMAND("blmpop", -5, ks_cmd_blmpop, "7.0.0", "timeout numkeys key... (LEFT|RIGHT) [COUNT count]",
                "Blocking version of LMPOP", BLOCKS, .count_at = 2, LIST),
     KS_COMMAND("blmove", 6, ks_cmd_blmove, "6.2.0", "source destination (LEFT|RIGHT) (LEFT|RIGHT) timeout",
-               "Blocking version of LMOVE", .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_BLOCKS, TWO_KEYS,
-               LIST),
+               "Blocking version of LMOVE", BLOCKS | FC_COMMAND_GROWS, TWO_KEYS, LIST),
     KS_COMMAND("brpoplpush", 4, ks_cmd_brpoplpush, "2.2.0", "source destination timeout",
-               "Blocking version of RPOPLPUSH", .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_BLOCKS,
-               TWO_KEYS, LIST),
+               "Blocking version of RPOPLPUSH", BLOCKS | FC_COMMAND_GROWS, TWO_KEYS, LIST),
     {0},
 };

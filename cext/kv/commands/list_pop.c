@@ -31,7 +31,7 @@ static int pop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     }
     if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
         return 0;
-    edit x = edit_existing(k, args[1], KV_LIST, call, out, argc == 3 ? fc_resp_put_null_array : ks_reply_null);
+    edit x = edit_existing(k, args[1], KV_LIST, call, out, argc == 3 ? fc_resp_put_null_array : fc_resp_put_null);
     if (x.value == NULL)
         return 0;
     if (argc == 3)
@@ -51,7 +51,7 @@ int ks_cmd_rpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return pop(k, args, argc, call, out, true);
 }
 
-/* --- popping from the first non-empty list --- */
+/* --- popping from the first non-empty list ------------------------------------------------------------------------ */
 
 /* Pops from the first non-empty list. Replies with its key and an array of up to `count` items, or a single item if
  * `count` is 0. Returns 1 without a reply if no list exists. */
@@ -102,7 +102,7 @@ int ks_cmd_lmpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     return 0;
 }
 
-/* --- moving items between lists --- */
+/* --- moving items between lists ----------------------------------------------------------------------------------- */
 
 /* Moves one item between lists. Returns 1 without a reply if the source list does not exist. */
 static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool to_back, const fc_call *call,
@@ -115,10 +115,8 @@ static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool
     if (source.value == NULL)
         return 0;
     const entry *existing = ks_find(k, to, call);
-    if (existing && entry_type(existing) != KV_LIST) {
-        ks_reply_wrong_type(out);
+    if (!ks_check_type(existing, KV_LIST, out))
         return 0;
-    }
     fc_slice item = list_end(source.value, from_back);
     char *copy = ks_malloc(item.n + 1);
     memcpy(copy, item.p, item.n);
@@ -141,9 +139,9 @@ static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool
 
 static bool read_sides(const fc_slice *args, bool *from_back, bool *to_back, fc_resp_out *out)
 {
-    *from_back = ks_is_word(args[0], "right");
-    *to_back = ks_is_word(args[1], "right");
-    if ((*from_back || ks_is_word(args[0], "left")) && (*to_back || ks_is_word(args[1], "left")))
+    *from_back = fc_arg_is(args[0], "right");
+    *to_back = fc_arg_is(args[1], "right");
+    if ((*from_back || fc_arg_is(args[0], "left")) && (*to_back || fc_arg_is(args[1], "left")))
         return true;
     ks_reply_syntax(out);
     return false;
@@ -170,7 +168,7 @@ int ks_cmd_lmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     bool from_back, to_back;
     if (read_sides(args + 3, &from_back, &to_back, out) &&
         move(k, args[1], args[2], from_back, to_back, call, out) == 1)
-        ks_reply_null(out);
+        fc_resp_put_null(out);
     return 0;
 }
 
@@ -178,6 +176,6 @@ int ks_cmd_rpoplpush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
 {
     (void)argc;
     if (move(k, args[1], args[2], true, false, call, out) == 1)
-        ks_reply_null(out);
+        fc_resp_put_null(out);
     return 0;
 }

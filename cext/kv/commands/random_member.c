@@ -83,7 +83,7 @@ static int random_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
     sampler d = {.type = type, .with_values = argc > 3, .out = out};
     if (argc > 2 && (with || argc == 3) && !ks_read_signed_count(args[2], &count, out))
         return 0;
-    if (argc > (with ? 4 : 3) || (d.with_values && !ks_is_word(args[3], with))) {
+    if (argc > (with ? 4 : 3) || (d.with_values && !fc_arg_is(args[3], with))) {
         ks_reply_syntax(out);
         return 0;
     }
@@ -91,7 +91,7 @@ static int random_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
         ks_reply_error(out, "ERR value is out of range");
         return 0;
     }
-    const entry *e = ks_find_typed(k, args[1], type, call, out, argc > 2 ? ks_reply_empty_array : ks_reply_null);
+    const entry *e = ks_find_typed(k, args[1], type, call, out, argc > 2 ? ks_reply_empty_array : fc_resp_put_null);
     if (e == NULL)
         return 0;
     d.value = entry_value(e);

@@ -6,7 +6,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 
 #include "kv/keyspace/internal.h"
 
@@ -102,11 +101,6 @@ size_t ks_write_long_double(char out[LONG_DOUBLE_MAX], long double v)
     return n;
 }
 
-bool ks_is_word(fc_slice text, const char *word)
-{
-    return strlen(word) == text.n && strncasecmp(text.p, word, text.n) == 0;
-}
-
 /* Writes an error reply. As in Redis, trailing newlines, which can come from a client's argument, are stripped, and
  * other newlines become spaces. */
 void ks_reply_error(fc_resp_out *out, const char *text)
@@ -125,6 +119,12 @@ void ks_reply_wrong_type(fc_resp_out *out)
 void ks_reply_not_integer(fc_resp_out *out) { ks_reply_error(out, "ERR value is not an integer or out of range"); }
 void ks_reply_not_float(fc_resp_out *out) { ks_reply_error(out, "ERR value is not a valid float"); }
 void ks_reply_syntax(fc_resp_out *out) { ks_reply_error(out, "ERR syntax error"); }
-void ks_reply_null(fc_resp_out *out) { fc_resp_put_null(out); }
 void ks_reply_zero(fc_resp_out *out) { fc_resp_put_raw(out, ":0\r\n", 4); }
 void ks_reply_empty_array(fc_resp_out *out) { fc_resp_put_raw(out, "*0\r\n", 4); }
+
+void ks_reply_buffered(fc_resp_out *out, fc_resp_out *buffer)
+{
+    fc_resp_put_raw(out, buffer->p, buffer->n);
+    out->failed |= buffer->failed;
+    fc_resp_out_free(buffer);
+}

@@ -3,6 +3,7 @@
 
 #include "commands.h"
 #include "fc/base/glob.h"
+#include "fc/base/text.h"
 #include "kv/keyspace/entry.h"
 
 /* --- options ------------------------------------------------------------------------------------------------------ */
@@ -28,16 +29,16 @@ bool ks_read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool
     *o = (scan_options){.all = true, .count = 10};
     for (; at < argc; at += 2) {
         int64_t count;
-        if (at + 1 < argc && ks_is_word(args[at], "count")) {
+        if (at + 1 < argc && fc_arg_is(args[at], "count")) {
             if (!ks_read_integer_or_reply(args[at + 1], &count, out))
                 return false;
             if (count < 1)
                 break;
             o->count = (uint64_t)count;
-        } else if (at + 1 < argc && ks_is_word(args[at], "match")) {
+        } else if (at + 1 < argc && fc_arg_is(args[at], "match")) {
             o->pattern = args[at + 1];
             o->all = o->pattern.n == 1 && o->pattern.p[0] == '*';
-        } else if (at + 1 < argc && types && ks_is_word(args[at], "type")) {
+        } else if (at + 1 < argc && types && fc_arg_is(args[at], "type")) {
             o->type = args[at + 1];
         } else {
             break;
@@ -51,12 +52,10 @@ bool ks_read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool
 void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items)
 {
     char digits[FC_RESP_INTEGER_MAX];
-    size_t n = 0;
-    do /* Formatted by hand because a cursor may exceed INT64_MAX. */
-        digits[sizeof digits - ++n] = (char)('0' + cursor % 10);
-    while (cursor /= 10);
+    fc_text text = fc_text_at(digits, sizeof digits);
+    fc_text_u64(&text, cursor);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
-    fc_resp_put_blob(out, digits + sizeof digits - n, n);
+    fc_resp_put_blob(out, digits, fc_text_len(&text));
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, items);
 }
 
@@ -75,7 +74,7 @@ static uint64_t scan_bucket(const bucket *b, const scan_options *o, uint64_t now
     for (; b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++, seen++) {
             entry *e = b->slot[i];
-            if (!is_expired(e, now_ms) && (o->type.n == 0 || ks_is_word(o->type, ks_type_name(e->type))) &&
+            if (!is_expired(e, now_ms) && (o->type.n == 0 || fc_arg_is(o->type, ks_type_name(e->type))) &&
                 (o->all || fc_glob(o->pattern, entry_key(e), false)))
                 entry_array_add(f, e);
         }
@@ -124,9 +123,9 @@ static int randomkey(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
     while (f.n == 0 && left-- > 0)
         scan_bucket(table_bucket_at(&k->t, at, &at), &any, now_ms, &f);
     if (f.n > 0)
-        fc_resp_put_blob(out, f.at[call->seed % f.n]->bytes, f.at[call->seed % f.n]->key_n);
+        ks_reply_text(out, entry_key(f.at[call->seed % f.n]));
     else
-        ks_reply_null(out);
+        fc_resp_put_null(out);
     free(f.at);
     return 0;
 }

@@ -36,10 +36,8 @@ static int smove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     if (from == NULL)
         return 0;
     const entry *to = ks_find(k, args[2], call);
-    if (to && entry_type(to) != KV_SET) {
-        ks_reply_wrong_type(out);
+    if (!ks_check_type(to, KV_SET, out))
         return 0;
-    }
     bool exists = dict_find(entry_value(from), args[3], NULL);
     fc_resp_put_integer(out, exists);
     if (!exists || to == from)
@@ -65,7 +63,7 @@ static int spop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     }
     if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
         return 0;
-    edit x = edit_existing(k, args[1], KV_SET, call, out, argc == 3 ? reply_empty_set : ks_reply_null);
+    edit x = edit_existing(k, args[1], KV_SET, call, out, argc == 3 ? reply_empty_set : fc_resp_put_null);
     if (x.value == NULL)
         return 0;
     uint32_t n = dict_count(x.value), left = count < n ? n - (uint32_t)count : 0;
@@ -95,10 +93,8 @@ static int sismember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
 static int smismember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     const entry *e = ks_find(k, args[1], call);
-    if (e && entry_type(e) != KV_SET) {
-        ks_reply_wrong_type(out);
+    if (!ks_check_type(e, KV_SET, out))
         return 0;
-    }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
     for (uint32_t i = 2; i < argc; i++)
         fc_resp_put_integer(out, e && dict_find(entry_value(e), args[i], NULL));
@@ -128,37 +124,6 @@ static int smembers(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     return 0;
 }
 
-/* --- collection_ops ----------------------------------------------------------------------------------------------- */
-
-static void *read_dict(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, false, key); }
-static void *clone_dict(const void *d) { return dict_clone(d); }
-/* Reports the encoding names of Redis 7.2, because client test suites check for "intset". */
-static const char *encoding(const void *value)
-{
-    const dict *d = value;
-    if (d->pack == NULL)
-        return "hashtable";
-    dict_item item;
-    int64_t number;
-    for (dict_iter w = {0}; dict_next(d, &w, &item);)
-        if (!ks_read_integer(item.name, &number))
-            return "listpack";
-    return "intset";
-}
-
-const collection_ops ks_set_ops = {
-    .free = dict_free,
-    .bytes = dict_bytes,
-    .clone = clone_dict,
-    .track = dict_track,
-    .write = dict_write,
-    .view_begin = dict_view_begin,
-    .view_write = dict_view_write,
-    .view_end = dict_view_end,
-    .read = read_dict,
-    .encoding = encoding,
-};
-
 #define SET .group = "set"
 #define READS .flags = FC_COMMAND_READS
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
@@ -168,7 +133,7 @@ const fc_command ks_set_commands[] = {
     KS_COMMAND("sadd", -3, sadd, "1.0.0", "key member...", "Add members", GROWS, ONE_KEY, SET),
     KS_COMMAND("srem", -3, srem, "1.0.0", "key member...", "Remove members", WRITES, ONE_KEY, SET),
     KS_COMMAND("smove", 4, smove, "1.0.0", "source destination member", "Move a member to another set", WRITES,
-               .first_key = 1, .last_key = 2, .key_step = 1, SET),
+               TWO_KEYS, SET),
     KS_COMMAND("spop", -2, spop, "1.0.0", "key [count]", "Remove members chosen at random", WRITES, ONE_KEY, SET),
     KS_COMMAND("sismember", 3, sismember, "1.0.0", "key member", "Check whether a value is a member of a set", READS,
                ONE_KEY, SET),

@@ -13,8 +13,7 @@ static const dict **find_sets(fc_keyspace *k, const fc_slice *keys, uint32_t n, 
     const dict **sets = ks_malloc(n * sizeof *sets);
     for (uint32_t i = 0; i < n; i++) {
         const entry *e = ks_find(k, keys[i], call);
-        if (e && entry_type(e) != KV_SET) {
-            ks_reply_wrong_type(out);
+        if (!ks_check_type(e, KV_SET, out)) {
             free(sets);
             return NULL;
         }
@@ -99,13 +98,12 @@ static dict *result_of(fc_keyspace *k, set_operation *op, const fc_slice *keys, 
         return NULL;
     dict *d = NULL;
     source_sizes sizes;
-    if (ks_measure_sources(k, keys, n, call, &sizes, out) && ks_reserve_memory(k,
-                                                                               op == unite      ? sizes.distinct
-                                                                               : op == subtract ? sizes.first
-                                                                                                : sizes.smallest,
-                                                                               call, out)) {
-        d = dict_new(false, ks_hash_key(k));
-        (op == subtract && subtracts_by_removal(&sizes, n) ? subtract_by_removal : op)(d, sets, n);
+    if (ks_measure_sources(k, keys, n, call, &sizes, out)) {
+        uint64_t bytes = op == unite ? sizes.distinct : op == subtract ? sizes.first : sizes.smallest;
+        if (ks_reserve_memory(k, bytes, call, out)) {
+            d = dict_new(false, ks_hash_key(k));
+            (op == subtract && subtracts_by_removal(&sizes, n) ? subtract_by_removal : op)(d, sets, n);
+        }
     }
     free(sets);
     return d;
@@ -175,7 +173,7 @@ int ks_cmd_sintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
         return 0;
     }
     for (uint32_t i = 2 + (uint32_t)n; i < argc; i += 2) {
-        if (i + 1 == argc || !ks_is_word(args[i], "limit")) {
+        if (i + 1 == argc || !fc_arg_is(args[i], "limit")) {
             ks_reply_syntax(out);
             return 0;
         }

@@ -1,5 +1,4 @@
 /* SORT and SORT_RO: sort a list, set or sorted set by its elements or by external keys. */
-#include <math.h>
 #include <stdlib.h>
 
 #include "commands.h"
@@ -38,23 +37,23 @@ static bool read_request(const fc_slice *args, uint32_t argc, bool stores, reque
     *r = (request){.args = args, .argc = argc, .count = -1};
     for (uint32_t i = 2; i < argc; i++) {
         uint32_t left = argc - i - 1;
-        if (ks_is_word(args[i], "asc")) {
+        if (fc_arg_is(args[i], "asc")) {
             r->descending = false;
-        } else if (ks_is_word(args[i], "desc")) {
+        } else if (fc_arg_is(args[i], "desc")) {
             r->descending = true;
-        } else if (ks_is_word(args[i], "alpha")) {
+        } else if (fc_arg_is(args[i], "alpha")) {
             r->alpha = true;
-        } else if (ks_is_word(args[i], "limit") && left >= 2) {
+        } else if (fc_arg_is(args[i], "limit") && left >= 2) {
             if (!ks_read_integer_or_reply(args[i + 1], &r->offset, out) ||
                 !ks_read_integer_or_reply(args[i + 2], &r->count, out))
                 return false;
             i += 2;
-        } else if (ks_is_word(args[i], "store") && stores && left >= 1) {
+        } else if (fc_arg_is(args[i], "store") && stores && left >= 1) {
             r->store = args[++i];
-        } else if (ks_is_word(args[i], "by") && left >= 1) {
+        } else if (fc_arg_is(args[i], "by") && left >= 1) {
             r->by = args[++i];
             r->no_sort = !has_star(r->by);
-        } else if (ks_is_word(args[i], "get") && left >= 1) {
+        } else if (fc_arg_is(args[i], "get") && left >= 1) {
             r->gets++;
             i++;
         } else {
@@ -69,11 +68,11 @@ static bool read_request(const fc_slice *args, uint32_t argc, bool stores, reque
 static fc_slice next_get(const request *r, uint32_t *at)
 {
     for (;; ++*at) {
-        if (ks_is_word(r->args[*at], "limit"))
+        if (fc_arg_is(r->args[*at], "limit"))
             *at += 2;
-        else if (ks_is_word(r->args[*at], "store") || ks_is_word(r->args[*at], "by"))
+        else if (fc_arg_is(r->args[*at], "store") || fc_arg_is(r->args[*at], "by"))
             ++*at;
-        else if (ks_is_word(r->args[*at], "get"))
+        else if (fc_arg_is(r->args[*at], "get"))
             return r->args[(*at += 2) - 1];
     }
 }
@@ -193,7 +192,7 @@ static void emit_to_client(void *out, fc_slice text)
     if (text.p != NULL)
         fc_resp_put_blob(out, text.p, text.n);
     else
-        ks_reply_null(out);
+        fc_resp_put_null(out);
 }
 
 static void emit_to_list(void *l, fc_slice text) { list_push(l, true, text.p != NULL ? text : (fc_slice){"", 0}); }
@@ -232,19 +231,6 @@ static bool check_result(fc_keyspace *k, const request *r, const item *items, si
     for (size_t i = 0; r->store.p != NULL && i < count; i++)
         emit_item(k, r, &items[i], call, add_size, &bytes);
     return ks_reserve_memory(k, bytes, call, out);
-}
-
-static void store(fc_keyspace *k, fc_slice key, list *l, const fc_call *call)
-{
-    entry *existing = ks_find(k, key, call);
-    if (existing != NULL)
-        ks_delete(k, existing, call);
-    if (l->count > 0) {
-        ks_add_collection(k, key, KV_LIST, l, call);
-        ks_signal_ready(k, key);
-    } else {
-        ks_list_ops.free(l, 1);
-    }
 }
 
 static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
@@ -289,7 +275,7 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
         list *l = list_new();
         for (size_t i = 0; i < count; i++)
             emit_item(k, &r, &items[from + i], call, emit_to_list, l);
-        store(k, r.store, l, call);
+        ks_store_collection(k, r.store, KV_LIST, l, call);
         fc_resp_put_integer(out, (int64_t)result_count);
     } else {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, result_count);

@@ -54,12 +54,13 @@ static bool read_bound(fc_slice text, bool upper, stream_id *id, fc_resp_out *ou
     return false;
 }
 
-/* Parses an integer. `negative` is the error reply for negative values, or NULL to allow them. */
+/* Parses a non-negative integer, or replies with an error and returns false. `negative` is the error for values below
+ * 0. */
 static bool read_count(fc_slice text, const char *negative, int64_t *v, fc_resp_out *out)
 {
     if (!ks_read_integer(text, v))
         ks_reply_not_integer(out);
-    else if (negative && *v < 0)
+    else if (*v < 0)
         ks_reply_error(out, negative);
     else
         return true;
@@ -81,9 +82,9 @@ typedef struct trim {
  * after an error reply. */
 static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t, fc_resp_out *out)
 {
-    bool by_count = ks_is_word(args[*i], "maxlen");
+    bool by_count = fc_arg_is(args[*i], "maxlen");
     int64_t limit;
-    if (ks_is_word(args[*i], "limit")) {
+    if (fc_arg_is(args[*i], "limit")) {
         t->limited = true;
         return read_count(args[++*i], "ERR The LIMIT argument must be >= 0.", &limit, out);
     }
@@ -101,8 +102,7 @@ static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t,
 
 static bool is_trim(const fc_slice *args, uint32_t argc, uint32_t i)
 {
-    return i + 1 < argc &&
-           (ks_is_word(args[i], "maxlen") || ks_is_word(args[i], "minid") || ks_is_word(args[i], "limit"));
+    return i + 1 < argc && (fc_arg_is(args[i], "maxlen") || fc_arg_is(args[i], "minid") || fc_arg_is(args[i], "limit"));
 }
 
 static bool check_trim(const trim *t, fc_resp_out *out)
@@ -174,7 +174,7 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     stream_id id = STREAM_ID_MIN;
     uint32_t i = 2;
     for (; i < argc; i++) {
-        if (ks_is_word(args[i], "nomkstream"))
+        if (fc_arg_is(args[i], "nomkstream"))
             must_exist = true;
         else if (!is_trim(args, argc, i))
             break;
@@ -192,7 +192,7 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         ks_reply_error(out, "ERR The ID specified in XADD must be greater than 0-0");
         return 0;
     }
-    edit x = must_exist ? edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_null)
+    edit x = must_exist ? edit_existing(k, args[1], KV_STREAM, call, out, fc_resp_put_null)
                         : edit_begin(k, args[1], KV_STREAM, call, out);
     if (x.value == NULL)
         return 0;
@@ -201,7 +201,7 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (error) {
         ks_reply_error(out, error);
     } else {
-        char text[STREAM_ID_TEXT_MAX];
+        char text[FC_STREAM_ID_TEXT_MAX];
         stream_add(x.value, id, args + i + 1, argc - i - 1);
         apply_trim(x.value, &t);
         fc_resp_put_blob(out, text, stream_id_write(text, id));
@@ -238,8 +238,8 @@ static int xdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
-/* Replies with up to `limit` entries with IDs in [from, to], and returns their number. */
-static uint64_t reply_range(const list *l, stream_id from, stream_id to, bool back, uint64_t limit, fc_resp_out *out)
+/* Replies with up to `limit` entries with IDs in [from, to], in descending order if `back` is set. */
+static void reply_range(const list *l, stream_id from, stream_id to, bool back, uint64_t limit, fc_resp_out *out)
 {
     fc_resp_out entries = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
     list_pos first = stream_seek(l, from), at = first;
@@ -259,10 +259,7 @@ static uint64_t reply_range(const list *l, stream_id from, stream_id to, bool ba
         }
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, found);
-    fc_resp_put_raw(out, entries.p, entries.n);
-    out->failed |= entries.failed;
-    fc_resp_out_free(&entries);
-    return found;
+    ks_reply_buffered(out, &entries);
 }
 
 static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool back)
@@ -272,11 +269,11 @@ static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     if (!read_bound(args[2 + back], false, &from, out) || !read_bound(args[3 - back], true, &to, out))
         return 0;
     for (uint32_t i = 4; i < argc; i += 2) {
-        if (i + 1 == argc || !ks_is_word(args[i], "count")) {
+        if (i + 1 == argc || !fc_arg_is(args[i], "count")) {
             ks_reply_syntax(out);
             return 0;
         }
-        if (!read_count(args[i + 1], NULL, &count, out))
+        if (!ks_read_integer_or_reply(args[i + 1], &count, out))
             return 0;
     }
     const entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_empty_array);
@@ -318,7 +315,7 @@ static bool read_request_of(const fc_slice *args, uint32_t argc, read_request *r
     *r = (read_request){.count = UINT64_MAX};
     for (uint32_t i = 1; i + 1 < argc; i += 2) {
         int64_t n;
-        if (ks_is_word(args[i], "streams")) {
+        if (fc_arg_is(args[i], "streams")) {
             r->first = i + 1;
             r->keys = (argc - r->first) / 2;
             if ((argc - r->first) % 2 == 0)
@@ -327,7 +324,7 @@ static bool read_request_of(const fc_slice *args, uint32_t argc, read_request *r
                                 "for each stream key an ID or '$' must be specified.");
             return false;
         }
-        if (ks_is_word(args[i], "block")) {
+        if (fc_arg_is(args[i], "block")) {
             r->blocks = true;
             if (!ks_read_integer(args[i + 1], &n)) {
                 ks_reply_error(out, "ERR timeout is not an integer or out of range");
@@ -337,8 +334,8 @@ static bool read_request_of(const fc_slice *args, uint32_t argc, read_request *r
                 ks_reply_error(out, "ERR timeout is negative");
                 return false;
             }
-        } else if (ks_is_word(args[i], "count")) {
-            if (!read_count(args[i + 1], NULL, &n, out))
+        } else if (fc_arg_is(args[i], "count")) {
+            if (!ks_read_integer_or_reply(args[i + 1], &n, out))
                 return false;
             r->count = n > 0 ? (uint64_t)n : UINT64_MAX;
         } else {
@@ -387,32 +384,29 @@ static int xread(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         fc_resp_put_aggregate(out, out->protocol < 3 ? FC_RESP_ARRAY : FC_RESP_MAP, found);
     else if (!r.blocks)
         fc_resp_put_null_array(out);
-    fc_resp_put_raw(out, streams.p, streams.n);
-    out->failed |= streams.failed;
-    fc_resp_out_free(&streams);
+    ks_reply_buffered(out, &streams);
     return !found && r.blocks;
 }
 
-#define STREAM .group = "stream", .since = "5.0.0"
+#define STREAM .group = "stream"
 #define READS .flags = FC_COMMAND_READS
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
 #define WRITES .flags = FC_COMMAND_WRITES
 
 const fc_command ks_stream_commands[] = {
-    {"xadd", -5, GROWS, ONE_KEY, STREAM, .run = xadd,
-     .syntax = "key [NOMKSTREAM] [(MAXLEN|MINID) [=|~] threshold [LIMIT count]] (*|id) (field value)...",
-     .summary = "Append an entry to a stream"},
-    {"xdel", -3, WRITES, ONE_KEY, STREAM, .run = xdel, .syntax = "key id...", .summary = "Remove entries by ID"},
-    {"xlen", 2, READS, ONE_KEY, STREAM, .run = xlen, .syntax = "key",
-     .summary = "Get the number of entries in a stream"},
-    {"xrange", -4, READS, ONE_KEY, STREAM, .run = xrange, .syntax = "key start end [COUNT count]",
-     .summary = "Get the stream entries in a range of IDs"},
-    {"xread", -4, .flags = FC_COMMAND_READS | FC_COMMAND_BLOCKS, .keys_keyword = "streams", STREAM, .run = xread,
-     .syntax = "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
-     .summary = "Read entries after the given IDs from one or more streams"},
-    {"xrevrange", -4, READS, ONE_KEY, STREAM, .run = xrevrange, .syntax = "key end start [COUNT count]",
-     .summary = "Get the stream entries in a range of IDs, in reverse order"},
-    {"xtrim", -4, WRITES, ONE_KEY, STREAM, .run = xtrim, .syntax = "key (MAXLEN|MINID) [=|~] threshold [LIMIT count]",
-     .summary = "Remove the oldest entries"},
+    KS_COMMAND("xadd", -5, xadd, "5.0.0",
+               "key [NOMKSTREAM] [(MAXLEN|MINID) [=|~] threshold [LIMIT count]] (*|id) (field value)...",
+               "Append an entry to a stream", GROWS, ONE_KEY, STREAM),
+    KS_COMMAND("xdel", -3, xdel, "5.0.0", "key id...", "Remove entries by ID", WRITES, ONE_KEY, STREAM),
+    KS_COMMAND("xlen", 2, xlen, "5.0.0", "key", "Get the number of entries in a stream", READS, ONE_KEY, STREAM),
+    KS_COMMAND("xrange", -4, xrange, "5.0.0", "key start end [COUNT count]", "Get the stream entries in a range of IDs",
+               READS, ONE_KEY, STREAM),
+    KS_COMMAND("xread", -4, xread, "5.0.0", "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
+               "Read entries after the given IDs from one or more streams", READS | FC_COMMAND_BLOCKS,
+               .keys_keyword = "streams", STREAM),
+    KS_COMMAND("xrevrange", -4, xrevrange, "5.0.0", "key end start [COUNT count]",
+               "Get the stream entries in a range of IDs, in reverse order", READS, ONE_KEY, STREAM),
+    KS_COMMAND("xtrim", -4, xtrim, "5.0.0", "key (MAXLEN|MINID) [=|~] threshold [LIMIT count]",
+               "Remove the oldest entries", WRITES, ONE_KEY, STREAM),
     {0},
 };

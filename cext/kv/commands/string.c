@@ -1,19 +1,14 @@
 /* String commands. SET supports the options of Redis 7.0, and IFEQ (compare-and-set) of Valkey 8.1. */
+#include "commands.h"
 #include "expire.h"
 #include "fc/base/slice.h"
-
-static void reply_string(const entry *e, fc_resp_out *out)
-{
-    fc_slice s = string_of(e);
-    fc_resp_put_blob(out, s.p, s.n);
-}
 
 static int get(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_null);
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, fc_resp_put_null);
     if (e != NULL)
-        reply_string(e, out);
+        ks_reply_text(out, string_of(e));
     return 0;
 }
 
@@ -38,7 +33,7 @@ static bool read_time_option(const fc_slice *args, uint32_t argc, uint32_t *at, 
     } TIME_OPTIONS[] = {
         {"ex", SECONDS, true}, {"px", MILLISECONDS, true}, {"exat", SECONDS, false}, {"pxat", MILLISECONDS, false}};
     for (size_t i = 0; i < FC_ARRAY_LEN(TIME_OPTIONS); i++) {
-        if (!ks_is_word(args[*at], TIME_OPTIONS[i].word))
+        if (!fc_arg_is(args[*at], TIME_OPTIONS[i].word))
             continue;
         bool again = o->given & TIMES;
         bool same = o->unit == TIME_OPTIONS[i].unit && o->from_now == TIME_OPTIONS[i].from_now;
@@ -64,7 +59,7 @@ static bool read_options(const fc_slice *args, uint32_t argc, uint32_t at, unsig
         unsigned option = 0;
         for (size_t i = 0; i < FC_ARRAY_LEN(OPTIONS); i++)
             if (OPTIONS[i].option & allowed && !(OPTIONS[i].excludes & o->given) &&
-                ks_is_word(args[at], OPTIONS[i].word))
+                fc_arg_is(args[at], OPTIONS[i].word))
                 option = OPTIONS[i].option;
         if (option == IFEQ && ++at < argc)
             o->expected = args[at];
@@ -95,7 +90,7 @@ static bool read_time(const options *o, const char *command, const fc_call *call
 static void expire_at(fc_keyspace *k, entry *e, int64_t at_ms, const fc_call *call)
 {
     if (at_ms <= (int64_t)call->now_ms)
-        ks_delete(k, e, call);
+        ks_remove_entry(k, e);
     else
         ks_set_expiry(k, e, (uint64_t)at_ms);
 }
@@ -117,9 +112,9 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     bool refused = (o.given & NX && e != NULL) || (o.given & XX && e == NULL) ||
                    (o.given & IFEQ && (e == NULL || !fc_slice_equal(string_of(e), o.expected)));
     if (o.given & GET && e != NULL)
-        reply_string(e, out);
+        ks_reply_text(out, string_of(e));
     else if (o.given & GET || refused)
-        ks_reply_null(out);
+        fc_resp_put_null(out);
     else
         ks_reply_ok(out);
     if (!refused) {
@@ -168,14 +163,12 @@ static int getset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     (void)argc;
     entry *e = ks_find(k, args[1], call);
-    if (e != NULL && e->type != KV_STRING) {
-        ks_reply_wrong_type(out);
+    if (!ks_check_type(e, KV_STRING, out))
         return 0;
-    }
     if (e != NULL)
-        reply_string(e, out);
+        ks_reply_text(out, string_of(e));
     else
-        ks_reply_null(out);
+        fc_resp_put_null(out);
     ks_put_string(k, args[1], e, args[2], false, call);
     return 0;
 }
@@ -183,10 +176,10 @@ static int getset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int getdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_null);
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, fc_resp_put_null);
     if (e != NULL) {
-        reply_string(e, out);
-        ks_delete(k, e, call);
+        ks_reply_text(out, string_of(e));
+        ks_remove_entry(k, e);
     }
     return 0;
 }
@@ -197,10 +190,10 @@ static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     int64_t at_ms;
     if (!read_options(args, argc, 2, PERSIST, &o, out))
         return 0;
-    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_null);
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, fc_resp_put_null);
     if (e == NULL || !read_time(&o, "getex", call, &at_ms, out))
         return 0;
-    reply_string(e, out);
+    ks_reply_text(out, string_of(e));
     if (at_ms != 0 || (o.given & PERSIST && entry_expires(e) != 0)) {
         ks_before_change(k, e);
         ks_after_change(k, e, 0, call);
@@ -220,7 +213,7 @@ static int delifeq(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
         return 0;
     bool same = fc_slice_equal(string_of(e), args[2]);
     if (same)
-        ks_delete(k, e, call);
+        ks_remove_entry(k, e);
     fc_resp_put_integer(out, same);
     return 0;
 }
@@ -234,9 +227,9 @@ static int mget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     for (uint32_t i = 1; i < argc; i++) {
         entry *e = ks_find(k, args[i], call);
         if (e != NULL && e->type == KV_STRING)
-            reply_string(e, out);
+            ks_reply_text(out, string_of(e));
         else
-            ks_reply_null(out);
+            fc_resp_put_null(out);
     }
     return 0;
 }

@@ -22,10 +22,8 @@ static int append(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     (void)argc;
     entry *e = ks_find(k, args[1], call);
-    if (e != NULL && e->type != KV_STRING) {
-        ks_reply_wrong_type(out);
+    if (!ks_check_type(e, KV_STRING, out))
         return 0;
-    }
     size_t old_len = e != NULL ? string_of(e).n : 0;
     if (!fits(old_len + args[2].n, out))
         return 0;
@@ -48,10 +46,8 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
         return 0;
     }
     entry *e = ks_find(k, args[1], call);
-    if (e != NULL && e->type != KV_STRING) {
-        ks_reply_wrong_type(out);
+    if (!ks_check_type(e, KV_STRING, out))
         return 0;
-    }
     size_t old_len = e != NULL ? string_of(e).n : 0;
     if (args[3].n == 0) {
         fc_resp_put_integer(out, (int64_t)old_len);

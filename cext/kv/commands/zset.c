@@ -16,13 +16,13 @@ typedef struct zadd_options {
 
 static bool *option_of(zadd_options *r, fc_slice word)
 {
-    return ks_is_word(word, "nx")     ? &r->only_new
-           : ks_is_word(word, "xx")   ? &r->only_existing
-           : ks_is_word(word, "gt")   ? &r->only_greater
-           : ks_is_word(word, "lt")   ? &r->only_less
-           : ks_is_word(word, "ch")   ? &r->counts_changed
-           : ks_is_word(word, "incr") ? &r->increment
-                                      : NULL;
+    return fc_arg_is(word, "nx")     ? &r->only_new
+           : fc_arg_is(word, "xx")   ? &r->only_existing
+           : fc_arg_is(word, "gt")   ? &r->only_greater
+           : fc_arg_is(word, "lt")   ? &r->only_less
+           : fc_arg_is(word, "ch")   ? &r->counts_changed
+           : fc_arg_is(word, "incr") ? &r->increment
+                                     : NULL;
 }
 
 /* Parses ZADD's options. Returns the index of the first score, or 0 after an error reply. */
@@ -92,7 +92,7 @@ static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t
         if (outcomes[NOT_A_NUMBER])
             ks_reply_error(out, "ERR resulting score is not a number (NaN)");
         else if (r->increment && outcomes[SKIPPED])
-            ks_reply_null(out);
+            fc_resp_put_null(out);
         else if (r->increment)
             fc_resp_put_double(out, scores[0]);
         else
@@ -160,13 +160,13 @@ static void reply_score(const zset *z, fc_slice name, fc_resp_out *out)
     if (z && zset_find(z, name, &score))
         fc_resp_put_double(out, score);
     else
-        ks_reply_null(out);
+        fc_resp_put_null(out);
 }
 
 static int zscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_null);
+    const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, fc_resp_put_null);
     if (e)
         reply_score(entry_value(e), args[2], out);
     return 0;
@@ -175,10 +175,8 @@ static int zscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int zmscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     const entry *e = ks_find(k, args[1], call);
-    if (e && entry_type(e) != KV_ZSET) {
-        ks_reply_wrong_type(out);
+    if (!ks_check_type(e, KV_ZSET, out))
         return 0;
-    }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
     for (uint32_t i = 2; i < argc; i++)
         reply_score(e ? entry_value(e) : NULL, args[i], out);
@@ -187,7 +185,7 @@ static int zmscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 
 static int reply_rank(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, bool reverse)
 {
-    const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_null);
+    const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, fc_resp_put_null);
     if (e == NULL)
         return 0;
     const zset *z = entry_value(e);
@@ -196,7 +194,7 @@ static int reply_rank(fc_keyspace *k, const fc_slice *args, const fc_call *call,
         uint32_t rank = zset_below(z, &bound);
         fc_resp_put_integer(out, reverse ? zset_count(z) - 1 - rank : rank);
     } else {
-        ks_reply_null(out);
+        fc_resp_put_null(out);
     }
     return 0;
 }
@@ -214,7 +212,6 @@ static int zrevrank(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 }
 
 #define SORTED .group = "sorted-set"
-#define ALL_BUT_LAST .first_key = 1, .last_key = -2, .key_step = 1
 #define READS .flags = FC_COMMAND_READS
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
 #define WRITES .flags = FC_COMMAND_WRITES
@@ -258,7 +255,7 @@ const fc_command ks_zset_commands[] = {
                "Get members in a lexicographic range, in reverse order", READS, ONE_KEY, SORTED),
     KS_COMMAND("zrangestore", -5, ks_cmd_zrangestore, "6.2.0",
                "destination source min max [BYSCORE|BYLEX] [REV] [LIMIT (offset count)]", "Store the result of ZRANGE",
-               GROWS | FC_COMMAND_COSTLY, .first_key = 1, .last_key = 2, .key_step = 1, SORTED),
+               GROWS | FC_COMMAND_COSTLY, TWO_KEYS, SORTED),
     KS_COMMAND("zremrangebyrank", 4, ks_cmd_zremrangebyrank, "2.0.0", "key start stop",
                "Remove members in a range of ranks", WRITES, ONE_KEY, SORTED),
     KS_COMMAND("zremrangebyscore", 4, ks_cmd_zremrangebyscore, "1.2.0", "key min max",

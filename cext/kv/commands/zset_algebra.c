@@ -169,8 +169,8 @@ static bool read_weights(const fc_slice *args, request *r, fc_resp_out *out)
 
 static bool read_aggregate(fc_slice word, request *r, fc_resp_out *out)
 {
-    r->aggregate = ks_is_word(word, "min") ? MIN : ks_is_word(word, "max") ? MAX : SUM;
-    if (r->aggregate != SUM || ks_is_word(word, "sum"))
+    r->aggregate = fc_arg_is(word, "min") ? MIN : fc_arg_is(word, "max") ? MAX : SUM;
+    if (r->aggregate != SUM || fc_arg_is(word, "sum"))
         return true;
     ks_reply_syntax(out);
     return false;
@@ -180,18 +180,18 @@ static bool read_options(const fc_slice *args, uint32_t argc, request *r, option
 {
     for (uint32_t i = 0; i < argc;) {
         uint32_t remaining = argc - i - 1;
-        if (allowed & WEIGHTS && remaining >= r->n && ks_is_word(args[i], "weights")) {
+        if (allowed & WEIGHTS && remaining >= r->n && fc_arg_is(args[i], "weights")) {
             if (!read_weights(args + i + 1, r, out))
                 return false;
             i += 1 + r->n;
-        } else if (allowed & WEIGHTS && remaining >= 1 && ks_is_word(args[i], "aggregate")) {
+        } else if (allowed & WEIGHTS && remaining >= 1 && fc_arg_is(args[i], "aggregate")) {
             if (!read_aggregate(args[i + 1], r, out))
                 return false;
             i += 2;
-        } else if (allowed & SCORES && ks_is_word(args[i], "withscores")) {
+        } else if (allowed & SCORES && fc_arg_is(args[i], "withscores")) {
             r->scores = true;
             i++;
-        } else if (allowed & LIMIT && remaining >= 1 && ks_is_word(args[i], "limit")) {
+        } else if (allowed & LIMIT && remaining >= 1 && fc_arg_is(args[i], "limit")) {
             if (!ks_read_at_least(args[i + 1], 0, "ERR LIMIT can't be negative", &r->limit, out))
                 return false;
             i += 2;

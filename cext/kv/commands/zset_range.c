@@ -97,21 +97,21 @@ static zset_iter walk(const zset *z, const range *r, uint32_t from, uint32_t to)
  * BYSCORE and BYLEX if r->kind is already set. Pass NULL for `scores` to reject WITHSCORES. */
 static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool directed, bool *scores, fc_resp_out *out)
 {
-    bool kind_is_open = r->kind == ANY, limited = false;
+    bool limited = false;
     r->limit = -1;
     for (uint32_t i = 3; i < argc; i++) {
-        if (scores && ks_is_word(args[i], "withscores")) {
+        if (scores && fc_arg_is(args[i], "withscores")) {
             *scores = true;
-        } else if (i + 2 < argc && ks_is_word(args[i], "limit")) {
+        } else if (i + 2 < argc && fc_arg_is(args[i], "limit")) {
             if (!ks_read_integer_or_reply(args[i + 1], &r->offset, out) ||
                 !ks_read_integer_or_reply(args[i + 2], &r->limit, out))
                 return false;
             limited = r->limit != -1;
             i += 2;
-        } else if (!directed && ks_is_word(args[i], "rev")) {
+        } else if (!directed && fc_arg_is(args[i], "rev")) {
             r->reverse = directed = true;
-        } else if (kind_is_open && r->kind == ANY && (ks_is_word(args[i], "bylex") || ks_is_word(args[i], "byscore"))) {
-            r->kind = ks_is_word(args[i], "bylex") ? NAMES : SCORES;
+        } else if (r->kind == ANY && (fc_arg_is(args[i], "bylex") || fc_arg_is(args[i], "byscore"))) {
+            r->kind = fc_arg_is(args[i], "bylex") ? NAMES : SCORES;
         } else {
             ks_reply_syntax(out);
             return false;
@@ -185,10 +185,8 @@ int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     if (!read_range(args + 2, argc - 2, &r, false, NULL, out))
         return 0;
     const entry *e = ks_find(k, args[2], call);
-    if (e && entry_type(e) != KV_ZSET) {
-        ks_reply_wrong_type(out);
+    if (!ks_check_type(e, KV_ZSET, out))
         return 0;
-    }
     uint32_t from = 0, to = 0;
     uint64_t bytes = 0;
     zset_item item;

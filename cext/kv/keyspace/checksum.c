@@ -24,7 +24,7 @@ static uint64_t hash_text(fc_slice text)
                               : fc_hash(&(fc_hash_key){0}, text.p, text.n);
 }
 
-/* --- hashing of serialized collections --- */
+/* --- hashing of serialized collections ---------------------------------------------------------------------------- */
 
 static void add_item(value_checksum *v, kv_type type, fc_slice text)
 {
@@ -63,7 +63,7 @@ static const char *add_member(value_checksum *v, kv_type type, const char *p, co
         add_item(v, type, (fc_slice){p, sizeof(double)});
         p += sizeof(double);
     }
-    if ((p = read_text(p, end, &text)) == NULL)
+    if ((p = fc_get_slice(p, end, &text)) == NULL)
         fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
     add_item(v, type, text);
     return p;

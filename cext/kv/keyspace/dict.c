@@ -249,7 +249,7 @@ static void undo_from_clone(const undo_record *r)
 }
 
 /* Starts recording changes in the undo log. A packed dict is small, so it is copied whole instead. */
-void dict_track(void *value)
+static void dict_track(void *value)
 {
     dict *d = value;
     if (d->pack)
@@ -275,26 +275,26 @@ int dict_write(const void *value, fc_grow *out)
     return written ? 0 : -1;
 }
 
-void dict_view_begin(void *value)
+static void dict_view_begin(void *value)
 {
     dict *d = value;
     members_view_begin(d->table, d->has_values ? write_pair : write_name);
 }
 
-int dict_view_write(void *value, size_t bytes, fc_grow *out)
+static int dict_view_write(void *value, size_t bytes, fc_grow *out)
 {
     return members_view_write(((dict *)value)->table, bytes, out);
 }
 
-void dict_view_end(void *value) { members_view_end(((dict *)value)->table); }
+static void dict_view_end(void *value) { members_view_end(((dict *)value)->table); }
 
 static bool read_table(dict *d, const char *p, const char *end, uint32_t count)
 {
     for (; count > 0; count--) {
         fc_slice name, value = {0};
-        p = read_text(p, end, &name);
+        p = fc_get_slice(p, end, &name);
         if (p && d->has_values)
-            p = read_text(p, end, &value);
+            p = fc_get_slice(p, end, &value);
         if (p == NULL)
             return false;
         add_pair(d, name, value);
@@ -318,3 +318,29 @@ dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key
     dict_free(d, UINT32_MAX);
     return NULL;
 }
+
+static void *read_hash(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, true, key); }
+static void *read_set(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, false, key); }
+static void *clone_dict(const void *d) { return dict_clone(d); }
+static const char *encoding_of_hash(const void *d) { return ((const dict *)d)->pack ? "listpack" : "hashtable"; }
+
+/* Reports the encoding names of Redis 7.2, because client test suites check for "intset". */
+static const char *encoding_of_set(const void *value)
+{
+    const dict *d = value;
+    if (d->pack == NULL)
+        return "hashtable";
+    dict_item item;
+    int64_t number;
+    for (dict_iter w = {0}; dict_next(d, &w, &item);)
+        if (!ks_read_integer(item.name, &number))
+            return "listpack";
+    return "intset";
+}
+
+#define DICT_OPS                                                                                           \
+    .free = dict_free, .bytes = dict_bytes, .clone = clone_dict, .track = dict_track, .write = dict_write, \
+    .view_begin = dict_view_begin, .view_write = dict_view_write, .view_end = dict_view_end
+
+const collection_ops ks_hash_ops = {DICT_OPS, .read = read_hash, .encoding = encoding_of_hash};
+const collection_ops ks_set_ops = {DICT_OPS, .read = read_set, .encoding = encoding_of_set};

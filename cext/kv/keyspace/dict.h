@@ -50,12 +50,8 @@ typedef struct dict_iter {
 } dict_iter;
 bool dict_next(const dict *d, dict_iter *w, dict_item *item);
 
-/* These functions implement the generic collection interface (collection_ops in internal.h) for hashes and sets. */
-void dict_track(void *d);
+/* Snapshot serialization. dict_write returns -1 if `out` cannot grow, and dict_read NULL if the data is corrupt. */
 int dict_write(const void *d, fc_grow *out);
-void dict_view_begin(void *d);
-int dict_view_write(void *d, size_t bytes, fc_grow *out);
-void dict_view_end(void *d);
 dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key);
 
 #endif

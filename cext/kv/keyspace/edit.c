@@ -5,7 +5,7 @@
 #include "stream.h"
 #include "zset.h"
 
-void *ks_collection_new(kv_type type, const fc_hash_key *key)
+static void *new_collection(kv_type type, const fc_hash_key *key)
 {
     if (type == KV_LIST)
         return list_new();
@@ -67,7 +67,7 @@ edit edit_begin(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call,
     entry *e = ks_find(k, key, call);
     if (e)
         return edit_entry(k, e, type, call, out);
-    return (edit){.k = k, .call = call, .key = key, .type = type, .value = ks_collection_new(type, ks_hash_key(k))};
+    return (edit){.k = k, .call = call, .key = key, .type = type, .value = new_collection(type, ks_hash_key(k))};
 }
 
 void edit_end(edit *x, bool is_changed)
@@ -78,7 +78,7 @@ void edit_end(edit *x, bool is_changed)
     else if (x->e == NULL)
         add(x->k, x->key, x->type, x->value, x->call);
     else if (empty)
-        ks_delete(x->k, x->e, x->call);
+        ks_remove_entry(x->k, x->e);
     else if (is_changed)
         ks_after_change(x->k, x->e, (int64_t)(ks_ops_of(x->type)->bytes(x->value) - x->bytes), x->call);
 }
@@ -87,7 +87,7 @@ uint64_t ks_store_collection(fc_keyspace *k, fc_slice key, kv_type type, void *v
 {
     entry *old = ks_find(k, key, call);
     if (old)
-        ks_delete(k, old, call);
+        ks_remove_entry(k, old);
     uint64_t count = ks_collection_count(type, value);
     if (count > 0)
         add(k, key, type, value, call);

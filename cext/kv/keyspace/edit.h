@@ -36,7 +36,6 @@ void edit_end(edit *x, bool is_changed);
  * count. */
 uint64_t ks_store_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call);
 
-void *ks_collection_new(kv_type type, const fc_hash_key *key);
 uint64_t ks_collection_count(kv_type type, const void *value);
 
 #endif

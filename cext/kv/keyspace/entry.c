@@ -152,6 +152,14 @@ entry *ks_peek(const fc_keyspace *k, fc_slice key, uint64_t now_ms)
 
 entry *ks_find(fc_keyspace *k, fc_slice key, const fc_call *call) { return ks_find_at(k, key, call->now_ms); }
 
+bool ks_check_type(const entry *e, kv_type type, fc_resp_out *out)
+{
+    if (e == NULL || e->type == type)
+        return true;
+    ks_reply_wrong_type(out);
+    return false;
+}
+
 entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
                      void (*absent)(fc_resp_out *out))
 {
@@ -180,12 +188,6 @@ entry *ks_add_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value
     e->version = call->index;
     k->t.bytes += entry_bytes(e);
     return e;
-}
-
-void ks_delete(fc_keyspace *k, entry *e, const fc_call *call)
-{
-    (void)call;
-    ks_remove_entry(k, e);
 }
 
 void ks_before_change(fc_keyspace *k, entry *e)

@@ -144,8 +144,6 @@ const collection_ops *ks_ops_of(kv_type type);
 const char *ks_type_name(kv_type type);
 uint64_t entry_bytes(const entry *e);
 
-/* Removes the entry from the table and frees it. */
-void ks_remove_entry(fc_keyspace *k, entry *e);
 /* Frees only the entry's value. Large collections are freed lazily. */
 void ks_free_value(fc_keyspace *k, entry *e);
 void ks_free_collection(fc_keyspace *k, kv_type type, void *value);
@@ -156,7 +154,7 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e);
 /* Returns true if the running snapshot still needs `value`, in which case the snapshot takes ownership of it. */
 bool ks_snapshot_adopt(fc_keyspace *k, const void *value);
 
-/* --- undo.c: only for use between fc_keyspace_trial_begin and the rollback --- */
+/* --- undo.c: only for use between fc_keyspace_trial_begin and the rollback ---------------------------------------- */
 
 void ks_trial_entry_added(fc_keyspace *k, entry *e);
 void ks_trial_before_change(fc_keyspace *k, entry *e);

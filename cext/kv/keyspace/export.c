@@ -54,12 +54,6 @@ static void flush_if_full(writer *w)
     begin(w, w->name);
 }
 
-static void end_items(writer *w)
-{
-    if (w->argc > 2)
-        end(w);
-}
-
 /* --- by type ------------------------------------------------------------------------------------------------------ */
 
 static void export_string(writer *w, fc_slice text)
@@ -83,7 +77,7 @@ static void export_list(writer *w, const list *l)
         flush_if_full(w);
         add(w, list_get(l, at));
     }
-    end_items(w);
+    end(w);
 }
 
 static void export_dict(writer *w, const dict *d)
@@ -96,7 +90,7 @@ static void export_dict(writer *w, const dict *d)
         if (d->has_values)
             add(w, item.value);
     }
-    end_items(w);
+    end(w);
 }
 
 static void export_zset(writer *w, const zset *z)
@@ -109,7 +103,7 @@ static void export_zset(writer *w, const zset *z)
         w->argc++;
         add(w, item.name);
     }
-    end_items(w);
+    end(w);
 }
 
 static const char *after_line(const char *p) { return strchr(p, '\n') + 1; }
@@ -134,7 +128,7 @@ static void export_stream_entry(writer *w, const list *l, list_pos at)
  * deleted, so that the ID is never reused. */
 static void export_last_id(writer *w, stream_id last)
 {
-    char text[STREAM_ID_TEXT_MAX];
+    char text[FC_STREAM_ID_TEXT_MAX];
     fc_slice id = {text, stream_id_write(text, last)};
     begin(w, "XADD");
     add(w, id);

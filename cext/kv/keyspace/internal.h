@@ -4,6 +4,7 @@
 #define FC_KV_KEYSPACE_INTERNAL_H
 
 #include "fc/base/hash.h"
+#include "fc/kv/args.h"
 #include "fc/kv/keyspace.h"
 
 /* These allocators abort on failure, as in Redis: a replica that could not apply a committed write would diverge. The
@@ -28,9 +29,12 @@ entry *ks_find(fc_keyspace *k, fc_slice key, const fc_call *call);
  * reply; for another type, replies with WRONGTYPE. */
 entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
                      void (*absent)(fc_resp_out *out));
+/* Returns true if `e` has the given type or is NULL (a missing key). Otherwise replies with WRONGTYPE. */
+bool ks_check_type(const entry *e, kv_type type, fc_resp_out *out);
 /* Stores a collection under `key`, which must not exist. */
 entry *ks_add_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call);
-void ks_delete(fc_keyspace *k, entry *e, const fc_call *call);
+/* Deletes a key: removes its entry from the table and frees it. */
+void ks_remove_entry(fc_keyspace *k, entry *e);
 /* Call these before and after each change to a value, so that a running snapshot or the undo log can save the old
  * state. `bytes` is the change in size. */
 void ks_before_change(fc_keyspace *k, entry *e);
@@ -41,7 +45,7 @@ void ks_signal_ready(fc_keyspace *k, fc_slice key);
 /* Returns the secret hash key, which `k` owns. It may differ between replicas, so no write may depend on it. */
 const fc_hash_key *ks_hash_key(const fc_keyspace *k);
 
-/* --- limits.c: bounds on the memory and work of one command --- */
+/* --- limits.c: bounds on the memory and work of one command ------------------------------------------------------- */
 
 /* Checks that a result of `bytes` bytes fits within the hard memory limit; otherwise replies with OOM and returns
  * false. It may free expired keys, but pointers to other entries stay valid. */
@@ -100,16 +104,16 @@ bool ks_read_double(fc_slice text, double *v);
  * ranges.
  */
 bool ks_read_lenient_double(fc_slice text, double *v);
-bool ks_is_word(fc_slice text, const char *word); /* Returns whether `text` equals `word`, ignoring case. */
 void ks_reply_ok(fc_resp_out *out);
 void ks_reply_wrong_type(fc_resp_out *out);
 void ks_reply_not_integer(fc_resp_out *out);
 void ks_reply_not_float(fc_resp_out *out);
 void ks_reply_syntax(fc_resp_out *out);
-void ks_reply_null(fc_resp_out *out);
 void ks_reply_zero(fc_resp_out *out);
 void ks_reply_empty_array(fc_resp_out *out);
 void ks_reply_error(fc_resp_out *out, const char *text); /* `text` includes the error code, such as "ERR". */
+/* Appends `buffer` to `out` and frees it. Commands buffer elements whose count is only known afterwards. */
+void ks_reply_buffered(fc_resp_out *out, fc_resp_out *buffer);
 
 /* Parsing and formatting for INCRBYFLOAT and HINCRBYFLOAT. */
 bool ks_read_long_double(fc_slice text, long double *v);
@@ -135,6 +139,8 @@ void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items);
 /* --- command tables, each terminated by an entry with a NULL name ------------------------------------------------- */
 
 #define ONE_KEY .first_key = 1, .last_key = 1, .key_step = 1
+#define TWO_KEYS .first_key = 1, .last_key = 2, .key_step = 1
+#define ALL_BUT_LAST .first_key = 1, .last_key = -2, .key_step = 1
 #define ALL_KEYS .first_key = 1, .last_key = -1, .key_step = 1
 extern const fc_command ks_string_commands[], ks_string_range_commands[], ks_number_commands[], ks_lcs_commands[],
     ks_key_commands[], ks_expire_commands[], ks_scan_commands[], ks_keyrange_commands[], ks_sort_commands[],

@@ -53,10 +53,8 @@ static void grow(members *t)
     if (t->capacity < MEMBER_SLOTS) {
         if (t->capacity == 0)
             t->segments = ks_malloc(sizeof *t->segments), t->segments[0] = NULL;
-        t->capacity = t->capacity ? 2 * t->capacity
-                                  /* Start small: one long value is enough to convert a hash to this encoding, so it may
-                                   * have very few members. */
-                                  : 1;
+        /* Start small: one long value converts a hash to this encoding, so it may have very few members. */
+        t->capacity = t->capacity ? 2 * t->capacity : 1;
         t->segments[0] = ks_realloc(t->segments[0], t->capacity * sizeof **t->segments);
         return;
     }

@@ -31,18 +31,10 @@ static pack *copy_resized(const pack *p, uint32_t capacity, uint32_t before)
 
 pack *pack_clone(const pack *p) { return copy_resized(p, p->capacity, p->begin); }
 
-static uint32_t length_of(uint64_t v)
-{
-    uint32_t n = 1;
-    for (; v >= 0x80; v >>= 7)
-        n++;
-    return n;
-}
-
 uint32_t pack_cost(size_t n)
 {
-    uint32_t size = length_of(n) + (uint32_t)n;
-    return size + pack_tail(size);
+    uint32_t size = pack_varint_size((uint32_t)n) + (uint32_t)n;
+    return size + pack_varint_size(size);
 }
 
 uint32_t pack_before(const pack *p, uint32_t at)
@@ -104,14 +96,14 @@ static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
 
 static void put_tail(char *to, uint32_t size)
 {
-    for (uint32_t i = pack_tail(size); i-- > 0; size >>= 7)
+    for (uint32_t i = pack_varint_size(size); i-- > 0; size >>= 7)
         to[i] = (char)(size >= 0x80 ? size | 0x80 : size);
 }
 
 void pack_insert(pack **where, uint32_t at, fc_slice text)
 {
-    uint32_t size = length_of(text.n) + (uint32_t)text.n;
-    at = open_gap(where, at, size + pack_tail(size));
+    uint32_t size = pack_varint_size((uint32_t)text.n) + (uint32_t)text.n;
+    at = open_gap(where, at, size + pack_varint_size(size));
     pack *p = *where;
     char *to = fc_put_varint(p->bytes + at, text.n);
     if (text.n)
@@ -168,7 +160,7 @@ static bool is_valid(const pack *p)
         const char *end = p->bytes + p->end, *text = fc_get_varint(p->bytes + at, end, &n);
         if (text == NULL || n >= (size_t)(end - text))
             return false;
-        uint32_t size = (uint32_t)(text - p->bytes) - at + (uint32_t)n, next = at + size + pack_tail(size);
+        uint32_t size = (uint32_t)(text - p->bytes) - at + (uint32_t)n, next = at + size + pack_varint_size(size);
         char tail[FC_VARINT32_MAX];
         put_tail(tail, size);
         if (next > p->end || memcmp(tail, p->bytes + at + size, next - at - size) != 0)

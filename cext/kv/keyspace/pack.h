@@ -27,8 +27,8 @@ pack *pack_clone(const pack *p);
 uint32_t pack_cost(size_t n);
 static inline uint32_t pack_used(const pack *p) { return p->end - p->begin; }
 
-/* Returns the length in bytes of an entry's trailer, which stores the entry's `size` for backward traversal. */
-static inline uint32_t pack_tail(uint32_t size)
+/* Returns the bytes that `size` takes as a varint, which is the format of an entry's length prefix and trailer. */
+static inline uint32_t pack_varint_size(uint32_t size)
 {
     return size < 1u << 7 ? 1 : size < 1u << 14 ? 2 : size < 1u << 21 ? 3 : size < 1u << 28 ? 4 : 5;
 }
@@ -40,7 +40,7 @@ static inline fc_slice pack_get(const pack *p, uint32_t at, uint32_t *next)
     const char *text = fc_get_varint(p->bytes + at, p->bytes + p->end, &n);
     if (next) {
         uint32_t size = (uint32_t)(text - p->bytes) - at + (uint32_t)n;
-        *next = at + size + pack_tail(size);
+        *next = at + size + pack_varint_size(size);
     }
     return (fc_slice){text, n};
 }
@@ -68,23 +68,13 @@ pack *pack_split(pack **p, uint32_t at, uint32_t index);
 bool pack_write(const pack *p, fc_grow *out);
 pack *pack_read(const char **from, const char *end);
 
-/* Serialization of one length-prefixed string. read_text returns the end of the string, or NULL if it is truncated. */
+/* Appends a length-prefixed string, which fc_get_slice decodes. Returns false if `out` cannot grow. */
 static inline bool write_text(fc_grow *out, fc_slice text)
 {
     if (!fc_grow_reserve(out, FC_VARINT64_MAX + text.n))
         return false;
     out->len = (size_t)(fc_put_varint(out->p + out->len, text.n) - out->p);
     return fc_grow_add(out, text.p, text.n);
-}
-
-static inline const char *read_text(const char *p, const char *end, fc_slice *text)
-{
-    uint64_t n;
-    p = fc_get_varint(p, end, &n);
-    if (p == NULL || n > (size_t)(end - p))
-        return NULL;
-    *text = (fc_slice){p, n};
-    return p + n;
 }
 
 #endif

@@ -10,17 +10,12 @@ typedef struct record {
     fc_slice key, value;
 } record;
 
-static const char *read_slice(const char *p, const char *end, uint64_t n, fc_slice *s)
-{
-    if (p == NULL || n > (uint64_t)(end - p))
-        return NULL;
-    *s = (fc_slice){p, n};
-    return p + n;
-}
-
 static const char *read_long_slice(const char *p, const char *end, fc_slice *s)
 {
-    return p != NULL && end - p >= 8 ? read_slice(p + 8, end, fc_get64(p), s) : NULL;
+    if (p == NULL || end - p < 8 || fc_get64(p) > (uint64_t)(end - p - 8))
+        return NULL;
+    *s = (fc_slice){p + 8, fc_get64(p)};
+    return s->p + s->n;
 }
 
 /* Reads the snapshot's time and log index. */
@@ -43,7 +38,6 @@ static const char *load_part(fc_keyspace *k, const char *p, const char *end)
 
 static const char *read_record(const char *p, const char *end, record *r)
 {
-    uint64_t n = 0;
     *r = (record){0};
     if (end - p < 2)
         return NULL;
@@ -53,8 +47,8 @@ static const char *read_record(const char *p, const char *end, record *r)
     if (p != NULL && r->flags & EXPIRES)
         p = fc_get_varint(p, end, &r->expires);
     if (p != NULL)
-        p = fc_get_varint(p, end, &n);
-    return read_long_slice(read_slice(p, end, n, &r->key), end, &r->value);
+        p = fc_get_slice(p, end, &r->key);
+    return read_long_slice(p, end, &r->value);
 }
 
 /* Validates a record. Its version must not exceed the log index in the snapshot header. */

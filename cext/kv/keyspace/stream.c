@@ -1,5 +1,6 @@
 #include "stream.h"
 #include "fc/base/event.h"
+#include "fc/base/text.h"
 
 #define ID_BYTES 16u
 
@@ -21,26 +22,16 @@ bool stream_id_decrement(stream_id *id)
     return true;
 }
 
-static size_t write_number(char *out, uint64_t v)
+size_t stream_id_write(char out[FC_STREAM_ID_TEXT_MAX], stream_id id)
 {
-    char digits[20];
-    size_t n = 0;
-    do
-        digits[n++] = (char)('0' + v % 10);
-    while (v /= 10);
-    for (size_t i = 0; i < n; i++)
-        out[i] = digits[n - 1 - i];
-    return n;
+    fc_text text = fc_text_at(out, FC_STREAM_ID_TEXT_MAX);
+    fc_text_u64(&text, id.ms);
+    FC_TEXT_LIT(&text, "-");
+    fc_text_u64(&text, id.seq);
+    return fc_text_len(&text);
 }
 
-size_t stream_id_write(char out[STREAM_ID_TEXT_MAX], stream_id id)
-{
-    size_t n = write_number(out, id.ms);
-    out[n++] = '-';
-    return n + write_number(out + n, id.seq);
-}
-
-/* --- encoding of an entry: its ID, the number of fields and values, and those strings --- */
+/* --- encoding of an entry: its ID, the number of fields and values, and those strings ----------------------------- */
 
 static stream_id id_of(fc_slice item) { return (stream_id){fc_get64(item.p), fc_get64(item.p + 8)}; }
 
@@ -82,7 +73,7 @@ static bool is_valid(fc_slice item)
     const char *end = item.p + item.n, *p = item.n > ID_BYTES ? fc_get_varint(item.p + ID_BYTES, end, &count) : NULL;
     fc_slice text;
     for (; p != NULL && count > 0; count--)
-        p = read_text(p, end, &text);
+        p = fc_get_slice(p, end, &text);
     return p == end;
 }
 
@@ -145,14 +136,14 @@ void stream_reply(const list *l, list_pos where, fc_resp_out *out)
 {
     fc_slice item = list_get(l, where), text = {NULL, 0};
     const char *end = item.p + item.n;
-    char id[STREAM_ID_TEXT_MAX];
+    char id[FC_STREAM_ID_TEXT_MAX];
     uint64_t count = 0;
     const char *p = fc_get_varint(item.p + ID_BYTES, end, &count);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
     fc_resp_put_blob(out, id, stream_id_write(id, id_of(item)));
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
     for (; count > 0; count--) {
-        p = read_text(p, end, &text);
+        p = fc_get_slice(p, end, &text);
         fc_resp_put_blob(out, text.p, text.n);
     }
 }

@@ -14,7 +14,6 @@ typedef struct stream_id {
 
 #define STREAM_ID_MIN ((stream_id){0, 0})
 #define STREAM_ID_MAX ((stream_id){UINT64_MAX, UINT64_MAX})
-#define STREAM_ID_TEXT_MAX FC_STREAM_ID_TEXT_MAX
 
 static inline int stream_compare(stream_id a, stream_id b)
 {
@@ -23,7 +22,7 @@ static inline int stream_compare(stream_id a, stream_id b)
 /* These functions increment or decrement an ID. They return false on overflow. */
 bool stream_id_increment(stream_id *id);
 bool stream_id_decrement(stream_id *id);
-size_t stream_id_write(char out[STREAM_ID_TEXT_MAX], stream_id id);
+size_t stream_id_write(char out[FC_STREAM_ID_TEXT_MAX], stream_id id);
 
 list *stream_new(void);
 /* Deserializes a stream from a snapshot. Returns NULL if the data is corrupt. */

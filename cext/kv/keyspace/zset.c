@@ -24,7 +24,7 @@ bool zset_free(void *value, uint32_t items)
     return true;
 }
 
-uint64_t zset_bytes(const void *value)
+static uint64_t zset_bytes(const void *value)
 {
     const zset *z = value;
     return sizeof *z +
@@ -353,7 +353,7 @@ static bool read_table(zset *z, const char *p, const char *end, uint32_t count)
         if ((size_t)(end - p) < sizeof score)
             return false;
         memcpy(&score, p, sizeof score);
-        p = read_text(p + sizeof score, end, &name);
+        p = fc_get_slice(p + sizeof score, end, &name);
         if (p == NULL || isnan(score) || members_find(z->table, name))
             return false;
         add_ranked(z, name, score);

@@ -29,7 +29,6 @@ typedef struct zset_item {
 zset *zset_new(const fc_hash_key *key);
 /* Frees up to `items` members, and finally the set itself. Returns false if another call is needed. */
 bool zset_free(void *z, uint32_t items);
-uint64_t zset_bytes(const void *z);
 
 static inline uint32_t zset_count(const zset *z) { return z->pack ? z->pack->count : z->table->count; }
 

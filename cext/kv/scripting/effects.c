@@ -95,7 +95,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         return;
     uint64_t started_ns = writes ? kvs_coarse_ns() : 0;
     if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* XREAD does not block in a script. */
-        kvs_reply_null_array(out);
+        fc_resp_put_null_array(out);
     if (writes && fc_keyspace_trial_stats(k).changes != before.changes && !is_oom_error(out)) {
         /* Relax the memory limit after the first write, so that a script rarely fails halfway. */
         x->memory = kvs_transaction_memory_limits(x->batch_memory);
@@ -112,7 +112,7 @@ void kvs_script_publish(scripts *x, const fc_slice *args)
         require_memory(kvs_args_pack(&x->output->unlogged, args, 3));
 }
 
-/* --- tentative execution of a batch --- */
+/* --- tentative execution of a batch ------------------------------------------------------------------------------- */
 
 static script_result begin_result(scripts *x, const item *it)
 {
@@ -347,9 +347,9 @@ static void end_trial(scripts *x)
         if (s->host)
             fc_raft_group_pause(s->scripting->replica.group, false);
         kvs_clients_release_all_held(s); /* Let waiting clients run before the next batch of scripts starts. */
-        FOR_SHARDS(s, sh)
-        if (shard_is_busy(sh))
-            fc_loop_later(s->loop, &sh->propose);
+        FOR_SHARDS (s, sh)
+            if (shard_is_busy(sh))
+                fc_loop_later(s->loop, &sh->propose);
     }
     s->scripting = NULL;
     x->stop = NULL;
@@ -413,7 +413,8 @@ scripts *kvs_scripts_of(server *s)
     }
     x->s = s;
     x->resume.fn = continue_trial;
-    x->out = x->reply = /* Use a minimum buffer limit, so that an error reply always fits. */
+    /* Use a minimum buffer limit, so that an error reply always fits. */
+    x->out = x->reply =
         fc_resp_out_growing(s->settings.output_bytes > RETAINED_BYTES ? s->settings.output_bytes : RETAINED_BYTES, 2);
     return s->scripts = x;
 }

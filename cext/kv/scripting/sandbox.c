@@ -41,7 +41,7 @@ static const char PRELUDE[] =
 /* Calls the standard library function that the current wrapper replaces, which is stored in its first upvalue. */
 static int call_original(lua_State *L) { return lua_tocfunction(L, lua_upvalueindex(1))(L); }
 
-/* --- Lua's base library --- */
+/* --- Lua's base library ------------------------------------------------------------------------------------------- */
 
 /* Replaces unpack(), whose result count can overflow in Lua 5.1.5 (CVE-2025-46817). */
 static int base_unpack(lua_State *L)
@@ -93,7 +93,7 @@ static int base_xpcall(lua_State *L)
     return lua_gettop(L);
 }
 
-/* --- Lua's table library --- */
+/* --- Lua's table library ------------------------------------------------------------------------------------------ */
 
 /* Raises an error if argument 1 is a read-only table, and otherwise returns its length. This check is needed because
  * the table library bypasses __newindex. */

@@ -165,7 +165,7 @@ bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_m
  * later write may have a timestamp before `now_ms`. */
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns);
 
-/* --- trials: tentative execution with rollback --- */
+/* --- trials: tentative execution with rollback -------------------------------------------------------------------- */
 
 /* Starts a trial: commands run as usual until fc_keyspace_trial_rollback reverses all their changes. Meanwhile
  * fc_keyspace_ops.ready is not called, fc_keyspace_sweep does nothing, fc_keyspace_stats_of reports the state before
