@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "fc/base/md5.h"
+#include "fc/base/slice.h"
 
 #define KETAMA_DIGESTS 40u /* MD5 digests per node of average weight. Each yields four points. */
 
@@ -34,10 +35,8 @@ typedef struct named_node {
 
 static int by_name(const void *a, const void *b)
 {
-    const fc_slice *x = &((const named_node *)a)->name, *y = &((const named_node *)b)->name;
-    size_t common = x->n < y->n ? x->n : y->n;
-    int order = common > 0 ? memcmp(x->p, y->p, common) : 0;
-    return order != 0 ? order : (x->n > y->n) - (x->n < y->n);
+    const named_node *x = a, *y = b;
+    return fc_slice_compare(x->name, y->name);
 }
 
 static int by_position(const void *a, const void *b)

@@ -84,12 +84,12 @@ static void write_token(writer *w, const fc_resp_token *t)
         REQUIRE(w->depth < sizeof w->streamed);
         w->streamed[w->depth++] = t->streamed;
         if (t->streamed)
-            fc_resp_put_stream(&w->out, (char)t->type);
+            fc_resp_put_raw(&w->out, (char[]){(char)t->type, '?', '\r', '\n'}, 4);
         else
             fc_resp_put_aggregate(&w->out, (char)t->type, t->count);
         break;
     case FC_RESP_END:
-        fc_resp_put_end(&w->out, FC_RESP_ARRAY);
+        fc_resp_put_raw(&w->out, ".\r\n", 3);
         break;
     case FC_RESP_PART:
         if (t->text.n == 0) {

@@ -44,6 +44,33 @@ static member member_of(fc_slice name)
     return USER_DEFINED;
 }
 
+/* Parses an optionally negative integer of at most 9 digits. */
+static bool read_number(fc_slice text, int32_t *number)
+{
+    size_t sign = text.p[0] == '-';
+    if (text.n - sign > 9)
+        return false;
+    int32_t value = 0;
+    for (size_t i = sign; i < text.n; i++) {
+        if (text.p[i] < '0' || text.p[i] > '9')
+            return false;
+        value = value * 10 + (text.p[i] - '0');
+    }
+    *number = sign ? -value : value;
+    return true;
+}
+
+/* Trims whitespace and commas from both ends of a sequence of JSON object members. */
+static fc_slice trimmed(const char *p, const char *end)
+{
+    p = fc_json_skip_space(p, end);
+    if (p < end && *p == ',')
+        p = fc_json_skip_space(p + 1, end);
+    while (end > p && (fc_json_skip_space(end - 1, end) == end || end[-1] == ','))
+        end--;
+    return (fc_slice){p, (size_t)(end - p)};
+}
+
 /* Reads `priority` from a job's `custom` JSON object. Returns false if the object has any other key that the broker
  * interprets. */
 static bool read_custom(fc_slice text, fc_jobtext *job)
@@ -67,23 +94,14 @@ static bool read_custom(fc_slice text, fc_jobtext *job)
         if (memchr(name.p, '\\', name.n) != NULL)
             return false;
         if (equals(name, "priority")) {
-            unsigned number = 0;
-            for (size_t i = 0; i < value.n; i++) {
-                if (value.p[i] < '0' || value.p[i] > '9' || value.n > 3)
-                    return false;
-                number = number * 10 + (unsigned)(value.p[i] - '0');
-            }
-            if (seen || number > 255)
+            int32_t number;
+            if (seen || value.p[0] == '-' || !read_number(value, &number) || number > 255)
                 return false;
             seen = true;
             job->priority = (uint8_t)number;
         }
     }
-    p = fc_json_skip_space(text.p + 1, end - 1);
-    const char *last = end - 1;
-    while (last > p && fc_json_skip_space(last - 1, last) == last)
-        last--;
-    job->custom = (fc_slice){p, (size_t)(last - p)};
+    job->custom = trimmed(text.p + 1, end - 1);
     return true;
 }
 
@@ -96,22 +114,6 @@ static bool read_name(fc_slice text, fc_slice *name)
     for (size_t i = 0; i < name->n; i++)
         if (name->p[i] < 0x20 || name->p[i] > 0x7e || name->p[i] == '\\')
             return false;
-    return true;
-}
-
-/* Parses an optionally negative integer of at most 9 digits. */
-static bool read_number(fc_slice text, int32_t *number)
-{
-    size_t sign = text.p[0] == '-';
-    if (text.n - sign > 9)
-        return false;
-    int32_t value = 0;
-    for (size_t i = sign; i < text.n; i++) {
-        if (text.p[i] < '0' || text.p[i] > '9')
-            return false;
-        value = value * 10 + (text.p[i] - '0');
-    }
-    *number = sign ? -value : value;
     return true;
 }
 
@@ -144,17 +146,6 @@ static bool read_member(member which, fc_slice value, fc_jobtext *job)
     default:
         return false;
     }
-}
-
-/* Trims whitespace and commas from both ends of a sequence of JSON object members. */
-static fc_slice trimmed(const char *p, const char *end)
-{
-    p = fc_json_skip_space(p, end);
-    if (p < end && *p == ',')
-        p = fc_json_skip_space(p + 1, end);
-    while (end > p && (fc_json_skip_space(end - 1, end) == end || end[-1] == ','))
-        end--;
-    return (fc_slice){p, (size_t)(end - p)};
 }
 
 const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
@@ -191,8 +182,7 @@ const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
     return p;
 }
 
-/* --- msgpack -------------------------------------------------------------------------------------------------------
- */
+/* --- msgpack ------------------------------------------------------------------------------------------------------ */
 
 #define MEMBERS 11 /* Number of fields in the msgpack array of a Job. The remaining fields take their defaults. */
 
@@ -206,9 +196,7 @@ static char *put_big(char *out, uint8_t head, uint64_t value, size_t bytes)
 
 static char *put_number(char *out, int64_t value)
 {
-    if (value < 0) /* The only negative value is -1. */
-        *out++ = (char)value;
-    else if (value < 128)
+    if (value < 128) /* The only negative value is -1, which also fits in one byte (fixint). */
         *out++ = (char)value;
     else if (value < 256)
         return put_big(out, 0xcc, (uint64_t)value, 1);

@@ -2,6 +2,8 @@
 
 #include <string.h>
 
+#include "fc/base/slice.h"
+
 /* Return whether `c` needs special handling in a JSON string: a quote, backslash or control character. */
 static inline bool is_special(char c) { return (uint8_t)c < 0x20 || c == '"' || c == '\\'; }
 
@@ -9,8 +11,7 @@ static int hex4(const char *p)
 {
     int value = 0;
     for (int i = 0; i < 4; i++) {
-        char c = p[i], lower = (char)(c | 0x20);
-        int digit = c >= '0' && c <= '9' ? c - '0' : lower >= 'a' && lower <= 'f' ? lower - 'a' + 10 : -1;
+        int digit = fc_hex_value(p[i]);
         if (digit < 0)
             return -1;
         value = value << 4 | digit;
@@ -175,26 +176,16 @@ const char *fc_json_value(const char *p, const char *end, fc_slice *value)
     }
 }
 
-/* Advances to the next item. At the end of the container, consumes the bracket and sets value->p to NULL. */
-static const char *next_of(const char *p, const char *end, bool first, char close, fc_slice *value)
+const char *fc_json_member(const char *p, const char *end, bool first, fc_slice *name, fc_slice *value)
 {
     *value = (fc_slice){NULL, 0};
     p = fc_json_skip_space(p, end);
     if (p == end)
         return NULL;
-    if (*p == close)
+    if (*p == '}')
         return p + 1;
-    value->p = p; /* A non-NULL value->p tells the caller that the array or object has another item. */
-    if (first)
-        return p;
-    return *p == ',' ? p + 1 : NULL;
-}
-
-const char *fc_json_member(const char *p, const char *end, bool first, fc_slice *name, fc_slice *value)
-{
-    p = next_of(p, end, first, '}', value);
-    if (p == NULL || value->p == NULL)
-        return p;
-    p = name_of(p, end, name);
+    if (!first && *p != ',')
+        return NULL;
+    p = name_of(first ? p : p + 1, end, name);
     return p == NULL ? NULL : fc_json_value(p, end, value);
 }

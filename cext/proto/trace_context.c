@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "fc/base/bytes.h"
+
 static const char DIGITS[] = "0123456789abcdef";
 
 static int digit(char c)
@@ -43,9 +45,7 @@ bool fc_traceparent_read(fc_trace *trace, fc_slice value)
         (!decode_nonzero_hex(p + 53, flags, 1) && memcmp(p + 53, "00", 2) != 0))
         return false;
     memcpy(trace->id, id, sizeof id);
-    trace->parent = 0;
-    for (int i = 0; i < 8; i++)
-        trace->parent = trace->parent << 8 | parent[i];
+    trace->parent = fc_load_be64(parent);
     trace->sampled = flags[0] & 1;
     return true;
 }

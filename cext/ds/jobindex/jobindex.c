@@ -7,7 +7,7 @@
 /* Bytes reserved for the skip list blocks that one insertion may allocate. */
 #define BLOCKS_RESERVE 1024u
 
-/* --- entries ---------------------------------------------------------------------------------------------------- */
+/* --- entries ------------------------------------------------------------------------------------------------------ */
 
 void job_read_entry(const fc_jobindex *ix, uint32_t entry, fc_job *job)
 {
@@ -41,7 +41,7 @@ static job_key copy_key(fc_slice key)
     return k;
 }
 
-/* --- ids -------------------------------------------------------------------------------------------------------- */
+/* --- ids ---------------------------------------------------------------------------------------------------------- */
 
 uint64_t job_hash(const fc_jobindex *ix, fc_job_id id)
 {
@@ -74,7 +74,7 @@ bool fc_jobindex_get(const fc_jobindex *ix, fc_job_id id, fc_job *job)
     return job_queue_at(ix, job->queue) != NULL;
 }
 
-/* --- adding and removing jobs --- */
+/* --- adding and removing jobs ------------------------------------------------------------------------------------- */
 
 void job_unindex(fc_jobindex *ix, const fc_job *job)
 {
@@ -188,7 +188,7 @@ int fc_jobindex_move(fc_jobindex *ix, const fc_job *job, uint32_t queue, uint32_
     return 0;
 }
 
-/* --- iteration --- */
+/* --- iteration ---------------------------------------------------------------------------------------------------- */
 
 uint32_t fc_jobindex_cursor(const fc_jobindex *ix, const fc_job *job, char key[FC_JOB_KEY_MAX])
 {
@@ -236,7 +236,7 @@ bool fc_jobindex_seek_due(const fc_jobindex *ix, bool due, uint64_t now, fc_job 
     return true;
 }
 
-/* --- lifecycle and statistics --- */
+/* --- lifecycle and statistics ------------------------------------------------------------------------------------- */
 
 /* Initial size of the skip list, which doubles as needed. */
 #define INITIAL_BYTES 65536u
@@ -317,7 +317,7 @@ const char *fc_jobindex_strerror(int64_t error)
     }
 }
 
-/* --- for tests -------------------------------------------------------------------------------------------------- */
+/* --- for tests ---------------------------------------------------------------------------------------------------- */
 
 /* Verify a queue's priority bands against its jobs, and add the job count to `*walked`. */
 static const char *check_queue(const fc_jobindex *ix, const job_queue *q, uint64_t *walked)

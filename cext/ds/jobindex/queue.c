@@ -1,8 +1,9 @@
 #include <stdlib.h>
 
+#include "fc/base/slice.h"
 #include "internal.h"
 
-/* --- bands: the jobs of one queue and priority --- */
+/* --- bands: the jobs of one queue and priority -------------------------------------------------------------------- */
 
 /* Return how many of the priorities in use in the queue are higher than `priority`. */
 static uint16_t rank_of(const job_queue *q, uint8_t priority)
@@ -46,8 +47,7 @@ static bool sorts_before(const fc_jobindex *ix, uint32_t entry, uint32_t other)
     fc_skiplist_item a, b;
     fc_skiplist_entry(&ix->list, entry, &a);
     fc_skiplist_entry(&ix->list, other, &b);
-    int order = memcmp(a.key.p, b.key.p, a.key.n < b.key.n ? a.key.n : b.key.n);
-    return order != 0 ? order < 0 : a.key.n < b.key.n;
+    return fc_slice_compare(a.key, b.key) < 0;
 }
 
 void job_queue_add(fc_jobindex *ix, job_queue *q, const fc_job *job)
@@ -90,7 +90,7 @@ void job_queue_remove(fc_jobindex *ix, job_queue *q, uint8_t priority, uint32_t 
     }
 }
 
-/* --- queues ----------------------------------------------------------------------------------------------------- */
+/* --- queues ------------------------------------------------------------------------------------------------------- */
 
 static bool same_name(const void *owner, uint32_t ref, const void *key)
 {
@@ -181,7 +181,7 @@ int64_t fc_jobindex_next_queue(const fc_jobindex *ix, uint32_t queue)
     return FC_JOBINDEX_EABSENT;
 }
 
-/* --- dropping --------------------------------------------------------------------------------------------------- */
+/* --- dropping ----------------------------------------------------------------------------------------------------- */
 
 uint64_t fc_jobindex_drop_queue(fc_jobindex *ix, uint32_t queue)
 {
@@ -236,7 +236,7 @@ uint64_t fc_jobindex_purge(fc_jobindex *ix, uint64_t n)
     return ix->dropped;
 }
 
-/* --- settings and statistics --- */
+/* --- settings and statistics -------------------------------------------------------------------------------------- */
 
 fc_slice fc_jobindex_name(const fc_jobindex *ix, uint32_t queue)
 {

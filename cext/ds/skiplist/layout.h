@@ -71,6 +71,7 @@ _Static_assert(offsetof(skip_block, refs) % 8 == 0 && offsetof(skip_block, pad) 
 /* Size of a cache line, to which blocks are aligned, in 8-byte units. A search reads three lines of a block, or five if
  * the first 8 key bytes do not decide it. */
 #define SKIP_LINE_UNITS 8u
+#define SKIP_HEAD_UNITS ((sizeof(skip_head) + 63) / 64 * SKIP_LINE_UNITS)
 #define SKIP_LEAF_UNITS 40u
 #define SKIP_INNER_UNITS 48u
 _Static_assert(offsetof(skip_block, counts) == SKIP_LEAF_UNITS * 8, "SKIP_LEAF_UNITS must match the leaf size");
@@ -108,6 +109,12 @@ static inline uint64_t *skip_at(const fc_skiplist *l, uint32_t ref)
 static inline skip_block *skip_block_at(const fc_skiplist *l, uint32_t ref)
 {
     return (skip_block *)(void *)skip_at(l, ref);
+}
+
+static inline uint64_t skip_entry_units(const fc_skiplist *l, uint32_t ref)
+{
+    uint64_t lengths = *skip_at(l, ref);
+    return SKIP_ENTRY_UNITS((uint32_t)lengths, lengths >> 32);
 }
 
 static inline unsigned skip_count(uint64_t order) { return (unsigned)(order >> 56); }
@@ -164,7 +171,6 @@ void skip_free_block(fc_skiplist *l, uint32_t ref);
 /* Add a chunk to the general free lists. No reader may still rely on its contents. */
 void skip_release(fc_skiplist *l, uint32_t ref, uint64_t units);
 void skip_reset_free_lists(fc_skiplist *l);
-void skip_init(fc_skiplist *l, uint64_t tag);
 
 /* --- slot.c --- */
 

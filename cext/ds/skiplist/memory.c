@@ -47,14 +47,14 @@ static bool grow(fc_skiplist *l, uint64_t need)
     return true;
 }
 
-void skip_init(fc_skiplist *l, uint64_t tag)
+static void skip_init(fc_skiplist *l, uint64_t tag)
 {
     skip_head *h = skip_head_of(l);
     h->layout = SKIP_VERSION;
     h->tag = tag;
     h->size = l->size;
     h->count = 0;
-    h->top = (uint32_t)((sizeof *h + 63) / 64 * 8);
+    h->top = SKIP_HEAD_UNITS;
     h->used = (uint64_t)h->top * 8;
     h->root = skip_alloc_block(l, 0);
 }

@@ -1,5 +1,6 @@
 #include <stdlib.h>
 
+#include "fc/base/slice.h"
 #include "layout.h"
 
 /* Mark-and-sweep bitmap with one bit per 8-byte unit. */
@@ -20,12 +21,6 @@ static bool mark(marks *m, uint32_t ref, uint64_t units)
     }
     m->units += units;
     return true;
-}
-
-static uint64_t entry_units(const fc_skiplist *l, uint32_t ref)
-{
-    uint64_t lengths = *skip_at(l, ref);
-    return SKIP_ENTRY_UNITS((uint32_t)lengths, lengths >> 32);
 }
 
 static skip_probe probe_of_entry(const fc_skiplist *l, uint32_t ref)
@@ -79,7 +74,7 @@ static bool mark_leaves(const fc_skiplist *l, marks *m, uint64_t *keys)
             return false;
         for (unsigned i = 0; i < skip_count(b->order); i++, ++*keys) {
             uint32_t entry = skip_read_slot(b, i).ref;
-            if (!mark(m, entry, entry_units(l, entry)))
+            if (!mark(m, entry, skip_entry_units(l, entry)))
                 return false;
         }
     }
@@ -99,7 +94,7 @@ static bool mark_inners(const fc_skiplist *l, marks *m)
 static void sweep(fc_skiplist *l, const marks *m)
 {
     skip_head *h = skip_head_of(l);
-    uint64_t unit = (sizeof *h + 63) / 64 * 8, end = h->top;
+    uint64_t unit = SKIP_HEAD_UNITS, end = h->top;
     skip_reset_free_lists(l);
     h->used = (unit + m->units) * 8;
     while (unit < end) {
@@ -209,7 +204,7 @@ int skip_recover(fc_skiplist *l)
 void fc_skiplist_clear(fc_skiplist *l)
 {
     skip_head *h = skip_head_of(l);
-    uint32_t ref = leftmost(l, 0), begin = (uint32_t)((sizeof *h + 63) / 64 * 8);
+    uint32_t ref = leftmost(l, 0), begin = SKIP_HEAD_UNITS;
     skip_block *b = skip_block_at(l, ref);
     STORE(&h->root, ref);
     STORE(&b->next, 0);
@@ -239,7 +234,8 @@ static const char *check_order(const fc_skiplist *l, const skip_block *b, uint32
 
 static const char *check_leaves(const fc_skiplist *l)
 {
-    uint32_t before = 0, last = 0;
+    uint32_t before = 0;
+    fc_slice last = {NULL, 0};
     for (uint32_t ref = leftmost(l, 0); ref; before = ref, ref = skip_block_at(l, ref)->next) {
         const skip_block *b = skip_block_at(l, ref);
         const char *error = check_order(l, b, 0);
@@ -252,14 +248,10 @@ static const char *check_leaves(const fc_skiplist *l)
             skip_probe k = probe_of_entry(l, v.ref);
             if (k.first != v.first || k.second != v.second || k.length != v.length)
                 return "a slot's key prefix does not match its entry";
-            if (last) {
-                const uint64_t *e = skip_at(l, last);
-                size_t n = (uint32_t)*e < k.n ? (uint32_t)*e : k.n;
-                int c = memcmp(e + 1, k.p, n);
-                if (c > 0 || (c == 0 && (uint32_t)*e >= k.n))
-                    return "keys are out of order";
-            }
-            last = v.ref;
+            fc_slice key = {k.p, k.n};
+            if (last.p && fc_slice_compare(last, key) >= 0)
+                return "keys are out of order";
+            last = key;
         }
     }
     return NULL;
@@ -301,7 +293,7 @@ const char *fc_skiplist_check(const fc_skiplist *l)
     if (error)
         return error;
     marks m = {.bits = calloc(1, h->top / 8 + 1)};
-    uint64_t keys = 0, begin = (sizeof *h + 63) / 64 * 8;
+    uint64_t keys = 0, begin = SKIP_HEAD_UNITS;
     if (!m.bits)
         return "out of memory during the consistency check";
     if (!mark_leaves(l, &m, &keys) || !mark_inners(l, &m))

@@ -143,13 +143,9 @@ static uint32_t make_entry(fc_skiplist *l, fc_slice key, fc_slice value)
     return ref;
 }
 
-static void free_entry(fc_skiplist *l, uint32_t ref)
-{
-    uint64_t lengths = *skip_at(l, ref);
-    skip_free(l, ref, SKIP_ENTRY_UNITS((uint32_t)lengths, lengths >> 32));
-}
+static void free_entry(fc_skiplist *l, uint32_t ref) { skip_free(l, ref, skip_entry_units(l, ref)); }
 
-static void decode_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *item)
+void fc_skiplist_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *item)
 {
     const uint64_t *e = skip_at(l, ref);
     uint32_t n = (uint32_t)*e;
@@ -185,7 +181,7 @@ static int insert_at(fc_skiplist *l, path *at, const skip_probe *k, fc_slice key
     add_to_counts(l, at, level + 1, 1);
     STORE(&skip_head_of(l)->count, skip_head_of(l)->count + 1);
     if (inserted)
-        decode_entry(l, entry, inserted);
+        fc_skiplist_entry(l, entry, inserted);
     return 1;
 }
 
@@ -228,7 +224,7 @@ int fc_skiplist_insert(fc_skiplist *l, fc_slice key, fc_slice value, fc_skiplist
     if (!at.exact)
         return insert_at(l, &at, &k, key, value, found);
     if (found)
-        decode_entry(l, skip_read_slot(block_of(l, &at, 0), at.rank[0]).ref, found);
+        fc_skiplist_entry(l, skip_read_slot(block_of(l, &at, 0), at.rank[0]).ref, found);
     return 0;
 }
 
@@ -301,7 +297,7 @@ static void remove_at(fc_skiplist *l, path *at, fc_skiplist_item *removed)
     skip_block *b = block_of(l, at, 0);
     uint32_t entry = skip_read_slot(b, at->rank[0]).ref;
     if (removed)
-        decode_entry(l, entry, removed);
+        fc_skiplist_entry(l, entry, removed);
     STORE(&skip_head_of(l)->count, skip_head_of(l)->count - 1);
     skip_remove_slot(b, at->rank[0]);
     add_to_counts(l, at, 1, UINT32_MAX);
@@ -314,8 +310,6 @@ uint32_t fc_skiplist_ref(const fc_skiplist *l, const fc_skiplist_item *item)
 {
     return (uint32_t)((uint64_t)(item->key.p - l->base) / 8 - 1);
 }
-
-void fc_skiplist_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *item) { decode_entry(l, ref, item); }
 
 int fc_skiplist_remove(fc_skiplist *l, fc_slice key, fc_skiplist_item *removed)
 {
@@ -366,6 +360,6 @@ bool fc_skiplist_at(const fc_skiplist *l, uint64_t index, fc_skiplist_cursor *c)
     c->generation = h->generation;
     c->slot = (uint8_t)skip_slot(b->order, (unsigned)index);
     c->entry = b->refs[c->slot];
-    decode_entry(l, c->entry, &c->item);
+    fc_skiplist_entry(l, c->entry, &c->item);
     return true;
 }

@@ -44,39 +44,14 @@ static bool is_decimal(const char *p, size_t n)
     return at == n;
 }
 
-/* Powers of five up to 5**27, the largest that fits in 64 bits. */
+/* Powers of five up to 5**18, because short_decimal accepts at most 18 decimal places. */
 static const uint64_t FIVES[] = {
-    1ull,
-    5ull,
-    25ull,
-    125ull,
-    625ull,
-    3125ull,
-    15625ull,
-    78125ull,
-    390625ull,
-    1953125ull,
-    9765625ull,
-    48828125ull,
-    244140625ull,
-    1220703125ull,
-    6103515625ull,
-    30517578125ull,
-    152587890625ull,
-    762939453125ull,
-    3814697265625ull,
-    19073486328125ull,
-    95367431640625ull,
-    476837158203125ull,
-    2384185791015625ull,
-    11920928955078125ull,
-    59604644775390625ull,
-    298023223876953125ull,
-    1490116119384765625ull,
-    7450580596923828125ull,
+    1ull,          5ull,           25ull,           125ull,          625ull,           3125ull,      15625ull,
+    78125ull,      390625ull,      1953125ull,      9765625ull,      48828125ull,      244140625ull, 1220703125ull,
+    6103515625ull, 30517578125ull, 152587890625ull, 762939453125ull, 3814697265625ull,
 };
 
-/* Returns the double nearest to w / 10**decimals, for decimals <= 27, three times faster than strtod. It divides by
+/* Returns the double nearest to w / 10**decimals, for decimals <= 18, three times faster than strtod. It divides by
  * 5**decimals in 128 bits, rounds by the remainder, and moves the powers of two into the exponent. No result is
  * subnormal. */
 static double scale_decimal(uint64_t w, unsigned decimals)

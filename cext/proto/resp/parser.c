@@ -52,7 +52,14 @@ static inline step more(fc_resp_parser *r, size_t need)
     return FC_STEP_MORE;
 }
 
-/* --- the stack of open aggregates --- */
+/* Records why a value could not be parsed. If `found` is FC_STEP_MORE, it needs more than its `have` buffered bytes.
+ * Otherwise it is invalid, with `error` at offset `at`. Returns `found`. */
+static inline step more_or_fail(fc_resp_parser *r, step found, size_t have, fc_resp_error error, size_t at)
+{
+    return found == FC_STEP_MORE ? more(r, have + 1) : fail(r, error, at);
+}
+
+/* --- the stack of open aggregates --------------------------------------------------------------------------------- */
 
 /* Counts a completed value in its parent and closes the aggregates that it completes. Returns true if the top-level
  * value is complete. */
@@ -144,16 +151,12 @@ static step text(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp
 static step integer(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp_token *t)
 {
     size_t end = *at + 1;
-    switch (fc_resp_integer(p, n, &end, &t->integer)) {
-    case FC_STEP_OK:
-        t->text = (fc_slice){p + *at + 1, end - *at - 3};
-        *at = end;
-        return FC_STEP_OK;
-    case FC_STEP_MORE:
-        return more(r, n - *at + 1);
-    default:
-        return fail(r, FC_RESP_BAD_INTEGER, end);
-    }
+    step found = fc_resp_integer(p, n, &end, &t->integer);
+    if (found != FC_STEP_OK)
+        return more_or_fail(r, found, n - *at, FC_RESP_BAD_INTEGER, end);
+    t->text = (fc_slice){p + *at + 1, end - *at - 3};
+    *at = end;
+    return FC_STEP_OK;
 }
 
 /* Parses a RESP3 null ("_\r\n") or boolean ("#t\r\n" or "#f\r\n"). */
@@ -167,15 +170,12 @@ static step fixed(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_res
             return fail(r, FC_RESP_BAD_BOOLEAN, end);
         t->integer = p[end++] == 't';
     }
-    switch (fc_resp_crlf(p, n, &end)) {
-    case FC_STEP_OK:
-        *at = end;
-        return FC_STEP_OK;
-    case FC_STEP_MORE:
-        return more(r, n - *at + 1);
-    default:
-        return fail(r, t->type == FC_RESP_BOOLEAN ? FC_RESP_BAD_BOOLEAN : FC_RESP_BAD_NULL, end);
-    }
+    step found = fc_resp_crlf(p, n, &end);
+    if (found != FC_STEP_OK)
+        return more_or_fail(r, found, n - *at, t->type == FC_RESP_BOOLEAN ? FC_RESP_BAD_BOOLEAN : FC_RESP_BAD_NULL,
+                            end);
+    *at = end;
+    return FC_STEP_OK;
 }
 
 enum { COUNTED, STREAMED, NULL_LENGTH };
@@ -208,18 +208,9 @@ static step length(fc_resp_parser *r, const char *p, size_t n, size_t *at, uint6
         end++;
         found = fc_resp_crlf(p, n, &end);
     }
-    if (found == FC_STEP_OK)
-        *at = end;
-    else if (found == FC_STEP_MORE)
-        return more(r, n - *at + 1);
-    else
-        return fail(r, FC_RESP_BAD_LENGTH, end);
-    return found;
-}
-
-static step null(fc_resp_token *t)
-{
-    t->type = FC_RESP_NULL;
+    if (found != FC_STEP_OK)
+        return more_or_fail(r, found, n - *at, FC_RESP_BAD_LENGTH, end);
+    *at = end;
     return FC_STEP_OK;
 }
 
@@ -269,7 +260,8 @@ static step blob(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp
         return found;
     if (kind == NULL_LENGTH) {
         *at = data;
-        return null(t);
+        t->type = FC_RESP_NULL;
+        return FC_STEP_OK;
     }
     if (kind == STREAMED) {
         t->streamed = true;
@@ -304,7 +296,8 @@ static step aggregate(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc
         return found;
     if (kind == NULL_LENGTH) {
         *at = end;
-        return null(t);
+        t->type = FC_RESP_NULL;
+        return FC_STEP_OK;
     }
     bool pairs = t->type == FC_RESP_MAP || t->type == FC_RESP_ATTRIBUTE, streamed = kind == STREAMED;
     uint64_t limit = r->limits.elements_max;
@@ -331,17 +324,13 @@ static step stream_end(fc_resp_parser *r, const char *p, size_t n, size_t *at, f
     if (!top || !top->streamed || top->half || r->attributed)
         return fail(r, FC_RESP_BAD_STREAM, *at);
     size_t end = *at + 1;
-    switch (fc_resp_crlf(p, n, &end)) {
-    case FC_STEP_OK:
-        r->depth--;
-        t->closes = 1;
-        *at = end;
-        return FC_STEP_OK;
-    case FC_STEP_MORE:
-        return more(r, n - *at + 1);
-    default:
-        return fail(r, FC_RESP_BAD_LINE_END, end);
-    }
+    step found = fc_resp_crlf(p, n, &end);
+    if (found != FC_STEP_OK)
+        return more_or_fail(r, found, n - *at, FC_RESP_BAD_LINE_END, end);
+    r->depth--;
+    t->closes = 1;
+    *at = end;
+    return FC_STEP_OK;
 }
 
 /* Returns whether another element would make a streamed aggregate exceed its limit. */
@@ -436,14 +425,9 @@ static outcome chunk(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_
     uint64_t count;
     if (p[*at] != ';')
         return (outcome)fail(r, FC_RESP_BAD_STREAM, *at);
-    switch (fc_resp_digits(p, n, &end, &count)) {
-    case FC_STEP_MORE:
-        return (outcome)more(r, n - *at + 1);
-    case FC_STEP_ERROR:
-        return (outcome)fail(r, FC_RESP_BAD_LENGTH, end);
-    default:
-        break;
-    }
+    step found = fc_resp_digits(p, n, &end, &count);
+    if (found != FC_STEP_OK)
+        return (outcome)more_or_fail(r, found, n - *at, FC_RESP_BAD_LENGTH, end);
     if (count > r->blob_allowance)
         return (outcome)fail(r, FC_RESP_BLOB_TOO_LONG, *at + 1);
     *at = end;
@@ -463,14 +447,9 @@ static outcome part(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_r
         *at += have;
         return part_token(t, p + begin, have, TOKEN);
     }
-    switch (fc_resp_crlf(p, n, &end)) {
-    case FC_STEP_MORE:
-        return (outcome)more(r, 2);
-    case FC_STEP_ERROR:
-        return (outcome)fail(r, FC_RESP_BAD_LINE_END, end);
-    default:
-        break;
-    }
+    step found = fc_resp_crlf(p, n, &end);
+    if (found != FC_STEP_OK)
+        return (outcome)more_or_fail(r, found, n - *at, FC_RESP_BAD_LINE_END, end);
     *at = end;
     bool counted = r->state == PART;
     r->state = counted ? VALUE : CHUNK;

@@ -191,29 +191,6 @@ void fc_resp_put_aggregate(fc_resp_out *out, char type, uint64_t count)
         out->n = (size_t)(put_head(out->p + out->n, type, count) - out->p);
 }
 
-void fc_resp_put_stream(fc_resp_out *out, char type)
-{
-    const char head[4] = {type, '?', '\r', '\n'};
-    if (out->protocol < 3)
-        out->failed = true;
-    else
-        fc_resp_put_raw(out, head, sizeof head);
-}
-
-void fc_resp_put_part(fc_resp_out *out, const char *p, size_t n)
-{
-    if (n)
-        put_string(out, FC_RESP_PART, NULL, 0, p, n);
-}
-
-void fc_resp_put_end(fc_resp_out *out, char type)
-{
-    if (type == FC_RESP_BLOB)
-        fc_resp_put_raw(out, ";0\r\n", 4);
-    else
-        fc_resp_put_raw(out, ".\r\n", 3);
-}
-
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
 static size_t digits_of(uint64_t v)

@@ -190,9 +190,10 @@ fc_deflate_result fc_deflater_run(fc_deflater *z, const char *p, size_t n, bool 
         return FC_DEFLATE_OK;
     if (out->len > begin) {
         out->len -= sizeof tail;
-    } else if (!fc_grow_add(out, tail, 1)) {
+    } else {
         /* zlib emits nothing for a repeated flush, so add an empty block (RFC 7692 7.2.3.6). */
-        return FC_DEFLATE_BIG;
+        if (!fc_grow_add(out, tail, 1))
+            return FC_DEFLATE_BIG;
     }
     if (!z->options.takeover)
         fc_deflater_reset(z);

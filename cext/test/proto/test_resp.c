@@ -413,15 +413,6 @@ static void test_writer_encodes_resp2_and_resp3(void)
     out = fc_resp_out_growing(1 << 20, 3);
     write_everything(&out);
     CHECK(!out.failed && out.n == sizeof three - 1 && memcmp(out.p, three, out.n) == 0);
-    out.n = 0;
-    fc_resp_put_stream(&out, FC_RESP_BLOB);
-    fc_resp_put_part(&out, "ab", 2);
-    fc_resp_put_part(&out, "", 0);
-    fc_resp_put_end(&out, FC_RESP_BLOB);
-    fc_resp_put_stream(&out, FC_RESP_ARRAY);
-    fc_resp_put_end(&out, FC_RESP_ARRAY);
-    static const char streams[] = "$?\r\n;2\r\nab\r\n;0\r\n*?\r\n.\r\n";
-    CHECK(!out.failed && out.n == sizeof streams - 1 && memcmp(out.p, streams, out.n) == 0);
     fc_resp_out_free(&out);
 }
 

@@ -90,7 +90,7 @@ void fc_jobindex_free(fc_jobindex *ix);
 /* Remove all jobs and queues and free their memory. Returns 0 or FC_JOBINDEX_ENOMEM. */
 int fc_jobindex_clear(fc_jobindex *ix);
 
-/* --- Queues. A queue's number is reused after the queue has been dropped and purged. --- */
+/* --- Queues. A queue's number is reused after the queue has been dropped and purged. ------------------------------ */
 
 /* Return the queue's number, creating it with weight 1 if needed. Fails with EQUEUES, EBYTES, ERANGE or ENOMEM. */
 int64_t fc_jobindex_queue(fc_jobindex *ix, fc_slice name);
@@ -117,7 +117,7 @@ uint64_t fc_jobindex_ready(const fc_jobindex *ix, uint32_t queue, uint64_t now);
 /* Return the queue's earliest run_at in O(1), or FC_JOB_NEVER if the queue is empty or paused. */
 uint64_t fc_jobindex_next_run_at(const fc_jobindex *ix, uint32_t queue);
 
-/* --- jobs ------------------------------------------------------------------------------------------------------- */
+/* --- jobs --------------------------------------------------------------------------------------------------------- */
 
 /* Add a job that is due at `run_at` milliseconds. Returns 0 or a negative FC_JOBINDEX_E* code. */
 int fc_jobindex_add(fc_jobindex *ix, fc_job_id id, uint32_t queue, uint32_t priority, uint64_t run_at);
@@ -139,7 +139,7 @@ bool fc_jobindex_seek_due(const fc_jobindex *ix, bool due, uint64_t now, fc_job 
 /* Write the job's pagination cursor to `key` and return its length. It stays valid after the job is removed. */
 uint32_t fc_jobindex_cursor(const fc_jobindex *ix, const fc_job *job, char key[FC_JOB_KEY_MAX]);
 
-/* --- claiming --------------------------------------------------------------------------------------------------- */
+/* --- claiming ----------------------------------------------------------------------------------------------------- */
 
 typedef enum fc_job_order { FC_JOB_FAIR = 0, FC_JOB_STRICT } fc_job_order;
 
@@ -149,7 +149,7 @@ bool fc_jobindex_next(const fc_jobindex *ix, const uint32_t *queues, size_t n, f
 /* Claim the job that fc_jobindex_next just returned: remove it and update the scheduling state. */
 void fc_jobindex_take(fc_jobindex *ix, const fc_job *job);
 
-/* --- statistics --- */
+/* --- statistics --------------------------------------------------------------------------------------------------- */
 
 uint64_t fc_jobindex_count(const fc_jobindex *ix);
 uint32_t fc_jobindex_queues(const fc_jobindex *ix);

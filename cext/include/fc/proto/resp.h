@@ -253,11 +253,6 @@ void fc_resp_put_big_number(fc_resp_out *out, const char *digits, size_t n);
 void fc_resp_put_verbatim(fc_resp_out *out, const char format[3], const char *p, size_t n);
 /* Writes the header of an aggregate with `count` elements or pairs. FC_RESP_ATTRIBUTE sets `failed` in RESP2. */
 void fc_resp_put_aggregate(fc_resp_out *out, char type, uint64_t count);
-/* Starts a streamed value of type '$', '*', '%' or '~'. Follow it with parts or elements, then fc_resp_put_end. Sets
- * `failed` in RESP2. */
-void fc_resp_put_stream(fc_resp_out *out, char type);
-void fc_resp_put_part(fc_resp_out *out, const char *p, size_t n);
-void fc_resp_put_end(fc_resp_out *out, char type);
 
 /* A command argument. To encode a command, allocate fc_resp_command_size bytes and call fc_resp_command_write. */
 typedef struct fc_resp_arg {
