@@ -34,7 +34,7 @@ int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
     return 0;
 }
 
-void kvs_checksum_cancel(shard *sh)
+static void end_checksum(shard *sh)
 {
     if (sh->checksum.running_index)
         fc_keyspace_snapshot_end(sh->keyspace);
@@ -46,7 +46,7 @@ static void step(shard *sh)
     if (fc_keyspace_checksum_next(sh->keyspace, STEP_BYTES, &sh->checksum.value))
         return;
     sh->checksum.index = sh->checksum.running_index;
-    kvs_checksum_cancel(sh);
+    end_checksum(sh);
 }
 
 static void on_timer(fc_timer *timer, void *ctx)
@@ -54,15 +54,15 @@ static void on_timer(fc_timer *timer, void *ctx)
     fc_loop *loop = ctx;
     server *s = FC_CONTAINER_OF(timer, server, checksum_timer);
     uint64_t until_ns = fc_monotonic_ns() + SLICE_NS;
-    FOR_SHARDS(s, sh)
-    while (sh->checksum.running_index) {
-        if (s->scripting != sh) /* Skip a shard with a running script, whose writes are not committed yet. */
-            step(sh);
-        if (s->scripting == sh || fc_monotonic_ns() >= until_ns) {
-            fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + PAUSE_MS);
-            return;
+    FOR_SHARDS (s, sh)
+        while (sh->checksum.running_index) {
+            if (s->scripting != sh) /* Skip a shard with a running script, whose writes are not committed yet. */
+                step(sh);
+            if (s->scripting == sh || fc_monotonic_ns() >= until_ns) {
+                fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + PAUSE_MS);
+                return;
+            }
         }
-    }
 }
 
 void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e)
@@ -71,7 +71,7 @@ void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e)
     if (e->entry.n != ENTRY_HEADER_BYTES || fc_get64(e->entry.p + 8) != CHECKSUM_MARK || sh->error ||
         !shard_is_committed(sh))
         return;
-    kvs_checksum_cancel(sh);
+    end_checksum(sh);
     if (fc_keyspace_checksum_begin(sh->keyspace, fc_get64(e->entry.p)) < 0)
         return;
     sh->checksum.running_index = e->index;

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/slice.h"
 #include "kv/server/commands/consistency.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
@@ -146,9 +147,7 @@ static fc_slice read_blob(const char **p, fc_slice *text)
 
 static int compare_ascending(const void *a, const void *b)
 {
-    fc_slice x = ((const range_item *)a)->text, y = ((const range_item *)b)->text;
-    int order = memcmp(x.p, y.p, x.n < y.n ? x.n : y.n);
-    return order ? order : (x.n > y.n) - (x.n < y.n);
+    return fc_slice_compare(((const range_item *)a)->text, ((const range_item *)b)->text);
 }
 
 static int compare_descending(const void *a, const void *b) { return compare_ascending(b, a); }

@@ -22,7 +22,7 @@ int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *init
         return -EINVAL;
     for (uint32_t i = 0; i < count; i++)
         members.all[i] = (fc_raft_member){initial_members[i], FC_RAFT_VOTER};
-    shard *sh = s->shards[number] ? s->shards[number] : kvs_shard_new(s, number);
+    shard *sh = kvs_shard_get_or_create(s, number);
     if (!sh)
         return -ENOMEM;
     if (sh->replica.group)
@@ -34,7 +34,7 @@ int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
 {
     if (!s->host || entry.group >= FC_KV_GROUPS_MAX)
         return -EINVAL;
-    shard *sh = s->shards[entry.group] ? s->shards[entry.group] : kvs_shard_new(s, (uint32_t)entry.group);
+    shard *sh = kvs_shard_get_or_create(s, (uint32_t)entry.group);
     if (sh && kvs_shard_skips(sh, entry.position, entry.term))
         return 0;
     fc_kv_entry_id *skipped = sh ? realloc(sh->skipped, (sh->skipped_count + 1) * sizeof *skipped) : NULL;
@@ -49,9 +49,9 @@ void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
 {
     if (!s->host || number >= FC_KV_GROUPS_MAX)
         return;
-    shard *sh = s->shards[number];
     /* A group may exist only in the Raft log. Create a temporary shard to delete it through. */
-    if (!sh && !(sh = kvs_shard_new(s, number)))
+    shard *sh = kvs_shard_get_or_create(s, number);
+    if (!sh)
         return;
     kvs_snapshot_cancel(sh);
     kvs_replica_drop(sh);
@@ -108,11 +108,10 @@ static void fill_member_status(const shard *sh, uint64_t last, fc_kv_group *g)
         bool is_self = g->members.all[i].id == s->settings.id;
         if (!is_self && !fc_raft_group_peer_of(sh->replica.group, g->members.all[i].id, &p))
             continue;
-        if (is_self || p.since_contact_ms < s->settings.election_ms)
-            g->up |= 1u << i;
-        if (is_self || (!p.needs_snapshot && p.match_index + READY_ENTRIES >= last &&
-                        p.since_contact_ms < s->settings.election_ms))
-            g->ready |= 1u << i;
+        bool up = is_self || p.since_contact_ms < s->settings.election_ms;
+        bool caught_up = is_self || (!p.needs_snapshot && p.match_index + READY_ENTRIES >= last);
+        g->up |= (uint32_t)up << i;
+        g->ready |= (uint32_t)(up && caught_up) << i;
     }
 }
 

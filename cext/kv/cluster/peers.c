@@ -56,7 +56,7 @@ void kvs_peers_remove(server *s, uint64_t id)
 
 static void name_of(uint64_t id, char name[41]) { snprintf(name, 41, "%040llx", (unsigned long long)id); }
 
-static node_view *view_of(server *s, uint32_t count, uint64_t id)
+node_view *kvs_find_node_view(server *s, uint32_t count, uint64_t id)
 {
     for (uint32_t i = 0; i < count; i++)
         if (s->node_views[i].id == id)
@@ -68,11 +68,11 @@ static void count_groups(server *s, uint32_t count)
 {
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
         const slot_group *g = &s->groups[number];
-        node_view *leader = g->replica_count ? view_of(s, count, kvs_leader_of(s, number)) : NULL;
+        node_view *leader = g->replica_count ? kvs_find_node_view(s, count, kvs_leader_of(s, number)) : NULL;
         if (leader)
             leader->leader_count++;
         for (uint32_t i = 0; i < g->replica_count; i++) {
-            node_view *node = view_of(s, count, g->replicas[i]);
+            node_view *node = kvs_find_node_view(s, count, g->replicas[i]);
             if (node)
                 node->replica_count++;
         }
@@ -134,11 +134,11 @@ static void send_leadership(server *s)
         return;
     char *p = s->peer_message.p;
     *p++ = PEER_LEADERSHIP;
-    FOR_SHARDS(s, sh)
-    if (sh->number && sh->replica.is_leader) {
-        p = fc_put_varint(p, sh->number);
-        p = fc_put_varint(p, fc_raft_group_status_of(sh->replica.group).raft.term);
-    }
+    FOR_SHARDS (s, sh)
+        if (sh->number && sh->replica.is_leader) {
+            p = fc_put_varint(p, sh->number);
+            p = fc_put_varint(p, fc_raft_group_status_of(sh->replica.group).raft.term);
+        }
     s->peer_message.len = (size_t)(p - s->peer_message.p);
     send_buffer(s, 0);
 }
@@ -232,11 +232,10 @@ static void on_leadership(server *s, uint64_t from, fc_slice text)
 
 static void on_publish(server *s, bool shard, fc_slice text)
 {
-    uint32_t n;
-    const char *end = text.p + text.n, *p = fc_get_varint32(text.p, end, &n);
-    if (p && n <= (size_t)(end - p))
-        (shard ? kvs_pubsub_publish_shard : kvs_pubsub_publish)(s, (fc_slice){p, n},
-                                                                (fc_slice){p + n, (size_t)(end - p) - n});
+    fc_slice channel;
+    const char *end = text.p + text.n, *p = fc_get_slice(text.p, end, &channel);
+    if (p)
+        kvs_pubsub_publish(s, shard, channel, (fc_slice){p, (size_t)(end - p)});
 }
 
 void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)

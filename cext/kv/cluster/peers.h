@@ -26,6 +26,8 @@ typedef struct peer_info {
 
 /* Sets *all to the known nodes, this one first, and returns their number. The array is valid until the next call. */
 uint32_t kvs_list_nodes(server *s, const node_view **all);
+/* Returns node `id` among the `count` nodes that kvs_list_nodes last returned, or NULL. */
+node_view *kvs_find_node_view(server *s, uint32_t count, uint64_t id);
 const peer_info *kvs_peers_find(const server *s, uint64_t id);
 void kvs_peers_remove(server *s, uint64_t id);
 void kvs_peers_tick(server *s);

@@ -2,8 +2,8 @@
  * on those keys. */
 #include <errno.h>
 #include <stdlib.h>
-#include <string.h>
 
+#include "fc/kv/args.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/server.h"
@@ -28,11 +28,9 @@ int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint3
 
 static const char *find_key_error(const server *s, fc_slice key)
 {
-    for (const fc_kv_prefix *p = s->refused; p < s->refused + s->refused_count; p++) {
-        size_t n = strlen(p->prefix);
-        if (key.n >= n && memcmp(key.p, p->prefix, n) == 0)
+    for (const fc_kv_prefix *p = s->refused; p < s->refused + s->refused_count; p++)
+        if (fc_arg_starts_with(key, p->prefix))
             return p->error;
-    }
     return NULL;
 }
 

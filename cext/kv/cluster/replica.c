@@ -195,20 +195,12 @@ static void compact(kv_log *log, uint64_t position)
     fc_raft_group_snapshot_saved(sh->replica.group, &sh->snapshot.raft);
 }
 
-/* Nothing is needed here, because fc_raft_host_stop and kvs_replica_stop stop all groups together. */
-static int finish(kv_log *log)
-{
-    (void)log;
-    return 0;
-}
-
 static void free_log(kv_log *log) { (void)log; }
 
 static const kv_log_ops log_ops = {.propose = propose,
                                    .read_index = read_index,
                                    .request_commit = request_commit,
                                    .compact = compact,
-                                   .finish = finish,
                                    .free = free_log};
 
 static const fc_raft_group_ops group_ops = {.apply = on_committed,
@@ -274,9 +266,7 @@ int kvs_replica_open(shard *sh, const fc_raft_members *initial_members)
 
 void kvs_replica_tick(shard *sh)
 {
-    if (!sh->replica.group)
-        return;
-    if (sh->open_batch || sh->queued)
+    if (sh->replica.group && (sh->open_batch || sh->queued))
         kvs_shard_propose(sh);
 }
 
@@ -290,10 +280,8 @@ void kvs_replica_stop(shard *sh)
 void kvs_replica_drop(shard *sh)
 {
     server *s = sh->s;
-    fc_raft_host_delete_group(s->host,
-                              /* Delete the group even if it is not open, because the Raft log may still contain it
-                               * after a restart. */
-                              RAFT_NUMBER(sh));
+    /* Delete the group even if it is not open, because the Raft log may still contain it after a restart. */
+    fc_raft_host_delete_group(s->host, RAFT_NUMBER(sh));
     /* Mark the shard as failed, so that callbacks that are still pending do nothing. */
     sh->error = -ENOENT;
     if (sh->replica.is_leader)

@@ -40,6 +40,5 @@ typedef struct replica_checksum {
 
 /* Starts a checksum if the entry that was just applied requests one. */
 void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e);
-void kvs_checksum_cancel(shard *sh);
 
 #endif

@@ -2,6 +2,7 @@
  * serves it, and other nodes redirect clients with MOVED, as in Redis Cluster. */
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "kv/server/commands/consistency.h"
 #include "kv/server/commands/once.h"
@@ -34,24 +35,23 @@ shard *kvs_shard_any(const server *s)
 
 bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t argc, uint32_t *slot)
 {
-    uint32_t first, *at = &first, capacity = 1;
     *slot = NO_SLOT;
     if (has_fixed_key(command)) {
         if (command->first_key)
             *slot = fc_crc16_slot(args[command->first_key].p, args[command->first_key].n);
         return true;
     }
-    if (argc > capacity && !(at = malloc((capacity = argc) * sizeof *at)))
+    uint32_t *at = malloc(argc * sizeof *at);
+    if (!at)
         return false;
-    int n = kvs_command_keys(command, args, argc, at, capacity);
+    int n = kvs_command_keys(command, args, argc, at, argc);
     bool same = true;
     for (int i = 0; i < n && same; i++) {
         uint32_t one = fc_crc16_slot(args[at[i]].p, args[at[i]].n);
         same = i == 0 || one == *slot;
         *slot = one;
     }
-    if (at != &first)
-        free(at);
+    free(at);
     return same;
 }
 
@@ -156,4 +156,10 @@ const char *kvs_redirect_error(server *s, uint32_t slot)
     if (expects_leader || kvs_leader_of(s, number))
         return "TRYAGAIN A leader election is in progress";
     return "CLUSTERDOWN The slot has no leader because a majority of its replicas is unreachable";
+}
+
+void kvs_reply_redirect(server *s, uint32_t slot)
+{
+    const char *error = kvs_redirect_error(s, slot);
+    fc_resp_put_error(&s->out, error, strlen(error));
 }

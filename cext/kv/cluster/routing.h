@@ -41,13 +41,9 @@ typedef enum exec_mode {
 exec_mode kvs_cluster_exec_mode(client *c, const shard *sh, bool writes, fc_kv_read read);
 /* Returns the MOVED, TRYAGAIN or CLUSTERDOWN error for a slot. The string is valid until the next call. */
 const char *kvs_redirect_error(server *s, uint32_t slot);
+void kvs_reply_redirect(server *s, uint32_t slot);
 /* Returns the last known leader of a group, or 0. */
 uint64_t kvs_leader_of(const server *s, uint32_t number);
-
-static inline shard *shard_of_key(const server *s, fc_slice key)
-{
-    return FC_LIKELY(s->standalone != NULL) ? s->standalone : kvs_shard_of_slot(s, fc_crc16_slot(key.p, key.n));
-}
 
 static inline exec_mode exec_mode_of(client *c, const shard *sh, bool writes, fc_kv_read read)
 {

@@ -7,11 +7,7 @@ static dot_range *ranges_of(const context *c, size_t *n)
     return (dot_range *)(void *)c->all.p;
 }
 
-void crdt_context_init(context *c)
-{
-    fc_grow_init(&c->all, SIZE_MAX / 2);
-    c->error = 0;
-}
+context crdt_context_empty(void) { return (context){.all.max = SIZE_MAX / 2}; }
 
 void crdt_context_free(context *c) { fc_grow_reset(&c->all, 0); }
 
@@ -21,22 +17,24 @@ void crdt_context_add(context *c, dot_range k)
         c->error = FC_CRDT_ENOMEM;
 }
 
-void crdt_context_read(context *c, fc_slice *s)
+context crdt_context_read(fc_slice *s)
 {
+    context c = crdt_context_empty();
     dot_range last = {0};
     uint64_t actor, from, length;
     if (s->n == 0)
-        return;
+        return c;
     while (crdt_get_varint(s, &actor)) {
         if (actor == 0)
-            return;
+            return c;
         if (!crdt_get_varint(s, &from) || !crdt_get_varint(s, &length) || !length || length > UINT64_MAX - from ||
             actor < last.actor || (actor == last.actor && from <= last.to))
             break;
         last = (dot_range){actor, from, from + length};
-        crdt_context_add(c, last);
+        crdt_context_add(&c, last);
     }
-    c->error = FC_CRDT_EFORMAT;
+    c.error = FC_CRDT_EFORMAT;
+    return c;
 }
 
 static int by_actor_and_time(const void *a, const void *b)

@@ -40,11 +40,13 @@ bool crdt_put_varint(fc_grow *out, uint64_t v)
     return fc_grow_add(out, text, (size_t)(fc_put_varint(text, v) - text));
 }
 
-int crdt_compare_bytes(fc_slice a, fc_slice b)
+const char *fc_crdt_kind_name(fc_crdt_kind kind)
 {
-    size_t n = a.n < b.n ? a.n : b.n;
-    int order = n ? memcmp(a.p, b.p, n) : 0;
-    return order ? order : a.n < b.n ? -1 : a.n > b.n;
+    static const char *const NAMES[] = {[FC_CRDT_REGISTER] = "register",
+                                        [FC_CRDT_SIBLINGS] = "siblings",
+                                        [FC_CRDT_SET] = "set",
+                                        [FC_CRDT_COUNTER] = "counter"};
+    return NAMES[kind];
 }
 
 int fc_crdt_check(fc_slice state, fc_crdt_kind kind, uint64_t latest)

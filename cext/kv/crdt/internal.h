@@ -3,6 +3,7 @@
 #ifndef FC_KV_CRDT_INTERNAL_H
 #define FC_KV_CRDT_INTERNAL_H
 
+#include "fc/base/slice.h"
 #include "fc/kv/crdt.h"
 
 /* Decode a value and advance `s`. Return false if the input is truncated or a varint is not minimal. */
@@ -11,8 +12,6 @@ bool crdt_get_bytes(fc_slice *s, uint64_t n, fc_slice *bytes);
 /* Append a value to `out`. Return false if it does not fit; the caller then restores out->len. */
 bool crdt_put_kind(fc_grow *out, fc_crdt_kind kind);
 bool crdt_put_varint(fc_grow *out, uint64_t v);
-/* Compare two byte strings lexicographically, like memcmp. A prefix sorts first. */
-int crdt_compare_bytes(fc_slice a, fc_slice b);
 
 /* Operations of one CRDT kind. They receive states without the leading kind byte. */
 typedef struct crdt_ops {
@@ -45,11 +44,11 @@ typedef struct context {
     int error;   /* 0, FC_CRDT_ENOMEM, or FC_CRDT_EFORMAT after malformed input. */
 } context;
 
-void crdt_context_init(context *c);
+context crdt_context_empty(void);
 void crdt_context_free(context *c);
 void crdt_context_add(context *c, dot_range k);
-/* Decode a context from the start of `s`, add it to `c` and advance `s`. Empty input adds nothing. */
-void crdt_context_read(context *c, fc_slice *s);
+/* Decode a causal context from the start of `s` and advance `s`. Empty input gives an empty context. */
+context crdt_context_read(fc_slice *s);
 /* Sort and coalesce the ranges. Call it after adding ranges and before querying or encoding the context. */
 void crdt_context_normalize(context *c);
 bool crdt_context_contains(const context *c, fc_stamp dot);

@@ -54,13 +54,11 @@ static bool validate_member(fc_slice *s, const context *known, fc_slice *text)
 
 static int check(fc_slice body, uint64_t latest)
 {
-    context known;
-    crdt_context_init(&known);
-    crdt_context_read(&known, &body);
+    context known = crdt_context_read(&body);
     int error = known.error ? known.error : crdt_context_latest(&known) > latest ? FC_CRDT_EFUTURE : 0;
     fc_slice last = {0}, text;
     for (bool first = true; !error && body.n; first = false, last = text)
-        if (!validate_member(&body, &known, &text) || (!first && crdt_compare_bytes(last, text) >= 0))
+        if (!validate_member(&body, &known, &text) || (!first && fc_slice_compare(last, text) >= 0))
             error = FC_CRDT_EFORMAT;
     crdt_context_free(&known);
     return error;
@@ -77,8 +75,7 @@ typedef struct side {
 
 static void side_begin(side *s, fc_slice body, uint64_t horizon)
 {
-    crdt_context_init(&s->known);
-    crdt_context_read(&s->known, &body);
+    s->known = crdt_context_read(&body);
     s->horizon = horizon;
     s->rest = body;
     s->more = crdt_next_member(&s->rest, &s->at);
@@ -114,8 +111,7 @@ static bool merge_member(const side *a, fc_slice a_dots, const side *b, fc_slice
 
 static bool merge_contexts(const side *a, const side *b, fc_grow *out)
 {
-    context merged;
-    crdt_context_init(&merged);
+    context merged = crdt_context_empty();
     merged.error = a->known.error ? a->known.error : b->known.error;
     if (!fc_grow_add(&merged.all, a->known.all.p, a->known.all.len) ||
         !fc_grow_add(&merged.all, b->known.all.p, b->known.all.len))
@@ -133,7 +129,7 @@ static bool merge(fc_slice a_body, uint64_t a_horizon, fc_slice b_body, uint64_t
     side_begin(&b, b_body, b_horizon);
     bool written = merge_contexts(&a, &b, out);
     while (written && (a.more || b.more)) {
-        int order = !b.more ? -1 : !a.more ? 1 : crdt_compare_bytes(a.at.text, b.at.text);
+        int order = !b.more ? -1 : !a.more ? 1 : fc_slice_compare(a.at.text, b.at.text);
         written = merge_member(&a, order <= 0 ? a.at.dots : (fc_slice){0}, &b, order >= 0 ? b.at.dots : (fc_slice){0},
                                order <= 0 ? a.at.text : b.at.text, out);
         a.more = order <= 0 ? crdt_next_member(&a.rest, &a.at) : a.more;
@@ -163,9 +159,7 @@ static uint64_t expires_at(fc_slice body)
 
 static uint64_t latest(fc_slice body)
 {
-    context known;
-    crdt_context_init(&known);
-    crdt_context_read(&known, &body);
+    context known = crdt_context_read(&body);
     uint64_t time = known.error ? UINT64_MAX : crdt_context_latest(&known);
     crdt_context_free(&known);
     return time;
@@ -175,9 +169,7 @@ static uint64_t latest(fc_slice body)
 
 void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp)
 {
-    context local;
-    crdt_context_init(&local);
-    crdt_context_read(&local, &body);
+    context local = crdt_context_read(&body);
     seen->error = seen->error ? seen->error : local.error;
     crdt_context_add(seen, (dot_range){stamp.actor, crdt_context_latest_of(&local, stamp.actor), stamp.time});
     crdt_context_free(&local);
@@ -185,10 +177,8 @@ void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp)
 
 static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
 {
-    context seen;
-    crdt_context_init(&seen);
-    crdt_add_own_range(&seen, body, stamp);
-    crdt_context_read(&seen, &body);
+    context seen = crdt_context_read(&body);
+    crdt_context_add(&seen, (dot_range){stamp.actor, crdt_context_latest_of(&seen, stamp.actor), stamp.time});
     crdt_context_normalize(&seen);
     bool written = crdt_context_write(&seen, delta);
     crdt_context_free(&seen);

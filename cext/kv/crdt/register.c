@@ -43,7 +43,7 @@ static int compare(const content *a, const content *b)
         return a->actor < b->actor ? -1 : 1;
     if (a->until_ms != b->until_ms)
         return b->until_ms == DELETED || (a->until_ms != DELETED && a->until_ms < b->until_ms) ? -1 : 1;
-    return crdt_compare_bytes(a->value, b->value);
+    return fc_slice_compare(a->value, b->value);
 }
 
 /* Detect a deletion whose tombstone the other replica has already purged. That replica has seen all updates up to the

@@ -3,7 +3,7 @@
 
 static int by_bytes(const void *a, const void *b)
 {
-    return crdt_compare_bytes(*(const fc_slice *)a, *(const fc_slice *)b);
+    return fc_slice_compare(*(const fc_slice *)a, *(const fc_slice *)b);
 }
 
 /* Return a sorted, deduplicated copy of `members` and update `count`. Returns NULL if out of memory. */
@@ -16,7 +16,7 @@ static fc_slice *sorted(const fc_slice *members, uint32_t *count)
     qsort(all, *count, sizeof *all, by_bytes);
     uint32_t kept = 1;
     for (uint32_t i = 1; i < *count; i++)
-        if (crdt_compare_bytes(all[i], all[kept - 1]) != 0)
+        if (fc_slice_compare(all[i], all[kept - 1]) != 0)
             all[kept++] = all[i];
     *count = kept;
     return all;
@@ -29,7 +29,7 @@ static void add_dots_of(context *seen, fc_slice body, const fc_slice *members, u
     crdt_split_context(&body);
     member m;
     for (bool more = crdt_next_member(&body, &m); more && count;) {
-        int order = crdt_compare_bytes(m.text, *members);
+        int order = fc_slice_compare(m.text, *members);
         if (order == 0)
             for (fc_stamp dot; crdt_next_dot(&m.dots, &dot);)
                 crdt_context_add(seen, (dot_range){dot.actor, dot.time - 1, dot.time});
@@ -48,8 +48,7 @@ static int change(fc_slice local, fc_stamp stamp, const fc_slice *members, uint3
     if (all == NULL)
         return FC_CRDT_ENOMEM;
     size_t begin = delta->len;
-    context seen;
-    crdt_context_init(&seen);
+    context seen = crdt_context_empty();
     crdt_add_own_range(&seen, body_of(local), (fc_stamp){stamp.time + (add ? count - 1 : 0), stamp.actor});
     add_dots_of(&seen, body_of(local), all, count);
     crdt_context_normalize(&seen);

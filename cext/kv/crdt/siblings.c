@@ -9,9 +9,7 @@ fc_slice fc_siblings_context(fc_slice state)
 
 uint64_t fc_siblings_latest(fc_slice seen)
 {
-    context known;
-    crdt_context_init(&known);
-    crdt_context_read(&known, &seen);
+    context known = crdt_context_read(&seen);
     uint64_t latest = known.error ? 0 : crdt_context_latest(&known);
     crdt_context_free(&known);
     return latest;
@@ -28,7 +26,7 @@ static uint32_t count_unseen(fc_slice local, const context *seen, const fc_slice
         bool unseen = false;
         for (fc_stamp dot; !unseen && crdt_next_dot(&m.dots, &dot);)
             unseen = !crdt_context_contains(seen, dot);
-        count += unseen && crdt_compare_bytes(m.text, *value) != 0;
+        count += unseen && fc_slice_compare(m.text, *value) != 0;
     }
     return count;
 }
@@ -48,9 +46,7 @@ static int replace(fc_slice local, fc_slice seen_text, fc_stamp stamp, const fc_
                    fc_grow *delta)
 {
     size_t begin = delta->len;
-    context seen;
-    crdt_context_init(&seen);
-    crdt_context_read(&seen, &seen_text);
+    context seen = crdt_context_read(&seen_text);
     int error = seen_text.n ? FC_CRDT_EFORMAT : validate_write(local, &seen, stamp, value, siblings_max);
     if (!error) {
         crdt_add_own_range(&seen, body_of(local), stamp);

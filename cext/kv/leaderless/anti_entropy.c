@@ -1,7 +1,7 @@
 /* Pull-based anti-entropy. The initiator descends a partition's Merkle tree to the leaves that differ from a peer's,
  * fetches their keys and merges them. The peer runs its own session in the other direction. Each completed session can
  * advance the stability horizon (fc/kv/horizon.h). */
-#include "fc/base/bytes.h"
+#include "fc/base/varint.h"
 #include "internal.h"
 
 #define HASHES_BYTES (8u * FC_HASH_TREE_CHILDREN)
@@ -142,7 +142,7 @@ void leaderless_on_tree_response(leaderless *a, uint64_t from, fc_slice text)
         !fully_consumed(&text))
         return;
     for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
-        hashes[i] = fc_load_le64(bytes.p + 8 * i);
+        hashes[i] = fc_get64(bytes.p + 8 * i);
     if (c->level == 0) {
         c->time = time;
         c->low = low;
@@ -243,7 +243,7 @@ void leaderless_on_tree_request(leaderless *a, uint64_t from, fc_slice text)
     uint64_t time = a->durable_time;
     char bytes[HASHES_BYTES];
     for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
-        memcpy(bytes + 8 * i, &(uint64_t){fc_le64(hashes[i])}, 8);
+        fc_put64(bytes + 8 * i, hashes[i]);
     leaderless_message_begin(a, MSG_TREE_RESPONSE);
     leaderless_put_varint(a, id);
     leaderless_put_varint(a, !p->is_replica);

@@ -19,28 +19,18 @@ static bool has(fc_slice state, fc_slice wanted)
     return false;
 }
 
-/* Return the number of members that the delta adds or removes. */
-static uint32_t difference(command_call *t)
+/* Reply with the number of members that the delta adds or removes. `error` is the result of building the delta. */
+static void reply_with_difference(command_call *t, int error)
 {
     fc_grow after;
     fc_grow_init(&after, t->a->options.value_bytes);
-    int error = fc_crdt_merge((fc_crdt_side){t->local, 0}, (fc_crdt_side){slice_of(t->delta), 0}, &after);
-    uint32_t n = 0;
-    if (!leaderless_reply_if_error(t, error)) {
-        uint32_t before = count(t->local), now = count(slice_of(&after));
-        n = now > before ? now - before : before - now;
-    }
-    fc_grow_reset(&after, 0);
-    return n;
-}
-
-static void reply_with_difference(command_call *t, int error)
-{
-    uint32_t n = leaderless_reply_if_error(t, error) ? 0 : difference(t);
-    if (t->out->n)
+    if (!error)
+        error = fc_crdt_merge((fc_crdt_side){t->local, 0}, (fc_crdt_side){slice_of(t->delta), 0}, &after);
+    if (leaderless_reply_if_error(t, error))
         t->delta->len = 0;
     else
-        fc_resp_put_integer(t->out, n);
+        fc_resp_put_integer(t->out, llabs((int64_t)count(slice_of(&after)) - count(t->local)));
+    fc_grow_reset(&after, 0);
 }
 
 static void run_sadd(command_call *t)

@@ -124,12 +124,9 @@ static void reply_wrong_arity(const command_def *v, fc_leaderless_reply_fn on_re
 
 static space *find_space(const leaderless *a, fc_slice key)
 {
-    for (uint32_t i = 0; i < a->options.spaces_count; i++) {
-        const char *prefix = a->options.spaces[i].prefix;
-        size_t n = strlen(prefix);
-        if (key.n >= n && memcmp(key.p, prefix, n) == 0)
+    for (uint32_t i = 0; i < a->options.spaces_count; i++)
+        if (fc_arg_starts_with(key, a->options.spaces[i].prefix))
             return &a->spaces[i];
-    }
     return NULL;
 }
 

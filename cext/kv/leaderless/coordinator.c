@@ -96,11 +96,6 @@ void leaderless_command_fail(leaderless *a, command *c, const char *message)
     char text[512];
     int n = snprintf(text, sizeof text, "-%s\r\n", message);
     leaderless_command_reply(a, c, (fc_slice){text, (size_t)n});
-}
-
-static void fail_and_end(leaderless *a, command *c, const char *message)
-{
-    leaderless_command_fail(a, c, message);
     leaderless_command_end(a, c);
 }
 
@@ -110,7 +105,7 @@ static void fail_no_quorum(leaderless *a, command *c, uint32_t responses, uint32
     snprintf(message, sizeof message,
              "CLUSTERDOWN Only %u of %u replicas of this key are reachable, but %u are required; nothing %s", responses,
              c->partition->replicas_count, needed, c->def->flags & CMD_WRITE ? "was changed" : "was read");
-    fail_and_end(a, c, message);
+    leaderless_command_fail(a, c, message);
 }
 
 static const char *store_error_message(int error)
@@ -152,12 +147,12 @@ static fc_quorum_status quorum_status(const command *c, bool writes)
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
-void leaderless_send_merge(leaderless *a, const command *c, uint64_t id, uint64_t to, fc_slice state)
+void leaderless_send_merge(leaderless *a, uint64_t to, uint64_t id, const partition *p, fc_slice key, fc_slice state)
 {
     leaderless_message_begin(a, MSG_MERGE);
     leaderless_put_varint(a, id);
-    leaderless_put_partition(a, c->partition);
-    leaderless_put_bytes(a, c->args[1]);
+    leaderless_put_partition(a, p);
+    leaderless_put_bytes(a, key);
     leaderless_put_bytes(a, state);
     leaderless_message_send(a, to);
 }
@@ -184,7 +179,7 @@ static void write_value(leaderless *a, command *c)
 {
     int error = leaderless_merge(a, c->partition, c->args[1], (fc_crdt_side){slice_of(&c->delta), 0});
     if (error < 0) {
-        fail_and_end(a, c, store_error_message(error));
+        leaderless_command_fail(a, c, store_error_message(error));
         return;
     }
     uint32_t connected = reachable(a, c->partition);
@@ -193,7 +188,7 @@ static void write_value(leaderless *a, command *c)
     c->nacked = ~connected & (uint32_t)((1ull << c->partition->replicas_count) - 1);
     for (uint32_t i = 0; i < c->partition->replicas_count; i++)
         if (connected >> i & 1 && c->partition->replicas[i] != a->options.id)
-            leaderless_send_merge(a, c, c->id, c->partition->replicas[i], slice_of(&c->delta));
+            leaderless_send_merge(a, c->partition->replicas[i], c->id, c->partition, c->args[1], slice_of(&c->delta));
     leaderless_when_durable(a, (wait){.done = on_durable, .id = c->id});
 }
 
@@ -207,7 +202,7 @@ static void execute(leaderless *a, command *c, fc_slice local)
     command_call t = {a, space, c->args, c->argc, local, &c->reply, &c->delta};
     c->def->run(&t);
     if (c->reply.failed) {
-        fail_and_end(a, c, "OOM The reply is too large or the node is out of memory; nothing was changed");
+        leaderless_command_fail(a, c, "OOM The reply is too large or the node is out of memory; nothing was changed");
     } else if (c->delta.len) {
         write_value(a, c);
     } else {
@@ -238,7 +233,7 @@ static void check_read_quorum(leaderless *a, command *c)
     if (!error)
         error = leaderless_get(a, c->partition, c->args[1], &local);
     if (error)
-        fail_and_end(a, c, store_error_message(error));
+        leaderless_command_fail(a, c, store_error_message(error));
     else
         execute(a, c, slice_of(&local));
     fc_grow_reset(&local, 0);
@@ -253,7 +248,7 @@ static void read_value(leaderless *a, command *c)
     fc_grow_init(&c->states[i], a->options.value_bytes);
     int error = others ? leaderless_get(a, p, c->args[1], &c->states[i]) : 0;
     if (error) {
-        fail_and_end(a, c, store_error_message(error));
+        leaderless_command_fail(a, c, store_error_message(error));
         return;
     }
     c->horizons[i] = p->horizon.horizon;
@@ -315,8 +310,9 @@ static void on_timeout(leaderless *a, command *c)
             a, c,
             outcome_unknown ? "UNKNOWN Timed out waiting for a write quorum; the write may or may not have been applied"
                             : "CLUSTERDOWN Timed out waiting for replicas to respond; the command was not executed");
+    } else {
+        leaderless_command_end(a, c);
     }
-    leaderless_command_end(a, c);
 }
 
 void leaderless_commands_tick(leaderless *a)

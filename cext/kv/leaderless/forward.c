@@ -26,7 +26,6 @@ void leaderless_forward(leaderless *a, command *c)
             "executed; all nodes must be up and have the same `leaderless` setting");
     else
         leaderless_command_fail(a, c, "CLUSTERDOWN No replica of this key is reachable; the command was not executed");
-    leaderless_command_end(a, c);
 }
 
 /* Origin of a forwarded command. */

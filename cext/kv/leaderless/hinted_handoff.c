@@ -4,19 +4,13 @@
 /* Length of the header of a hint's key. The header is one byte: the index of the key's prefix in options.spaces. */
 #define HEAD 1u
 
-static void ensure_queue(leaderless *a, node *n)
-{
-    const fc_hints_options options = {a->options.hint_bytes, a->options.hint_age_ms, a->options.secret};
-    if (!n->hints)
-        n->hints = fc_hints_new(&options);
-}
-
 void leaderless_add_hint(leaderless *a, uint64_t id, const partition *p, fc_slice key, fc_slice delta)
 {
     node *n = leaderless_find_node(a, id);
     if (!n)
         return;
-    ensure_queue(a, n);
+    if (!n->hints)
+        n->hints = fc_hints_new(&(fc_hints_options){a->options.hint_bytes, a->options.hint_age_ms, a->options.secret});
     a->key_buffer.len = 0;
     if (n->hints && fc_grow_add(&a->key_buffer, &(char){(char)(p->keyspace - a->spaces)}, HEAD) &&
         fc_grow_add(&a->key_buffer, key.p, key.n))
@@ -34,12 +28,7 @@ static void send_hint(leaderless *a, node *n, fc_hint *hint)
     }
     uint64_t id = ++a->last_id;
     n->sent[n->sent_count++] = (hint_sent){hint, id, a->now_ms + a->options.timeout_ms};
-    leaderless_message_begin(a, MSG_MERGE);
-    leaderless_put_varint(a, id);
-    leaderless_put_partition(a, p);
-    leaderless_put_bytes(a, key);
-    leaderless_put_bytes(a, hint->state);
-    leaderless_message_send(a, n->id);
+    leaderless_send_merge(a, n->id, id, p, key, hint->state);
 }
 
 static void send_hints(leaderless *a, node *n)

@@ -218,6 +218,7 @@ void leaderless_command_begin(leaderless *a, partition *p, const command_def *v,
 command *leaderless_find_command(leaderless *a, uint64_t id);
 /* Send the client's reply. The command stays in flight to collect the remaining acknowledgements. */
 void leaderless_command_reply(leaderless *a, command *c, fc_slice reply);
+/* Reply with the error `why`, and end the command. */
 void leaderless_command_fail(leaderless *a, command *c, const char *why);
 void leaderless_command_end(leaderless *a, command *c);
 void leaderless_commands_tick(leaderless *a);
@@ -226,8 +227,8 @@ void leaderless_on_read_response(leaderless *a, uint64_t from, fc_slice text);
 void leaderless_on_merge(leaderless *a, uint64_t from, fc_slice text);
 void leaderless_on_merge_ack(leaderless *a, uint64_t from, fc_slice text);
 
-/* Send a state of the command's key to replica `to` for merging. An `id` of 0 requests no acknowledgement. */
-void leaderless_send_merge(leaderless *a, const command *c, uint64_t id, uint64_t to, fc_slice state);
+/* Send a key's CRDT state to replica `to` for merging. A request `id` of 0 asks for no acknowledgement. */
+void leaderless_send_merge(leaderless *a, uint64_t to, uint64_t id, const partition *p, fc_slice key, fc_slice state);
 
 /* --- read_repair.c ------------------------------------------------------------------------------------------------ */
 
@@ -379,6 +380,5 @@ struct fc_leaderless {
 
 node *leaderless_find_node(const leaderless *a, uint64_t id);
 static inline fc_slice slice_of(const fc_grow *g) { return (fc_slice){g->p, g->len}; }
-static inline uint64_t latest_time(const leaderless *a) { return fc_hlc_latest(&a->clock, a->wall_ms); }
 
 #endif

@@ -191,7 +191,8 @@ int fc_leaderless_close(fc_leaderless *a)
         if (a->oldest->on_reply)
             leaderless_command_fail(a, a->oldest,
                                     "UNKNOWN The node is shutting down; the command may or may not have been applied");
-        leaderless_command_end(a, a->oldest);
+        else
+            leaderless_command_end(a, a->oldest);
     }
     for (wait *w; (w = a->waits);) {
         a->waits = w->next;

@@ -76,7 +76,8 @@ partition *leaderless_get_sync_partition(leaderless *a, fc_slice *text)
 
 bool leaderless_validate_state(leaderless *a, const partition *p, fc_slice state)
 {
-    bool valid = state.n == 0 || fc_crdt_check(state, p->keyspace->settings->kind, latest_time(a)) == 0;
+    uint64_t latest = fc_hlc_latest(&a->clock, a->wall_ms);
+    bool valid = state.n == 0 || fc_crdt_check(state, p->keyspace->settings->kind, latest) == 0;
     a->stats.rejected_messages += !valid;
     return valid;
 }

@@ -9,7 +9,6 @@ typedef struct subcommand {
 } subcommand;
 
 struct multi_key {
-    leaderless *a;
     fc_leaderless_reply_fn on_reply;
     void *ctx;
     uint8_t protocol;
@@ -74,7 +73,7 @@ void leaderless_multi_key_begin(leaderless *a, const command_def *v, const fc_sl
         on_reply(ctx, (fc_slice){NO_MEMORY, sizeof NO_MEMORY - 1});
         return;
     }
-    *s = (multi_key){a, on_reply, ctx, protocol, sums, count, count + 1};
+    *s = (multi_key){on_reply, ctx, protocol, sums, count, count + 1};
     for (uint32_t i = 0; i < count; i++) {
         const fc_slice sub_args[2] = {sums ? args[0] : (fc_slice){"GET", 3}, args[i + 1]};
         s->all[i].parent = s;

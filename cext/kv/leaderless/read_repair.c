@@ -23,7 +23,7 @@ int leaderless_read_repair(leaderless *a, command *c)
         if (ids[i] == a->options.id)
             error = leaderless_merge(a, c->partition, c->args[1], (fc_crdt_side){slice_of(&merged), 0});
         else
-            leaderless_send_merge(a, c, 0, ids[i], slice_of(&merged));
+            leaderless_send_merge(a, ids[i], 0, c->partition, c->args[1], slice_of(&merged));
     }
     fc_grow_reset(&merged, 0);
     return error < 0 ? error : 0;

@@ -399,10 +399,6 @@ static int has_entries(leaderless *a, const space *keyspace)
  * stored metadata. */
 static int record_kind(leaderless *a, const space *keyspace, fc_leaderless_error *detail)
 {
-    static const char *const NAMES[] = {[FC_CRDT_REGISTER] = "register",
-                                        [FC_CRDT_SIBLINGS] = "siblings",
-                                        [FC_CRDT_SET] = "set",
-                                        [FC_CRDT_COUNTER] = "counter"};
     const fc_leaderless_space *settings = keyspace->settings;
     fc_slice key = {settings->prefix, strlen(settings->prefix)};
     fc_grow stored;
@@ -421,7 +417,7 @@ static int record_kind(leaderless *a, const space *keyspace, fc_leaderless_error
         snprintf(detail->text, sizeof detail->text,
                  "`leaderless`: prefix '%s' has kind %s, but this node stores keys of kind %s under it: "
                  "restore `kind: %s` and use another prefix for the new kind",
-                 settings->prefix, NAMES[settings->kind], NAMES[old], NAMES[old]);
+                 settings->prefix, fc_crdt_kind_name(settings->kind), fc_crdt_kind_name(old), fc_crdt_kind_name(old));
         return -EINVAL;
     }
     fc_batch b = {0};

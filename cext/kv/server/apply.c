@@ -14,8 +14,6 @@
 #include "prefetch.h"
 #include "reply.h"
 
-#define OUT_FLUSH_BYTES 262144u /* Accumulated replies are sent when they reach this size. */
-
 static fc_call call_at(shard *sh, const batch *b, const item *it)
 {
     if (!b->entry.len)
@@ -45,7 +43,7 @@ static void run_result(shard *sh, const batch *b, const item *it)
         if (!args)
             fc_out_of_memory(0);
         bool sharded = arg_is(args[0], "spublish");
-        (sharded ? kvs_pubsub_publish_shard : kvs_pubsub_publish)(s, args[1], args[2]);
+        kvs_pubsub_publish(s, sharded, args[1], args[2]);
         kvs_peers_publish(s, sharded, args[1], args[2]);
     }
     size_t from = s->out.n;
@@ -87,7 +85,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         /* In a transaction, BLMOVE replies null like LMOVE instead of blocking. */
         fc_resp_put_null(&s->out);
     else if (would_block && in_transaction)
-        kvs_reply_null_array(&s->out);
+        fc_resp_put_null_array(&s->out);
     else if (would_block && !c->conn.dead)
         kvs_block_client(c, sh, it->command, args, argc);
 }

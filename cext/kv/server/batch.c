@@ -112,8 +112,7 @@ static void finish_item(batch *b, const fc_command *command)
 bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc)
 {
     fc_grow *to;
-    bool ok = add_command(b, c, command, kind, &to) && kvs_args_pack(to, args, argc);
-    if (!ok)
+    if (!add_command(b, c, command, kind, &to) || !kvs_args_pack(to, args, argc))
         return false;
     if (FC_UNLIKELY(needs_interpreter(command, args)))
         b->scripts = b->items[b->count].script = true;

@@ -65,9 +65,9 @@ typedef struct batch {
     uint32_t first;
 } batch;
 
-#define ENTRY_TARGET_BYTES (1u << 20) /* Once a log entry reaches this size, further commands go into the next entry. \
-                                       */
-#define ENTRY_HEADER_BYTES 16u        /* An entry starts with a timestamp and a random seed. */
+/* Once a log entry reaches this size, further commands go into the next entry. */
+#define ENTRY_TARGET_BYTES (1u << 20)
+#define ENTRY_HEADER_BYTES 16u /* An entry starts with a timestamp and a random seed. */
 /* Bit in a logged command's argument count that marks it as the retry of a blocked command (fc_call.waited). */
 #define ENTRY_WAITED (1u << 31)
 /* Marker in a log entry: in place of an argument count, it means that an fc_memory_limits record follows. */

@@ -58,11 +58,11 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh)
     /* Shard 0 stores the cluster metadata, which must stay writable when memory is full. */
     if (s->host && sh->number == 0)
         return (fc_memory_limits){0, 0};
-    FOR_SHARDS(s, other)
-    if (other != sh) {
-        others += fc_keyspace_stats_of(other->keyspace).bytes;
-        busy += shard_is_busy(other);
-    }
+    FOR_SHARDS (s, other)
+        if (other != sh) {
+            others += fc_keyspace_stats_of(other->keyspace).bytes;
+            busy += shard_is_busy(other);
+        }
     uint64_t limit = smaller(s->settings.memory_bytes ? s->settings.memory_bytes : UINT64_MAX, s->memory_capacity);
     uint64_t unused = s->memory_capacity - smaller(s->memory_capacity, own + others);
     return (fc_memory_limits){.soft = limit > others ? limit - others : 1,

@@ -5,7 +5,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
-#include <unistd.h>
 
 #include "dispatch.h"
 #include "kv/server/commands/pubsub.h"
@@ -13,9 +12,7 @@
 #include "prefetch.h"
 #include "reply.h"
 
-#define IN_BYTES 65536u          /* Size of one read. */
 #define HELD_IN_BYTES (1u << 20) /* Maximum input buffered while a client's requests are paused. */
-#define OUT_FLUSH_BYTES 262144u  /* Accumulated replies are sent when they reach this size. */
 /* With this many unsent bytes, a client's requests are paused until its output drains to OUT_LOW. */
 #define OUT_HIGH (1u << 20)
 #define OUT_LOW (OUT_HIGH / 4)
@@ -159,21 +156,25 @@ static void enable_keepalive(int fd)
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &(int){KEEPALIVE_PROBES}, sizeof(int));
 }
 
+static client *new_client(server *s)
+{
+    client *c = malloc(sizeof *c);
+    if (c)
+        *c = (client){.s = s, .protocol = 2, .next_seq = 1, .read = -1, .write = -1};
+    return c;
+}
+
 int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 {
-    client *c = calloc(1, sizeof *c);
+    client *c = new_client(s);
     if (!c)
         return -ENOMEM;
-    c->s = s;
     c->peer = *peer;
-    c->protocol = 2;
     c->authenticated = !s->settings.password[0];
     c->resume.fn = on_resume;
     c->slot = NO_SLOT;
-    c->next_seq = 1;
-    c->read = c->write = -1;
     fc_resp_request_init(&c->request, &FC_RESP_REQUEST_LIMITS);
-    fc_grow_init(&c->in, (size_t)s->settings.request_bytes + HELD_IN_BYTES + IN_BYTES);
+    fc_grow_init(&c->in, (size_t)s->settings.request_bytes + HELD_IN_BYTES + CLIENT_READ_BYTES);
     fc_grow_init(&c->watched, s->settings.request_bytes);
     int error = fc_conn_open(&c->conn, s->loop, fd, &conn_ops);
     if (error < 0) {
@@ -202,14 +203,10 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 
 client *kvs_client_for_call(server *s, fc_kv_call *call)
 {
-    client *c = calloc(1, sizeof *c);
+    client *c = new_client(s);
     if (!c)
         return NULL;
-    c->s = s;
     c->call = call;
-    c->protocol = 2;
-    c->next_seq = 1;
-    c->read = c->write = -1;
     /* This client has no connection. Marking it as closed makes the server free it after its reply. */
     c->conn.dead = c->closed = true;
     return c;
@@ -549,9 +546,9 @@ static char *reserve_input(client *c, size_t *capacity)
     size_t want = !c->held && c->request.need > buffered ? c->request.need - buffered : 0;
     /* Grow the buffer by at most its current size, so that a client cannot force a large allocation just by declaring a
      * long argument. */
-    if (want > buffered + IN_BYTES)
-        want = buffered + IN_BYTES;
-    if (!fc_grow_reserve(&c->in, want > IN_BYTES / 4 ? want : IN_BYTES / 4))
+    if (want > buffered + CLIENT_READ_BYTES)
+        want = buffered + CLIENT_READ_BYTES;
+    if (!fc_grow_reserve(&c->in, want > CLIENT_READ_BYTES / 4 ? want : CLIENT_READ_BYTES / 4))
         return NULL;
     *capacity = c->in.cap - c->in.len;
     return c->in.p + c->in.len;
@@ -571,7 +568,7 @@ static void on_read(fc_conn *conn)
         return;
     }
     bool buffered = c->in.len > 0;
-    size_t capacity = IN_BYTES;
+    size_t capacity = CLIENT_READ_BYTES;
     char *p = buffered ? reserve_input(c, &capacity) : s->in;
     ssize_t got = p ? fc_conn_recv(conn, p, capacity) : -ENOMEM;
     if (got == -EAGAIN)
@@ -588,11 +585,8 @@ static void on_read(fc_conn *conn)
     s->stats.bytes_in += (uint64_t)got;
     c->last_input_ms = fc_loop_now_ms(s->loop);
     if (c->closing) {
-        if (conn->readable)
-            fc_conn_schedule_read(conn);
-        return;
-    }
-    if (buffered) {
+        /* The input is discarded. */
+    } else if (buffered) {
         c->in.len += (size_t)got;
         if (!c->held && !process_buffered(c))
             return;

@@ -41,6 +41,8 @@ typedef struct buffered_reply { /* A reply that completed before an earlier one.
 } buffered_reply;
 
 #define NO_SLOT UINT32_MAX
+#define CLIENT_READ_BYTES 65536u /* Size of one read from a socket. */
+#define OUT_FLUSH_BYTES 262144u  /* Accumulated replies are sent when they reach this size. */
 
 struct client {
     fc_conn conn;

@@ -3,7 +3,6 @@
  * A leader whose clock is a day ahead would expire a day's worth of keys. Nodes therefore exchange their clocks, and a
  * node that is far from the median uses the median. With an even number of clocks the earlier of the middle two counts,
  * because a key that expires late can be repaired and one that expires early cannot. */
-#include <inttypes.h>
 #include <stdlib.h>
 
 #include "fc/base/event.h"

@@ -1,6 +1,5 @@
 /* Command lookup, admission checks and dispatch. */
 #include <ctype.h>
-#include <errno.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -11,22 +11,12 @@
 #include "kv/snapshot/snapshot.h"
 #include "log.h"
 
-/* Returns the end of the length-prefixed text at `p`, or NULL. */
-static const char *read_text(const char *p, const char *end, fc_slice *text)
-{
-    uint32_t n;
-    if (!p || !(p = fc_get_varint32(p, end, &n)) || n > (size_t)(end - p))
-        return NULL;
-    *text = (fc_slice){p, n};
-    return p + n;
-}
-
 static const char *skip_transaction_header(const char *p, const char *end)
 {
     uint32_t count = 0;
     fc_slice key;
     for (p = fc_get_varint32(p, end, &count); p && count > 0; count--) {
-        p = read_text(p, end, &key);
+        p = fc_get_slice(p, end, &key);
         p = p && end - p >= 8 ? p + 8 : NULL;
     }
     return p ? fc_get_varint32(p, end, &count) : NULL;
@@ -43,7 +33,7 @@ static int find_script(void *ctx, const fc_wal_record *record)
         if (argc == 0)
             p = skip_transaction_header(p, end);
         for (uint32_t i = 0; p && i < (argc & ~ENTRY_WAITED); i++)
-            p = read_text(p, end, i <= ONCE_INNER ? &first[i] : &later);
+            p = fc_get_slice(p, end, i <= ONCE_INNER ? &first[i] : &later);
         if (p && needs_interpreter(kvs_command_find(first[0]), first))
             return -EILSEQ;
     }

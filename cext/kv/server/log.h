@@ -26,7 +26,8 @@ typedef struct kv_log_ops {
     int (*read_index)(kv_log *l, uint64_t *round);
     void (*request_commit)(kv_log *l, uint64_t position); /* Asks for `position` to be committed soon. */
     void (*compact)(kv_log *l, uint64_t position);        /* Discards the entries that a snapshot covers. */
-    int (*finish)(kv_log *l); /* Blocks until all entries are committed. Returns 0 or an error. */
+    /* Blocks until all entries are committed. Returns 0 or an error. NULL for a Raft group, which its host stops. */
+    int (*finish)(kv_log *l);
     void (*free)(kv_log *l);
 } kv_log_ops;
 struct kv_log {

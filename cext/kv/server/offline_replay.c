@@ -20,7 +20,7 @@ fc_kv_replay *fc_kv_replay_new(uint32_t group)
     if (!r)
         return NULL;
     r->s = kvs_server_new(NULL, &(fc_kv_settings){.output_bytes = REPLY_BYTES_MAX});
-    r->sh = r->s ? kvs_shard_new(r->s, group) : NULL;
+    r->sh = r->s ? kvs_shard_get_or_create(r->s, group) : NULL;
     if (r->sh)
         return r;
     fc_kv_replay_free(r);

@@ -66,8 +66,10 @@ static void drop(registry *r, registry_entry *p)
         at = &(*at)->next;
     *at = p->next;
     free(p);
-    if (--r->count == 0)
-        kvs_registry_free(r);
+    if (--r->count == 0) {
+        free(r->slots);
+        *r = (registry){0};
+    }
 }
 
 /* Returns the client's registration for channel or key `p`, or NULL. For speed, it searches either the client's
@@ -130,23 +132,16 @@ static void remove_membership(client *c, registry_kind kind, membership *m)
         drop(&c->s->registries[kind], p);
 }
 
-bool kvs_registry_remove(client *c, registry_kind kind, fc_slice name)
+void kvs_registry_remove(client *c, registry_kind kind, fc_slice name)
 {
     registry_entry *p = kvs_registry_find(c->s, kind, name);
     membership *m = p ? find_membership(c, kind, p) : NULL;
     if (m)
         remove_membership(c, kind, m);
-    return m != NULL;
 }
 
 void kvs_registry_remove_all(client *c, registry_kind kind)
 {
     while (c->memberships[kind].first)
         remove_membership(c, kind, c->memberships[kind].first);
-}
-
-void kvs_registry_free(registry *r)
-{
-    free(r->slots);
-    *r = (registry){0};
 }

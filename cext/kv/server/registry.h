@@ -39,9 +39,8 @@ typedef enum registry_kind { CHANNELS, PATTERNS, SHARD_CHANNELS, BLOCKING_KEYS, 
 registry_entry *kvs_registry_find(const server *s, registry_kind kind, fc_slice name);
 /* Registers the client under `name`. Returns 1, 0 if it was already registered, or -ENOMEM. */
 int kvs_registry_add(client *c, registry_kind kind, fc_slice name);
-bool kvs_registry_remove(client *c, registry_kind kind, fc_slice name);
+void kvs_registry_remove(client *c, registry_kind kind, fc_slice name);
 void kvs_registry_remove_all(client *c, registry_kind kind);
-void kvs_registry_free(registry *r);
 static inline fc_slice registry_entry_name(const registry_entry *p) { return (fc_slice){p->name, p->n}; }
 
 #endif

@@ -19,7 +19,17 @@ void kvs_reply_text(fc_resp_out *out, const char *text);
 static inline bool arg_is(fc_slice text, const char *word) { return fc_arg_is(text, word); }
 static inline bool arg_number(fc_slice text, int64_t *v) { return fc_arg_number(text, v); }
 
-void kvs_reply_null_array(fc_resp_out *out);
+/* These functions write one name and value of a map reply. */
+static inline void put_text_field(fc_resp_out *out, const char *name, const char *value)
+{
+    kvs_reply_text(out, name);
+    kvs_reply_text(out, value);
+}
+static inline void put_integer_field(fc_resp_out *out, const char *name, int64_t value)
+{
+    kvs_reply_text(out, name);
+    fc_resp_put_integer(out, value);
+}
 
 /* Counts the error reply at offset `from` of server.out. `refused` means that the command did not run. `command` is
  * NULL if it is unknown. */

@@ -2,15 +2,11 @@
 #include <errno.h>
 #include <inttypes.h>
 #include <malloc.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/random.h>
-#include <sys/socket.h>
-#include <unistd.h>
 
 #include "capacity.h"
 #include "data_dir.h"
@@ -25,7 +21,6 @@
 #include "log.h"
 #include "server.h"
 
-#define IN_BYTES 65536u
 #define ACCEPT_BATCH 16
 #define ACCEPT_BACKOFF_MS 100 /* Pause after running out of descriptors. New clients wait in the listen backlog. */
 #define SWEEP_NS 1000000u     /* Time budget for removing expired keys in each housekeeping run. */
@@ -33,8 +28,8 @@
 #define ENTRY_EXTRA (2u << 20)
 #define OUT_RETAINED_BYTES (1u << 20)
 #define WAITING_BYTES_MAX (16u << 20)
-#define DRAIN_IDLE_MS \
-    100u /* During a drain, a client that is idle for this long is assumed to have moved to another node. */
+/* During a drain, a client that is idle for this long is assumed to have moved to another node. */
+#define DRAIN_IDLE_MS 100u
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */
 
@@ -160,7 +155,7 @@ static int load_standalone(server *s, fc_kv_diagnostic *diagnostic)
     int node_error = read_node_file(s, diagnostic);
     if (node_error && node_error != -ENOENT)
         return node_error;
-    s->standalone = kvs_shard_new(s, 0);
+    s->standalone = kvs_shard_get_or_create(s, 0);
     error = s->standalone ? kvs_snapshot_load_all(s, diagnostic) : -ENOMEM;
     if (error)
         return error;
@@ -187,7 +182,7 @@ static void on_housekeeping(fc_timer *timer, void *ctx);
 
 static bool init_buffer_and_seeds(server *s)
 {
-    s->in = malloc(IN_BYTES);
+    s->in = malloc(CLIENT_READ_BYTES);
     return s->in && getrandom(&s->hash_key, sizeof s->hash_key, 0) == sizeof s->hash_key &&
            getrandom(&s->rng, sizeof s->rng, 0) == sizeof s->rng;
 }
@@ -373,8 +368,7 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     server *s = FC_CONTAINER_OF(timer, server, housekeeping);
     uint64_t bytes = 0, until_ns = fc_monotonic_ns() + SWEEP_NS;
     kvs_clock_tick(s);
-    FOR_SHARDS(s, sh)
-    {
+    FOR_SHARDS (s, sh) {
         kvs_shard_log_time(sh);
         uint64_t now_ns = fc_monotonic_ns();
         if (now_ns < until_ns)
@@ -467,8 +461,8 @@ static int close_logs(server *s)
                : s->standalone->applied != s->standalone->snapshot.applied ? kvs_snapshot_save_blocking(s->standalone)
                                                                            : 0;
     int error = fc_raft_host_stop(s->host);
-    FOR_SHARDS(s, sh)
-    kvs_replica_stop(sh);
+    FOR_SHARDS (s, sh)
+        kvs_replica_stop(sh);
     return error;
 }
 
@@ -478,8 +472,7 @@ int fc_kvserver_stop(fc_kvserver *s)
         return 0;
     fc_kvserver_drain(s);
     fc_loop_timer_cancel(s->loop, &s->housekeeping);
-    FOR_SHARDS(s, sh)
-    {
+    FOR_SHARDS (s, sh) {
         kvs_snapshot_cancel(sh);
         kvs_shard_propose(sh);
         kvs_shard_reject_waiting(sh, s->host ? NULL : "ERR The server is shutting down. The command was not executed.");
@@ -497,8 +490,7 @@ int fc_kvserver_stop(fc_kvserver *s)
 void fc_kvserver_free(fc_kvserver *s)
 {
     s->stopped = true;
-    FOR_SHARDS(s, sh)
-    {
+    FOR_SHARDS (s, sh) {
         kvs_batch_free(sh->open_batch);
         sh->open_batch = NULL;
     }
@@ -557,10 +549,9 @@ static void count_peers(const server *s, fc_kv_stats *stats)
 fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
 {
     fc_kv_stats stats = s->stats;
-    FOR_SHARDS(s, sh)
-    {
-        bool is_metadata =
-            sh != s->standalone && sh->number == 0; /* The cluster metadata is not counted as user data. */
+    FOR_SHARDS (s, sh) {
+        /* The cluster metadata is not counted as user data. */
+        bool is_metadata = sh != s->standalone && sh->number == 0;
         fc_keyspace_stats one = is_metadata ? (fc_keyspace_stats){0} : fc_keyspace_stats_of(sh->keyspace);
         fc_keyspace_stats *all = &stats.keyspace;
         *all = (fc_keyspace_stats){all->keys + one.keys, all->expires + one.expires, all->bytes + one.bytes,

@@ -58,8 +58,10 @@ static void on_linger_over(fc_timer *timer, void *loop)
     fc_loop_later(loop, &FC_CONTAINER_OF(timer, shard, linger)->propose);
 }
 
-shard *kvs_shard_new(server *s, uint32_t number)
+shard *kvs_shard_get_or_create(server *s, uint32_t number)
 {
+    if (s->shards[number])
+        return s->shards[number];
     shard *sh = calloc(1, sizeof *sh);
     fc_keyspace *k = sh ? kvs_keyspace_new(s) : NULL;
     if (!k) {

@@ -57,8 +57,8 @@ struct shard {
     uint64_t applied_bytes_at_snapshot;
 };
 
-/* Creates a shard with an empty keyspace. Returns NULL if memory is exhausted. */
-shard *kvs_shard_new(server *s, uint32_t number);
+/* Returns shard `number`, creating an empty one if necessary. Returns NULL if memory is exhausted. */
+shard *kvs_shard_get_or_create(server *s, uint32_t number);
 /* Frees a shard, which must have no pending batches. A large keyspace is freed on a background thread. */
 void kvs_shard_free(shard *sh);
 /* Creates an empty keyspace. Returns NULL on failure. */

@@ -4,7 +4,6 @@
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <unistd.h>
 
 #include "fc/base/cgroup.h"
 #include "kv/server/data_dir.h"
@@ -102,7 +101,7 @@ static int prepare(load_queue *all, const latest_snapshots *n)
     for (uint32_t i = 0; i < FC_KV_GROUPS_MAX; i++) {
         if (!n->found[i])
             continue;
-        shard *sh = all->s->shards[i] ? all->s->shards[i] : kvs_shard_new(all->s, i);
+        shard *sh = kvs_shard_get_or_create(all->s, i);
         if (!sh)
             return -ENOMEM;
         all->all[all->count++] = (load_job){.sh = sh, .id = n->ids[i]};

@@ -176,6 +176,10 @@ static void free_writer(snapshot_writer *w)
 static snapshot_writer *new_writer(shard *sh)
 {
     server *s = sh->s;
+    /* A standalone snapshot has no Raft metadata, unless the repair tool has supplied it (fc_kv_replay_save). */
+    fc_raft_snapshot_meta raft = s->host ? fc_raft_group_snapshot_meta(sh->replica.group) : sh->snapshot.raft;
+    if (s->host && !raft.index) /* The group has applied nothing yet, or its state is being replaced. */
+        return NULL;
     if (s->snapshot_writer || fc_keyspace_snapshot_begin(sh->keyspace) < 0)
         return NULL;
     snapshot_writer *w = calloc(1, sizeof *w);
@@ -183,24 +187,12 @@ static snapshot_writer *new_writer(shard *sh)
         fc_keyspace_snapshot_end(sh->keyspace);
         return NULL;
     }
-    if (s->host &&
-        /* The group has applied nothing yet, or its state is being replaced. */
-        !fc_raft_group_snapshot_meta(sh->replica.group).index) {
-        fc_keyspace_snapshot_end(sh->keyspace);
-        free(w);
-        return NULL;
-    }
     w->sh = sh;
-    w->header = (snapshot_header){
-        .applied = sh->applied, .position = sh->committed, .keys = fc_keyspace_stats_of(sh->keyspace).keys};
-    w->header.clock_ms = sh->written_ms;
-    if (s->host) {
-        w->header.raft = fc_raft_group_snapshot_meta(sh->replica.group);
-        w->header.position = w->header.raft.index;
-    } else {
-        /* A standalone snapshot has no Raft metadata, unless the repair tool has supplied it (fc_kv_replay_save). */
-        w->header.raft = sh->snapshot.raft;
-    }
+    w->header = (snapshot_header){.clock_ms = sh->written_ms,
+                                  .applied = sh->applied,
+                                  .position = s->host ? raft.index : sh->committed,
+                                  .keys = fc_keyspace_stats_of(sh->keyspace).keys,
+                                  .raft = raft};
     w->applied_bytes = sh->applied_bytes;
     fc_grow_init(&w->block, SNAPSHOT_BLOCK_MAX);
     sem_init(&w->ready, 0, 0);

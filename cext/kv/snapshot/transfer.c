@@ -70,8 +70,7 @@ static void free_receiver(snapshot_receiver *t)
 {
     if (t->file)
         fc_file_close(t->file);
-    if (t->keyspace)
-        fc_keyspace_free(t->keyspace);
+    fc_keyspace_free(t->keyspace);
     free(t);
 }
 

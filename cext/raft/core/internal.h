@@ -78,9 +78,9 @@ typedef struct progress {
 
 typedef struct queued_message {
     fc_raft_message message;
-    uint64_t after; /* Hold the message until the change with this sequence number is durable. */
-    /* If set, the message is sent once the state change numbered `after` is written, without waiting for fsync. */
-    bool unsynced;
+    /* Hold the message until the state change with this sequence number is durable or, if message.unsynced is set,
+     * written. */
+    uint64_t after;
 } queued_message;
 
 typedef struct pending_save {
@@ -191,6 +191,8 @@ bool raft_can_campaign(const fc_raft *r);
 
 /* --- replication.c ------------------------------------------------------------------------------------------------ */
 void raft_become_leader(fc_raft *r);
+/* Append an entry of the current term to the leader's log. Returns 0 or FC_RAFT_ENOMEM. */
+int raft_leader_append(fc_raft *r, fc_raft_kind kind, const char *p, size_t n);
 void raft_rebuild_progress(fc_raft *r);
 void raft_advance_commit_index(fc_raft *r);
 int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m);

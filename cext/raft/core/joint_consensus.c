@@ -64,9 +64,5 @@ int fc_raft_change_membership(fc_raft *r, const fc_raft_members *new_config)
     if (rc < 0)
         return rc;
     int n = fc_raft_members_write(&joint, text, sizeof text);
-    fc_raft_entry entry = {.term = r->current_term, .p = text, .n = (uint32_t)n, .kind = FC_RAFT_MEMBERSHIP};
-    rc = raft_append_entry(r, &entry);
-    if (rc == 0)
-        raft_rebuild_progress(r);
-    return rc;
+    return raft_leader_append(r, FC_RAFT_MEMBERSHIP, text, (size_t)n);
 }

@@ -43,7 +43,7 @@ fc_raft *fc_raft_new(const fc_raft_options *options, const fc_raft_state *state,
         /* A new group starts with index 1 already compacted, so that members that join later always receive a snapshot,
          * which carries the initial configuration. */
         snapshot_index = snapshot_term = 1;
-        r->current_term = r->current_term ? r->current_term : 1;
+        r->current_term = 1;
     }
     raft_log_reset(&r->log, snapshot_index, snapshot_term);
     r->commit_index = state->commit_index > snapshot_index ? state->commit_index : snapshot_index;
@@ -306,7 +306,7 @@ int raft_send(fc_raft *r, fc_raft_message message, uint64_t after)
         return FC_RAFT_ENOMEM; /* Dropping the message is safe, because Raft tolerates message loss. */
     message.from = r->o.id;
     message.term = message.term ? message.term : r->current_term;
-    r->out[r->out_len++] = (queued_message){message, after, message.unsynced};
+    r->out[r->out_len++] = (queued_message){message, after};
     return 0;
 }
 
@@ -321,7 +321,7 @@ const fc_raft_message *fc_raft_outgoing(fc_raft *r)
 {
     while (r->out_next < r->out_len) {
         queued_message *w = &r->out[r->out_next++];
-        if (w->after > (w->unsynced ? r->written_seq : r->durable_seq)) {
+        if (w->after > (w->message.unsynced ? r->written_seq : r->durable_seq)) {
             r->out[r->out_kept++] = *w;
         } else if (is_current(r, &w->message)) {
             r->current_out = w->message;

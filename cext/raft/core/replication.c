@@ -39,7 +39,7 @@ uint64_t raft_quorum_progress(const fc_raft *r, uint64_t (*value)(const progress
 
 /* --- leader: appending and committing ----------------------------------------------------------------------------- */
 
-static int leader_append(fc_raft *r, fc_raft_kind kind, const char *p, size_t n)
+int raft_leader_append(fc_raft *r, fc_raft_kind kind, const char *p, size_t n)
 {
     fc_raft_entry entry = {.term = r->current_term, .p = p, .n = (uint32_t)n, .kind = (uint8_t)kind};
     int rc = raft_append_entry(r, &entry);
@@ -60,7 +60,7 @@ void raft_become_leader(fc_raft *r)
     r->heartbeat_at = r->time;
     r->term_start_index = raft_log_last_index(&r->log) + 1;
     /* Append a no-op, because entries of earlier terms commit only through an entry of this term (paper 5.4.2). */
-    if (leader_append(r, FC_RAFT_NOOP, NULL, 0) < 0)
+    if (raft_leader_append(r, FC_RAFT_NOOP, NULL, 0) < 0)
         raft_become_follower(r, r->current_term, 0);
 }
 
@@ -83,7 +83,7 @@ static void leave_joint_consensus(fc_raft *r)
     char text[256];
     int n = fc_raft_members_write(&next, text, sizeof text);
     /* If this append runs out of memory, it is retried on the next AppendEntries response. */
-    leader_append(r, FC_RAFT_MEMBERSHIP, text, (size_t)n);
+    raft_leader_append(r, FC_RAFT_MEMBERSHIP, text, (size_t)n);
 }
 
 /* Return the highest log index that a quorum has stored. Entries must be fsynced, except that FC_RAFT_DATA_UNSYNCED
@@ -127,7 +127,7 @@ int64_t fc_raft_propose(fc_raft *r, const char *p, size_t n, bool unsynced)
     bool skip_sync = unsynced && r->o.boot_id;
     if (skip_sync)
         raft_mark_unsynced(r);
-    int rc = leader_append(r, skip_sync ? FC_RAFT_DATA_UNSYNCED : FC_RAFT_DATA, p, n);
+    int rc = raft_leader_append(r, skip_sync ? FC_RAFT_DATA_UNSYNCED : FC_RAFT_DATA, p, n);
     return rc < 0 ? rc : (int64_t)last + 1;
 }
 

@@ -3,15 +3,6 @@
 
 #define TENURE 20u /* Minimum time as leader before a disk stall causes a transfer, in multiples of stall_ms. */
 
-/* Transfer leadership away from this node, whose disk is slow, to a voter that has stored the log up to
- * `min_match_index`. If no voter has, all disks are slow and a transfer would not help. */
-static void try_transfer_leadership(group *g, uint64_t min_match_index)
-{
-    uint64_t target = raft_group_transfer_target(g, min_match_index);
-    if (target && fc_raft_transfer_leadership(g->r, target) == 0)
-        raft_group_schedule(g);
-}
-
 void raft_health_failed(host *h, int error)
 {
     if (h->stats.error)
@@ -21,7 +12,7 @@ void raft_health_failed(host *h, int error)
     h->stats.error = error;
     h->failed_at_ms = now_of(h);
     for (uint32_t i = 0; i < h->groups.len; i++)
-        try_transfer_leadership(h->groups.all[i], 0);
+        raft_group_try_transfer(h->groups.all[i], 0);
 }
 
 /* Return whether this node has led long enough to transfer leadership again. If all disks are slow, repeated transfers
@@ -54,7 +45,8 @@ void raft_health_tick(host *h)
     else if (h->stats.sync_wait_ms >= h->o.stall_ms)
         for (uint32_t i = 0; i < h->groups.len; i++) {
             group *g = h->groups.all[i];
+            /* Transfer only to a voter that has stored more than this node; otherwise all disks are slow. */
             if (g->saves && has_tenure(g))
-                try_transfer_leadership(g, fc_raft_status_of(g->r).durable_index + 1);
+                raft_group_try_transfer(g, fc_raft_status_of(g->r).durable_index + 1);
         }
 }

@@ -93,13 +93,6 @@ static bool on_messages(peer *p, fc_slice content)
     return true;
 }
 
-static bool on_application_message(host *h, uint64_t from, fc_slice text)
-{
-    if (h->o.on_message)
-        h->o.on_message(h->o.owner, from, text);
-    return true;
-}
-
 bool raft_frame_dispatch(peer *p, uint8_t kind, fc_slice content)
 {
     switch (kind) {
@@ -114,7 +107,9 @@ bool raft_frame_dispatch(peer *p, uint8_t kind, fc_slice content)
     case FRAME_SNAPSHOT_CHUNK:
         return raft_handle_snapshot_chunk(p, content);
     case FRAME_APPLICATION:
-        return on_application_message(p->h, p->id, content);
+        if (p->h->o.on_message)
+            p->h->o.on_message(p->h->o.owner, p->id, content);
+        return true;
     default:
         return false;
     }

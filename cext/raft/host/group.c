@@ -184,7 +184,7 @@ void raft_group_fail(group *g, int error)
         g->ops->failed(g->owner, error);
 }
 
-uint64_t raft_group_transfer_target(const group *g, uint64_t min_match_index)
+void raft_group_try_transfer(group *g, uint64_t min_match_index)
 {
     const fc_raft_members *members = fc_raft_members_of(g->r);
     uint64_t target = 0;
@@ -197,7 +197,8 @@ uint64_t raft_group_transfer_target(const group *g, uint64_t min_match_index)
         min_match_index = p.match_index;
         target = id;
     }
-    return target;
+    if (target && fc_raft_transfer_leadership(g->r, target) == 0)
+        raft_group_schedule(g);
 }
 
 /* --- WAL positions ------------------------------------------------------------------------------------------------ */
@@ -278,10 +279,7 @@ int fc_raft_group_open(host *h, uint64_t number, const fc_raft_group_options *op
     uint64_t snapshot_index = fc_raft_status_of(g->r).snapshot_index;
     g->last_applied = options->snapshot.index > snapshot_index ? options->snapshot.index : snapshot_index;
     g->has_snapshot = options->snapshot.index != 0;
-    if (known) {
-        raft_id_map_remove(&h->images, number);
-        raft_image_free(known);
-    }
+    raft_image_delete(&h->images, number);
     raft_group_schedule(g);
     *out = g;
     return 0;
@@ -309,14 +307,10 @@ void raft_group_close(group *g)
 void fc_raft_host_delete_group(host *h, uint64_t number)
 {
     group *g = raft_id_map_find(&h->groups, number);
-    image *i = raft_id_map_find(&h->images, number);
     if (g)
         raft_group_close(g);
-    if (i) {
-        raft_id_map_remove(&h->images, number);
-        raft_image_free(i);
-    }
-    if ((g || i) && !h->stats.error) {
+    bool was_recovered = raft_image_delete(&h->images, number);
+    if ((g || was_recovered) && !h->stats.error) {
         raft_journal_delete_group(h, number);
         raft_journal_sync(h);
     }

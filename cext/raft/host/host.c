@@ -1,13 +1,10 @@
 /* Host lifecycle, listeners, the tick timer, and batched work at the end of each event loop iteration. */
 #include <errno.h>
 #include <fcntl.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/random.h>
-#include <sys/socket.h>
 #include <unistd.h>
 
 #include "fc/base/hash.h"
@@ -193,7 +190,6 @@ int fc_raft_host_open(fc_disk *disk, const fc_raft_host_options *options, host *
         return -ENOMEM;
     h->o = *options;
     set_defaults(&h->o);
-    h->disk = disk;
     h->scheduled_end = &h->scheduled;
     fc_grow_init(&h->scratch, FRAME_MAX - ENTRY_OVERHEAD);
     h->journal.entry_max = h->o.log.record_bytes_max - ENTRY_OVERHEAD;
@@ -237,9 +233,8 @@ void fc_raft_host_transfer_all(host *h)
 {
     for (uint32_t i = 0; i < h->groups.len; i++) {
         group *g = h->groups.all[i];
-        uint64_t target = raft_group_transfer_target(g, 0);
-        if (!g->failed && target && fc_raft_transfer_leadership(g->r, target) == 0)
-            raft_group_schedule(g);
+        if (!g->failed)
+            raft_group_try_transfer(g, 0);
     }
 }
 

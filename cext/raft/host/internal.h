@@ -53,6 +53,8 @@ typedef struct image {
 
 int raft_journal_recover(host *h);
 void raft_image_free(image *i);
+/* Remove and free the recovered state of group `number`. Returns false if there is none. */
+bool raft_image_delete(id_map *images, uint64_t number);
 /* Return the WAL position of the oldest record that the recovered group needs. */
 fc_wal_pos raft_image_begin(const image *i);
 /* Reconcile a recovered log with the state machine's snapshot. Returns 0, or -EINVAL if there is a gap between them. */
@@ -106,9 +108,8 @@ typedef struct journal {
     fc_grow record;
     fc_grow backlog; /* Records that are waiting for space in the WAL. Groups write nothing new until this is empty. */
     bool held;
-    fc_wal_pos truncate_to,
-        /* Records before truncate_to may be deleted once the WAL is durable up to truncate_after. */
-        truncate_after;
+    /* Records before truncate_to may be deleted once the WAL is durable up to truncate_after. */
+    fc_wal_pos truncate_to, truncate_after;
     uint64_t truncate_at_ms; /* Time of the next truncation check. */
     size_t entry_max;
 } journal;
@@ -191,8 +192,9 @@ void raft_group_finish(group *g);
 void raft_group_close(group *g);
 void raft_group_free(group *g);
 void raft_group_fail(group *g, int error);
-/* Return the responsive voter with the highest match_index of at least `min_match_index`, or 0 if there is none. */
-uint64_t raft_group_transfer_target(const group *g, uint64_t min_match_index);
+/* Start a leadership transfer to the responsive voter with the most log entries. Does nothing if no voter has reached
+ * `min_match_index`. */
+void raft_group_try_transfer(group *g, uint64_t min_match_index);
 bool raft_group_mark(group *g, uint64_t first, fc_wal_pos begin);
 
 /* --- frame.c ------------------------------------------------------------------------------------------------------ */
@@ -294,10 +296,8 @@ struct peer {
     uint64_t snapshot_retry_ms; /* Earliest time to retry after a failed snapshot transfer. */
 };
 
-peer *raft_peer_get_or_create(host *h,
-                              /* Find or create the peer with node ID `id`. Returns NULL if out of memory or if
-                               * peers_max is reached. */
-                              uint64_t id);
+/* Find or create the peer with node ID `id`. Returns NULL if out of memory or if peers_max is reached. */
+peer *raft_peer_get_or_create(host *h, uint64_t id);
 /* Return whether the peer's existing connection should be kept in preference to `l`. */
 bool raft_peer_prefers_existing(const peer *p, const link_t *l);
 void raft_peer_connected(peer *p, link_t *l);
@@ -318,7 +318,7 @@ void raft_peer_tick(peer *p);
 #define SNAPSHOT_WINDOW (2u << 20) /* Maximum unacknowledged bytes in a snapshot transfer. */
 
 void raft_snapshot_request(group *g); /* Request a new snapshot from the state machine. */
-void raft_snapshot_enqueue(group *g, uint64_t by);
+void raft_snapshot_enqueue(group *g, uint64_t member_id);
 /* Continue the current snapshot transfer to the peer, or start the next one. */
 void raft_snapshot_send(peer *p);
 void raft_snapshot_tick(peer *p);
@@ -355,7 +355,6 @@ typedef struct listener {
 struct fc_raft_host {
     fc_raft_host_options o;
     char cluster_id[FC_RAFT_CLUSTER_ID];
-    fc_disk *disk;
     fc_loop *loop;
     journal journal;
     id_map images, groups, peers;

@@ -40,6 +40,14 @@ static int append(host *h, uint8_t type, fc_slice text, bool lazy)
     return error;
 }
 
+/* Let the WAL writer start on the records that `append` has held back for a group commit. */
+static void release_wal(journal *j)
+{
+    if (j->held)
+        fc_wal_release(j->wal);
+    j->held = false;
+}
+
 static bool must_wait(int error) { return error == FC_WAL_EFULL || error == -ENOSPC || error == -ENOMEM; }
 
 /* Append a record to the WAL, or to the backlog if the WAL has no space. */
@@ -168,9 +176,7 @@ void raft_journal_delete_group(host *h, uint64_t number)
 void raft_journal_sync(host *h)
 {
     journal *j = &h->journal;
-    if (j->held)
-        fc_wal_release(j->wal);
-    j->held = false;
+    release_wal(j);
     /* If the WAL fails, the next tick reports it. */
     fc_wal_wait_for(j->wal, j->end, (uint64_t)h->o.stall_ms * FC_NS_PER_MS);
 }
@@ -279,10 +285,7 @@ static void on_poll(fc_loop *loop, fc_task *task)
 
 void raft_journal_release(host *h)
 {
-    journal *j = &h->journal;
-    if (j->held)
-        fc_wal_release(j->wal);
-    j->held = false;
+    release_wal(&h->journal);
     watch(h);
 }
 
@@ -403,9 +406,7 @@ int raft_journal_start(host *h)
 void raft_journal_stop(host *h)
 {
     journal *j = &h->journal;
-    if (j->held)
-        fc_wal_release(j->wal);
-    j->held = false;
+    release_wal(j);
     int error = fc_wal_stop(j->wal);
     notify_durable(h);
     if (error && !h->stats.error)

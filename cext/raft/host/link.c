@@ -3,7 +3,6 @@
 #include <netinet/in.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "internal.h"
 
@@ -14,21 +13,19 @@
 #define OUT_HIGH (256u << 10) /* Snapshot chunks pause above this output size, and resume at OUT_LOW. */
 #define OUT_LOW (64u << 10)
 
-static void flush(link_t *l)
+void raft_link_flush(link_t *l)
 {
     l->last_send_ms = now_of(l->h);
     if (fc_conn_flush(&l->conn) < 0)
         raft_link_close(l);
 }
 
-void raft_link_flush(link_t *l) { flush(l); }
-
 static void send_bytes(link_t *l, const char *p, size_t n)
 {
     if (fc_conn_write_copy(&l->conn, p, n) < 0)
         raft_link_close(l);
     else
-        flush(l);
+        raft_link_flush(l);
 }
 
 /* --- handshake ---------------------------------------------------------------------------------------------------- */

@@ -36,6 +36,16 @@ void raft_image_free(image *i)
     free(i);
 }
 
+bool raft_image_delete(id_map *images, uint64_t number)
+{
+    image *i = raft_id_map_find(images, number);
+    if (!i)
+        return false;
+    raft_id_map_remove(images, number);
+    raft_image_free(i);
+    return true;
+}
+
 fc_wal_pos raft_image_begin(const image *i)
 {
     fc_wal_pos begin = i->latest;
@@ -118,11 +128,7 @@ static int on_delete_group(id_map *images, const fc_wal_record *record)
     uint64_t number;
     if (!fc_get_varint(record->payload.p, record->payload.p + record->payload.n, &number))
         return FC_WAL_EFORMAT;
-    image *i = raft_id_map_find(images, number);
-    if (i) {
-        raft_id_map_remove(images, number);
-        raft_image_free(i);
-    }
+    raft_image_delete(images, number);
     return 0;
 }
 
@@ -158,9 +164,8 @@ int raft_journal_recover(host *h)
 int raft_image_reconcile(image *i, const fc_raft_snapshot_meta *snapshot)
 {
     fc_raft_state *s = &i->state;
-    if (!s->snapshot_index &&
-        /* The log was discarded during power-loss recovery, so leave it empty until the leader sends a snapshot. */
-        s->loss_count)
+    /* The log was discarded during power-loss recovery, so leave it empty until the leader sends a snapshot. */
+    if (!s->snapshot_index && s->loss_count)
         return 0;
     if (s->snapshot_index > 1 && snapshot->index < s->snapshot_index)
         return -EINVAL;

@@ -72,9 +72,8 @@ bool raft_handle_snapshot_offer(peer *p, fc_slice content)
     snapshot_in *t = &g->snapshot_in;
     if (t->snapshot.index != snapshot.index || t->snapshot.term != snapshot.term || t->from != p->id) {
         raft_rollback_end(g);
-        if (g->ops->receive_begin(g->owner, &snapshot) <
-            /* The state machine may refuse the offer, for example while it is still loading an earlier snapshot. */
-            0) {
+        /* The state machine may refuse the offer, for example while it is still loading an earlier snapshot. */
+        if (g->ops->receive_begin(g->owner, &snapshot) < 0) {
             send_done(h, p->id, g->number, snapshot.index, false);
             return true;
         }

@@ -5,14 +5,17 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 
-#include "fc/base/base.h"
+#include "fc/base/slice.h"
 
 /* Returns whether `text` equals `word`, ignoring case. */
-static inline bool fc_arg_is(fc_slice text, const char *word)
+static inline bool fc_arg_is(fc_slice text, const char *word) { return fc_slice_is_nocase(text, word); }
+
+/* Returns whether `text` starts with `prefix`. The comparison is case-sensitive. */
+static inline bool fc_arg_starts_with(fc_slice text, const char *prefix)
 {
-    return strlen(word) == text.n && !strncasecmp(text.p, word, text.n);
+    size_t n = strlen(prefix);
+    return text.n >= n && memcmp(text.p, prefix, n) == 0;
 }
 
 /* Parses all of `text` as a signed 64-bit integer. Returns false on failure, including a leading space or plus sign. */

@@ -70,6 +70,8 @@ typedef struct fc_crdt_side {
 
 /* --- all kinds ---------------------------------------------------------------------------------------------------- */
 
+/* Return the name of a valid CRDT kind, as it is written in the configuration. */
+const char *fc_crdt_kind_name(fc_crdt_kind kind);
 /* Validate an untrusted state. Returns 0, FC_CRDT_EFORMAT, FC_CRDT_EKIND, or FC_CRDT_EFUTURE if it has a timestamp
  * after `latest`. */
 int fc_crdt_check(fc_slice state, fc_crdt_kind kind, uint64_t latest);

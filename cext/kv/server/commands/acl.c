@@ -14,7 +14,6 @@ static bool is_default(fc_slice user) { return user.n == 7 && !memcmp(user.p, "d
 
 static void put_user(server *s)
 {
-    static const char *const rights[][2] = {{"commands", "+@all"}, {"keys", "~*"}, {"channels", "&*"}};
     fc_resp_out *out = &s->out;
     bool open = !s->settings.password[0];
     fc_resp_put_aggregate(out, FC_RESP_MAP, 6);
@@ -25,10 +24,9 @@ static void put_user(server *s)
         PUT_TEXT(out, "nopass");
     PUT_TEXT(out, "passwords"); /* Password hashes are not disclosed. */
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
-    for (size_t i = 0; i < FC_ARRAY_LEN(rights); i++) {
-        kvs_reply_text(out, rights[i][0]);
-        kvs_reply_text(out, rights[i][1]);
-    }
+    put_text_field(out, "commands", "+@all");
+    put_text_field(out, "keys", "~*");
+    put_text_field(out, "channels", "&*");
     PUT_TEXT(out, "selectors");
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
 }

@@ -39,8 +39,7 @@ static shard *require_leader(client *c, fc_slice text)
     shard *sh = kvs_shard_of_slot(s, (uint32_t)slot);
     if (exec_mode_of(c, sh, false, FC_KV_LEASE) == EXEC_LOCAL)
         return sh;
-    const char *reason = kvs_redirect_error(s, (uint32_t)slot);
-    fc_resp_put_error(&s->out, reason, strlen(reason));
+    kvs_reply_redirect(s, (uint32_t)slot);
     return NULL;
 }
 
@@ -135,16 +134,12 @@ static void read_chunk(client *c, const fc_slice *args)
 
 static void list_spaces(server *s)
 {
-    static const char *const KINDS[] = {[FC_CRDT_REGISTER] = "register",
-                                        [FC_CRDT_SIBLINGS] = "siblings",
-                                        [FC_CRDT_SET] = "set",
-                                        [FC_CRDT_COUNTER] = "counter"};
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, s->settings.spaces_count);
     for (uint32_t i = 0; i < s->settings.spaces_count; i++) {
         const fc_leaderless_space *space = &s->settings.spaces[i];
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 2);
-        fc_resp_put_blob(&s->out, space->prefix, strlen(space->prefix));
-        fc_resp_put_blob(&s->out, KINDS[space->kind], strlen(KINDS[space->kind]));
+        kvs_reply_text(&s->out, space->prefix);
+        kvs_reply_text(&s->out, fc_crdt_kind_name(space->kind));
     }
 }
 

@@ -19,8 +19,6 @@
  * served. */
 #define RETRIES_MAX 16u
 
-void kvs_reply_null_array(fc_resp_out *out) { fc_resp_put_null_array(out); }
-
 /* Returns whether the blocked client is still connected and `key` holds the type of value that its command needs. */
 static bool can_serve(const client *c, fc_slice key)
 {
@@ -92,8 +90,7 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
     int keys = fc_command_keys(command, args, argc, at, KEYS_MAX);
     /* Redirect the client instead of blocking on a follower, because only the leader sees new data promptly. */
     if (s->host && !sh->replica.is_leader) {
-        const char *reason = kvs_redirect_error(s, fc_crc16_slot(args[at[0]].p, args[at[0]].n));
-        fc_resp_put_error(&s->out, reason, strlen(reason));
+        kvs_reply_redirect(s, fc_crc16_slot(args[at[0]].p, args[at[0]].n));
         return;
     }
     if (c->read_eof || c->conn.peer_closed) { /* A disconnected client would pop an element and lose it. */
@@ -104,10 +101,7 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
         resolve_last_ids(sh, at, (uint32_t)keys, args, ids);
     blocked_state *w = calloc(1, sizeof *w);
     if (w) {
-        w->client = c;
-        w->shard = sh;
-        w->command = command;
-        w->timer.fn = on_timeout;
+        *w = (blocked_state){.client = c, .shard = sh, .command = command, .timer.fn = on_timeout};
         fc_grow_init(&w->args, ARGS_MAX);
     }
     bool ok = w && keys < (int)KEYS_MAX && kvs_args_pack(&w->args, args, argc);
@@ -144,6 +138,14 @@ void kvs_clear_blocked(client *c)
     c->s->stats.blocked--;
 }
 
+static void put_unblock_reply(fc_resp_out *out, const char *error)
+{
+    if (error)
+        fc_resp_put_error(out, error, strlen(error));
+    else
+        fc_resp_put_null_array(out);
+}
+
 void kvs_unblock_client(client *c, const char *error)
 {
     server *s = c->s;
@@ -156,10 +158,7 @@ void kvs_unblock_client(client *c, const char *error)
     size_t begin = s->out.n;
     uint8_t protocol = s->out.protocol;
     s->out.protocol = c->protocol;
-    if (error)
-        fc_resp_put_error(&s->out, error, strlen(error));
-    else
-        kvs_reply_null_array(&s->out);
+    put_unblock_reply(&s->out, error);
     kvs_clear_blocked(c);
     kvs_client_finish_reply(c, begin);
     kvs_client_deliver(c, begin);
@@ -240,15 +239,10 @@ void kvs_blocked_retry_done(client *c, bool served)
         return; /* The client disconnected during the retry. */
     w->retry_pending = false;
     retry_next_clients(c);
-    if (served) {
-        kvs_clear_blocked(c);
-        kvs_client_release(c, HELD_BLOCKED);
-    } else if (w->last_retry) {
-        if (w->error)
-            fc_resp_put_error(&c->s->out, w->error, strlen(w->error));
-        else
-            kvs_reply_null_array(&c->s->out);
-        kvs_clear_blocked(c);
-        kvs_client_release(c, HELD_BLOCKED);
-    }
+    if (!served && !w->last_retry)
+        return;
+    if (!served)
+        put_unblock_reply(&c->s->out, w->error);
+    kvs_clear_blocked(c);
+    kvs_client_release(c, HELD_BLOCKED);
 }

@@ -10,32 +10,19 @@
 
 #define LAST_SLOT (FC_CRC16_SLOTS - 1)
 
-static void put_pair(fc_resp_out *out, const char *name, int64_t value)
-{
-    kvs_reply_text(out, name);
-    fc_resp_put_integer(out, value);
-}
-
 static const char *host_of(const node_view *n) { return n->host ? n->host : "127.0.0.1"; }
 
 /* --- topology ----------------------------------------------------------------------------------------------------- */
 
 /* A group as it is reported to clients: the leader first, then the other replicas. */
 typedef struct group_view {
+    uint32_t number;
     uint32_t first, last; /* Inclusive range of hash slots. */
     const node_view *nodes[FC_KV_REPLICAS_MAX + 1];
     uint32_t count;
     /* Whether nodes[0] is the leader. If not, it is a follower, which redirects clients once a leader is elected. */
     bool has_leader;
 } group_view;
-
-static const node_view *find(const node_view *all, uint32_t count, uint64_t id)
-{
-    for (uint32_t i = 0; i < count; i++)
-        if (all[i].id == id)
-            return &all[i];
-    return NULL;
-}
 
 /* Adds a node, unless it is already listed or has not announced its client address yet. */
 static void add_node(group_view *g, const node_view *n)
@@ -51,7 +38,7 @@ static void add_node(group_view *g, const node_view *n)
  * its nodes has a known address. */
 static bool describe_group(server *s, const node_view *all, uint32_t count, uint32_t number, group_view *g)
 {
-    *g = (group_view){0};
+    *g = (group_view){.number = number};
     if (!s->host) {
         g->last = LAST_SLOT;
         add_node(g, all);
@@ -63,10 +50,10 @@ static bool describe_group(server *s, const node_view *all, uint32_t count, uint
         return false;
     g->first = at->first;
     g->last = at->last;
-    add_node(g, find(all, count, kvs_leader_of(s, number)));
+    add_node(g, kvs_find_node_view(s, count, kvs_leader_of(s, number)));
     g->has_leader = g->count > 0;
     for (uint32_t i = 0; i < at->replica_count; i++)
-        add_node(g, find(all, count, at->replicas[i]));
+        add_node(g, kvs_find_node_view(s, count, at->replicas[i]));
     return g->count > 0;
 }
 
@@ -76,8 +63,7 @@ static uint64_t epoch_of(const server *s)
     uint64_t epoch = 1;
     for (uint32_t i = 1; s->host && i < FC_KV_GROUPS_MAX; i++)
         epoch = s->groups[i].term > epoch ? s->groups[i].term : epoch;
-    FOR_SHARDS(s, sh)
-    {
+    FOR_SHARDS (s, sh) {
         uint64_t term = sh->replica.group ? fc_raft_group_status_of(sh->replica.group).raft.term : 0;
         epoch = term > epoch ? term : epoch;
     }
@@ -156,8 +142,9 @@ static void put_nodes(server *s)
 static bool is_listed(const group_view *g, uint32_t i) { return i == 0 || !g->nodes[i]->leader_count; }
 
 /* Writes one entry of the CLUSTER SLOTS reply. A null host tells the client to use the address that it connected to. */
-static void put_slots_of(fc_resp_out *out, const group_view *g)
+static void put_slot_range(server *s, const group_view *g)
 {
+    fc_resp_out *out = &s->out;
     uint32_t count = 0;
     for (uint32_t i = 0; i < g->count; i++)
         count += is_listed(g, i);
@@ -178,34 +165,16 @@ static void put_slots_of(fc_resp_out *out, const group_view *g)
     }
 }
 
-static void put_slots(server *s)
-{
-    const node_view *all;
-    uint32_t count = kvs_list_nodes(s, &all), groups = 0;
-    group_view g;
-    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        groups += describe_group(s, all, count, number, &g);
-    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, groups);
-    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        if (describe_group(s, all, count, number, &g))
-            put_slots_of(&s->out, &g);
-}
-
 static void put_shard_node(fc_resp_out *out, const node_view *v, bool is_leader, uint64_t offset)
 {
     fc_resp_put_aggregate(out, FC_RESP_MAP, 7);
-    PUT_TEXT(out, "id");
-    kvs_reply_text(out, v->name);
-    put_pair(out, "port", v->port);
-    PUT_TEXT(out, "ip");
-    kvs_reply_text(out, host_of(v));
-    PUT_TEXT(out, "endpoint");
-    kvs_reply_text(out, host_of(v));
-    PUT_TEXT(out, "role");
-    kvs_reply_text(out, is_leader ? "master" : "replica");
-    put_pair(out, "replication-offset", (int64_t)offset);
-    PUT_TEXT(out, "health");
-    kvs_reply_text(out, v->up ? "online" : "fail");
+    put_text_field(out, "id", v->name);
+    put_integer_field(out, "port", v->port);
+    put_text_field(out, "ip", host_of(v));
+    put_text_field(out, "endpoint", host_of(v));
+    put_text_field(out, "role", is_leader ? "master" : "replica");
+    put_integer_field(out, "replication-offset", (int64_t)offset);
+    put_text_field(out, "health", v->up ? "online" : "fail");
 }
 
 /* Returns the log index that a member has reached, as far as this node knows. */
@@ -220,28 +189,32 @@ static uint64_t replication_offset(const server *s, uint32_t number, const node_
                : sh->committed;
 }
 
-static void put_shards(server *s)
+static void put_shard(server *s, const group_view *g)
 {
     fc_resp_out *out = &s->out;
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
+    PUT_TEXT(out, "slots");
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
+    fc_resp_put_integer(out, g->first);
+    fc_resp_put_integer(out, g->last);
+    PUT_TEXT(out, "nodes");
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, g->count);
+    for (uint32_t i = 0; i < g->count; i++)
+        put_shard_node(out, g->nodes[i], i == 0 && g->has_leader, replication_offset(s, g->number, g->nodes[i]));
+}
+
+/* Replies with an array that has one element per Raft group, each written by `put_group`. */
+static void put_groups(server *s, void (*put_group)(server *s, const group_view *g))
+{
     const node_view *all;
     uint32_t count = kvs_list_nodes(s, &all), groups = 0;
     group_view g;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
         groups += describe_group(s, all, count, number, &g);
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, groups);
-    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
-        if (!describe_group(s, all, count, number, &g))
-            continue;
-        fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
-        PUT_TEXT(out, "slots");
-        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
-        fc_resp_put_integer(out, g.first);
-        fc_resp_put_integer(out, g.last);
-        PUT_TEXT(out, "nodes");
-        fc_resp_put_aggregate(out, FC_RESP_ARRAY, g.count);
-        for (uint32_t i = 0; i < g.count; i++)
-            put_shard_node(out, g.nodes[i], i == 0 && g.has_leader, replication_offset(s, number, g.nodes[i]));
-    }
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, groups);
+    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
+        if (describe_group(s, all, count, number, &g))
+            put_group(s, &g);
 }
 
 /* --- keys of a slot ----------------------------------------------------------------------------------------------- */
@@ -313,9 +286,9 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
     else if (arg_is(args[1], "nodes") && argc == 2)
         put_nodes(s);
     else if (arg_is(args[1], "slots") && argc == 2)
-        put_slots(s);
+        put_groups(s, put_slot_range);
     else if (arg_is(args[1], "shards") && argc == 2)
-        put_shards(s);
+        put_groups(s, put_shard);
     else if (arg_is(args[1], "keyslot") && argc == 3)
         fc_resp_put_integer(&s->out, fc_crc16_slot(args[2].p, args[2].n));
     else if (arg_is(args[1], "countkeysinslot") && argc == 3)

@@ -118,10 +118,8 @@ static void get(server *s, const fc_slice *patterns, uint32_t count)
         found += matches_any(&options[i], patterns, count);
     fc_resp_put_aggregate(&s->out, FC_RESP_MAP, found);
     for (size_t i = 0; i < FC_ARRAY_LEN(options); i++)
-        if (matches_any(&options[i], patterns, count)) {
-            kvs_reply_text(&s->out, options[i].name);
-            kvs_reply_text(&s->out, text_of(s, &options[i], buffer));
-        }
+        if (matches_any(&options[i], patterns, count))
+            put_text_field(&s->out, options[i].name, text_of(s, &options[i], buffer));
 }
 
 /* Sets a parameter, or replies with an error and returns false. An immutable parameter may be set to its current value,

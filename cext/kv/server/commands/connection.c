@@ -103,18 +103,12 @@ static void hello(client *c, const fc_slice *args, uint32_t argc)
     }
     c->protocol = out->protocol = (uint8_t)version;
     fc_resp_put_aggregate(out, FC_RESP_MAP, 7);
-    PUT_TEXT(out, "server");
-    PUT_TEXT(out, "redis");
-    PUT_TEXT(out, "version");
-    PUT_TEXT(out, REDIS_VERSION);
-    PUT_TEXT(out, "proto");
-    fc_resp_put_integer(out, version);
-    PUT_TEXT(out, "id");
-    fc_resp_put_integer(out, (int64_t)c->id);
-    PUT_TEXT(out, "mode");
-    PUT_TEXT(out, "standalone");
-    PUT_TEXT(out, "role");
-    PUT_TEXT(out, "master");
+    put_text_field(out, "server", "redis");
+    put_text_field(out, "version", REDIS_VERSION);
+    put_integer_field(out, "proto", version);
+    put_integer_field(out, "id", (int64_t)c->id);
+    put_text_field(out, "mode", "standalone");
+    put_text_field(out, "role", "master");
     PUT_TEXT(out, "modules");
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
 }

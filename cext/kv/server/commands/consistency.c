@@ -25,11 +25,9 @@ static int8_t find_name(const char *const *names, size_t count, fc_slice name)
 
 static const fc_kv_rule *find_rule(const fc_kv_settings *o, fc_slice key)
 {
-    for (uint32_t i = 0; i < o->rules_count; i++) {
-        size_t n = strlen(o->rules[i].prefix);
-        if (key.n >= n && !memcmp(key.p, o->rules[i].prefix, n))
+    for (uint32_t i = 0; i < o->rules_count; i++)
+        if (fc_arg_starts_with(key, o->rules[i].prefix))
             return &o->rules[i];
-    }
     return NULL;
 }
 
@@ -99,8 +97,7 @@ static void put_seen(client *c)
     fc_grow text;
     char one[40];
     fc_grow_init(&text, SIZE_MAX / 2);
-    FOR_SHARDS(c->s, sh)
-    {
+    FOR_SHARDS (c->s, sh) {
         uint64_t seen = sh->number < c->seen_capacity ? c->seen[sh->number] : 0, index = shard_visible_index(sh);
         index = seen > index ? seen : index;
         fc_grow_add(
@@ -135,10 +132,8 @@ static void put_levels(client *c)
     fc_resp_out *out = &c->s->out;
     levels l = kvs_levels_of(c, (fc_slice){NULL, 0});
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
-    PUT_TEXT(out, "read");
-    kvs_reply_text(out, READS[l.read]);
-    PUT_TEXT(out, "write");
-    kvs_reply_text(out, l.write == FC_KV_MEMORY ? "memory" : WRITES[l.write]);
+    put_text_field(out, "read", READS[l.read]);
+    put_text_field(out, "write", l.write == FC_KV_MEMORY ? "memory" : WRITES[l.write]);
 }
 
 static void consistency(client *c, const fc_slice *args, uint32_t argc)

@@ -2,7 +2,6 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <sys/resource.h>
-#include <sys/time.h>
 #include <sys/utsname.h>
 #include <unistd.h>
 
@@ -76,8 +75,7 @@ static void append_persistence(server *s, info_buffer *t)
 {
     uint64_t changes = 0;
     bool logged = false;
-    FOR_SHARDS(s, sh)
-    {
+    FOR_SHARDS (s, sh) {
         changes += sh->applied - sh->snapshot.applied;
         logged |= sh->log != NULL;
     }
@@ -114,8 +112,8 @@ static void append_stats(server *s, info_buffer *t)
 static uint64_t offset_of(const server *s)
 {
     uint64_t entries = 0;
-    FOR_SHARDS(s, sh)
-    entries += sh->committed;
+    FOR_SHARDS (s, sh)
+        entries += sh->committed;
     return entries;
 }
 
@@ -286,9 +284,9 @@ static void last_save(client *c, const fc_slice *args, uint32_t argc)
 static void background_save(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
-    FOR_SHARDS(c->s, sh)
-    sh->snapshot_requested =
-        true; /* Only request the snapshot here, because it must not start while a log entry is being applied. */
+    /* Only request the snapshot here, because it must not start while a log entry is being applied. */
+    FOR_SHARDS (c->s, sh)
+        sh->snapshot_requested = true;
     PUT_RAW(&c->s->out, "+Background saving started\r\n");
 }
 
@@ -298,16 +296,16 @@ static bool save_must_wait(client *c, const fc_slice *args)
 {
     server *s = c->s;
     (void)args;
-    FOR_SHARDS(s, sh)
-    sh->snapshot_requested |= !c->saving;
+    FOR_SHARDS (s, sh)
+        sh->snapshot_requested |= !c->saving;
     if (!c->saving)
         c->snapshot_failures = s->snapshot_failures;
     c->saving = true;
     if (kvs_snapshot_failed_for(c))
         return false;
-    FOR_SHARDS(s, sh)
-    if (sh->snapshot_requested && !sh->diverged && (!s->host || sh->replica.group))
-        return true;
+    FOR_SHARDS (s, sh)
+        if (sh->snapshot_requested && !sh->diverged && (!s->host || sh->replica.group))
+            return true;
     return s->snapshot_writer != NULL;
 }
 

@@ -175,12 +175,9 @@ static void put_info(fc_resp_out *out, const fc_command *c)
 static void put_doc(fc_resp_out *out, const fc_command *c, fc_slice syntax, const char *subcommands)
 {
     fc_resp_put_aggregate(out, FC_RESP_MAP, 4 + (subcommands != NULL));
-    PUT_TEXT(out, "summary");
-    kvs_reply_text(out, c->summary ? c->summary : "");
-    PUT_TEXT(out, "since");
-    kvs_reply_text(out, c->since ? c->since : "1.0.0");
-    PUT_TEXT(out, "group");
-    kvs_reply_text(out, c->group ? c->group : "generic");
+    put_text_field(out, "summary", c->summary ? c->summary : "");
+    put_text_field(out, "since", c->since ? c->since : "1.0.0");
+    put_text_field(out, "group", c->group ? c->group : "generic");
     PUT_TEXT(out, "arguments");
     kvs_put_arguments(out, syntax);
 }
@@ -230,7 +227,7 @@ static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
     const fc_command *c = kvs_command_find(args[0]);
-    bool is_valid = c && (c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity);
+    bool is_valid = c && has_arity(c, argc);
     int n = is_valid && c->run ? kvs_command_keys(c, args, argc, at, KEYS_MAX) : 0;
     if (!c)
         PUT_ERROR(out, "ERR Invalid command specified");

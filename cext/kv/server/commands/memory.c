@@ -30,17 +30,13 @@ static void put_stats(server *s)
     fc_resp_out *out = &s->out;
     memory_usage m = kvs_memory_usage(s);
     uint64_t keys = fc_kvserver_stats(s).keyspace.keys;
-    const struct {
-        const char *name;
-        uint64_t value;
-    } numbers[] = {{"peak.allocated", m.peak}, {"total.allocated", m.used},
-                   {"keys.count", keys},       {"keys.bytes-per-key", keys ? m.used / keys : 0},
-                   {"dataset.bytes", m.used},  {"resident.bytes", m.resident}};
-    fc_resp_put_aggregate(out, FC_RESP_MAP, FC_ARRAY_LEN(numbers) + 2);
-    for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++) {
-        kvs_reply_text(out, numbers[i].name);
-        fc_resp_put_integer(out, (int64_t)numbers[i].value);
-    }
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 8);
+    put_integer_field(out, "peak.allocated", (int64_t)m.peak);
+    put_integer_field(out, "total.allocated", (int64_t)m.used);
+    put_integer_field(out, "keys.count", (int64_t)keys);
+    put_integer_field(out, "keys.bytes-per-key", (int64_t)(keys ? m.used / keys : 0));
+    put_integer_field(out, "dataset.bytes", (int64_t)m.used);
+    put_integer_field(out, "resident.bytes", (int64_t)m.resident);
     PUT_TEXT(out, "peak.percentage");
     fc_resp_put_double(out, m.peak ? 100.0 * (double)m.used / (double)m.peak : 0);
     PUT_TEXT(out, "fragmentation");

@@ -126,18 +126,13 @@ static uint32_t send_to(registry_entry *p, message *m)
     return p->count;
 }
 
-static uint32_t publish_to(server *s, registry_kind kind, fc_slice channel, fc_slice text)
+uint32_t kvs_pubsub_publish(server *s, bool sharded, fc_slice channel, fc_slice text)
 {
-    message m = {.kind = kind == CHANNELS ? "message" : "smessage", .channel = channel, .text = text};
-    registry_entry *p = kvs_registry_find(s, kind, channel);
-    return p ? send_to(p, &m) : 0;
-}
-
-uint32_t kvs_pubsub_publish(server *s, fc_slice channel, fc_slice text)
-{
-    uint32_t reached = publish_to(s, CHANNELS, channel, text);
+    message direct = {.kind = sharded ? "smessage" : "message", .channel = channel, .text = text};
+    registry_entry *exact = kvs_registry_find(s, sharded ? SHARD_CHANNELS : CHANNELS, channel);
+    uint32_t reached = exact ? send_to(exact, &direct) : 0;
     const registry *patterns = &s->registries[PATTERNS];
-    for (uint32_t i = 0; i < patterns->capacity; i++)
+    for (uint32_t i = 0; !sharded && i < patterns->capacity; i++)
         for (registry_entry *p = patterns->slots[i]; p; p = p->next) {
             fc_slice pattern = registry_entry_name(p);
             if (!fc_glob(pattern, channel, false))
@@ -160,24 +155,18 @@ uint32_t kvs_pubsub_count_receivers(server *s, bool sharded, fc_slice channel)
     return count;
 }
 
-uint32_t kvs_pubsub_publish_shard(server *s, fc_slice channel, fc_slice text)
-{
-    s->stats.published++;
-    return publish_to(s, SHARD_CHANNELS, channel, text);
-}
-
 /* As in Redis Cluster, the reply counts only this node's subscribers. */
 static void publish(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)argc;
-    fc_resp_put_integer(&c->s->out, kvs_pubsub_publish(c->s, args[1], args[2]));
+    fc_resp_put_integer(&c->s->out, kvs_pubsub_publish(c->s, false, args[1], args[2]));
     kvs_peers_publish(c->s, false, args[1], args[2]);
 }
 
 static void spublish(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)argc;
-    fc_resp_put_integer(&c->s->out, kvs_pubsub_publish_shard(c->s, args[1], args[2]));
+    fc_resp_put_integer(&c->s->out, kvs_pubsub_publish(c->s, true, args[1], args[2]));
     kvs_peers_publish(c->s, true, args[1], args[2]);
 }
 

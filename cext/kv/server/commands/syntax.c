@@ -99,8 +99,7 @@ static void put_argument(fc_resp_out *out, const argument *a)
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2 + (a->token.n > 0) + (flags > 0) + a->group);
     PUT_TEXT(out, "name");
     fc_resp_put_blob(out, name, n);
-    PUT_TEXT(out, "type");
-    kvs_reply_text(out, type_of(a));
+    put_text_field(out, "type", type_of(a));
     if (a->token.n) {
         PUT_TEXT(out, "token");
         fc_resp_put_blob(out, a->token.p, a->token.n);

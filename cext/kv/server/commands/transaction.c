@@ -1,7 +1,7 @@
 /* MULTI, EXEC and WATCH. Commands are queued until EXEC and then executed atomically. A transaction that writes is
  * stored in one log entry with the versions of its watched keys, which each replica checks when it applies the
  * entry. */
-#include <string.h>
+#include "transaction.h"
 
 #include "blocking.h"
 #include "consistency.h"
@@ -9,7 +9,6 @@
 #include "kv/server/capacity.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
-#include "transaction.h"
 #include "wait.h"
 
 void kvs_transaction_end(client *c)
@@ -154,8 +153,7 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     } else if (!commands->count && !c->watched_count) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 0);
     } else if (!sh || (!immediate && mode > EXEC_VIA_LOG)) {
-        const char *reason = kvs_redirect_error(s, c->slot);
-        fc_resp_put_error(&s->out, reason, strlen(reason));
+        kvs_reply_redirect(s, c->slot);
     } else if (commands->entry.len && s->stats.error && !s->host) {
         PUT_ERROR(&s->out, KV_READ_ONLY);
     } else if (kvs_is_transaction_too_costly(sh, commands)) {
@@ -184,10 +182,9 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         }
         c->slot = slot;
     }
-    shard *sh = shard_of_key(s, args[1]);
+    shard *sh = kvs_shard_of_slot(s, c->slot);
     if (exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) > EXEC_VIA_LOG) {
-        const char *reason = kvs_redirect_error(s, c->slot);
-        fc_resp_put_error(&s->out, reason, strlen(reason));
+        kvs_reply_redirect(s, c->slot);
         kvs_unwatch_all(c);
         return;
     }

@@ -19,9 +19,9 @@ static bool begin(client *c, int64_t timeout_ms)
     if (!c->wait_for)
         return false;
     c->wait_count = 0;
-    FOR_SHARDS(s, sh)
-    if (sh->number && sh->replica.is_leader && shard_visible_index(sh))
-        c->wait_for[c->wait_count++] = (wait_point){sh->number, shard_visible_index(sh)};
+    FOR_SHARDS (s, sh)
+        if (sh->number && sh->replica.is_leader && shard_visible_index(sh))
+            c->wait_for[c->wait_count++] = (wait_point){sh->number, shard_visible_index(sh)};
     c->wait_until_ms = timeout_ms ? fc_loop_now_ms(s->loop) + (uint64_t)timeout_ms : 0;
     return true;
 }
