@@ -13,8 +13,8 @@ import msgspec
 
 from fastcore_services.tasks.core.job import read_job
 from fastcore_services.tasks.core.reports import Done, Report
+from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.store.postgres import PostgresStore
-from fastcore_services.tasks.store.postgres.store import now_ms
 
 BACKLOG_MAX = 2000  # Enforced with a semaphore, because polling accounted for a third of the measured cost.
 

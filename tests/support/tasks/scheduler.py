@@ -3,8 +3,8 @@
 import sys
 import time
 
+from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.store.postgres import PostgresStore
-from fastcore_services.tasks.store.postgres.store import now_ms
 
 dsn, lease = sys.argv[1:]
 store = PostgresStore(dsn, lease=int(lease))

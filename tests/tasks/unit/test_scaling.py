@@ -60,7 +60,7 @@ class Fleet:
 
     def _resize(self, now: float) -> None:
         oldest = now - self._waiting[0] if self._waiting else 0.0
-        slots = self._estimate.wanted(_ms(now), len(self._waiting), oldest, self._target)
+        slots = wanted([(self._estimate, len(self._waiting))], _ms(now), oldest, self._target)
         size = self._size.update(now, workers(slots, self._slots))
         for _ in range(size - self.worker_count):
             self._at(now + STARTUP_SECONDS, "ready")
@@ -127,26 +127,26 @@ class TestLoad:
             load.finished(_ms(second), 0.5, 10)
         assert load.arrivals(_ms(600)) == pytest.approx(10, rel=0.1)
         assert load.service(_ms(600)) == pytest.approx(0.5)
-        assert load.wanted(_ms(600), 0, 0.0, 60.0) == pytest.approx(5, rel=0.25)
+        assert wanted([(load, 0)], _ms(600), 0.0, 60.0) == pytest.approx(5, rel=0.25)
 
     def test_idle_queue_needs_no_worker_slots(self) -> None:
-        assert Load().wanted(START, 0, 0.0, 5.0) == 0
+        assert wanted([(Load(), 0)], START, 0.0, 5.0) == 0
 
     def test_backlog_with_unknown_run_time_needs_one_worker_slot(self) -> None:
-        assert Load().wanted(START, 100_000, 0.0, 5.0) == 1
+        assert wanted([(Load(), 100_000)], START, 0.0, 5.0) == 1
 
     def test_long_running_jobs_raise_service_time_estimate(self) -> None:
         load = Load()
         load.finished(START, 0.01, 1000)
-        before = load.wanted(START, 100, 1.0, 5.0)
+        before = wanted([(load, 100)], START, 1.0, 5.0)
         load.started(START, 10)
         assert load.service(_ms(60)) > 5
-        assert load.wanted(_ms(60), 100, 60.0, 5.0) > 20 * before
+        assert wanted([(load, 100)], _ms(60), 60.0, 5.0) > 20 * before
 
     def test_older_backlog_needs_more_worker_slots(self) -> None:
         load = Load()
         load.finished(START, 1.0, 100)
-        assert load.wanted(START, 100, 10.0, 30.0) > load.wanted(START, 100, 0.0, 30.0) > 0
+        assert wanted([(load, 100)], START, 10.0, 30.0) > wanted([(load, 100)], START, 0.0, 30.0) > 0
 
     def test_jobs_longer_than_wait_target_need_spare_worker_slots(self) -> None:
         load = Load()
@@ -154,7 +154,7 @@ class TestLoad:
             load.arrived(_ms(second), 2)
         load.finished(_ms(600), 10.0, 1000)
         busy = load.arrivals(_ms(600)) * 10
-        assert busy + 3 < load.wanted(_ms(600), 0, 0.0, 5.0) < busy * 1.5
+        assert busy + 3 < wanted([(load, 0)], _ms(600), 0.0, 5.0) < busy * 1.5
 
     def test_lightly_loaded_queues_share_one_worker(self) -> None:
         loads = [Load() for _ in range(20)]

@@ -20,7 +20,8 @@ from fastcore_services.common.runtime.tls import control_context, watched_contex
 from fastcore_services.tasks.config import Flags, Tasks
 from fastcore_services.tasks.control import create_app
 from fastcore_services.tasks.control.history import History
-from fastcore_services.tasks.data.server import TaskServer, now_ms
+from fastcore_services.tasks.core.timestamps import now_ms
+from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.metrics import MetricsPublisher
 from fastcore_services.tasks.rpc.process import GrpcProcess
 from fastcore_services.tasks.store.embedded import EmbeddedStore

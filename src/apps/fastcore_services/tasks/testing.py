@@ -18,13 +18,12 @@ from fastcore.tasks.commands import Commands, JobStatus, from_json
 from fastcore.tasks.outcome import Done, Failed, Released
 from fastcore.tasks.received_job import ReceivedJob
 from fastcore.tasks.testing import work
-from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.dispatch import BEAT_TIMEOUT_MAX, Dispatcher
 from fastcore_services.tasks.data.replies import DeferredReply
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.store.embedded import EmbeddedStore
-from fastcore_services.tasks.store.interface import Filter, State
+from fastcore_services.tasks.store.interface import Filter, State, all_jobs
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -181,11 +180,5 @@ class Broker(Commands):
 
     def jobs(self, state: State = "ready") -> list[ReceivedJob]:
         """Return the jobs in `state`, which is "ready", "scheduled", "retries", "leased" or "dead"."""
-        found: list[Job] = []
-        after = None
-        while True:
-            page = self._store.jobs(state, Filter(), self.clock.ms, after)
-            found += page.jobs
-            after = page.after
-            if after is None:
-                return [from_json(job.to_wire(0), type=ReceivedJob) for job in found]
+        jobs = all_jobs(self._store, state, Filter(), self.clock.ms)
+        return [from_json(job.to_wire(0), type=ReceivedJob) for job in jobs]

@@ -3,7 +3,7 @@
 Type names in a job are looked up in this registry and never imported, so a job cannot load arbitrary code.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from fastcore.tasks._internal.annotations import find_classes
@@ -28,7 +28,8 @@ class TypeRegistry:
     def __init__(
         self, parent: "TypeRegistry | None" = None, others: Callable[[], Iterable["TypeRegistry"]] = lambda: ()
     ):
-        self._parent, self._others = parent, others
+        self._lookup_order: list[TypeRegistry] = [self] if parent is None else [parent, self]
+        self._others = others
         self._by_class: dict[type, Converter] = {}
         self._by_name: dict[str, Converter] = {}
         self.custom_loaders: dict[type, Callable[[Any], Any]] = {} if parent is None else parent.custom_loaders
@@ -74,7 +75,7 @@ class TypeRegistry:
             found := [secret for secret in secret_converters() if secret.cls is cls]
         ):
             return found[0]
-        for registry in self._lookup_order():
+        for registry in self._lookup_order:
             if (converter := registry._by_class.get(cls)) is not None:
                 return converter if self.for_name(converter.name) is converter else None
         return None
@@ -87,18 +88,13 @@ class TypeRegistry:
             return _BUILTIN_BY_NAME.get(name) or next(
                 (secret for secret in secret_converters() if secret.name == name), None
             )
-        for registry in self._lookup_order():
+        for registry in self._lookup_order:
             if name in registry._by_name:
                 return registry._by_name[name]
         for registry in self._others():
             if name in registry._by_name:
                 return registry._by_name[name]
         return None
-
-    def _lookup_order(self) -> Iterator["TypeRegistry"]:
-        if self._parent is not None:
-            yield self._parent
-        yield self
 
 
 _BUILTIN_BY_CLASS = {converter.cls: converter for converter in BUILTIN_CONVERTERS}

@@ -43,36 +43,26 @@ class Autoscaler(threading.Thread):
         self._stabilizer = Stabilizer(process_group.group.min_children, process_group.group.max_children)
 
     def run(self) -> None:
+        process_group = self._process_group
         client: Client | None = None
         while True:
             time.sleep(POLL_SECONDS)
             # The broker addresses are unknown until a child process has loaded the App and reported them.
-            if not self._process_group.brokers:
+            if not process_group.brokers:
                 continue
-            client = client or Client(self._process_group.brokers)
-            request = {
-                "queues": self._process_group.queues,
-                "wait": self._wait,
-                "slots": self._process_group.group.slots,
-            }
+            client = client or Client(process_group.brokers)
+            request = {"queues": process_group.queues, "wait": self._wait, "slots": process_group.group.slots}
             try:
                 reply = client.call("SCALE", to_json(request))
             except UnavailableError:
                 continue  # Keep the current size until the broker is reachable.
             except RejectedError as error:
                 log.error(
-                    "autoscaling of %s is disabled because the broker rejected SCALE: %s",
-                    self._process_group.name,
-                    error,
+                    "autoscaling of %s is disabled because the broker rejected SCALE: %s", process_group.name, error
                 )
                 return
-            recommended = from_json(reply or b"{}", type=ScaleReply).share(self._process_group.working)
+            recommended = from_json(reply or b"{}", type=ScaleReply).share(process_group.working)
             size = self._stabilizer.update(time.monotonic(), recommended)
-            if size != self._process_group.size:
-                log.info(
-                    "%s: scaling to %d child processes (was %d)",
-                    self._process_group.name,
-                    size,
-                    self._process_group.size,
-                )
-            self._process_group.size = size
+            if size != process_group.size:
+                log.info("%s: scaling to %d child processes (was %d)", process_group.name, size, process_group.size)
+            process_group.size = size

@@ -90,11 +90,8 @@ def _application(health: Health) -> Callable[..., list[bytes]]:
             body = json.dumps({"status": f"not {good}", "reasons": [reason]} if reason else {"status": good}).encode()
             status = "503 Service Unavailable" if reason else status
         else:
-            status, content_type, body = (
-                "404 Not Found",
-                "text/plain",
-                (b"not found; the endpoints are /livez, /readyz and /metrics\n"),
-            )
+            status, content_type = "404 Not Found", "text/plain"
+            body = b"not found; the endpoints are /livez, /readyz and /metrics\n"
         start_response(status, [("Content-Type", content_type), ("Content-Length", str(len(body)))])
         return [body]
 

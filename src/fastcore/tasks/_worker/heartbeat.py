@@ -88,11 +88,9 @@ class Heartbeat(threading.Thread):
 
     def is_broker_reachable(self, now: float) -> bool:
         """Return whether the broker has responded recently. `now` is monotonic time."""
-        return (
-            now - self.last_reply_at < self._timeout
-            if self.last_reply_at
-            else now - self._started_at < FIRST_REPLY_SECONDS
-        )
+        if self.last_reply_at:
+            return now - self.last_reply_at < self._timeout
+        return now - self._started_at < FIRST_REPLY_SECONDS
 
     def report(self, report: Report) -> None:
         """Queue a report. It is retried until the broker accepts it."""

@@ -233,12 +233,9 @@ class Supervisor:
         ]
         child = ChildHandle(self.settings, process_group.group, excluded_queues)
         self.children.append(child)
-        for source, handler in (
-            (child.exit, self._reap),
-            (child.control, self._handle_message),
-            (child.stderr, self._forward_stderr),
-        ):
-            self._selector.register(source, selectors.EVENT_READ, (child, handler))
+        self._selector.register(child.exit, selectors.EVENT_READ, (child, self._reap))
+        self._selector.register(child.control, selectors.EVENT_READ, (child, self._handle_message))
+        self._selector.register(child.stderr, selectors.EVENT_READ, (child, self._forward_stderr))
         return child
 
     def _group_of(self, child: ChildHandle) -> ProcessGroup:
@@ -283,20 +280,13 @@ class Supervisor:
         """
         if heartbeat.state == "terminate" and not child.retire_reason:
             child.retire_reason = "the broker requested its termination"
-        if (
-            child.stop_requested
-            and child.table.count(FREE) == CAPACITY
-            and child.idle_seconds(now) > EXIT_TIMEOUT_SECONDS
-        ):
-            child.kill(
-                ExitCause("ExitTimeout", "worker process did not exit after finishing its jobs", fails_jobs=False)
-            )
+        should_exit = child.stop_requested and child.table.count(FREE) == CAPACITY
+        if should_exit and child.idle_seconds(now) > EXIT_TIMEOUT_SECONDS:
+            reason = "worker process did not exit after finishing its jobs"
+            child.kill(ExitCause("ExitTimeout", reason, fails_jobs=False))
         elif child.is_stuck(now) and heartbeat.is_broker_reachable(now):
-            child.kill(
-                ExitCause(
-                    "Stuck", "worker process stopped fetching jobs although the broker is reachable", fails_jobs=False
-                )
-            )
+            reason = "worker process stopped fetching jobs although the broker is reachable"
+            child.kill(ExitCause("Stuck", reason, fails_jobs=False))
 
     def _check_memory(self, child: ChildHandle) -> None:
         soft, hard = self.settings.max_memory, self.settings.kill_memory

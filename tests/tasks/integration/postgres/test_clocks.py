@@ -7,8 +7,8 @@ from contextlib import closing
 import pytest
 
 from fastcore_services.tasks.core.job import read_job
+from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.store.postgres import PostgresStore
-from fastcore_services.tasks.store.postgres.store import now_ms
 from tests.support.postgres_server import PostgresServer
 
 STEP_SECONDS = 600  # Longer than a worker's timeout, and shorter than a job's reservation.

@@ -15,11 +15,11 @@ import msgspec
 import pytest
 
 from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConflictError
-from fastcore_services.tasks.store.postgres.store import now_ms
 from tests.support.contracts.task_store.harness import S, StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT

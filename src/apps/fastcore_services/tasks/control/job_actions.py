@@ -1,6 +1,7 @@
 """HTTP endpoints that retry, kill, cancel or delete jobs, individually or in bulk."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Literal
 
 import falcon
@@ -58,6 +59,7 @@ class JobActionViews:
         self._access = access
         not_found = {404: "no such job"}
         running = {**not_found, 409: "the job is running, or is not enqueued yet"}
+        state_change = partial(Endpoint, method="POST", schema=NewState, errors=running)
         self.endpoints = (
             Endpoint(
                 "/jobs/{jid}",
@@ -67,28 +69,12 @@ class JobActionViews:
                 responses={204: "the job was deleted"},
                 errors=running,
             ),
-            Endpoint(
-                "/jobs/{jid}/retry",
-                "Make a waiting or dead job ready to run now.",
-                self.retry,
-                schema=NewState,
-                method="POST",
-                errors=running,
-            ),
-            Endpoint(
-                "/jobs/{jid}/kill",
-                "Move a waiting job to the dead set.",
-                self.kill,
-                schema=NewState,
-                method="POST",
-                errors=running,
-            ),
-            Endpoint(
+            state_change("/jobs/{jid}/retry", "Make a waiting or dead job ready to run now.", self.retry),
+            state_change("/jobs/{jid}/kill", "Move a waiting job to the dead set.", self.kill),
+            state_change(
                 "/jobs/{jid}/cancel",
                 "Cancel a job. A running job is signalled to stop and is not retried.",
                 self.cancel,
-                schema=NewState,
-                method="POST",
                 responses={200: "the job was cancelled", 202: "the job's worker will be notified"},
                 errors={**not_found, 409: "the job is dead, or is a workflow step that is not enqueued yet"},
             ),

@@ -173,20 +173,9 @@ def job_details(job: Job | None, track: Track, explanation: dict[str, Any] | Non
 
     `job` is None if the job has ended or is not enqueued yet.
     """
-    details = JobDetails(jid=track.jid, state=API_STATES.get(track.state, track.state))
-    for name in (
-        "percent",
-        "desc",
-        "updated_at",
-        "result",
-        "failure",
-        "wid",
-        "started_at",
-        "reserve_until",
-        "waits_for",
-    ):
-        if (value := getattr(track, name)) is not None:
-            setattr(details, name, value)
+    status = {name: value for name, value in msgspec.structs.asdict(track).items() if value is not None}
+    details = JobDetails(**status)
+    details.state = API_STATES.get(track.state, track.state)
     if job is None:
         return details
     members = decode_fields(job)

@@ -115,9 +115,8 @@ class QueueViews:
 
     def limit(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
         request = decode_body(req, QueueLimit)
-        if request.concurrency is None and request.rate is None:
+        if (limit := request.to_limit(queue)) is None:
             raise falcon.HTTPBadRequest(description="a limit must set concurrency, rate, or both")
-        limit = Limit(queue, request.concurrency, request.rate, request.per)
         self._access.change(lambda store, now: store.limit_queue(queue, limit))
         details(req).update(msgspec.to_builtins(request))
         resp.status = falcon.HTTP_204

@@ -1,5 +1,7 @@
 """HTTP endpoints for periodic job schedules."""
 
+from functools import partial
+
 import falcon
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
@@ -43,22 +45,14 @@ class ScheduleViews:
         self._access = access
         path, not_found = "/schedules/{name}", {404: "no such schedule"}
         done = {204: "the change was applied"}
+        change = partial(Endpoint, responses=done, errors=not_found)
         self.endpoints = (
             Endpoint("/schedules", "List schedules, sorted by name.", self.list_all, schema=list[Schedule]),
             Endpoint(path, "Get a schedule.", self.show, schema=Schedule, errors=not_found),
             Endpoint(path, "Create or replace a schedule.", self.put, method="PUT", body=Schedule, responses=done),
-            Endpoint(path, "Delete a schedule.", self.remove, method="DELETE", responses=done, errors=not_found),
-            Endpoint(
-                f"{path}/pause",
-                "Pause a schedule, skipping its runs.",
-                self.pause,
-                method="PUT",
-                responses=done,
-                errors=not_found,
-            ),
-            Endpoint(
-                f"{path}/pause", "Resume a schedule.", self.resume, method="DELETE", responses=done, errors=not_found
-            ),
+            change(path, "Delete a schedule.", self.remove, method="DELETE"),
+            change(f"{path}/pause", "Pause a schedule, skipping its runs.", self.pause, method="PUT"),
+            change(f"{path}/pause", "Resume a schedule.", self.resume, method="DELETE"),
             Endpoint(f"{path}/run", "Enqueue a schedule's job now.", self.run, method="POST", errors=not_found),
         )
 

@@ -1,5 +1,6 @@
 """HTTP endpoints that list workers and signal them to stop."""
 
+from functools import partial
 from typing import Any, Literal
 
 import falcon
@@ -37,27 +38,12 @@ class WorkerViews:
         self._access = access
         accepted = {202: "the worker receives the signal with its next heartbeat"}
         not_found = {404: "no such worker"}
+        signal = partial(Endpoint, method="POST", schema=Worker, responses=accepted, errors=not_found)
         self.endpoints = (
             Endpoint("/workers", "List workers and their running jobs.", self.list_all, schema=list[Worker]),
             Endpoint("/workers/{wid}", "Get a worker.", self.show, schema=Worker, errors=not_found),
-            Endpoint(
-                "/workers/{wid}/quiet",
-                "Signal a worker to finish its current jobs and stop fetching.",
-                self.quiet,
-                schema=Worker,
-                method="POST",
-                responses=accepted,
-                errors=not_found,
-            ),
-            Endpoint(
-                "/workers/{wid}/terminate",
-                "Signal a worker to exit.",
-                self.terminate,
-                schema=Worker,
-                method="POST",
-                responses=accepted,
-                errors=not_found,
-            ),
+            signal("/workers/{wid}/quiet", "Signal a worker to finish its current jobs and stop fetching.", self.quiet),
+            signal("/workers/{wid}/terminate", "Signal a worker to exit.", self.terminate),
         )
 
     def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:

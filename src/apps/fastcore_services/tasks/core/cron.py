@@ -6,6 +6,7 @@ tick), so repeated pushes of one tick are deduplicated.
 """
 
 from collections import deque
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Annotated
@@ -74,6 +75,10 @@ class Schedule(Struct, omit_defaults=True):
             return (after // step + 1) * step
         return _tick(self.cron, self.tz, after)
 
+    def continues(self, old: "Schedule") -> bool:
+        """Return whether this schedule, when it replaces `old`, should still enqueue the runs that `old` has due."""
+        return not old.paused and (old.cron, old.tz, old.every) == (self.cron, self.tz, self.every)
+
     def due(self, now: int) -> list[int]:
         """Return the scheduled run times that are due at `now`, oldest first, in Unix milliseconds.
 
@@ -100,6 +105,12 @@ class Schedule(Struct, omit_defaults=True):
         """
         members = msgspec.json.decode(self.job, type=dict[str, Raw])
         return {name: value for name, value in members.items() if name not in ("jid", "at")}
+
+
+def earliest_run(schedules: Iterable[Schedule]) -> int | None:
+    """Return the earliest next run time of the schedules that are not paused, or None if there is none."""
+    ticks = [schedule.next(schedule.last) for schedule in schedules if not schedule.paused]
+    return min((tick for tick in ticks if tick is not None), default=None)
 
 
 # Finding a cron expression's next run takes 0.3 ms, and all schedules are checked whenever one of them is due.

@@ -103,21 +103,14 @@ class Load:
             jobs = max(jobs, self._running)
         return seconds / jobs if jobs else 0.0
 
-    def wanted(self, now: int, backlog: int, oldest_wait: float, target: float) -> float:
-        """Return the concurrency that the queue needs.
-
-        Args:
-            backlog: Number of ready jobs.
-            oldest_wait: Seconds that the oldest ready job has waited.
-            target: Target for the 95th percentile of wait time, in seconds.
-        """
-        return wanted([(self, backlog)], now, oldest_wait, target)
-
 
 def wanted(loads: Iterable[tuple[Load, int]], now: int, oldest_wait: float, target: float) -> float:
     """Return how many jobs must run concurrently to meet the `target` wait time on queues that share workers.
 
-    `loads` has a (Load, number of ready jobs) pair per queue. See `Load.wanted` for the other arguments.
+    Args:
+        loads: A (load estimate, number of ready jobs) pair for each queue.
+        oldest_wait: Seconds that the oldest ready job has waited.
+        target: Target for the 95th percentile of wait time, in seconds.
     """
     arrivals = busy = backlog = work = 0.0
     for load, waiting in loads:

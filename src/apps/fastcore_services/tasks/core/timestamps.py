@@ -1,9 +1,14 @@
 """Conversion between RFC 3339 timestamps and Unix milliseconds."""
 
 import functools
+import time
 from datetime import UTC, datetime
 
 TIME_MAX = 253_402_300_799_999  # The end of the year 9999, the latest time that RFC 3339 can represent.
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
 
 
 def time_after(now: int, seconds: float) -> int:

@@ -71,7 +71,5 @@ def fetch(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
     return replies
 
 
-@functools.lru_cache(maxsize=1024)  # Workers send the same queue list repeatedly.
-def read_queues_cached(text: bytes) -> tuple[str, ...]:
-    """Parse the queue names of a FETCH request. Raises BadRequestError if one is invalid."""
-    return faktory_commands.read_queues(text)
+# Parsing is cached, because workers send the same queue list with every FETCH.
+read_queues_cached = functools.lru_cache(maxsize=1024)(faktory_commands.read_queues)

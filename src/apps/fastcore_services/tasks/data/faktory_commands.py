@@ -14,14 +14,20 @@ from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
 from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, error_reply, require_worker
 from fastcore_services.tasks.store.duplicates import DUPLICATE, is_harmless
-from fastcore_services.tasks.store.interface import Filter, JobStore, RejectedError, State, StoreUnavailableError
+from fastcore_services.tasks.store.interface import (
+    Filter,
+    JobStore,
+    RejectedError,
+    State,
+    StoreUnavailableError,
+    all_jobs,
+)
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.data.connection import ClientConnection
     from fastcore_services.tasks.data.dispatch import Dispatcher
 
 FETCH_SECONDS = 2.0
-PAGE_SIZE = 1000
 
 
 class Beat(Struct):
@@ -55,14 +61,15 @@ class QueueLimit(Struct, forbid_unknown_fields=True):
     rate: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
     per: Annotated[float, Meta(gt=0, le=366 * 86_400)] = 1.0
 
+    def to_limit(self, queue: str) -> Limit | None:
+        """Return the limit to store for `queue`, or None if neither a concurrency nor a rate is set."""
+        if self.concurrency is None and self.rate is None:
+            return None
+        return Limit(queue, self.concurrency, self.rate, self.per)
 
-read_ack, read_fail, read_beat, read_mutation = (
-    JsonReader(Done),
-    JsonReader(Failed),
-    JsonReader(Beat),
-    JsonReader(Mutation),
-)
-read_limit = JsonReader(QueueLimit)
+
+read_ack, read_fail, read_beat = JsonReader(Done), JsonReader(Failed), JsonReader(Beat)
+read_mutation, read_limit = JsonReader(Mutation), JsonReader(QueueLimit)
 
 
 def push(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
@@ -218,14 +225,7 @@ def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     job_filter = Filter(
         jids=None if criteria.jids is None else frozenset(criteria.jids), jobtype=criteria.jobtype, text=criteria.regexp
     )
-    jids: list[str] = []
-    after = None
-    while True:
-        page = store.jobs(target, job_filter, now, after, PAGE_SIZE)
-        jids += [job.jid for job in page.jobs]
-        after = page.after
-        if after is None:
-            break
+    jids = [job.jid for job in all_jobs(store, target, job_filter, now)]
     for jid in jids:
         command(jid, now)
     return OK
@@ -247,7 +247,8 @@ def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
             oldest = {queue.name: queue.oldest for queue in context.store.queues(now)}
             return protocol.bulk(to_json({name: (now - (oldest.get(name) or now)) / 1000 for name in names}))
         case "LIMIT":
-            context.store.limit_queue(names[0], parse_limit(rest, names[0]))
+            _, brace, members = rest.partition(b"{")
+            context.store.limit_queue(names[0], read_limit(brace + members).to_limit(names[0]))
         case _:
             raise BadRequestError("QUEUE subcommand must be PAUSE, RESUME, REMOVE, LATENCY or LIMIT")
     return OK
@@ -258,14 +259,6 @@ def end(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int
     # Unauthenticated connections are closed after their reply, so clearing this flag disconnects the client.
     client.authenticated = False
     return OK
-
-
-def parse_limit(rest: bytes, queue: str) -> Limit | None:
-    """Parse the arguments of `QUEUE LIMIT <queue> <JSON>`. Return None if they set neither a concurrency nor a rate."""
-    request = read_limit(rest.partition(b"{")[1] + rest.partition(b"{")[2])
-    if request.concurrency is None and request.rate is None:
-        return None
-    return Limit(queue, request.concurrency, request.rate, request.per)
 
 
 HANDLERS: dict[bytes, CommandHandler] = {

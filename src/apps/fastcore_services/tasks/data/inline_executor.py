@@ -251,15 +251,15 @@ class InlineExecutor:
                     if due is None or due > now or not self._poll(waiter, now):
                         break
         for waiter in self._waiters.expire(now):
-            self._resume(waiter, waiter.deferred.timeout_reply, now)
+            self._resume(waiter, waiter.deferred.timeout_reply)
 
     def _poll(self, waiter: Waiter, now: int) -> bool:
         reply = waiter.deferred.poll(now)
         if reply is not None:
-            self._resume(waiter, reply, now)
+            self._resume(waiter, reply)
         return reply is not None
 
-    def _resume(self, waiter: Waiter, reply: bytes, now: int) -> None:
+    def _resume(self, waiter: Waiter, reply: bytes) -> None:
         self._waiters.remove(waiter.client)
         waiter.client.busy = False
         self._reply(waiter.client, reply)
@@ -273,13 +273,11 @@ class InlineExecutor:
         self._has_replies.set()
 
     def _sync_and_reply_forever(self) -> None:
-        while not (self._stopping and not self._unsynced_replies):
+        while not self._stopping or self._unsynced_replies:
             self._has_replies.wait()
             self._has_replies.clear()
             pending, self._unsynced_replies = self._unsynced_replies, []
             if not pending:
-                if self._stopping:
-                    return
                 continue
             try:
                 if not self.failed:
@@ -292,9 +290,7 @@ class InlineExecutor:
                     client.send_replies(by_client.pop(client, []))
                     client.close()
                 elif self.failed and not data.startswith(b"-"):
-                    by_client.setdefault(client, []).append(
-                        protocol.error(f"the store is read-only: {self.failed}", "READONLY")
-                    )
+                    by_client.setdefault(client, []).append(self._read_only())
                 else:
                     by_client.setdefault(client, []).append(data)
             for client, replies in by_client.items():

@@ -1,7 +1,6 @@
 """The server that accepts Faktory protocol connections."""
 
 import socket
-import time
 from collections.abc import Callable
 from typing import cast
 
@@ -10,6 +9,7 @@ import gevent.lock
 from fastcore.reactor import Reactor, Server
 from fastcore.tls import ServerContext
 from fastcore_services.tasks.autoscaling import DemandEstimator
+from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.dispatch import Dispatcher
 from fastcore_services.tasks.data.greenlet_executor import GreenletExecutor
@@ -17,10 +17,6 @@ from fastcore_services.tasks.data.inline_executor import InlineExecutor
 from fastcore_services.tasks.store.interface import JobStore, LocalStore
 
 REJECTION = b"-UNAVAILABLE too many connections\r\n"
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 class TaskServer:

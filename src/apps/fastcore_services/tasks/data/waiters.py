@@ -1,7 +1,5 @@
 """The registry of blocked requests, which wait for a job to become available or to end."""
 
-from collections.abc import Iterator
-
 from fastcore.timers import Timer, TimerWheel
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.replies import DeferredReply
@@ -28,13 +26,13 @@ class WaiterRegistry:
         self._wheel = TimerWheel(now / 1000)
         self._by_queue: dict[str, dict[Waiter, None]] = {}
         self._by_jid: dict[str, dict[Waiter, None]] = {}
-        self._by_peer: dict[ClientConnection, Waiter] = {}
+        self._by_client: dict[ClientConnection, Waiter] = {}
 
     def __len__(self) -> int:
-        return len(self._by_peer)
+        return len(self._by_client)
 
     def add(self, client: ClientConnection, deferred: DeferredReply, now: int) -> Waiter:
-        waiter = self._by_peer[client] = Waiter(client, deferred)
+        waiter = self._by_client[client] = Waiter(client, deferred)
         waiter.timer = self._wheel.set(now / 1000 + deferred.seconds, waiter)
         for names, index in ((deferred.queues, self._by_queue), (deferred.ids, self._by_jid)):
             for name in names:
@@ -42,7 +40,7 @@ class WaiterRegistry:
         return waiter
 
     def remove(self, client: ClientConnection) -> None:
-        waiter = self._by_peer.pop(client, None)
+        waiter = self._by_client.pop(client, None)
         if waiter is None:
             return
         if waiter.timer is not None:
@@ -55,15 +53,15 @@ class WaiterRegistry:
                     del index[name]
 
     def has(self, waiter: Waiter) -> bool:
-        return self._by_peer.get(waiter.client) is waiter
+        return self._by_client.get(waiter.client) is waiter
 
     def queues(self) -> list[str]:
         """Return the queues that have blocked fetches."""
         return list(self._by_queue)
 
-    def for_queue(self, queue: str) -> Iterator[Waiter]:
-        """Iterate over the requests blocked on `queue`, oldest first."""
-        return iter(list(self._by_queue.get(queue, ())))
+    def for_queue(self, queue: str) -> list[Waiter]:
+        """Return the requests blocked on `queue`, oldest first."""
+        return list(self._by_queue.get(queue, ()))
 
     def for_job(self, jid: str) -> list[Waiter]:
         """Return the requests that wait for this job to end."""

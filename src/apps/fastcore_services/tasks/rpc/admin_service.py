@@ -143,11 +143,9 @@ class AdminService:
                 failed_total=queue.failed,
             )
             if (limit := queue.limit) is not None:
-                message.limit.key, message.limit.concurrency, message.limit.rate = (
-                    queue.name,
-                    limit.concurrency or 0,
-                    limit.rate or 0,
-                )
+                message.limit.key = queue.name
+                message.limit.concurrency = limit.concurrency or 0
+                message.limit.rate = limit.rate or 0
                 message.limit.per.CopyFrom(to_duration(limit.per))
         return response
 

@@ -24,24 +24,17 @@ def service_handler(service: Any, implementation: object) -> "grpc.GenericRpcHan
         is_stream = method.client_streaming
         make = grpc.stream_stream_rpc_method_handler if is_stream else grpc.unary_unary_rpc_method_handler
         handlers[method.name] = make(
-            _with_error_handling(call if is_stream else _without_context(call)),
+            _with_error_handling(call, is_stream),
             request_deserializer=method.input_type._concrete_class.FromString,
             response_serializer=method.output_type._concrete_class.SerializeToString,
         )
     return grpc.method_handlers_generic_handler(service.full_name, handlers)
 
 
-def _without_context(call: Callable[[Any], Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
-    async def wrapper(request: Any, context: Any) -> Any:
-        return await call(request)
-
-    return wrapper
-
-
-def _with_error_handling(call: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+def _with_error_handling(call: Callable[..., Awaitable[Any]], is_stream: bool) -> Callable[..., Awaitable[Any]]:
     async def wrapper(request: Any, context: "grpc.aio.ServicerContext") -> Any:
         try:
-            return await call(request, context)
+            return await (call(request, context) if is_stream else call(request))
         except CallError as error:
             await abort(context, error)
         except Exception:

@@ -8,7 +8,7 @@ before replying to a client. Every method may be called from any greenlet, and m
 """
 
 import fnmatch
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Literal, Protocol
 
@@ -49,6 +49,11 @@ class RejectedError(Exception):
         self.code = code
 
 
+def cannot_reopen_batch(bid: str) -> RejectedError:
+    message = f"batch {bid} cannot be reopened: its callbacks have been pushed to their queues; create a new batch"
+    return RejectedError("ERR", message)
+
+
 class StoreRules(Struct, frozen=True, kw_only=True):
     """The configurable limits and timeouts of a store."""
 
@@ -81,8 +86,6 @@ class QueueStats(Struct, kw_only=True):
     pushed: int = 0
     done: int = 0
     failed: int = 0
-    lost: int = 0
-    """Number of jobs whose worker disconnected or timed out while running them, since this broker started."""
     service_seconds: float = 0.0
     """Moving average of job run time."""
 
@@ -386,3 +389,13 @@ class LocalStore(JobStore, Protocol):
 
     def report_each(self, reports: Sequence[tuple[Worker | None, Report]], now: int) -> list[dict[str, RejectedError]]:
         """Apply several workers' reports in one transaction, and return the rejections for each."""
+
+
+def all_jobs(store: JobStore, state: State, job_filter: Filter, now: int) -> Iterator[Job]:
+    """Yield every job in `state` that matches `job_filter`, reading one page at a time."""
+    after = None
+    while True:
+        page = store.jobs(state, job_filter, now, after, limit=1000)
+        yield from page.jobs
+        if (after := page.after) is None:
+            return

@@ -10,19 +10,19 @@ import msgspec
 from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job, check_queue_names
-from fastcore_services.tasks.core.limits import Limit, next_available_at
+from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.store import job_status
 from fastcore_services.tasks.store.embedded.database import (
     JOB_PARENT,
     Database,
-    Lease,
     QueueSettings,
     decode_group,
     decode_tracked,
     encode,
 )
-from fastcore_services.tasks.store.embedded.queue_index import SINGLE_QUEUE, LimitState
+from fastcore_services.tasks.store.embedded.queue_index import SINGLE_QUEUE
 from fastcore_services.tasks.store.embedded.state import MemoryState
 from fastcore_services.tasks.store.embedded.transaction import Transaction
 from fastcore_services.tasks.store.interface import STATES, Filter, Page, QueueStats, State, Track
@@ -48,13 +48,8 @@ class AdminMixin:
         waiting = self._memory.waiting
         retries = waiting.retries.depth(SINGLE_QUEUE, now).delayed
         delayed = sum(index.depth(queue, now).delayed for index, queue in self._index_queues())
-        return dict(
-            zip(
-                STATES,
-                (len(waiting) - delayed, delayed - retries, retries, len(self._memory.leases), self._memory.dead),
-                strict=True,
-            )
-        )
+        counts = (len(waiting) - delayed, delayed - retries, retries, len(self._memory.leases), self._memory.dead)
+        return dict(zip(STATES, counts, strict=True))
 
     def queues(self, now: int) -> list[QueueStats]:
         memory = self._memory
@@ -81,7 +76,6 @@ class AdminMixin:
             pushed=counters.pushed[name],
             done=counters.done[name],
             failed=counters.failed[name],
-            lost=counters.lost[name],
             service_seconds=counters.service_seconds.get(name, 0.0),
         )
 
@@ -92,7 +86,6 @@ class AdminMixin:
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
         found: list[Job] = []
-        cursor: str | None = None
         for scanned, (jid, cursor) in enumerate(self._in_state(state, job_filter, now, after or ""), 1):
             job = self._memory.find(jid)
             if job is not None and self._has_state(job, state, now) and job_filter.matches(job):
@@ -229,13 +222,10 @@ class AdminMixin:
             if (step := Track.of_step(jid, find(link[1:].decode()))) is not None:
                 return step
         if job is not None:
-            status.state = self._state_of(job, now)
+            status.state = job_status.track_state(job, jid in self._memory.leases, now)
             if (lease := self._memory.leases.get(jid)) is not None:
-                status.wid, status.started_at, status.reserve_until = (
-                    lease.worker,
-                    format_time(lease.claimed),
-                    format_time(lease.until),
-                )
+                status.wid, status.started_at = lease.worker, format_time(lease.claimed)
+                status.reserve_until = format_time(lease.until)
             if job.failure is not None:
                 status.failure = job.failure_info()
         if packed is not None:
@@ -249,64 +239,30 @@ class AdminMixin:
                 status.failure = msgspec.json.decode(known.failure) if known.failure else None
         return status
 
-    def _state_of(self, job: Job, now: int) -> Any:
-        if job.died:
-            return "dead"
-        if job.jid in self._memory.leases:
-            return "working"
-        return "failed" if job.failures else "scheduled" if job.run_at > now else "enqueued"
-
     def explain(self, jid: str, now: int) -> dict[str, Any] | None:
         job = self._memory.find(jid)
         if job is None:
             return None
         info: dict[str, Any] = {"jid": jid, "queue": job.queue, "jobtype": job.jobtype}
         if job.died:
-            reason = job.failure.message if job.failure else "killed by an operator"
-            return info | {
-                "state": "dead",
-                "reasons": [f"the job has been dead since {format_time(job.died)}: {reason}"],
-            }
+            return info | {"state": "dead", "reasons": [job_status.describe_death(job)]}
         if (lease := self._memory.leases.get(jid)) is not None:
-            return info | {"state": "leased", "reasons": [_describe_lease(lease)]}
-        reasons = list(self._reasons(job, now))
+            reason = job_status.describe_lease(lease.worker, format_time(lease.until), lease.cancelled)
+            return info | {"state": "leased", "reasons": [reason]}
+        reasons = list(self._blocking_reasons(job, now))
+        if not any(job.queue in worker.queues and not worker.quiet for worker in self._memory.workers.by_wid.values()):
+            reasons.append("no live worker fetches from the queue")
+        elif not reasons:
+            ready = self._memory.waiting.ready.depth(job.queue, now).ready
+            reasons.append(f"the job is one of {ready} ready jobs in the queue")
         return info | {"state": "waiting", "reasons": reasons}
 
-    def _reasons(self, job: Job, now: int) -> Iterator[str]:
+    def _blocking_reasons(self, job: Job, now: int) -> Iterator[str]:
         memory, waiting = self._memory, self._memory.waiting
-        count = 0
-        if job.run_at > now:
-            after = f", after failure {job.failures}" if job.failures else ""
-            yield f"the job is not due before {format_time(job.run_at)}{after}"
-            count += 1
-        if job.expires is not None and job.expires <= now:
-            yield "the job has expired and will be dropped instead of being fetched"
-            count += 1
-        if memory.queues.get(job.queue, QueueSettings()).paused:
-            yield "the queue is paused"
-            count += 1
+        yield from job_status.waiting_reasons(job, memory.queues.get(job.queue, QueueSettings()).paused, now)
         if (limit_state := waiting.queue_limits.get(job.queue)) is not None and limit_state.available(now) < 1:
-            yield f"the limit of the queue is reached: {_describe_usage(limit_state, now)}"
-            count += 1
+            yield job_status.describe_limit("the queue", limit_state.limit, limit_state.usage, [], now)
         key = job.options.limit.key if job.linked and job.options.limit else ""
         if key and (limit_state := waiting.key_limits.get(key)) is not None and limit_state.available(now) < 1:
             holders = sorted(lease.jid for lease in memory.leases.values() if lease.limit == key)[:3]
-            by = f", held by {', '.join(holders)}" if holders else ""
-            yield f"the limit of {key!r} is reached: {_describe_usage(limit_state, now)}{by}"
-            count += 1
-        if not any(job.queue in worker.queues and not worker.quiet for worker in memory.workers.by_wid.values()):
-            yield "no live worker fetches from the queue"
-        elif not count:
-            ready = waiting.ready.depth(job.queue, now).ready
-            yield f"the job is one of {ready} ready jobs in the queue"
-
-
-def _describe_lease(lease: Lease) -> str:
-    suffix = "; cancellation was requested" if lease.cancelled else ""
-    return f"the job is leased to worker {lease.worker} until {format_time(lease.until)}{suffix}"
-
-
-def _describe_usage(limit_state: LimitState, now: int) -> str:
-    available_at = next_available_at(limit_state.limit, limit_state.usage, now)
-    when = "until one of them ends" if available_at is None else f"until {format_time(available_at)}"
-    return f"{limit_state.usage.running} running, {when}"
+            yield job_status.describe_limit(repr(key), limit_state.limit, limit_state.usage, holders, now)

@@ -86,6 +86,7 @@ decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
 decode_group = msgspec.msgpack.Decoder(Group).decode
 decode_settings = msgspec.msgpack.Decoder(QueueSettings).decode
 decode_starts = msgspec.msgpack.Decoder(tuple[Limit, Starts]).decode
+encode_schedule = msgspec.json.encode
 decode_schedule = msgspec.json.Decoder(Schedule).decode  # Schedules use JSON because they embed a job's raw JSON.
 
 
@@ -99,12 +100,8 @@ class Database:
         self.tracks, self.groups, self.results = space("tracks"), space("groups"), space("results")
         self.receipts, self.idempotency = space("receipts"), space("idempotency")
         self.steps = space("steps")
-        self.schedules, self.queues, self.starts, self.meta = (
-            space("schedules"),
-            space("queues"),
-            space("starts"),
-            space("meta"),
-        )
+        self.schedules, self.queues = space("schedules"), space("queues")
+        self.starts, self.meta = space("starts"), space("meta")
 
     def batch(self) -> lsm.WriteBatch:
         return self.store.write_batch()
@@ -158,7 +155,3 @@ class Database:
             if name not in [space.name for space in kept]:
                 batch.delete_range(keyspace=self.store.keyspace(name))
         self.write(batch)
-
-
-def encode_schedule(schedule: Schedule) -> bytes:
-    return msgspec.json.encode(schedule)

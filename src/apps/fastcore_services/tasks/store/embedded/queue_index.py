@@ -80,25 +80,22 @@ class QueueIndex:
         if job.failures and job.run_at > now:
             self.retries.add(job.jid, SINGLE_QUEUE, 0, job.run_at)
 
-    def discard(self, job: Job, now: int) -> bool:
-        """Remove a job from the index, and return whether it was waiting."""
+    def discard(self, job: Job, now: int) -> None:
+        """Remove a job from the index, if it is there."""
         self.retries.discard(job.jid)
         if not self.ready.discard(job.jid):
             was_throttled = self.throttled.discard(job.jid)
             self.held_back[job.queue] -= was_throttled
-            return was_throttled
-        if job.linked and (limit := job.options.limit) is not None:
+        elif job.linked and (limit := job.options.limit) is not None:
             self.key_limits[limit.key].admitted -= 1
             self._admit(limit.key, now)
-        return True
 
     def clear(self) -> None:
         for index in (self.ready, self.throttled, self.retries, self._wakes):
             index.clear()
         self.held_back.clear()
         self.key_limits.clear()
-        for limit_state in self.queue_limits.values():
-            limit_state.usage.running = 0
+        self.queue_limits.clear()
 
     # --- claiming ---
 
@@ -173,9 +170,7 @@ class QueueIndex:
 
     def recovered(self, limit: Limit) -> None:
         """Count a job that was already running before the broker restarted against its concurrency limit."""
-        limit_state = self.key_limits.get(limit.key)
-        if limit_state is None:
-            limit_state = self.key_limits[limit.key] = LimitState(limit, Usage())
+        limit_state = self.key_limits.setdefault(limit.key, LimitState(limit, Usage()))
         limit_state.usage.running += 1
 
     # --- timers ---

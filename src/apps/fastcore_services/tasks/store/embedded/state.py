@@ -193,7 +193,6 @@ class MemoryState:
     def clear(self) -> None:
         """Remove all jobs and queue settings. Workers and schedules are kept."""
         self.queues.clear()
-        self.waiting.queue_limits.clear()
         self.waiting.clear()
         self.leases.clear()
         self.lease_expiries.clear()

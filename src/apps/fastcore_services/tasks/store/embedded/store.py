@@ -15,7 +15,7 @@ from typing import Any
 
 from fastcore.disk import Disk
 from fastcore.jobindex import Job as IndexEntry
-from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.cron import Schedule, earliest_run
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.reports import (
@@ -37,7 +37,12 @@ from fastcore_services.tasks.store.embedded.intake import Intake
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, SINGLE_QUEUE
 from fastcore_services.tasks.store.embedded.state import CLOSED, MemoryState
 from fastcore_services.tasks.store.embedded.transaction import Transaction
-from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
+from fastcore_services.tasks.store.interface import (
+    RejectedError,
+    StoreRules,
+    StoreUnavailableError,
+    cannot_reopen_batch,
+)
 from fastcore_services.tasks.store.push import PushMixin
 
 CLAIM_BYTES_MAX = 1 << 20  # Approximate maximum total size, in bytes, of the jobs returned by one fetch.
@@ -76,7 +81,7 @@ class EmbeddedStore(AdminMixin, PushMixin):
         self._intake = Intake(db.jobs, self._memory.waiting.ready)
         self.workers, self.ended = self._memory.workers, self._memory.ended
         self._purge_at = now + PURGE_INTERVAL_MS
-        self._next_tick = self._first_tick()
+        self._next_tick = earliest_run(self._memory.schedules.values())
 
     # --- producers ---
 
@@ -379,7 +384,7 @@ class EmbeddedStore(AdminMixin, PushMixin):
             self._purge_dead(txn, now)
         txn.commit()
         if is_ticking:
-            self._next_tick = self._first_tick()
+            self._next_tick = earliest_run(self._memory.schedules.values())
 
     def _purge_dead(self, txn: Transaction, now: int) -> None:
         """Delete the dead jobs whose retention has expired, and schedule the next purge."""
@@ -399,29 +404,20 @@ class EmbeddedStore(AdminMixin, PushMixin):
 
     def set_schedule(self, schedule: Schedule, now: int) -> None:
         old = self._memory.schedules.get(schedule.name)
-        times = (schedule.cron, schedule.tz, schedule.every)
-        same = old is not None and not old.paused and (old.cron, old.tz, old.every) == times
-        schedule.last = old.last if same and old is not None else now
-        self._save_schedule(schedule)
-        self._next_tick = self._first_tick()
+        schedule.last = old.last if old is not None and schedule.continues(old) else now
+        self._db.put(self._db.schedules, schedule.name.encode(), encode_schedule(schedule))
+        self._memory.schedules[schedule.name] = schedule
+        self._next_tick = earliest_run(self._memory.schedules.values())
 
     def remove_schedule(self, name: str) -> bool:
         if self._memory.schedules.pop(name, None) is None:
             return False
         self._db.delete(self._db.schedules, name.encode())
-        self._next_tick = self._first_tick()
+        self._next_tick = earliest_run(self._memory.schedules.values())
         return True
 
     def schedules(self) -> list[Schedule]:
         return sorted(self._memory.schedules.values(), key=lambda schedule: schedule.name)
-
-    def _save_schedule(self, schedule: Schedule) -> None:
-        self._db.put(self._db.schedules, schedule.name.encode(), encode_schedule(schedule))
-        self._memory.schedules[schedule.name] = schedule
-
-    def _first_tick(self) -> int | None:
-        ticks = [schedule.next(schedule.last) for schedule in self._memory.schedules.values() if not schedule.paused]
-        return min((tick for tick in ticks if tick is not None), default=None)
 
     # --- progress and groups ---
 
@@ -444,11 +440,7 @@ class EmbeddedStore(AdminMixin, PushMixin):
         old = self.group(group.bid)
         if old is not None:
             if old.complete_state or old.success_state:
-                raise RejectedError(
-                    "ERR",
-                    f"batch {group.bid} cannot be reopened: its callbacks have been pushed to their queues; "
-                    "create a new batch",
-                )
+                raise cannot_reopen_batch(group.bid)
             old.committed = False
             group = old
         txn = self._begin(now)

@@ -1,7 +1,5 @@
 """Transactions of the embedded store, which are written as one batch and then applied in memory."""
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from fastcore_services.tasks.core import chains, limits, reports
@@ -23,10 +21,8 @@ from fastcore_services.tasks.store.embedded.database import (
     encode_schedule,
 )
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, LimitState
+from fastcore_services.tasks.store.embedded.state import MemoryState
 from fastcore_services.tasks.store.interface import RejectedError
-
-if TYPE_CHECKING:
-    from fastcore_services.tasks.store.embedded.state import MemoryState
 
 GROUP_SECONDS = 30 * 86_400
 
@@ -34,7 +30,7 @@ GROUP_SECONDS = 30 * 86_400
 class Transaction:
     """A single-use set of changes. `commit` applies them atomically."""
 
-    def __init__(self, memory: "MemoryState", now: int, rng: Random):
+    def __init__(self, memory: MemoryState, now: int, rng: Random):
         self._memory, self._now, self._rng = memory, now, rng
         self._batch = memory.db.batch()
         self._added: dict[str, Job] = {}
@@ -168,8 +164,8 @@ class Transaction:
         self._batch.delete(key, keyspace=db.leases)
         self._ended_leases[lease.jid] = lease
 
-    def failed(self, lease: Lease, report: Failed) -> reports.NextState:
-        """End a lease with a failure, and retry, dead-letter or drop the job. Return its next state."""
+    def failed(self, lease: Lease, report: Failed) -> None:
+        """End a lease with a failure, and retry, dead-letter or drop the job."""
         job = self._memory.job(lease.jid)
         next_state = reports.fail(job, report, self._now, self._rng, self._memory.rules.crashes_max)
         if lease.cancelled:
@@ -182,7 +178,6 @@ class Transaction:
             self.dead_letter(job)
         else:
             self._remove(job, "cancelled" if lease.cancelled else "dead")
-        return next_state
 
     def released(self, lease: Lease, seconds: float) -> None:
         """Requeue a leased job after `seconds` without counting a failure, or remove it if it was cancelled."""
@@ -265,7 +260,7 @@ class Transaction:
         if (queue_limit := waiting.queue_limits.get(lease.queue)) is not None:
             self._save_starts("queue:" + lease.queue, queue_limit)
         if job.unique and job.options.unique_until == "start":
-            self._release_unique_key(job, job.options, started=True)
+            self._release_unique_key(job, job.options)
 
     def _save_starts(self, name: str, limit_state: LimitState) -> None:
         if limit_state.limit.rate is not None:
@@ -304,12 +299,12 @@ class Transaction:
             self._results[key] = result
             self._batch.put(key, result, ttl=GROUP_SECONDS, keyspace=self._memory.db.results)
 
-    def _release_unique_key(self, job: Job, options: Custom, started: bool = False) -> None:
+    def _release_unique_key(self, job: Job, options: Custom) -> None:
         """Release the job's uniqueness lock, so that an identical job can be enqueued.
 
         With `unique_until: end`, the lock is kept instead until its `unique_for` period expires.
         """
-        if not job.unique or (options.unique_until == "end" and not started):
+        if not job.unique or options.unique_until == "end":
             return
         if (self._memory.db.unique.get(job.unique) or b"").decode() == job.jid:
             self._batch.delete(job.unique, keyspace=self._memory.db.unique)

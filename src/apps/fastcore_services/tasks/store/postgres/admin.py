@@ -1,25 +1,25 @@
 """Administrative queries and operations of the PostgreSQL store."""
 
-import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import msgspec
 
 from fastcore_services.tasks.core.job import Job, check_queue_names
-from fastcore_services.tasks.core.limits import Limit, next_available_at
+from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.store import job_status
 from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.interface import STATES, Filter, Page, QueueStats, State, StoreRules, Track
 from fastcore_services.tasks.store.postgres.committer import GROUP_COLUMNS, Committer, decode_group
 from fastcore_services.tasks.store.postgres.job_counts import JobCounts, LaneCount
 from fastcore_services.tasks.store.postgres.lanes import Lanes
-from fastcore_services.tasks.store.postgres.limits import Limits, LimitState
+from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pagination import COLUMN_COUNT, page
-from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import (
     CANCELLED,
     COLUMNS,
@@ -97,7 +97,6 @@ class AdminMixin:
             pushed=counters.pushed[name],
             done=counters.done[name],
             failed=counters.failed[name],
-            lost=counters.lost[name],
             service_seconds=counters.service_seconds.get(name, 0.0),
         )
         for lane in self._lanes.of_queue(name):
@@ -151,11 +150,8 @@ class AdminMixin:
         while (row := self._lookup.one(jid)) is not None and not row.is_leased:
             txn = self._committer.begin(now)
             change(txn, row)
-            try:
-                self._committer.commit(txn)
-            except ConflictError:
-                continue
-            return True
+            if self._committer.try_commit(txn):
+                return True
         return False
 
     # --- queues ---
@@ -197,8 +193,7 @@ class AdminMixin:
             txn = self._committer.begin(self._clock())
             for row in map(decode_row, rows):
                 txn.drop(row, "cancelled")
-            with contextlib.suppress(ConflictError):
-                self._committer.commit(txn)
+            self._committer.try_commit(txn)
         self._delete_queue_settings(names)
 
     def _delete_queue_settings(self, names: list[str]) -> None:
@@ -235,7 +230,7 @@ class AdminMixin:
             return Track.of_step(jid, parent) or (_decode_track(text) if ended else Track(jid, "unknown"))
         row = decode_row(job_columns)
         status = Track(jid, "unknown") if text is None else _decode_track(text)
-        status.state = _state_of(row, now)
+        status.state = job_status.track_state(row.job, row.is_leased, now)
         if row.is_leased:
             status.wid, status.started_at = row.worker, format_time(row.claimed)
             status.reserve_until = format_time(until or row.reserved_until)
@@ -249,14 +244,12 @@ class AdminMixin:
         job = row.job
         info = {"jid": jid, "queue": job.queue, "jobtype": job.jobtype}
         if row.state == DEAD:
-            reason = job.failure.message if job.failure else "killed by an operator"
-            return info | {
-                "state": "dead",
-                "reasons": [f"the job has been dead since {format_time(job.died)}: {reason}"],
-            }
+            return info | {"state": "dead", "reasons": [job_status.describe_death(job)]}
         if row.is_leased:
-            return info | {"state": "leased", "reasons": [self._describe_lease(row, now)]}
-        reasons = [*self._blocking_reasons(row, now)]
+            until = self.track(jid, now).reserve_until or format_time(row.reserved_until)
+            reason = job_status.describe_lease(row.worker, until, row.state == CANCELLED)
+            return info | {"state": "leased", "reasons": [reason]}
+        reasons = list(self._blocking_reasons(job, now))
         if not any(job.queue in worker.queues and not worker.quiet for worker in self.list_workers(now)):
             reasons.append("no live worker fetches from the queue")
         elif not reasons:
@@ -264,44 +257,19 @@ class AdminMixin:
             reasons.append(f"the job is one of {ready} ready jobs in the queue")
         return info | {"state": "waiting", "reasons": reasons}
 
-    def _describe_lease(self, row: JobRow, now: int) -> str:
-        until = self.track(row.job.jid, now).reserve_until or format_time(row.reserved_until)
-        suffix = "; cancellation was requested" if row.state == CANCELLED else ""
-        return f"the job is leased to worker {row.worker} until {until}{suffix}"
-
-    def _blocking_reasons(self, row: JobRow, now: int) -> Iterator[str]:
-        job = row.job
-        if job.run_at > now:
-            after = f", after failure {job.failures}" if job.failures else ""
-            yield f"the job is not due before {format_time(job.run_at)}{after}"
-        if job.expires is not None and job.expires <= now:
-            yield "the job has expired and will be dropped instead of being fetched"
+    def _blocking_reasons(self, job: Job, now: int) -> Iterator[str]:
         self._lanes.refresh()
-        if job.queue in self._lanes.paused:
-            yield "the queue is paused"
+        yield from job_status.waiting_reasons(job, job.queue in self._lanes.paused, now)
         names = [f"queue:{job.queue}", *([name] if (name := limit_name(job)) else [])]
         for limit_state in self._limits.load(names).values():
             if limit_state.available(now) < 1:
                 subject = "the queue" if limit_state.name.startswith("queue:") else repr(limit_state.limit.key)
-                yield f"the limit of {subject} is reached: {self._describe_usage(limit_state, now)}"
-
-    def _describe_usage(self, limit_state: LimitState, now: int) -> str:
-        available_at = next_available_at(limit_state.limit, limit_state.usage, now)
-        when = "until one of them ends" if available_at is None else f"until {format_time(available_at)}"
-        rows = self._db.run(
-            "SELECT jid FROM fastcore.jobs WHERE limited = %s AND state IN ('l', 'c') ORDER BY token LIMIT 3",
-            (limit_state.name,),
-        )
-        by = f", held by {', '.join(jid for (jid,) in rows)}" if rows else ""
-        return f"{limit_state.usage.running} running, {when}{by}"
-
-
-def _state_of(row: JobRow, now: int) -> Any:
-    if row.state == DEAD:
-        return "dead"
-    if row.is_leased:
-        return "working"
-    return "failed" if row.job.failures else "scheduled" if row.job.run_at > now else "enqueued"
+                rows = self._db.run(
+                    "SELECT jid FROM fastcore.jobs WHERE limited = %s AND state IN ('l', 'c') ORDER BY token LIMIT 3",
+                    (limit_state.name,),
+                )
+                holders = [jid for (jid,) in rows]
+                yield job_status.describe_limit(subject, limit_state.limit, limit_state.usage, holders, now)
 
 
 def _is_used(queue: QueueStats) -> bool:

@@ -5,7 +5,7 @@ from itertools import compress
 from typing import Any, LiteralString
 
 import msgspec
-from msgspec import Struct, field
+from msgspec import Struct
 from msgspec.structs import astuple
 
 from fastcore_services.tasks.store.interface import RejectedError
@@ -62,27 +62,27 @@ class Change(Struct):
     Each field is a parameter of the SQL function `fastcore.change`, which documents it.
     """
 
-    terms: list[dict[str, Any]] = field(default_factory=list)
-    ticks: list[dict[str, Any]] = field(default_factory=list)
-    starts: list[dict[str, Any]] = field(default_factory=list)
-    calls: list[dict[str, Any]] = field(default_factory=list)
-    taken_in: list[dict[str, Any]] = field(default_factory=list)
-    seen: list[str] = field(default_factory=list)
-    results: list[dict[str, Any]] = field(default_factory=list)
-    ends: list[End] = field(default_factory=list)
-    moves: list[Move] = field(default_factory=list)
-    frees: list[dict[str, Any]] = field(default_factory=list)
-    counts: list[dict[str, Any]] = field(default_factory=list)
-    rules: list[dict[str, Any]] = field(default_factory=list)
-    uniques: list[dict[str, Any]] = field(default_factory=list)
-    members: list[dict[str, Any]] = field(default_factory=list)
-    guards: list[dict[str, Any]] = field(default_factory=list)
-    pushes: list[Push] = field(default_factory=list)
-    steps: list[str] = field(default_factory=list)
-    receipts: list[dict[str, Any]] = field(default_factory=list)
-    tracks: list[dict[str, Any]] = field(default_factory=list)
-    removed_steps: list[dict[str, str]] = field(default_factory=list)
-    added_steps: list[dict[str, str]] = field(default_factory=list)
+    terms: list[dict[str, Any]] = []
+    ticks: list[dict[str, Any]] = []
+    starts: list[dict[str, Any]] = []
+    calls: list[dict[str, Any]] = []
+    taken_in: list[dict[str, Any]] = []
+    seen: list[str] = []
+    results: list[dict[str, Any]] = []
+    ends: list[End] = []
+    moves: list[Move] = []
+    frees: list[dict[str, Any]] = []
+    counts: list[dict[str, Any]] = []
+    rules: list[dict[str, Any]] = []
+    uniques: list[dict[str, Any]] = []
+    members: list[dict[str, Any]] = []
+    guards: list[dict[str, Any]] = []
+    pushes: list[Push] = []
+    steps: list[str] = []
+    receipts: list[dict[str, Any]] = []
+    tracks: list[dict[str, Any]] = []
+    removed_steps: list[dict[str, str]] = []
+    added_steps: list[dict[str, str]] = []
     """Rows to delete from (`removed_steps`) and insert into (`added_steps`) the `workflow_steps` table.
 
     Each row maps a workflow job that is not enqueued yet to the job that must finish first.

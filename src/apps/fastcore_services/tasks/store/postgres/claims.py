@@ -78,7 +78,7 @@ class Claims:
         leases: Leases,
         membership: Membership,
     ):
-        self._db, self._lanes, self._limits, self._committer = db, lanes, limits, committer
+        self._db, self._lanes, self._limits = db, lanes, limits
         self._leases, self._membership = leases, membership
         self._claim = CallBatcher(self._claim_all)
         self._admission = Admission(limits, committer)

@@ -84,6 +84,14 @@ class Committer:
         self._after_commit(extended, outcome)
         return outcome
 
+    def try_commit(self, txn: Transaction) -> bool:
+        """Commit a transaction and return True, or return False if its rows were modified concurrently."""
+        try:
+            self.commit(txn)
+        except ConflictError:
+            return False
+        return True
+
     def _after_commit(self, txn: Transaction, outcome: Outcome) -> None:
         refused = sum(push.jid in outcome.refused for push in txn.change.pushes) if outcome.refused else 0
         self._job_counts.total += len(txn.change.pushes) - refused - len(txn.change.ends)

@@ -9,7 +9,6 @@ from msgspec import Raw
 from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job
 from fastcore_services.tasks.store.duplicates import DUPLICATE, Receipt, dead_letter_under_new_id
-from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.ids import JobIds
 from fastcore_services.tasks.store.postgres.membership import Membership
@@ -105,11 +104,7 @@ class Inbox:
         while True:
             txn = base.copy()
             for job in jobs:
-                try:
-                    txn.admit(job)
-                except RejectedError:
-                    # With `follows=True`, a rejected job is stored as dead instead of raising an error.
-                    txn.admit(job, follows=True)
+                txn.admit_or_dead_letter(job)
                 txn.require(job)
             try:
                 self._committer.commit(txn)

@@ -12,7 +12,7 @@ from fastcore_services.tasks.core.job import RESERVE_RANGE
 from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import TAKEN, JobLookup, JobRow
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 
@@ -42,13 +42,8 @@ class Leases:
         membership: Membership,
         metrics: QueueCounters,
     ):
-        self._db, self._committer, self._lookup, self._membership, self._metrics = (
-            db,
-            committer,
-            lookup,
-            membership,
-            metrics,
-        )
+        self._db, self._committer, self._lookup = db, committer, lookup
+        self._membership, self._metrics = membership, metrics
 
     def release(self, leases: Tokens, now: int) -> None:
         """Requeue the jobs without counting a failure."""
@@ -110,12 +105,7 @@ class Leases:
         """Fail the jobs whose lease duration (`reserve_for`) has elapsed. Return whether more such jobs may remain."""
         rows = self._db.run("SELECT jid, token FROM fastcore.lease_timers WHERE until <= %s LIMIT %s", (now, PASS_JOBS))
         if rows:
-            self._end(
-                dict(rows),
-                now,
-                lambda txn, row: txn.failed(row, reports.lease_expired(row.job)),
-                self._metrics.failed,
-            )
+            self._end(dict(rows), now, _expire, self._metrics.failed)
             self._db.run(
                 "DELETE FROM fastcore.lease_timers WHERE jid = ANY (%s) AND until <= %s",
                 ([jid for jid, _ in rows], now),
@@ -165,13 +155,14 @@ class Leases:
                 txn, rows = self._committer.begin(now), self._current(batch)
                 for row in rows:
                     end(txn, row)
-                try:
-                    self._committer.commit(txn)
-                except ConflictError:
-                    continue
-                break
+                if self._committer.try_commit(txn):
+                    break
             if counter is not None:
                 counter.update(row.job.queue for row in rows if row.is_leased)
+
+
+def _expire(txn: Transaction, row: JobRow) -> None:
+    txn.failed(row, reports.lease_expired(row.job))
 
 
 def _lose(txn: Transaction, row: JobRow) -> None:

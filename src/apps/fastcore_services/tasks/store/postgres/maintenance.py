@@ -1,14 +1,12 @@
 """Periodic maintenance of the PostgreSQL job store. Only the broker that is elected leader runs it."""
 
-import contextlib
-
 from fastcore_services.tasks.store.interface import StoreRules
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.inbox import Inbox
 from fastcore_services.tasks.store.postgres.leases import AUDIT_MS, Leases
 from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 
@@ -115,6 +113,5 @@ class Maintenance:
         txn = self._committer.begin(now)
         for row in map(decode_row, rows):
             txn.drop(row, "dead")
-        with contextlib.suppress(ConflictError):  # One of the jobs was requeued. The next purge tries again.
-            self._committer.commit(txn)
+        self._committer.try_commit(txn)  # If one of the jobs was just requeued, the next purge tries again.
         return len(rows) == CHUNK_SIZE

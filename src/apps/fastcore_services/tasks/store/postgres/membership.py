@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 log = logging.getLogger("fastcore.tasks")
@@ -55,11 +56,11 @@ class Membership:
 
     def follow_clock(self) -> None:
         """Measure how far the database's clock is ahead of this host's, and adjust the stored offset (`ahead`)."""
-        boot_time, before = _boot_time(), _system_time()
+        boot_time, before = _boot_time(), now_ms()
         [(db_time,)] = self._db.run("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")
         # The database read its clock at some point during the query, so its offset from the local clock lies in this
         # range. Using a range keeps a slow query from being mistaken for a clock change.
-        minimum, maximum = db_time - _system_time(), db_time - before
+        minimum, maximum = db_time - now_ms(), db_time - before
         if not minimum - CLOCK_TOLERANCE_MS <= self._skew <= maximum + CLOCK_TOLERANCE_MS:
             # Extend the worker sessions, because their expiry times may be based on the outdated clock offset.
             self._db.run("SELECT fastcore.extend_sessions(%s)", (db_time,))
@@ -75,7 +76,7 @@ class Membership:
 
     def join(self, now: int) -> None:
         """Register this broker, measure its clock offset, and send the first heartbeat."""
-        self._boot_time, before = _boot_time(), _system_time()
+        self._boot_time, before = _boot_time(), now_ms()
         [(self.id, db_time)] = self._db.run("SELECT * FROM fastcore.join(%s, %s)", (self._name, self.lease))
         self.ahead, self._skew = db_time - now, db_time - before
         recently = self.at(now) + self.lease - 2 * (self.lease // BEATS)
@@ -123,10 +124,6 @@ class Membership:
         )
 
 
-def _system_time() -> int:
-    return time.time_ns() // 1_000_000
-
-
 def _boot_time() -> int:
     """Return the system time at which the monotonic clock started. It changes only when the system clock is set."""
-    return _system_time() - time.monotonic_ns() // 1_000_000
+    return now_ms() - time.monotonic_ns() // 1_000_000

@@ -53,7 +53,6 @@ def page(
 ) -> Page:
     """Return up to `limit` matching jobs that follow the cursor `after`."""
     jobs: list[Job] = []
-    cursor: str | None = None
     for scanned, (job, cursor) in enumerate(_scan(db, plan_scans(state, job_filter, lanes), now, after), 1):
         if job_filter.matches(job):
             jobs.append(job)
@@ -75,15 +74,8 @@ def _scan(db: ConnectionPool, scans: list[IndexScan], now: int, after: str | Non
         operator: LiteralString = "<" if scan.backwards else ">"
         order = scan.order.replace(", ", " DESC, ") + " DESC" if scan.backwards else scan.order
         if key:
-            after_key = (
-                " AND ("
-                + scan.order
-                + ") "
-                + operator
-                + " ("
-                + ", ".join(["%(" + name + ")s" for name in KEY[: len(key)]])
-                + ")"
-            )
+            placeholders = ", ".join(f"%({name})s" for name in KEY[: len(key)])
+            after_key = f" AND ({scan.order}) {operator} ({placeholders})"
         statement = "SELECT " + COLUMNS + ", " + scan.order + " FROM fastcore.jobs WHERE " + scan.where + after_key  # noqa: S608
         rows = db.run(
             statement + " ORDER BY " + order + " LIMIT %(most)s",

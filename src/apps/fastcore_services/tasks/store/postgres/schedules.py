@@ -5,12 +5,11 @@ Each run is enqueued exactly once, because one transaction inserts its job and u
 
 import msgspec
 
-from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.cron import Schedule, earliest_run
 from fastcore_services.tasks.core.job import build_job
-from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 _decode_schedule = msgspec.json.Decoder(Schedule).decode
 
@@ -34,8 +33,7 @@ class Schedules:
     def refresh(self) -> None:
         """Reload the schedules and recompute `next_tick`."""
         self._known = self.all()
-        ticks = [schedule.next(schedule.last) for schedule in self._known if not schedule.paused]
-        self.next_tick = min((tick for tick in ticks if tick is not None), default=None)
+        self.next_tick = earliest_run(self._known)
 
     def save(self, schedule: Schedule, now: int) -> None:
         """Create or replace a periodic job's schedule.
@@ -52,17 +50,12 @@ class Schedules:
                     (schedule.name, now, text),
                 )
             else:
-                is_same = not old.paused and (old.cron, old.tz, old.every) == (
-                    schedule.cron,
-                    schedule.tz,
-                    schedule.every,
-                )
                 # If the schedule's last run time has changed since it was read above, this updates nothing and the loop
                 # retries.
                 done = self._db.run(
                     "UPDATE fastcore.schedules SET last = %s, schedule = %s"
                     " WHERE name = %s AND last = %s RETURNING last",
-                    (old.last if is_same else now, text, schedule.name, old.last),
+                    (old.last if schedule.continues(old) else now, text, schedule.name, old.last),
                 )
             if done:
                 schedule.last = done[0][0]
@@ -81,18 +74,10 @@ class Schedules:
                 continue
             txn = self._committer.begin(now)
             for tick in ticks:
-                job = build_job(schedule.job_at(tick), now)
-                try:
-                    txn.admit(job)
-                except RejectedError:
-                    # With `follows=True`, a rejected job is stored as dead instead of raising an error.
-                    txn.admit(job, follows=True)
+                txn.admit_or_dead_letter(build_job(schedule.job_at(tick), now))
             txn.change.terms.append(self._membership.condition())
             txn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": ticks[-1]})
-            try:
-                self._committer.commit(txn)
-            except ConflictError:
-                # This broker is no longer the leader, or the schedule was modified concurrently. Skip it until it is
-                # reloaded.
-                continue
+            # The commit fails if this broker has lost its leadership or the schedule has changed. The reload below
+            # then leaves the runs for a later attempt.
+            self._committer.try_commit(txn)
         self.refresh()

@@ -97,9 +97,8 @@ class Sessions:
         The write is skipped if a heartbeat was written recently, unless `force` is set.
         """
         worker.seen = now
-        if (force or now - worker.recorded >= worker.timeout // RESOLUTION) and self._connected.get(
-            worker.wid
-        ) is worker:
+        needs_write = force or now - worker.recorded >= worker.timeout // RESOLUTION
+        if needs_write and self._connected.get(worker.wid) is worker:
             self._schedule(worker, now)
 
     def beat(self, worker: Worker, now: int) -> None:

@@ -19,10 +19,16 @@ from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, reject_result, run_time_ms
 from fastcore_services.tasks.core.retry_backoff import Random
-from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.core.timestamps import format_time, now_ms
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.store.duplicates import resolve_id_conflict, too_many_receipts
-from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError, Track
+from fastcore_services.tasks.store.interface import (
+    RejectedError,
+    StoreRules,
+    StoreUnavailableError,
+    Track,
+    cannot_reopen_batch,
+)
 from fastcore_services.tasks.store.postgres.admin import AdminMixin
 from fastcore_services.tasks.store.postgres.changes import ID_TAKEN
 from fastcore_services.tasks.store.postgres.claims import ClaimRequest, Claims, Lease
@@ -51,10 +57,6 @@ PROGRESS_MS = 86_400_000
 GROUP_MS = 30 * 86_400_000
 
 JobReport = Done | Failed | Released
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 class PostgresStore(AdminMixin, PushMixin):
@@ -200,11 +202,8 @@ class PostgresStore(AdminMixin, PushMixin):
                 elif row.state != DEAD:
                     outcomes[jid] = "cancelled"
                     txn.drop(row, "cancelled")
-            try:
-                self._committer.commit(txn)
-            except ConflictError:
-                continue
-            return outcomes
+            if self._committer.try_commit(txn):
+                return outcomes
 
     def track(self, jid: str, now: int) -> Track:
         track = super().track(jid, now)
@@ -247,12 +246,9 @@ class PostgresStore(AdminMixin, PushMixin):
         if worker is not None:
             self._sessions.touch(worker, now)
         by_jid: dict[str, JobReport] = {}
-        for done in report.done:
-            by_jid.setdefault(done.jid, done)
-        for failed in report.failed:
-            by_jid.setdefault(failed.jid, failed)
-        for released in report.released:
-            by_jid.setdefault(released.jid, released)
+        items: list[JobReport] = [*report.done, *report.failed, *report.released]
+        for item in items:
+            by_jid.setdefault(item.jid, item)
         cached: dict[str, Lease] = {}
         for jid, item in by_jid.items():
             lease = self._claims.recent.pop(jid, None)
@@ -411,11 +407,7 @@ class PostgresStore(AdminMixin, PushMixin):
             ),
         )
         if not rows:
-            raise RejectedError(
-                "ERR",
-                f"batch {group.bid} cannot be reopened: its callbacks have been pushed to their queues; create "
-                "a new batch",
-            )
+            raise cannot_reopen_batch(group.bid)
 
     def commit_group(self, bid: str, now: int) -> None:
         self._inbox.import_batch_members(bid, now)
@@ -434,13 +426,10 @@ class PostgresStore(AdminMixin, PushMixin):
         membership = self._membership
         return {
             "failure": self._db.failure,
-            "schema": self._db.schema,
             "schema_version": self.schema_version,
-            "broker": membership.id,
             "brokers": membership.brokers,
             "leads": membership.term is not None,
             "is_notified": self._wakeups.listens,
-            "clock_behind_ms": membership.ahead,
         }
 
     def close(self) -> None:

@@ -90,6 +90,13 @@ class Transaction:
             else:
                 self._link(job, options, push, follows)
 
+    def admit_or_dead_letter(self, job: Job) -> None:
+        """Insert a new job. If its queue cannot be created, store the job as permanently failed instead of raising."""
+        try:
+            self.admit(job)
+        except RejectedError:
+            self.admit(job, follows=True)
+
     def enqueue_step(self, job: Job) -> None:
         """Enqueue the next job of a chain, or a batch's callback job.
 
@@ -160,8 +167,8 @@ class Transaction:
                 self.enqueue_step(successor)
         self._end(row)
 
-    def failed(self, row: JobRow, report: Failed) -> reports.NextState:
-        """End a lease with a failure, and retry, dead-letter or drop the job. Return its next state."""
+    def failed(self, row: JobRow, report: Failed) -> None:
+        """End a lease with a failure, and retry, dead-letter or drop the job."""
         job = row.job
         next_state = reports.fail(job, report, self.now, self._rng, self._rules.crashes_max)
         if row.state == CANCELLED:
@@ -173,7 +180,6 @@ class Transaction:
             self.dead_letter(row)
         else:
             self.drop(row, "cancelled" if row.state == CANCELLED else "dead")
-        return next_state
 
     def released(self, row: JobRow, seconds: float) -> None:
         """Requeue a leased job after `seconds` without counting a failure, or remove it if it was cancelled."""
