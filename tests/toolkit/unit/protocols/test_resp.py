@@ -272,11 +272,12 @@ def test_mutating_fed_buffer_does_not_affect_replies(kind: type) -> None:
 
 def test_fed_bytes_are_released_after_parsing() -> None:
     data = b"*600\r\n" + b"$3\r\nabc\r\n" * 600
-    before = gc.get_referrers(data)
+    before = sys.getrefcount(data)
     reader = Reader()
     reader.feed(data)
-    reader.gets()
-    assert len(gc.get_referrers(data)) == len(before)
+    assert sys.getrefcount(data) == before + 1, "the reader must reference a large input instead of copying it"
+    assert reader.gets() == [b"abc"] * 600
+    assert sys.getrefcount(data) == before
 
 
 def test_reinitializing_reader_subclass_resets_state() -> None:
