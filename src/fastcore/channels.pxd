@@ -11,11 +11,8 @@ from fastcore._internal.cbase cimport fc_grow, fc_grow_init, fc_grow_reset
 cdef extern from "fc/shm/channels.h" nogil:
     enum:
         FC_CHANNELS_ESIZE
-        FC_CHANNELS_EVERSION
         FC_CHANNELS_EBUSY
-        FC_CHANNELS_EFULL
         FC_CHANNELS_EBIG
-        FC_CHANNELS_EREADERS
         FC_CHANNELS_ESYS
 
     ctypedef struct fc_channels_options:

@@ -15,7 +15,7 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.errno cimport errno
 
-from fastcore.sharedcache cimport fc_monotonic_ns
+from fastcore._internal.cbase cimport fc_monotonic_ns
 
 __all__ = ["CHANNELS", "RING", "Channels", "ChannelsError", "Position", "section_size"]
 

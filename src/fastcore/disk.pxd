@@ -7,7 +7,6 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 cdef extern from "fc/storage/disk.h" nogil:
     enum:
-        FC_DISK_NAME_MAX
         FC_DISK_SHORT
         FC_FILE_READ
         FC_FILE_WRITE

@@ -15,6 +15,7 @@ from collections import namedtuple
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.errno cimport EINVAL, ENOMEM
 
 cimport cython
 
@@ -32,6 +33,9 @@ Attributes:
 """
 
 MODES = {"r": FC_FILE_READ, "w": FC_FILE_WRITE, "x": FC_FILE_CREATE}
+
+cdef enum:  # The operations of Disk.name_call.
+    RENAME, LINK, REMOVE, MAKE_DIR, SYNC_DIR
 
 
 cdef int check(int64_t result, object name) except -1:
@@ -65,7 +69,7 @@ cdef int collect(void *ctx, const char *name) noexcept with gil:
     try:
         (<list>ctx).append(os.fsdecode(name))
     except BaseException:   # Out of memory: stop the listing with -ENOMEM.
-        return -12
+        return -ENOMEM
     return 0
 
 
@@ -175,57 +179,53 @@ cdef class Disk:
         cdef void *ctx = <void *>found
         cdef int error
         self.pin()
-        try:
-            with nogil:
-                error = fc_disk_list(d, text, collect, ctx)
-        finally:
-            self.unpin()
+        with nogil:
+            error = fc_disk_list(d, text, collect, ctx)
+        self.unpin()
         check(error, directory)
         found.sort()
         return found
 
     cdef int name_call(self, int operation, object first, object second) except -1:
         cdef fc_disk *d = self.handle()
-        cdef bytes one = encode_name(first, operation == 4), two = b"" if second is None else encode_name(second)
+        cdef bytes one = encode_name(first, operation == SYNC_DIR), two = b"" if second is None else encode_name(second)
         cdef const char *a = one
         cdef const char *b = two
         cdef int error
         self.pin()
-        try:
-            with nogil:
-                if operation == 0:
-                    error = fc_disk_rename(d, a, b)
-                elif operation == 1:
-                    error = fc_disk_link(d, a, b)
-                elif operation == 2:
-                    error = fc_disk_remove(d, a)
-                elif operation == 3:
-                    error = fc_disk_make_dir(d, a)
-                else:
-                    error = fc_disk_sync_dir(d, a)
-        finally:
-            self.unpin()
+        with nogil:
+            if operation == RENAME:
+                error = fc_disk_rename(d, a, b)
+            elif operation == LINK:
+                error = fc_disk_link(d, a, b)
+            elif operation == REMOVE:
+                error = fc_disk_remove(d, a)
+            elif operation == MAKE_DIR:
+                error = fc_disk_make_dir(d, a)
+            else:
+                error = fc_disk_sync_dir(d, a)
+        self.unpin()
         return check(error, first)
 
     def rename(self, old, new):
         """Atomically rename `old` to `new`, replacing any existing file. Call `sync_dir` to make this durable."""
-        self.name_call(0, old, new)
+        self.name_call(RENAME, old, new)
 
     def link(self, old, new):
         """Create `new` as a hard link to `old`."""
-        self.name_call(1, old, new)
+        self.name_call(LINK, old, new)
 
     def remove(self, name):
         """Unlink a file. Its data is freed when the last hard link is removed."""
-        self.name_call(2, name, None)
+        self.name_call(REMOVE, name, None)
 
     def make_dir(self, name):
         """Create a directory unless it exists."""
-        self.name_call(3, name, None)
+        self.name_call(MAKE_DIR, name, None)
 
     def sync_dir(self, directory=""):
         """Make file creations, renames and removals in a directory (by default the root) durable."""
-        self.name_call(4, directory, None)
+        self.name_call(SYNC_DIR, directory, None)
 
     def free_bytes(self):
         """Return the available disk space in bytes."""
@@ -324,7 +324,7 @@ cdef class SimDisk(Disk):
         Raises ValueError if the bit is beyond the end of the file.
         """
         cdef int error = fc_disk_sim_flip(self.handle(), encode_name(name), checked_uint(bit, "bit"))
-        if error == -22:
+        if error == -EINVAL:
             raise ValueError(f"bit {bit} is beyond the end of {name!r}")
         check(error, name)
 

@@ -92,7 +92,6 @@ cdef class Fanout:
     cdef int callback_depth   # Number of callbacks currently running.
     cdef fc_fanout *require_open(self) except NULL
     cdef int check_slot(self, uint32_t slot) except -1
-    cdef void report(self, object context) noexcept
     cdef void stop(self) noexcept
 
 

@@ -17,7 +17,6 @@ the reactor's loop and must not block.
 """
 
 import os
-import sys
 
 cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
@@ -219,12 +218,9 @@ cdef class Fanout:
         """
         return fc_fanout_stats_of(self.require_open())[0]
 
-    cdef void report(self, object context) noexcept:
-        self.reactor.report(context)
-
 
 cdef void add_session(fc_client *c, void *found) noexcept with gil:
-    (<list>found).append((<Client>(<OwnedClient *>c).owner).session)
+    (<list>found).append(client_of(c).session)
 
 
 @cython.final
@@ -399,7 +395,7 @@ cdef void on_message(fc_client *c, int opcode, const char *p, size_t n) noexcept
     try:
         client.session.message(PyBytes_FromStringAndSize(p, n), opcode != TEXT)
     except BaseException:
-        client.fanout.report(client.session)
+        client.fanout.reactor.report(client.session)
         client.close(1011, "internal error")
     client.fanout.reactor.sync_clock()
 
@@ -409,7 +405,7 @@ cdef void on_overrun(fc_client *c) noexcept with gil:
     try:
         client.session.overrun()
     except BaseException:
-        client.fanout.report(client.session)
+        client.fanout.reactor.report(client.session)
         client.close(1011, "internal error")
 
 
@@ -421,7 +417,7 @@ cdef void on_gap(void *owner, uint32_t slot) noexcept with gil:
     try:
         fanout.on_gap(slot)
     except BaseException:
-        fanout.report(fanout)
+        fanout.reactor.report(fanout)
     fanout.reactor.sync_clock()
     fanout.callback_depth -= 1
 
@@ -432,7 +428,7 @@ cdef void on_channel_message(void *owner, uint32_t slot, const char *p, size_t n
     try:
         fanout.listeners[slot](PyBytes_FromStringAndSize(p, n))
     except BaseException:
-        fanout.report(fanout)
+        fanout.reactor.report(fanout)
     fanout.reactor.sync_clock()
     fanout.callback_depth -= 1
 
@@ -445,7 +441,7 @@ cdef void on_closed(fc_client *c, uint16_t code) noexcept with gil:
     try:
         session.closed(code)
     except BaseException:
-        client.fanout.report(session)
+        client.fanout.reactor.report(session)
 
 
 cdef fc_fanout_ops OPS

@@ -9,14 +9,7 @@
 from libc.stddef cimport size_t
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
-from fastcore._internal.cbase cimport fc_slice
-
-
-cdef extern from "fc/base/hash.h" nogil:
-    ctypedef struct fc_hash_key:
-        uint64_t k0
-        uint64_t k1
-    uint64_t fc_hash(const fc_hash_key *key, const void *p, size_t n)
+from fastcore._internal.cbase cimport fc_hash, fc_hash_key, fc_slice
 
 
 cdef extern from "fc/base/crc32c.h" nogil:

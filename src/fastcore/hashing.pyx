@@ -40,9 +40,7 @@ __all__ = [
 NODES_MAX = FC_RING_NODES_MAX
 POINTS_MAX = FC_RING_POINTS_MAX
 SLOTS = FC_MAGLEV_SLOTS
-# crc32c releases the GIL for inputs of at least this many bytes (about 100 microseconds of work). For smaller inputs,
-# releasing and reacquiring the GIL is not worth its cost.
-cdef Py_ssize_t NOGIL_MIN_BYTES = 1 << 20
+cdef str NO_NODES_MESSAGE = "cannot look up a key: consistent hashing has no nodes; add a node first"
 
 PlacementStats = namedtuple("PlacementStats", ["nodes", "points", "bytes", "lowest", "highest"])
 PlacementStats.__doc__ = """The size and balance of a Placement.
@@ -56,115 +54,8 @@ Attributes:
 """
 
 
-# Hashes and checksums
+include "hashing_functions.pxi"
 
-cdef fc_hash_key key_of(bytes key) except *:
-    cdef fc_hash_key words = fc_hash_key(0, 0)
-    cdef unsigned i
-    if key is None or len(key) != 16:
-        raise ValueError(f"the hash key must be 16 bytes, not {0 if key is None else len(key)}")
-    for i in range(8):
-        words.k0 |= <uint64_t><unsigned char>key[i] << (8 * i)
-        words.k1 |= <uint64_t><unsigned char>key[i + 8] << (8 * i)
-    return words
-
-
-cdef uint64_t keyed(const fc_hash_key *key, const char *p, size_t n) noexcept nogil:
-    return fc_hash(key, p, n)
-
-
-cdef uint32_t crc(uint32_t value, const char *p, size_t n) noexcept nogil:
-    return fc_crc32c(value, p, n)
-
-
-def random_key():
-    """Return a secure random 16-byte hash key, for tables whose keys come from untrusted input."""
-    return os.urandom(16)
-
-
-def siphash13(data, bytes key not None=bytes(16)):
-    """Return the 64-bit SipHash-1-3 of a bytes-like object. CPython uses the same function to hash bytes.
-
-    With a secret `key` from `random_key()`, the hash resists hash-flooding attacks.
-
-    Raises:
-        ValueError: `key` is not 16 bytes long.
-    """
-    cdef fc_hash_key words = key_of(key)
-    cdef Py_buffer view
-    PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
-    cdef uint64_t found = fc_hash(&words, view.buf, view.len)
-    PyBuffer_Release(&view)
-    return found
-
-
-# An alias for callers that need a keyed 64-bit hash but no specific algorithm.
-hash64 = siphash13
-
-
-def crc32c(data, uint32_t value=0):
-    """Return the CRC-32C (Castagnoli, RFC 3720) of a bytes-like object, continuing from the checksum `value`."""
-    cdef Py_buffer view
-    PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
-    if view.len < NOGIL_MIN_BYTES:
-        value = fc_crc32c(value, view.buf, view.len)
-    else:
-        with nogil:
-            value = fc_crc32c(value, view.buf, view.len)
-    PyBuffer_Release(&view)
-    return value
-
-
-def crc32c_mask(uint32_t value):
-    """Return a reversibly scrambled form of a CRC for storage, as LevelDB does. `crc32c_unmask` reverses it.
-
-    Stored CRCs are masked because a CRC is weak over data that itself contains plain CRCs.
-    """
-    return fc_crc32c_mask(value)
-
-
-def crc32c_unmask(uint32_t value):
-    """Recover the original checksum from the result of `crc32c_mask`."""
-    return fc_crc32c_unmask(value)
-
-
-def crc16(data, uint16_t value=0):
-    """Return the CRC-16/XMODEM of a bytes-like object, continuing from the checksum `value`."""
-    cdef Py_buffer view
-    PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
-    value = fc_crc16(value, view.buf, view.len)
-    PyBuffer_Release(&view)
-    return value
-
-
-def crc16_slot(key):
-    """Return the Redis Cluster hash slot of `key`, from 0 to 16383.
-
-    If the key has a non-empty hash tag (the bytes between the first '{' and the next '}'), only the tag is hashed.
-    """
-    cdef Py_ssize_t n
-    cdef const char *p
-    if isinstance(key, bytes):
-        return fc_crc16_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-    if isinstance(key, str):
-        p = PyUnicode_AsUTF8AndSize(key, &n)
-        return fc_crc16_slot(p, n)
-    return crc16_slot(bytes(memoryview(key)))
-
-
-def jump_hash(key, buckets):
-    """Map an int to a bucket in `range(buckets)` with jump consistent hashing (Lamping and Veach 2014).
-
-    Args:
-        key: Only the low 64 bits are used. For bytes, pass `hash64(data)` or use the Jump class.
-        buckets: Number of buckets, from 1 to 2**31.
-    """
-    if not 1 <= buckets <= 1 << 31:
-        raise ValueError(f"buckets must be between 1 and {1 << 31}, not {buckets}")
-    return fc_jump(key & 0xFFFFFFFFFFFFFFFF, buckets)
-
-
-# Consistent hashing
 
 cdef bytes encoded_name(node):
     if isinstance(node, str):
@@ -172,6 +63,13 @@ cdef bytes encoded_name(node):
     if isinstance(node, bytes):
         return bytes(node)
     raise TypeError(f"a node name must be str or bytes, not {type(node).__name__}")
+
+
+cdef uint32_t index_of(dict index_by_name, node) except? 0:
+    index = index_by_name.get(encoded_name(node))
+    if index is None:
+        raise KeyError(node)
+    return index
 
 
 cdef uint32_t integer_weight(double weight, str name, uint32_t limit) except 0:
@@ -299,9 +197,7 @@ cdef class Placement:
         """Return the node that owns `key`. Raises LookupError if there are no nodes."""
         cdef uint32_t number = self.find(self.locate(key), NULL)
         if number >= self.count:
-            raise LookupError(
-                "cannot look up a key: no nodes have been configured for consistent hashing; add a node first"
-            )
+            raise LookupError(NO_NODES_MESSAGE)
         return self.names[number]
 
     def lookup_n(self, key, n):
@@ -390,10 +286,7 @@ cdef class Placement:
             if self.version != version:
                 raise RuntimeError("the set of nodes changed while distribution() was iterating over keys")
             if number >= self.count:
-                raise LookupError(
-                    "cannot look up a key: no nodes have been configured for consistent hashing; add a node "
-                    "first"
-                )
+                raise LookupError(NO_NODES_MESSAGE)
             counts[number] += 1
         return dict(zip(self.names, counts))
 
@@ -636,10 +529,7 @@ cdef class Jump(Placement):
 
     def remove(self, node):
         """Remove the last node. Raises KeyError if `node` does not exist, and ValueError if it is not the last."""
-        name = encoded_name(node)
-        if name not in self.index_by_name:
-            raise KeyError(node)
-        if self.index_by_name[name] != self.count - 1:
+        if index_of(self.index_by_name, node) != self.count - 1:
             raise ValueError(f"{node!r} is not the last node; jump hashing can only remove the last node")
         Placement.remove(self, node)
 
@@ -709,9 +599,7 @@ cdef class BoundedLoad:
         self.sync_nodes()
         cdef uint32_t number = self.placement.find(position, &self.bounds)
         if number >= self.placement.count:
-            raise LookupError(
-                "cannot look up a key: no nodes have been configured for consistent hashing; add a node first"
-            )
+            raise LookupError(NO_NODES_MESSAGE)
         return number
 
     def lookup(self, key):
@@ -739,9 +627,7 @@ cdef class BoundedLoad:
             if self.removed_loads[name] == 0:
                 del self.removed_loads[name]
             return
-        if name not in self.index_by_name:
-            raise KeyError(node)
-        number = self.index_by_name[name]
+        number = index_of(self.index_by_name, node)
         if self.bounds.load[number] == 0:
             raise ValueError(f"node {node!r} has no load to release: it was released more often than acquired")
         fc_bounded_release(&self.bounds, number)
@@ -752,10 +638,7 @@ cdef class BoundedLoad:
         The limit is ceil(factor * (total load + 1) * node weight / sum of all weights).
         """
         self.sync_nodes()
-        name = encoded_name(node)
-        if name not in self.index_by_name:
-            raise KeyError(node)
-        return int(fc_bounded_capacity(&self.bounds, self.index_by_name[name]))
+        return int(fc_bounded_capacity(&self.bounds, index_of(self.index_by_name, node)))
 
     def load(self, node):
         """Return how often `node` was acquired and not yet released. Raises KeyError for an unknown node."""
@@ -763,9 +646,7 @@ cdef class BoundedLoad:
         name = encoded_name(node)
         if name in self.removed_loads:
             return self.removed_loads[name]
-        if name not in self.index_by_name:
-            raise KeyError(node)
-        return self.bounds.load[<uint32_t>self.index_by_name[name]]
+        return self.bounds.load[index_of(self.index_by_name, node)]
 
     def loads(self):
         """Return a dict that maps each node to its load, which is its number of unreleased `acquire` calls."""

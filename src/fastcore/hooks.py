@@ -141,8 +141,7 @@ class _Message:
         fields = [(name, value.strip(" \t")) for name, _, value in (line.partition(":") for line in lines[1:])]
         self._start = lines[0]
         self._framing = [field for field in fields if field[0].lower() in FRAMING]
-        self._chunked = any(name.lower() == "transfer-encoding" for name, _ in self._framing)
-        self._has_length = any(name.lower() == "content-length" for name, _ in self._framing)
+        self._declares_body = any(name.lower() in ("content-length", "transfer-encoding") for name, _ in self._framing)
         self.headers = self._headers_type(field for field in fields if field[0].lower() not in FRAMING)
         self._original = self.headers.fields(), body
         self._body = body
@@ -176,7 +175,7 @@ class _Message:
         if self._body is not None:
             dropped = ("content-length", "transfer-encoding", "expect", "trailer")
             framing = [field for field in framing if field[0].lower() not in dropped]
-            if self._body or self._has_length or self._chunked:
+            if self._body or self._declares_body:
                 framing.append(("Content-Length", str(len(self._body))))
         lines = [start, *(f"{name}: {value}" for name, value in (*self.headers.fields(), *framing)), "", ""]
         return "\r\n".join(lines).encode("latin-1")

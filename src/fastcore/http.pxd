@@ -94,11 +94,7 @@ cdef extern from "fc/proto/http1.h" nogil:
 
 cdef extern from "fc/proto/chunked.h" nogil:
     ctypedef struct fc_chunked:
-        uint64_t left
-        uint32_t ext_bytes
-        uint32_t ext_max
-        uint8_t state
-        uint8_t digits
+        pass
 
     ctypedef enum fc_chunk:
         FC_CHUNK_ERROR
@@ -106,8 +102,8 @@ cdef extern from "fc/proto/chunked.h" nogil:
         FC_CHUNK_DATA
         FC_CHUNK_LAST
 
-    const uint32_t FC_CHUNK_EXT_MAX
-    const size_t FC_CHUNK_HEAD_MAX
+    enum:
+        FC_CHUNK_HEAD_MAX
 
     void fc_chunked_init(fc_chunked *d, uint32_t ext_max)
     fc_chunk fc_chunked_next(fc_chunked *d, const char *p, size_t n, size_t *used, fc_slice *data)

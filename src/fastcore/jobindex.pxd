@@ -1,6 +1,8 @@
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
+from fastcore._internal.cbase cimport fc_hash_key, fc_slice
+
 
 cdef extern from "fc/ds/jobindex.h" nogil:
     enum:
@@ -19,12 +21,6 @@ cdef extern from "fc/ds/jobindex.h" nogil:
         FC_JOBINDEX_ENOMEM
     const uint64_t FC_JOB_RUN_AT_MAX
     const uint64_t FC_JOB_NEVER
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
-    ctypedef struct fc_hash_key:
-        uint64_t k0
-        uint64_t k1
     ctypedef struct fc_job_id:
         const char *p
         uint32_t n

@@ -132,7 +132,6 @@ cdef QueueNumbers numbers_of(JobIndex index, object queues):
     if len(queues) > INLINE_QUEUES:
         found.numbers = <uint32_t *>PyMem_Malloc(len(queues) * sizeof(uint32_t))
         if found.numbers == NULL:
-            found.numbers = found.inline_numbers
             raise MemoryError
     for name in queues:
         if not isinstance(name, str):
@@ -432,12 +431,10 @@ cdef class JobIndex:
         Paused queues are ignored. Takes O(1) per queue.
         """
         cdef QueueNumbers found = numbers_of(self, as_sequence(queues))
-        cdef uint64_t earliest = FC_JOB_NEVER, run_at
+        cdef uint64_t earliest = FC_JOB_NEVER
         cdef size_t i
         for i in range(found.n):
-            run_at = fc_jobindex_next_run_at(self.index, found.numbers[i])
-            if run_at < earliest:
-                earliest = run_at
+            earliest = min(earliest, fc_jobindex_next_run_at(self.index, found.numbers[i]))
         return None if earliest == FC_JOB_NEVER else earliest
 
     # Operations on whole queues

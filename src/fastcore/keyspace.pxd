@@ -1,17 +1,11 @@
 # Cython API of the Redis-compatible keyspace (fc/kv/keyspace.h).
 from libc.stddef cimport size_t
-from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+
+from fastcore._internal.cbase cimport fc_grow, fc_grow_init, fc_grow_reset, fc_slice
 
 
 cdef extern from "fc/kv/keyspace.h" nogil:
-    ctypedef struct fc_slice:
-        const char *p
-        size_t n
-    ctypedef struct fc_grow:
-        char *p
-        size_t len
-    void fc_grow_init(fc_grow *g, size_t max)
-    void fc_grow_reset(fc_grow *g, size_t keep)
     ctypedef struct fc_resp_out:
         char *p
         size_t n

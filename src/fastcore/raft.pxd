@@ -4,7 +4,6 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 cimport cython
 
-from fastcore.hashing cimport fc_slice
 from fastcore._internal.cbase cimport fc_grow, fc_grow_init, fc_grow_reset
 
 
@@ -22,7 +21,6 @@ cdef extern from "fc/raft/raft.h" nogil:
         FC_RAFT_EFORMAT
         FC_RAFT_EUNKNOWN
         FC_RAFT_INSTALL_SNAPSHOT
-        FC_RAFT_MEMBERSHIP
     ctypedef struct fc_raft:
         pass
     ctypedef struct fc_raft_entry:

@@ -13,14 +13,15 @@ that host loop and must not block; spawn a greenlet or task for slow work. An ex
 host loop and closes only that connection.
 """
 
-import errno
 import os
 import sys
 from enum import IntEnum
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.ref cimport Py_DECREF, Py_INCREF
+from libc.errno cimport EAGAIN, ECONNABORTED, errno
 from libc.stdint cimport uint32_t, uint64_t
+from posix.unistd cimport close
 
 from fastcore._internal.cnet cimport *
 
@@ -37,12 +38,6 @@ cdef extern from "fc/net/accept.h" nogil:
     uint32_t fc_fd_clients_max(bint proxied)
     int fc_accept(fc_loop *loop, int listener, fc_fd_use use, const char *rejection, fc_addr *peer)
     void fc_reject(fc_loop *loop, int fd, const char *rejection)
-
-cdef extern from "<errno.h>" nogil:
-    int c_errno "errno"
-
-cdef extern from "<unistd.h>" nogil:
-    int close(int fd)
 
 
 class WriteState(IntEnum):
@@ -67,7 +62,7 @@ cdef class Reactor:
     def __cinit__(self, *, size_t buffer_bytes=1 << 30, double budget=0.002):
         self.loop = fc_loop_new(buffer_bytes)
         if self.loop is NULL:
-            raise OSError(c_errno, f"cannot create the event loop: {os.strerror(c_errno)}")
+            raise OSError(errno, f"cannot create the event loop: {os.strerror(errno)}")
         self.budget_ns = <uint64_t>(budget * 1e9)
         self.pid = os.getpid()
 
@@ -129,7 +124,7 @@ cdef class Reactor:
         """Return a dict of the event loop's statistics.
 
         Returns:
-            wakeups, batches, events, timers: Counts of loop runs, epoll batches, I/O events and timer expirations.
+            wakeups, batches, events, timers: Counts of wakeups, epoll_wait calls, I/O events and fired timers.
             budget_exhausted: Times that the loop yielded because it had run for `budget` seconds.
             rejected: Incoming connections that were rejected.
             accept_errors, accept_errno: The number of failed accept calls, and the errno of the last one.
@@ -160,7 +155,8 @@ cdef class Reactor:
             if self.host is None:
                 sys.excepthook(*exc)
             elif self.watcher is self.host:
-                self.host.call_exception_handler({"message": f"error in a callback of {context!r}", "exception": exc[1]})
+                self.host.call_exception_handler({"message": f"error in a callback of {context!r}",
+                                                  "exception": exc[1]})
             else:
                 self.host.handle_error(context, *exc)
         except BaseException:
@@ -330,7 +326,8 @@ cdef class Connection:
             self.fail()
 
 
-cdef int open_connection(Connection c, Reactor reactor, int fd, protocol, uint32_t high, uint32_t low, peername) except -1:
+cdef int open_connection(Connection c, Reactor reactor, int fd, protocol, uint32_t high, uint32_t low,
+                         peername) except -1:
     cdef int rc
     c.box.owner = <void *>c
     c.reactor = reactor
@@ -350,8 +347,6 @@ cdef int open_connection(Connection c, Reactor reactor, int fd, protocol, uint32
 cdef inline Connection connection_of(fc_conn *conn):
     return <Connection>(<OwnedConn *>conn).owner
 
-
-cdef int errno_again = errno.EAGAIN
 
 cdef enum:
     READ_BYTES = 65536      # Buffer size for one recv.
@@ -375,7 +370,7 @@ cdef void on_read(fc_conn *conn) noexcept with gil:
                 if not c.protocol.eof_received() and not conn.dead:
                     c.close()
                 return
-            elif n == -errno_again:
+            elif n == -EAGAIN:
                 return
             else:
                 on_broken(conn, <int>n)
@@ -464,8 +459,8 @@ cdef class Server:
             these bytes first.
     """
 
-    def __init__(self, Reactor reactor not None, sock, factory, *, connections_max=65536, high=256 * 1024, low=64 * 1024,
-                 Context tls=None, bytes rejection=None):
+    def __init__(self, Reactor reactor not None, sock, factory, *, connections_max=65536, high=256 * 1024,
+                 low=64 * 1024, Context tls=None, bytes rejection=None):
         if not 0 <= low < high:
             raise ValueError(f"watermarks must satisfy 0 <= low < high, not low={low}, high={high}")
         if connections_max < 1:
@@ -566,10 +561,10 @@ cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil
             server.pause_accepting(True)
             return
         fd = fc_accept(loop, io.fd, FC_FD_CLIENT, rejection, &peer)
-        if fd == -errno.ECONNABORTED:
+        if fd == -ECONNABORTED:
             continue
         if fd < 0:
-            if fd != -errno.EAGAIN:
+            if fd != -EAGAIN:
                 server.pause_accepting(True)
                 server.retry = server.reactor.call_later(ACCEPT_BACKOFF, server._retry_accepting)
             return

@@ -7,17 +7,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.shm cimport Region
-from fastcore._internal.cbase cimport fc_slice
-
-
-cdef extern from "fc/base/clock.h" nogil:
-    uint64_t fc_monotonic_ns()
-
-
-cdef extern from "fc/base/hash.h" nogil:
-    ctypedef struct fc_hash_key:
-        uint64_t k0
-        uint64_t k1
+from fastcore._internal.cbase cimport fc_hash_key, fc_monotonic_ns, fc_slice
 
 
 cdef extern from "fc/shm/cache.h" nogil:
@@ -104,8 +94,8 @@ cdef extern from "fc/shm/cache.h" nogil:
     void fc_cache_count(const fc_cache *c, bint hit)
     int fc_cache_set(fc_cache *c, const fc_cache_new *n, bint absent_only, uint64_t now)
     int fc_cache_delete(fc_cache *c, fc_slice key, uint64_t now)
-    int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t keep_until, const fc_cache_stamp *stamp,
-                       uint64_t now)
+    int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t keep_until,
+                       const fc_cache_stamp *stamp, uint64_t now)
     int fc_cache_claim(fc_cache *c, fc_slice key, uint64_t until, uint64_t now)
     int fc_cache_put_begin(fc_cache *c, fc_cache_put *put, const fc_cache_new *n, uint64_t now)
     int fc_cache_put_write(fc_cache *c, fc_cache_put *put, const void *p, size_t n, uint64_t now)

@@ -157,7 +157,8 @@ cdef uint64_t stale_deadline(uint64_t fresh_until, object stale) except? 0:
     return fresh_until + <uint64_t>(span * 1e9)
 
 
-cdef fc_cache_options options_of(object capacity, object item_max, object shards, object block, object tag_slots) except *:
+cdef fc_cache_options options_of(object capacity, object item_max, object shards, object block,
+                                 object tag_slots) except *:
     cdef fc_cache_options o
     capacity = CAPACITY if capacity is None else capacity
     shards = SHARDS if shards is None else shards
@@ -481,11 +482,9 @@ cdef class SharedCache:
         """
         cdef fc_slice s
         cdef fc_cache_stamp stamp_buffer
-        cdef fc_cache_stamp *with_tags = NULL
         cdef uint64_t ns = clock(now), until = deadline_after(ns, ttl, "ttl")
         _held = hold(key, &s)
-        if stamp is not None:
-            with_tags = self.stamp_of((), stamp, &stamp_buffer)
+        cdef fc_cache_stamp *with_tags = self.stamp_of((), stamp, &stamp_buffer)
         return fc_cache_touch(&self.c, s, until, stale_deadline(until, stale), with_tags, ns) > 0
 
     def claim(self, key, lease, *, now=None) -> bool:

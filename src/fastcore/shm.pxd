@@ -7,17 +7,11 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 cdef extern from "fc/shm/region.h" nogil:
     enum:
         FC_REGION_ESYS
-        FC_REGION_EMAGIC
-        FC_REGION_EVERSION
         FC_REGION_ESIZE
-        FC_REGION_EFULL
-        FC_REGION_EDIR
-        FC_REGION_ECONFLICT
         FC_REGION_EBUSY
         FC_REGION_ENAME
         FC_REGION_EALIGN
         FC_REGION_ENONE
-        FC_REGION_NAME
 
     ctypedef struct fc_region:
         char *base

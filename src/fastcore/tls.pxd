@@ -32,7 +32,8 @@ cdef extern from "fc/net/tls.h" nogil:
         fc_tls *tls
         const char *name
     fc_tls *fc_tls_new(const fc_tls_options *options, char *why)
-    int fc_tls_add_certificate(fc_tls *tls, const char *chain, size_t chain_len, const char *key, size_t key_len, char *why)
+    int fc_tls_add_certificate(fc_tls *tls, const char *chain, size_t chain_len, const char *key, size_t key_len,
+                               char *why)
     int64_t fc_tls_certificate_expiry(const char *pem, size_t n)
     void fc_tls_unref(fc_tls *tls)
     void fc_tls_slot_init(fc_tls_slot *slot)

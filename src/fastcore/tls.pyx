@@ -74,8 +74,8 @@ cdef class Context:
             raise TlsError(why.decode(errors="replace"))
         try:
             for number, (chain, key) in enumerate(certificates, 1):
-                if fc_tls_add_certificate(tls, PyBytes_AS_STRING(chain), PyBytes_GET_SIZE(chain), PyBytes_AS_STRING(key),
-                                          PyBytes_GET_SIZE(key), why) < 0:
+                if fc_tls_add_certificate(tls, PyBytes_AS_STRING(chain), PyBytes_GET_SIZE(chain),
+                                          PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), why) < 0:
                     raise TlsError(f"certificate {number}: {why.decode(errors='replace')}")
         except BaseException:
             fc_tls_unref(tls)
@@ -85,8 +85,7 @@ cdef class Context:
 
     def stats(self):
         """Return this process's handshake counters: `handshakes` (completed), `resumed` and `failed`."""
-        cdef fc_tls_stats s = fc_tls_slot_stats(&self.slot)
-        return {"handshakes": s.handshakes, "resumed": s.resumed, "failed": s.failed}
+        return fc_tls_slot_stats(&self.slot)
 
 
 @cython.final

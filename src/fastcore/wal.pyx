@@ -23,15 +23,16 @@ from fastcore import directories
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_CheckBuffer, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.exc cimport PyErr_CheckSignals
-from libc.stdlib cimport free, realloc
-from libc.string cimport memcpy
+from libc.errno cimport EAGAIN, EINVAL, ENOMEM, ETIMEDOUT
+from posix.unistd cimport close, read
 
 cimport cython
 
+from fastcore._internal.cbase cimport fc_grow, fc_grow_add, fc_grow_init, fc_grow_reset
 from fastcore.disk cimport SimDisk
 
-__all__ = ["ClosedError", "CorruptionError", "DiskFullError", "ForkedError", "FormatError", "LockedError", "Log", "LogError",
-           "LogReport", "Record", "RecordTooLargeError", "Records", "TruncatedError"]
+__all__ = ["ClosedError", "CorruptionError", "DiskFullError", "ForkedError", "FormatError", "LockedError", "Log",
+           "LogError", "LogReport", "Record", "RecordTooLargeError", "Records", "TruncatedError"]
 
 cdef extern from "<pthread.h>" nogil:
     int pthread_atfork(void (*prepare)() noexcept, void (*parent)() noexcept, void (*child)() noexcept)
@@ -40,15 +41,12 @@ cdef extern from "<sys/eventfd.h>" nogil:
     int eventfd(unsigned int initval, int flags)
     int EFD_NONBLOCK, EFD_CLOEXEC
 
-cdef extern from "<unistd.h>" nogil:
-    ssize_t read(int fd, void *buf, size_t n)
-    int close(int fd)
-
 Record = namedtuple("Record", ["position", "type", "data"])
 Record.__doc__ = "A log record: the position returned by `Log.append`, the record type and the payload."
 
-LogReport = namedtuple("LogReport", ["first", "durable", "end", "records", "torn_bytes", "appends", "bytes", "batches", "syncs",
-                                     "sync_seconds", "sync_seconds_max", "sync_times", "torn_file", "torn_offset", "full"])
+LogReport = namedtuple("LogReport", ["first", "durable", "end", "records", "torn_bytes", "appends", "bytes", "batches",
+                                     "syncs", "sync_seconds", "sync_seconds_max", "sync_times", "torn_file",
+                                     "torn_offset", "full"])
 LogReport.__doc__ = """A log's positions, recovery results and I/O statistics since it was opened.
 
 Attributes:
@@ -122,11 +120,6 @@ cdef dict ERROR_TYPES = {
     FC_WAL_ELOCKED: (LockedError, errno.EBUSY),
     -errno.ENOSPC: (DiskFullError, errno.ENOSPC),
 }
-
-cdef int again = errno.EAGAIN
-cdef int timed_out = errno.ETIMEDOUT
-cdef int invalid = errno.EINVAL
-cdef int no_memory = errno.ENOMEM
 
 
 # --- Ownership of the C write-ahead log ---
@@ -392,8 +385,8 @@ cdef class Log:
     def __cinit__(self):
         self.core = Core.__new__(Core)
 
-    def __init__(self, location, *, segment_bytes=64 << 20, record_bytes_max=None, buffer_bytes_max=None, bint ballast=True,
-                 threaded=None, bint salvage=False):
+    def __init__(self, location, *, segment_bytes=64 << 20, record_bytes_max=None, buffer_bytes_max=None,
+                 bint ballast=True, threaded=None, bint salvage=False):
         cdef fc_wal_options options = FC_WAL_OPTIONS
         cdef Core core = self.core
         if core.w != NULL:
@@ -423,7 +416,7 @@ cdef class Log:
         cdef int error = run_blocking(core.threaded, lambda: core.open(d, &options))
         if self.owns_disk and error < 0:
             core.disk.close()
-        if error == -invalid:
+        if error == -EINVAL:
             raise ValueError(
                 "segment_bytes must be a multiple of 8 from 4 KiB to 1 GiB, and record_bytes_max must not "
                 "exceed half a segment or buffer_bytes_max"
@@ -454,20 +447,20 @@ cdef class Log:
                 slice_ns = SIGNAL_CHECK_NS if remaining_ns is None else min(remaining_ns, SIGNAL_CHECK_NS)
                 with nogil:
                     error = fc_wal_wait_for(w, pos, slice_ns)
-                if error != -timed_out or fc_wal_error(w) != 0:
+                if error != -ETIMEDOUT or fc_wal_error(w) != 0:
                     break
                 PyErr_CheckSignals()
                 if remaining_ns is not None:
                     remaining_ns -= slice_ns
                     if remaining_ns <= 0:
-                        error = -again
+                        error = -EAGAIN
                         break
-        if error == -again:
+        if error == -EAGAIN:
             raise TimeoutError(
                 f"timed out waiting for the log to be flushed: position {pos} is not durable after {timeout} "
                 "seconds"
             )
-        if error == -invalid:
+        if error == -EINVAL:
             raise ValueError(f"position {pos} is beyond the log's end")
         if error < 0:
             self.core.fail(error)
@@ -681,16 +674,18 @@ cdef object report_of(fc_wal *w):
     times = [(fc_hist_floor(FC_WAL_SYNC_US, i + 1) / 1e6, r.sync_us[FC_HIST_FIRST + i])
              for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if r.sync_us[FC_HIST_FIRST + i] > 0]
     return LogReport(r.first, r.end, end, r.records, r.torn_bytes, r.appends, r.bytes, r.batches, r.syncs,
-                     r.sync_ns_total / 1e9, r.sync_ns_max / 1e9, tuple(times), (<bytes>r.torn_name).decode() if r.torn_bytes else None,
-                     r.torn_offset if r.torn_bytes else None, bool(r.full))
+                     r.sync_ns_total / 1e9, r.sync_ns_max / 1e9, tuple(times),
+                     (<bytes>r.torn_name).decode() if r.torn_bytes else None, r.torn_offset if r.torn_bytes else None,
+                     bool(r.full))
 
 
 cdef object warn_if_torn_tail(fc_wal *w, str display_path):
     report = report_of(w)
     if report.torn_bytes:
         logging.getLogger("fastcore.wal").warning(
-            "truncated the write-ahead log after an unclean shutdown: discarded %d bytes of incomplete or damaged records at byte "
-            "%d of %s", report.torn_bytes, report.torn_offset, os.path.join(display_path, report.torn_file))
+            "truncated the write-ahead log after an unclean shutdown: discarded %d bytes of incomplete or damaged "
+            "records at byte %d of %s",
+            report.torn_bytes, report.torn_offset, os.path.join(display_path, report.torn_file))
 
 
 cdef int stop(Core core):

@@ -51,35 +51,28 @@ cdef class Records:
         cdef RecordSpan found[BATCH_RECORDS]
         cdef fc_wal_record record
         cdef fc_wal_reader *reader = self.reader
-        cdef char *buffer = NULL
-        cdef char *grown
-        cdef size_t n = 0, used = 0, capacity = 0, i
+        cdef fc_grow payloads
+        cdef size_t n = 0, i
         cdef int result = 1
+        fc_grow_init(&payloads, <size_t>-1)
         with nogil:
-            while n < BATCH_RECORDS and used < BATCH_BYTES:
+            while n < BATCH_RECORDS and payloads.len < BATCH_BYTES:
                 result = fc_wal_reader_next(reader, &record)
                 if result <= 0:
                     break
-                if used + record.payload.n > capacity:
-                    capacity = 2 * (used + record.payload.n)
-                    grown = <char *>realloc(buffer, capacity)
-                    if grown == NULL:
-                        result = -no_memory
-                        break
-                    buffer = grown
-                if record.payload.n:
-                    memcpy(buffer + used, record.payload.p, record.payload.n)
-                found[n] = RecordSpan(record.pos, used, record.payload.n, record.type)
-                used += record.payload.n
+                found[n] = RecordSpan(record.pos, payloads.len, record.payload.n, record.type)
+                if not fc_grow_add(&payloads, record.payload.p, record.payload.n):
+                    result = -ENOMEM
+                    break
                 n += 1
         try:
             self.finished = result <= 0
             self.error = self.log.core.exception(result) if result < 0 else None
             for i in range(n, 0, -1):
                 self.batch.append(Record(found[i - 1].pos, found[i - 1].type,
-                                         PyBytes_FromStringAndSize(buffer + found[i - 1].at, found[i - 1].n)))
+                                         PyBytes_FromStringAndSize(payloads.p + found[i - 1].at, found[i - 1].n)))
         finally:
-            free(buffer)
+            fc_grow_reset(&payloads, 0)
 
     def __iter__(self):
         return self

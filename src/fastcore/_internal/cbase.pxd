@@ -1,5 +1,5 @@
 # The basic C types that all compiled modules share.
-from libc.stdint cimport uint32_t
+from libc.stdint cimport uint32_t, uint64_t
 
 
 cdef extern from "fc/base/base.h" nogil:
@@ -17,3 +17,12 @@ cdef extern from "fc/base/grow.h" nogil:
     void fc_grow_reset(fc_grow *g, size_t keep)
     bint fc_grow_add(fc_grow *g, const char *p, size_t n)
     bint fc_grow_reserve(fc_grow *g, size_t n)
+
+cdef extern from "fc/base/clock.h" nogil:
+    uint64_t fc_monotonic_ns()
+    uint64_t fc_wall_ns()
+
+cdef extern from "fc/base/hash.h" nogil:
+    ctypedef struct fc_hash_key:
+        uint64_t k0, k1
+    uint64_t fc_hash(const fc_hash_key *key, const void *p, size_t n)

@@ -26,7 +26,6 @@ from libc.stdint cimport uintptr_t
 from libc.string cimport memcpy, memset
 
 from fastcore.cache.singleflight cimport FAILED, SUCCEEDED, Flight, SingleFlight
-from fastcore.sharedcache import SharedCache
 
 CacheStats = namedtuple("CacheStats", ["hits", "misses", "insertions", "evictions", "expirations"])
 CacheStats.__doc__ = """Counters since the cache was created.
@@ -185,10 +184,7 @@ cdef int traverse(PyObject *cache, visitproc visit, void *arg) noexcept:
 
 
 cdef int clear_garbage(PyObject *cache) noexcept:
-    cdef Table *t = &(<Cache>cache).t
-    cdef Chain all = Chain(0, 0)
-    remove_all(t, &all)
-    discard(t, &all)
+    discard_all(&(<Cache>cache).t)
     return clear_members(cache)
 
 

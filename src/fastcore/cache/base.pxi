@@ -46,10 +46,8 @@ cdef class Cache:
         self.default_ttl = NAN
 
     def __dealloc__(self):
-        cdef Chain all = Chain(0, 0)
         cursors_detach(&self.t)
-        remove_all(&self.t, &all)
-        discard(&self.t, &all)
+        discard_all(&self.t)
         free_arrays(&self.t)
 
     cdef int initialize(self, object maxsize, object getsizeof, object on_evict) except -1:
@@ -277,7 +275,7 @@ cdef class Cache:
         store(self, key, value, None, 0, NULL)
 
     def __delitem__(self, key):
-        cdef Chain removed = Chain(0, 0), none = Chain(0, 0)
+        cdef Chain removed = Chain(0, 0)
         cdef double now = self.clock.read() if self.t.timed else 0
         cdef Py_hash_t hash = hash_of(<PyObject *>key)
         cdef int64_t i = find(&self.t, <PyObject *>key, hash)
@@ -290,7 +288,7 @@ cdef class Cache:
             discard(&self.t, &removed)
             return
         self.expirations += 1
-        self.release_removed(&removed, &none)
+        self.release(&removed, "expired")
         raise KeyError(key)
 
     def pop(self, key, default=NO_DEFAULT):
@@ -337,9 +335,7 @@ cdef class Cache:
         self.empty()
 
     cdef void empty(self) noexcept:
-        cdef Chain all = Chain(0, 0)
-        remove_all(&self.t, &all)
-        discard(&self.t, &all)
+        discard_all(&self.t)
         self.fractional = self.fractional and self.t.used > 0
         if self.t.used == 0 and self.t.held_chains == 0:
             free_arrays(&self.t)

@@ -312,15 +312,11 @@ cdef void remove(Table *t, uint32_t i, Chain *chain) noexcept:
     chain.tail = i
 
 
-cdef void remove_all(Table *t, Chain *chain) noexcept:
-    """Remove all entries from the table and put them in the empty list `chain`, least recently used first.
-
-    The caller must then release their keys and values.
-    """
+cdef void discard_all(Table *t) noexcept:
+    """Remove all entries from the table and release their keys and values, least recently used first."""
     if t.used == 0:
         return
-    chain.head = t.entries[END].newer
-    chain.tail = t.entries[END].older
+    cdef Chain removed = Chain(t.entries[END].newer, t.entries[END].older)
     cursors_finish(t)
     reset_lists(t)
     memset(t.slots, 0, (<size_t>t.mask + 1) * sizeof(Slot))
@@ -328,6 +324,7 @@ cdef void remove_all(Table *t, Chain *chain) noexcept:
     t.heap_used = 0
     t.current = 0
     t.version += 1
+    discard(t, &removed)
 
 
 cdef uint64_t drop_expired(Table *t, double now, uint64_t max_count, Chain *chain) noexcept:

@@ -4,13 +4,7 @@ from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore.shm cimport Region
-
-
-cdef extern from "fc/base/hash.h" nogil:
-    ctypedef struct fc_hash_key:
-        uint64_t k0
-        uint64_t k1
-    uint64_t fc_hash(const fc_hash_key *key, const void *p, size_t n)
+from fastcore._internal.cbase cimport fc_hash, fc_hash_key
 
 
 cdef extern from "fc/shm/gcra.h" nogil:
@@ -36,8 +30,6 @@ cdef extern from "fc/shm/gcra.h" nogil:
 
 cdef extern from "fc/shm/limiter.h" nogil:
     enum:
-        FC_LIMITER_ESIZE
-        FC_LIMITER_EVERSION
         FC_LIMITER_EBUSY
     uint64_t FC_LIMITER_KEYS_MAX
     ctypedef enum fc_limiter_full:
@@ -72,7 +64,8 @@ cdef extern from "fc/shm/limiter.h" nogil:
     )
     bint fc_limiter_hit_all(fc_limiter_limit *limits, uint32_t n, uint64_t now_ns)
     bint fc_limiter_update(
-        fc_limiter *l, uint64_t key, uint64_t now_ns, uint64_t (*next)(uint64_t word, void *ctx) noexcept nogil, void *ctx
+        fc_limiter *l, uint64_t key, uint64_t now_ns,
+        uint64_t (*next)(uint64_t word, void *ctx) noexcept nogil, void *ctx
     )
     bint fc_limiter_reset(const fc_limiter *l, uint64_t key, uint64_t now_ns)
     void fc_limiter_count(const fc_limiter *l, uint64_t now_ns, fc_limiter_counts *counts)

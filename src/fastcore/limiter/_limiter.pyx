@@ -11,11 +11,9 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.string cimport memcpy
 
+from fastcore._internal.cbase cimport fc_monotonic_ns
 from fastcore.limiter.quota import Quota
 from fastcore.shm import RegionError
-
-cdef extern from "fc/base/clock.h" nogil:
-    uint64_t fc_monotonic_ns()
 
 cdef extern from "<sys/mman.h>" nogil:
     enum: PROT_READ, PROT_WRITE, MAP_PRIVATE, MAP_ANONYMOUS, MAP_NORESERVE
@@ -352,13 +350,9 @@ cdef class RateLimiter:
             or f"quota {self.monotonic_gcra.interval} {self.monotonic_gcra.shift} {self.monotonic_gcra.burst}"
         ).encode()
         for kind in range(4):
-            for half in range(2):
-                part = bytes([kind, half]) + scope
-                word = fc_hash(&self.table.key, PyBytes_AS_STRING(part), PyBytes_GET_SIZE(part))
-                if half == 0:
-                    self.keys[kind].k0 = word
-                else:
-                    self.keys[kind].k1 = word
+            first, second = bytes([kind, 0]) + scope, bytes([kind, 1]) + scope
+            self.keys[kind].k0 = fc_hash(&self.table.key, PyBytes_AS_STRING(first), len(first))
+            self.keys[kind].k1 = fc_hash(&self.table.key, PyBytes_AS_STRING(second), len(second))
 
     def __dealloc__(self):
         if self.region is not None:
@@ -566,7 +560,7 @@ cdef class RateLimits:
         cdef uint64_t units = cost_of(cost)
         cdef uint32_t n = self.prepare(limits, key, units, now is not None)
         fc_limiter_hit_all(limits, n, fc_monotonic_ns() if now is None else time_of(now))
-        return make_results(limits, n)
+        return RateLimitResults([make_result(&limits[i].result, not limits[i].full) for i in range(n)])
 
     def peek(self, key, cost=1, now=None):
         """Return whether each limit would allow `cost` units for `key`, as RateLimitResults. No quota is used."""
@@ -590,7 +584,3 @@ cdef class RateLimits:
             limits[n].cost = cost
             n += 1
         return n
-
-
-cdef RateLimitResults make_results(const fc_limiter_limit *limits, uint32_t n):
-    return RateLimitResults([make_result(&limits[i].result, not limits[i].full) for i in range(n)])

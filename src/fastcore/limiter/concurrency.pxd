@@ -7,8 +7,6 @@ from fastcore.shm cimport Region
 
 cdef extern from "fc/shm/concurrency.h" nogil:
     enum:
-        FC_CONCURRENCY_ESIZE
-        FC_CONCURRENCY_EVERSION
         FC_CONCURRENCY_EBUSY
         FC_CONCURRENCY_MAX
     ctypedef struct fc_concurrency:

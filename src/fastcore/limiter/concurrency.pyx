@@ -8,12 +8,10 @@ import os
 cimport cython
 from libc.stdlib cimport calloc, free
 
+from fastcore._internal.cbase cimport fc_monotonic_ns
 from fastcore.shm import RegionError
 
 __all__ = ["MAX_PERMITS", "AdaptiveLimiter", "ConcurrencyLimiter", "LimitExceededError"]
-
-cdef extern from "fc/base/clock.h" nogil:
-    uint64_t fc_monotonic_ns()
 
 # The default upper bound for a ConcurrencyLimiter's `limit`. This many permits take 4 KB of shared memory.
 MAX_PERMITS = 1024

@@ -10,17 +10,13 @@ __all__ = ["Quota"]
 
 _SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 _UNITS = {
-    name: seconds
-    for short, names in {
-        "ms": "ms millisecond milliseconds",
-        "s": "s sec second seconds",
-        "m": "m min minute minutes",
-        "h": "h hr hour hours",
-        "d": "d day days",
-        "w": "w week weeks",
-    }.items()
-    for name in names.split()
-    for seconds in (_SECONDS[short],)
+    **_SECONDS,
+    **dict.fromkeys(("millisecond", "milliseconds"), _SECONDS["ms"]),
+    **dict.fromkeys(("sec", "second", "seconds"), _SECONDS["s"]),
+    **dict.fromkeys(("min", "minute", "minutes"), _SECONDS["m"]),
+    **dict.fromkeys(("hr", "hour", "hours"), _SECONDS["h"]),
+    **dict.fromkeys(("day", "days"), _SECONDS["d"]),
+    **dict.fromkeys(("week", "weeks"), _SECONDS["w"]),
 }
 _NUMBER = r"[0-9][0-9_]*(?:\.[0-9]+)?"
 _parse = re.compile(

@@ -174,6 +174,7 @@ class _Limits:
         """Return one result per quota, or None if Redis is unavailable."""
         reply = self._call(operation, key, self._charges(cost), now)
         if reply is None:
+            self.degraded += 1
             return None
         owed = [s * _NS + n for s, n in zip(reply[1::2], reply[2::2], strict=True)]
         if operation != "hit" or not reply[0]:
@@ -282,7 +283,6 @@ class RedisRateLimiter(_Limits):
         """Charge `cost` units to `key` if the limit allows it. `now` (seconds) defaults to the Redis server's time."""
         results = self._results("hit", key, cost, now)
         if results is None:
-            self.degraded += 1
             results = self._fallback_results() if self.local is None else [self.local.hit(key, cost)]
         return results[0]
 
@@ -290,7 +290,6 @@ class RedisRateLimiter(_Limits):
         """Check whether the limit would allow `cost` units for `key`, without using any quota."""
         results = self._results("peek", key, cost, now)
         if results is None:
-            self.degraded += 1
             results = self._fallback_results() if self.local is None else [self.local.peek(key, cost)]
         return results[0]
 
@@ -337,7 +336,6 @@ class RedisRateLimits(_Limits):
         """Charge `cost` units to `key` in all quotas or in none. The returned results are truthy if allowed."""
         results = self._results("hit", key, cost, now)
         if results is None:
-            self.degraded += 1
             return RateLimitResults(self._fallback_results()) if self.local is None else self.local.hit(key, cost)
         return RateLimitResults(results)
 
@@ -345,7 +343,6 @@ class RedisRateLimits(_Limits):
         """Check whether each quota would allow `cost` units for `key`, without consuming any units."""
         results = self._results("peek", key, cost, now)
         if results is None:
-            self.degraded += 1
             return RateLimitResults(self._fallback_results()) if self.local is None else self.local.peek(key, cost)
         return RateLimitResults(results)
 

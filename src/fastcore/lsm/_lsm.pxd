@@ -1,8 +1,9 @@
 # Cython API of the store. `store.core.use()` returns the C handle (fc/storage/store.h), and `store.scheduler` provides
 # blocking operations for threads and greenlets.
 from libc.stddef cimport size_t
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
+from fastcore._internal.cbase cimport fc_grow
 from fastcore.disk cimport Disk, fc_disk
 from fastcore.lsm.memtable cimport fc_key_type, fc_view
 from fastcore.wal cimport Log, fc_slice, fc_wal, fc_wal_options, fc_wal_pos, fc_wal_report
@@ -302,7 +303,7 @@ cdef class Writer(Reader):
     cdef int commit(self, WriteBatch batch, unsigned int flags, fc_write_result *result) except? -1
     cdef int write_one(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, Durability level) except -1
     cdef int finish_write(self, fc_write_result *result, Durability level) except -1
-    cdef int run_maintenance(self, bint flush, bytes lower, bytes upper) except? -1
+    cdef int run_maintenance(self, bint flush, bytes lower, bytes upper) except -1
 
 
 cdef class Keyspace(Writer):
@@ -349,8 +350,7 @@ cdef class Iterator(Exclusive):
     cdef int view_at
     cdef bint ended              # The C iterator has reached the end of the range.
     cdef Py_ssize_t chunk
-    cdef char *key               # Copy of the last key that the iterator read.
-    cdef size_t key_n, key_capacity
+    cdef fc_grow key             # Copy of the last key that the iterator read.
 
     cdef int open(self, bint fill_cache) except -1
     cdef Py_ssize_t fetch(self, bint forward) except -1

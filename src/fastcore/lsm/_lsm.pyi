@@ -10,9 +10,6 @@ from typing_extensions import Buffer, disjoint_base
 from fastcore.disk import Disk
 from fastcore.lsm.backup import Backup
 from fastcore.lsm.integrity import CheckReport, RepairReport
-from fastcore.lsm.memtable import Memtable as Memtable
-from fastcore.lsm.memtable import MemtableFullError as MemtableFullError
-from fastcore.lsm.memtable import MemtableScan as MemtableScan
 from fastcore.wal import LogReport
 
 _D = TypeVar("_D")

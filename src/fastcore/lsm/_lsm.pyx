@@ -15,22 +15,25 @@ from types import GenericAlias
 from greenlet import getcurrent
 
 from fastcore import directories, durable
-from fastcore.lsm.memtable import Memtable, MemtableFullError, MemtableScan
 from fastcore.wal import LogError
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.exc cimport PyErr_CheckSignals
 from cpython.list cimport PyList_GET_SIZE
+from libc.errno cimport EAGAIN, ETIMEDOUT
 from libc.math cimport ceil
-from libc.stdlib cimport calloc, free, realloc
-from libc.string cimport memcmp, memcpy, memset
+from libc.stdlib cimport calloc, free
+from libc.string cimport memcmp, memset
+from posix.unistd cimport close as close_fd, read as read_fd
 
 cimport cython
 
+from fastcore._internal.cbase cimport fc_grow_add, fc_grow_init, fc_grow_reset, fc_monotonic_ns, fc_wall_ns
 from fastcore.disk cimport SimDisk
-from fastcore.lsm.memtable cimport (FC_EWOULDREAD, FC_FOUND, FC_KEY_DELETE, FC_KEY_RANGE_DELETE, FC_KEY_VALUE, FC_VIEW_ESKIPPED,
-                                bounds_of, bytes_of, fc_view_first, fc_view_last, fc_view_next, fc_view_prev, fc_view_seek,
-                                fc_view_seek_back, prefix_end)
+from fastcore.lsm.memtable cimport (
+    FC_EWOULDREAD, FC_FOUND, FC_KEY_DELETE, FC_KEY_RANGE_DELETE, FC_KEY_VALUE, FC_VIEW_ESKIPPED, bounds_of, bytes_of,
+    fc_view_first, fc_view_last, fc_view_next, fc_view_prev, fc_view_seek, fc_view_seek_back, prefix_end,
+)
 from fastcore.wal cimport (current_hub, fc_wal_end, fc_wal_hold, fc_wal_release, fc_wal_write, run_blocking, report_of,
                            warn_if_torn_tail)
 

@@ -22,15 +22,13 @@ from libc.stdint cimport uint32_t, uint64_t
 
 cimport cython
 
+from fastcore._internal.cbase cimport fc_monotonic_ns
 from fastcore.disk cimport Disk, fc_disk
-from fastcore.lsm cimport (FC_STORE_ECORRUPT, FC_STORE_EFORMAT, FC_STORE_ELOCKED, FC_STORE_EMISSING, Core, Store, fc_damage,
+from fastcore.lsm cimport (FC_STORE_EFORMAT, FC_STORE_ELOCKED, FC_STORE_EMISSING, Core, Store, fc_damage,
                            fc_store, fc_store_strerror)
 from fastcore.wal cimport FC_WAL_EFORMAT, fc_slice, run_blocking
 
 __all__ = ["CheckReport", "Loss", "Problem", "RepairReport", "repair", "verify"]
-
-cdef extern from "fc/base/clock.h" nogil:
-    uint64_t fc_monotonic_ns()
 
 cdef extern from "fc/storage/table.h" nogil:
     enum:
@@ -85,8 +83,8 @@ Attributes:
     reason: A description of the problem.
 """
 
-_CheckReport = namedtuple("_CheckReport", ["bytes", "keyspaces", "tables", "blocks", "entries", "log_records", "log_torn_bytes",
-                                           "manifest", "damages", "problems"])
+_CheckReport = namedtuple("_CheckReport", ["bytes", "keyspaces", "tables", "blocks", "entries", "log_records",
+                                           "log_torn_bytes", "manifest", "damages", "problems"])
 
 
 class CheckReport(_CheckReport):
@@ -119,8 +117,8 @@ Attributes:
 """
 
 RepairReport = namedtuple("RepairReport", [
-    "changed", "tables_intact", "tables_salvaged", "tables_lost", "entries_salvaged", "log_records", "keyspaces_rebuilt",
-    "bytes_lost", "manifest_lost", "log_replaced", "losses", "moved"])
+    "changed", "tables_intact", "tables_salvaged", "tables_lost", "entries_salvaged", "log_records",
+    "keyspaces_rebuilt", "bytes_lost", "manifest_lost", "log_replaced", "losses", "moved"])
 RepairReport.__doc__ = """The result of `repair`.
 
 Attributes:
@@ -304,8 +302,9 @@ cdef class Repair:
                         for i in range(n)])
         n = fc_store_repair_moved(self.r, &moved)
         names = tuple([os.fsdecode(moved[i]) for i in range(n)])
-        return RepairReport(bool(r.changed), r.tables_sound, r.tables_salvaged, r.tables_lost, r.entries_salvaged, r.log_records,
-                            r.keyspaces_rebuilt, r.bytes_lost, bool(r.manifest_lost), bool(r.log_replaced), losses, names)
+        return RepairReport(bool(r.changed), r.tables_sound, r.tables_salvaged, r.tables_lost, r.entries_salvaged,
+                            r.log_records, r.keyspaces_rebuilt, r.bytes_lost, bool(r.manifest_lost),
+                            bool(r.log_replaced), losses, names)
 
 
 def repair(location, *, progress=None):

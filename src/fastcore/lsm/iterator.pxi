@@ -19,8 +19,9 @@ cdef enum:
     VIEW_LAST
 
 
-cdef Iterator new_iterator(Reader reader, object start, object stop, object prefix, bint include_start, bint include_stop,
-                           bint reverse, bint include_key, bint include_value, bint fill_cache, object limit):
+cdef Iterator new_iterator(Reader reader, object start, object stop, object prefix, bint include_start,
+                           bint include_stop, bint reverse, bint include_key, bint include_value, bint fill_cache,
+                           object limit):
     cdef Iterator it = Iterator.__new__(Iterator)
     it.lower, it.upper = reader.full_bounds(start, stop, prefix, include_start, include_stop)
     it.reader = reader
@@ -56,11 +57,12 @@ cdef class Iterator(Exclusive):
     def __cinit__(self):
         self.items = []
         self.chunk = CHUNK_FIRST
+        fc_grow_init(&self.key, <size_t>-1)
 
     def __dealloc__(self):
         if self.scan != NULL and self.reader.core.generation == generation:
             fc_scan_close(self.scan)
-        free(self.key)
+        fc_grow_reset(&self.key, 0)
 
     cdef int open(self, bint fill_cache) except -1:
         cdef Core core = self.reader.core
@@ -92,7 +94,8 @@ cdef class Iterator(Exclusive):
             return PyBytes_FromStringAndSize(v.key.p + strip, v.key.n - strip) if self.include_key else None
         if not self.include_key:
             return PyBytes_FromStringAndSize(v.value.p, v.value.n)
-        return (PyBytes_FromStringAndSize(v.key.p + strip, v.key.n - strip), PyBytes_FromStringAndSize(v.value.p, v.value.n))
+        return (PyBytes_FromStringAndSize(v.key.p + strip, v.key.n - strip),
+                PyBytes_FromStringAndSize(v.value.p, v.value.n))
 
     cdef bytes key_of(self, object item):
         return (<tuple>item)[0] if self.include_value else item
@@ -109,10 +112,7 @@ cdef class Iterator(Exclusive):
             if self.view_at == (VIEW_LAST if forward else VIEW_FIRST):
                 # Step to the adjacent entry. If the previous step stopped early because it needed a disk read, this
                 # resumes that step.
-                if forward:
-                    fc_view_next(v)
-                else:
-                    fc_view_prev(v)
+                advance_view(v, forward)
             elif forward:
                 skip = self.last
                 fc_view_seek(v, slice_of(self.last))
@@ -146,17 +146,9 @@ cdef class Iterator(Exclusive):
 
     cdef int save_key(self) except -1:
         """Copy the C iterator's current key, which its next step invalidates."""
-        cdef fc_view *v = self.view
-        cdef char *grown
-        if v.key.n > self.key_capacity:
-            grown = <char *>realloc(self.key, v.key.n + 64)
-            if grown == NULL:
-                raise MemoryError
-            self.key = grown
-            self.key_capacity = v.key.n + 64
-        if v.key.n:
-            memcpy(self.key, v.key.p, v.key.n)
-        self.key_n = v.key.n
+        self.key.len = 0
+        if not fc_grow_add(&self.key, self.view.key.p, self.view.key.n):
+            raise MemoryError
         return 0
 
     cdef Py_ssize_t collect(self, bint forward) except -1:
@@ -179,7 +171,8 @@ cdef class Iterator(Exclusive):
         max_entries = self.chunk if self.remaining < 0 else max(min(self.chunk, self.remaining), 1)
         skip = self.begin(forward)
         while v.valid:
-            if skip is not None and v.key.n == <size_t>len(skip) and memcmp(v.key.p, PyBytes_AS_STRING(skip), v.key.n) == 0:
+            if (skip is not None and v.key.n == <size_t>len(skip)
+                    and memcmp(v.key.p, PyBytes_AS_STRING(skip), v.key.n) == 0):
                 skip = None
             else:
                 items.append(self.item())
@@ -191,10 +184,7 @@ cdef class Iterator(Exclusive):
                 used += v.key.n + v.value.n
                 if n >= max_entries or used >= CHUNK_BYTES:
                     break
-            if forward:
-                fc_view_next(v)
-            else:
-                fc_view_prev(v)
+            advance_view(v, forward)
             if v.error == FC_EWOULDREAD or v.error == FC_VIEW_ESKIPPED:
                 if n > 0:
                     break
@@ -214,7 +204,7 @@ cdef class Iterator(Exclusive):
         if has_full_keys:
             nearest, farthest = self.key_of(items[0]), self.key_of(items[n - 1])
         else:
-            farthest = PyBytes_FromStringAndSize(self.key, self.key_n)
+            farthest = PyBytes_FromStringAndSize(self.key.p, self.key.len)
         self.chunk = min(self.chunk * 4, CHUNK_MAX)
         if forward:
             self.first, self.last, self.at = nearest, farthest, 0

@@ -2,12 +2,7 @@
 from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
 
-from fastcore.wal cimport fc_slice
-
-
-cdef extern from "fc/base/hash.h" nogil:
-    ctypedef struct fc_hash_key:
-        uint64_t k0, k1
+from fastcore._internal.cbase cimport fc_hash_key, fc_slice
 
 
 cdef extern from "fc/storage/ikey.h" nogil:
@@ -17,9 +12,7 @@ cdef extern from "fc/storage/ikey.h" nogil:
     ctypedef enum fc_key_type:
         FC_KEY_DELETE
         FC_KEY_VALUE
-        FC_KEY_EXPIRING
         FC_KEY_RANGE_DELETE
-    const uint64_t FC_SEQ_MAX
 
 
 cdef extern from "fc/storage/iter.h" nogil:

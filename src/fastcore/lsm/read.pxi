@@ -217,7 +217,8 @@ cdef class Reader:
 
         None means unbounded. See `iterator` for the other arguments.
         """
-        return new_iterator(self, start, stop, prefix, True, False, reverse, include_key, include_value, fill_cache, limit)
+        return new_iterator(self, start, stop, prefix, True, False, reverse, include_key, include_value, fill_cache,
+                            limit)
 
     def __iter__(self):
         return self.iterator()
@@ -241,7 +242,8 @@ cdef class Reader:
         return self.core.s == NULL or self.core.closed
 
     def __repr__(self):
-        return f"<fastcore.lsm.{type(self).__name__} {'closed' if self.closed else f'{self.name} of {self.core.display_path}'}>"
+        state = "closed" if self.closed else f"{self.name} of {self.core.display_path}"
+        return f"<fastcore.lsm.{type(self).__name__} {state}>"
 
 
 @cython.final

@@ -6,8 +6,8 @@ LevelStats.__doc__ = (
 )
 
 KeyspaceStats = namedtuple("KeyspaceStats", [
-    "levels", "memtables", "memtable_bytes", "memtable_entries", "table_memory", "debt_bytes", "flushes", "flushed_bytes",
-    "compactions", "compacted_read_bytes", "compacted_written_bytes", "moved_tables"])
+    "levels", "memtables", "memtable_bytes", "memtable_entries", "table_memory", "debt_bytes", "flushes",
+    "flushed_bytes", "compactions", "compacted_read_bytes", "compacted_written_bytes", "moved_tables"])
 KeyspaceStats.__doc__ = """Statistics for one keyspace. Counters start at 0 when the store is opened.
 
 Attributes:
@@ -22,8 +22,8 @@ CacheStats = namedtuple("CacheStats", ["bytes", "blocks", "hits", "misses", "ins
 CacheStats.__doc__ = "Block cache statistics. `returned` counts blocks that were requested again soon after eviction."
 
 StoreStats = namedtuple("StoreStats", [
-    "sequence", "snapshots", "oldest_snapshot", "writes", "operations", "written_bytes", "gets", "delayed_seconds", "busy",
-    "manifest_bytes", "log", "cache", "keyspaces"])
+    "sequence", "snapshots", "oldest_snapshot", "writes", "operations", "written_bytes", "gets", "delayed_seconds",
+    "busy", "manifest_bytes", "log", "cache", "keyspaces"])
 StoreStats.__doc__ = """Statistics for a store. Counters start at 0 when the store is opened.
 
 Attributes:
@@ -46,8 +46,9 @@ cdef object keyspace_stats(Core core, uint32_t id):
         core.fail(error)
     levels = tuple([LevelStats(k.levels[i].tables, k.levels[i].bytes, k.levels[i].entries, k.levels[i].deletes)
                     for i in range(FC_STORE_LEVELS)])
-    return KeyspaceStats(levels, k.memtables, k.memtable_bytes, k.memtable_entries, k.table_memory, k.debt_bytes, k.flushes,
-                         k.flushed_bytes, k.compactions, k.compacted_read_bytes, k.compacted_written_bytes, k.moved_tables)
+    return KeyspaceStats(levels, k.memtables, k.memtable_bytes, k.memtable_entries, k.table_memory, k.debt_bytes,
+                         k.flushes, k.flushed_bytes, k.compactions, k.compacted_read_bytes, k.compacted_written_bytes,
+                         k.moved_tables)
 
 
 cdef void collect_keyspace(void *ctx, uint32_t id, fc_slice name) noexcept:

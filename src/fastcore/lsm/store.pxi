@@ -149,9 +149,7 @@ cdef class Store(Writer):
             o.now_ctx = &core.clock_ms
         core.generation = generation
         core.display_path = "a simulated disk" if core.disk.path is None else os.fsdecode(core.disk.path)
-        damage.name[0] = 0
-        damage.offset = 0
-        damage.what = NULL
+        memset(&damage, 0, sizeof(damage))
         cdef fc_disk *d = core.disk.handle()
         error = run_blocking(core.threaded, lambda: open_and_clean_up(core, d, &o, &damage))
         if error < 0:
@@ -299,8 +297,7 @@ cdef class Store(Writer):
         Args:
             progress: Called several times a second with the bytes checked so far and the total.
         """
-        from fastcore.lsm import integrity
-        return integrity.verify(self, progress=progress)
+        return verify(self, progress=progress)
 
     def step(self):
         """Run one step of memtable flushing or compaction, and return False if none is pending.
@@ -391,25 +388,19 @@ cdef int stop(Core core):
 
 cdef int find_keyspace(Core core, bytes name, const fc_store_keyspace_options *options, bint create, uint32_t *id):
     cdef fc_slice slice = slice_of(name)
-    cdef int error
     with nogil:
-        error = fc_store_keyspace(core.s, slice, options, create, id)
-    return error
+        return fc_store_keyspace(core.s, slice, options, create, id)
 
 
 cdef int drop(Core core, uint32_t id):
-    cdef int error
     with nogil:
-        error = fc_store_drop(core.s, id)
-    return error
+        return fc_store_drop(core.s, id)
 
 
 cdef int make_checkpoint(Core core, bytes directory):
     cdef const char *name = directory
-    cdef int error
     with nogil:
-        error = fc_store_checkpoint(core.s, name)
-    return error
+        return fc_store_checkpoint(core.s, name)
 
 
 cdef object checkpoint_to_path(Core core, str path):
@@ -423,7 +414,7 @@ cdef object checkpoint_to_path(Core core, str path):
     cdef int error
     try:
         if os.path.lexists(path):
-            return ExistsError(errno.EEXIST, 
+            return ExistsError(errno.EEXIST,
                 "the checkpoint path already exists; choose a path that does not exist yet", path)
         if os.stat(parent).st_dev != os.stat(core.display_path).st_dev:
             return StoreError(errno.EXDEV,

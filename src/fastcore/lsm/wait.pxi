@@ -7,14 +7,6 @@ cdef extern from "<sys/eventfd.h>" nogil:
     int eventfd(unsigned int initval, int flags)
     int EFD_NONBLOCK, EFD_CLOEXEC
 
-cdef extern from "<unistd.h>" nogil:
-    ssize_t read_fd "read"(int fd, void *buf, size_t n)
-    int close_fd "close"(int fd)
-
-cdef extern from "fc/base/clock.h" nogil:
-    uint64_t fc_monotonic_ns()
-    uint64_t fc_wall_ns()
-
 cdef extern from *:
     """
     static inline uint64_t word_load(const uint64_t *p) { return __atomic_load_n(p, __ATOMIC_RELAXED); }
@@ -40,9 +32,6 @@ cdef enum:
     # If a throttled writer sleeps longer than requested, up to this many nanoseconds of the excess are deducted from
     # later delays. Event loops typically oversleep by 1 ms.
     CREDIT_NS = 2000000
-
-cdef int again = errno.EAGAIN
-cdef int timed_out = errno.ETIMEDOUT
 
 # The number of forks between the process that loaded this module and the current one. Objects record it on creation, so
 # that they can detect being used in a forked child.
@@ -77,8 +66,8 @@ cdef class Core:
         if self.s == NULL:
             raise ValueError("the store has not been opened; open it by calling Store(location)")
         if self.generation != generation:
-            raise ForkedError(errno.EPERM, "the store was opened before this process was forked; close it in the parent "
-                              "process and then open it again", self.display_path)
+            raise ForkedError(errno.EPERM, "the store was opened before this process was forked; close it in the "
+                              "parent process and then open it again", self.display_path)
         if self.closed:
             raise ClosedError(errno.EBADF, "the store is closed; open it again", self.display_path)
         # Read the user-supplied clock here and cache the value for the store's background threads. If they called it
@@ -98,8 +87,9 @@ cdef class Core:
             return damage_error(&damage, self.display_path)
         exc = error_of(error, self.display_path)
         if self.s != NULL and error == fc_store_error(self.s):
-            exc = ReadOnlyError(exc.errno or errno.EIO, f"the store is read-only because a write failed ({exc.strerror}); "
-                                 "close it, fix the disk and reopen it. No durable write is lost", self.display_path)
+            exc = ReadOnlyError(exc.errno or errno.EIO,
+                                f"the store is read-only because a write failed ({exc.strerror}); "
+                                "close it, fix the disk and reopen it. No durable write is lost", self.display_path)
         return exc
 
     cdef int fail(self, int error) except? -1:
@@ -153,6 +143,13 @@ cdef enum WorkKind:
     WAIT_WRITABLE
 
 
+cdef inline void advance_view(fc_view *view, bint forward) noexcept nogil:
+    if forward:
+        fc_view_next(view)
+    else:
+        fc_view_prev(view)
+
+
 cdef void run_work(fc_pool_job *job) noexcept nogil:
     cdef Work *w = <Work *>job
     cdef fc_view *view
@@ -165,10 +162,7 @@ cdef void run_work(fc_pool_job *job) noexcept nogil:
         view = fc_scan_view(w.scan)
         fc_scan_memory_only(w.scan, False)
         while True:
-            if w.forward:
-                fc_view_next(view)
-            else:
-                fc_view_prev(view)
+            advance_view(view, w.forward)
             if view.error != FC_VIEW_ESKIPPED:
                 break
         fc_scan_memory_only(w.scan, True)
@@ -347,7 +341,7 @@ cdef class Scheduler:
         cdef int error
         with nogil:
             error = fc_wal_write(log, pos, False)
-        if error == -again:
+        if error == -EAGAIN:
             error = await_written(self.core, pos)
         if error < 0:
             self.core.use()
@@ -389,7 +383,7 @@ cdef class Scheduler:
             with nogil:
                 error = fc_store_wait_writable(s, SIGNAL_CHECK_NS)
             PyErr_CheckSignals()
-        if error < 0 and error != -timed_out:
+        if error < 0 and error != -ETIMEDOUT:
             self.core.fail(error)
         return 0
 
@@ -412,7 +406,8 @@ cdef class Scheduler:
             with nogil:
                 sleep_ns(delay_ns)
         elif getcurrent() is not hub:
-            hub_sleep(delay_ns / 1e9)
+            from gevent import sleep
+            sleep(delay_ns / 1e9)
         return 0
 
 
@@ -429,8 +424,3 @@ cdef int await_written(Core core, fc_wal_pos pos) except? -1:
         return error
 
     return run_blocking(core.threaded, wait)
-
-
-cdef object hub_sleep(double seconds):
-    from gevent import sleep
-    sleep(seconds)

@@ -236,9 +236,7 @@ cdef class Writer(Reader):
 
     def flush(self):
         """Flush this keyspace's memtables to table files, and block until they are on disk."""
-        cdef int error = self.run_maintenance(True, b"", b"")
-        if error < 0:
-            self.core.fail(error)
+        self.run_maintenance(True, b"", b"")
 
     def compact_range(self, start=None, stop=None):
         """Compact all tables that overlap [start, stop) into the last level, and block until done.
@@ -246,31 +244,28 @@ cdef class Writer(Reader):
         This reclaims the space of deleted and expired keys and speeds up reads in the range. None means unbounded.
         """
         cdef bytes lower, upper
-        cdef int error
         lower, upper = self.full_bounds(start, stop, None, True, False)
-        if is_empty(lower, upper):
-            return
-        error = self.run_maintenance(False, lower or b"", upper or b"")
-        if error < 0:
-            self.core.fail(error)
+        if not is_empty(lower, upper):
+            self.run_maintenance(False, lower or b"", upper or b"")
 
     def compact(self):
         """Compact this keyspace's entire key range. Equivalent to `compact_range()` without bounds."""
         self.compact_range()
 
-    cdef int run_maintenance(self, bint flush, bytes lower, bytes upper) except? -1:
+    cdef int run_maintenance(self, bint flush, bytes lower, bytes upper) except -1:
         cdef Core core = self.core
         cdef uint32_t id = self.id
         core.use()
-        return run_blocking(core.threaded, lambda: maintain(core, id, flush, lower, upper))
+        cdef int error = run_blocking(core.threaded, lambda: maintain(core, id, flush, lower, upper))
+        if error < 0:
+            core.fail(error)
+        return 0
 
 
 cdef int maintain(Core core, uint32_t id, bint flush, bytes lower, bytes upper):
     cdef fc_slice begin = slice_of(lower), end = slice_of(upper)
-    cdef int error
     with nogil:
-        error = fc_store_flush(core.s, id) if flush else fc_store_compact(core.s, id, begin, end)
-    return error
+        return fc_store_flush(core.s, id) if flush else fc_store_compact(core.s, id, begin, end)
 
 
 cdef WriteBatch new_batch(Writer writer, bint transaction, Durability level):

@@ -18,7 +18,6 @@ cdef extern from "fc/base/hist.h" nogil:
         uint8_t min_log2
         uint8_t max_log2
 
-    int fc_hist_valid(fc_hist_layout l)
     uint32_t fc_hist_buckets(fc_hist_layout l)
     uint32_t fc_hist_cells(fc_hist_layout l)
     uint64_t fc_hist_floor(fc_hist_layout l, uint32_t i)
@@ -30,10 +29,8 @@ cdef extern from "fc/base/hist.h" nogil:
 cdef extern from "fc/shm/metrics.h" nogil:
     enum:
         FC_METRICS_ALIGN
-        FC_METRICS_ESIZE
         FC_METRICS_EVERSION
         FC_METRICS_EBUSY
-        FC_METRICS_EKIND
         FC_METRICS_EFULL
         FC_METRICS_ESLOTS
 
@@ -105,7 +102,8 @@ cdef extern from "fc/shm/metrics.h" nogil:
     void fc_metrics_family_get(const fc_metrics *m, uint32_t i, fc_metrics_family_info *info)
     void fc_metrics_series_get(const fc_metrics *m, uint32_t no, fc_metrics_series_info *info)
     void fc_metrics_scrape_begin(const fc_metrics *m, fc_metrics_scrape *scrape)
-    size_t fc_metrics_scrape_write(const fc_metrics *m, const fc_metrics_scrape *scrape, fc_metrics_format format, char *out)
+    size_t fc_metrics_scrape_write(const fc_metrics *m, const fc_metrics_scrape *scrape, fc_metrics_format format,
+                                   char *out)
     const char *fc_metrics_strerror(int64_t error)
 
 
@@ -119,8 +117,9 @@ cdef class Metrics:
     # Return this process's own array of metric values in shared memory, reserving one on first use in each process. The
     # pointer is valid until the process exits.
     cdef uint64_t *row(self) except NULL
-    cdef int family(self, fc_metrics_type kind, str name, str help, str unit, uint32_t scale, fc_hist_layout layout) except -1
-    cdef uint32_t series(self, int family, dict labels) except? 0
+    cdef int family(self, fc_metrics_type kind, str name, str help, str unit, uint32_t scale,
+                    fc_hist_layout layout) except -1
+    cdef Instrument bind_series(self, Instrument instrument, int family, dict labels)
     cdef bytes text(self, fc_metrics_format format)
 
 

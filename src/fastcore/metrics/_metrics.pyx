@@ -179,7 +179,8 @@ cdef class Metrics:
             self.claim()
         return self.m.row
 
-    cdef int family(self, fc_metrics_type kind, str name, str help, str unit, uint32_t scale, fc_hist_layout layout) except -1:
+    cdef int family(self, fc_metrics_type kind, str name, str help, str unit, uint32_t scale,
+                    fc_hist_layout layout) except -1:
         cdef bytes name_text = name.encode()
         cdef bytes help_text = help.encode()
         cdef bytes unit_text = unit.encode()
@@ -195,12 +196,16 @@ cdef class Metrics:
             fail(i, f"metric {name!r}")
         return i
 
-    cdef uint32_t series(self, int family, dict labels) except? 0:
+    cdef Instrument bind_series(self, Instrument instrument, int family, dict labels):
+        """Point `instrument` at the time series with these labels, creating the series if necessary."""
         cdef bytes text = label_text(labels)
         cdef int64_t cell = fc_metrics_series(&self.m, family, fc_slice(text, len(text)))
         if cell < 0:
             fail(cell, f"labels {text.decode()}")
-        return <uint32_t>cell
+        instrument.metrics = self
+        instrument.cell = <uint32_t>cell
+        instrument.overflowed = instrument.cell == fc_metrics_overflow(&self.m, family)
+        return instrument
 
     cdef bytes text(self, fc_metrics_format format):
         cdef fc_metrics_scrape scrape
@@ -238,20 +243,15 @@ cdef class Metrics:
     def counter(self, name: str, help: str = "", /, **labels: str) -> Counter:
         """Get or create the Counter with this name and labels. The `_total` suffix of `name` is optional."""
         cdef Counter instrument = Counter.__new__(Counter)
-        cdef int family = self.family(FC_METRICS_COUNTER, name.removesuffix("_total"), help, "", 1, fc_hist_layout(0, 0, 0))
-        instrument.metrics = self
-        instrument.cell = self.series(family, labels)
-        instrument.overflowed = instrument.cell == fc_metrics_overflow(&self.m, family)
-        return instrument
+        cdef int family = self.family(FC_METRICS_COUNTER, name.removesuffix("_total"), help, "", 1,
+                                      fc_hist_layout(0, 0, 0))
+        return self.bind_series(instrument, family, labels)
 
     def gauge(self, name: str, help: str = "", /, **labels: str) -> Gauge:
         """Get or create the Gauge with this name and labels. Its exported value is the sum over live processes."""
         cdef Gauge instrument = Gauge.__new__(Gauge)
         cdef int family = self.family(FC_METRICS_GAUGE, name, help, "", 1, fc_hist_layout(0, 0, 0))
-        instrument.metrics = self
-        instrument.cell = self.series(family, labels)
-        instrument.overflowed = instrument.cell == fc_metrics_overflow(&self.m, family)
-        return instrument
+        return self.bind_series(instrument, family, labels)
 
     def histogram(
         self, name: str, help: str = "", /, *, unit: str = "seconds", layout: Layout | None = None, **labels: str
@@ -274,10 +274,7 @@ cdef class Metrics:
         instrument.layout = fc_hist_layout(sub, min_log2, max_log2)
         instrument.scale = 1000000 if unit == "seconds" else 1
         cdef int family = self.family(FC_METRICS_HISTOGRAM, name, help, unit, instrument.scale, instrument.layout)
-        instrument.metrics = self
-        instrument.cell = self.series(family, labels)
-        instrument.overflowed = instrument.cell == fc_metrics_overflow(&self.m, family)
-        return instrument
+        return self.bind_series(instrument, family, labels)
 
     def claim(self) -> int:
         """Reserve a slot in shared memory for this process's metric values, and return the slot's index.
@@ -325,11 +322,8 @@ cdef class Metrics:
                 samples.append(Sample(parse_labels(s.labels), read(&self.m, &f, s.cell)))
             if fc_metrics_sum(&self.m, f.overflow) != 0:
                 samples.append(Sample({"overflow": "true"}, read(&self.m, &f, f.overflow)))
-            families.append(
-                Family(
-                    f.name.p[:f.name.n].decode(), TYPES[f.type], f.unit.p[:f.unit.n].decode(), f.help.p[:f.help.n].decode(), samples
-                )
-            )
+            name, unit, help = f.name.p[:f.name.n].decode(), f.unit.p[:f.unit.n].decode(), f.help.p[:f.help.n].decode()
+            families.append(Family(name, TYPES[f.type], unit, help, samples))
         return families
 
     def openmetrics(self) -> bytes:

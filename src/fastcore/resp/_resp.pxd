@@ -7,7 +7,6 @@ from fastcore._internal.cbase cimport fc_slice, fc_span
 
 cdef extern from "fc/proto/resp.h" nogil:
     ctypedef enum fc_resp_error:
-        FC_RESP_OK
         FC_RESP_NO_MEMORY
     const char *fc_resp_error_text(fc_resp_error error)
 
@@ -44,12 +43,10 @@ cdef extern from "fc/proto/resp.h" nogil:
         uint64_t elements_max
         uint32_t line_max
         uint32_t depth_max
-        uint64_t parts_min
     const fc_resp_limits FC_RESP_LIMITS
 
     ctypedef enum fc_resp_status:
         FC_RESP_FAILED
-        FC_RESP_MORE
         FC_RESP_DONE
         FC_RESP_FULL
 
@@ -84,7 +81,6 @@ cdef extern from "fc/proto/resp.h" nogil:
     void fc_resp_request_init(fc_resp_request *request, const fc_resp_request_limits *limits)
     void fc_resp_request_free(fc_resp_request *request)
     int64_t fc_resp_request_parse(fc_resp_request *request, const char *p, size_t n)
-    bint fc_resp_request_in_progress(const fc_resp_request *request)
 
     ctypedef struct fc_resp_out:
         char *p

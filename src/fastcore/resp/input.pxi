@@ -31,10 +31,7 @@ cdef int input_append(Input *input, const char *p, size_t n, size_t spare) excep
     if live == 0:
         input_clear(input)
         if spare and input.capacity > spare and n <= spare:
-            free(input.own)
-            input.own = NULL
-            input.data = NULL
-            input.capacity = 0
+            input_free(input)
     if input.held != NULL or input.capacity - input.end < n:
         # Make space for the new bytes. Move the unparsed bytes to the front of the buffer only if that frees at least
         # as many bytes as it copies. Otherwise allocate a buffer of at least twice their size. Either way, the total

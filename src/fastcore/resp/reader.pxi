@@ -54,19 +54,11 @@ cdef class Reader:
         self.check_idle()
         if not callable(protocolError) or not callable(replyError):
             raise TypeError("protocolError and replyError must be callable")
-        for name, value, minimum, maximum in (
-            ("max_string", max_string, 0, 2**62),
-            ("max_line", max_line, 1, 2**31),
-            ("max_elements", max_elements, 0, 2**60),
-            ("max_depth", max_depth, 0, 2**20),
-        ):
-            if not minimum <= value <= maximum:
-                raise ValueError(f"{name} must be from {minimum} to {maximum}, not {value!r}")
+        limits.blob_max = in_range("max_string", max_string, 0, 2**62)
+        limits.line_max = in_range("max_line", max_line, 1, 2**31)
+        limits.elements_max = in_range("max_elements", max_elements, 0, 2**60)
+        limits.depth_max = in_range("max_depth", max_depth, 0, 2**20)
         self.set_codec(encoding, errors)
-        limits.blob_max = max_string
-        limits.line_max = max_line
-        limits.elements_max = max_elements
-        limits.depth_max = max_depth
         drop_reply(self)
         input_clear(&self.input)
         fc_resp_free(&self.parser)

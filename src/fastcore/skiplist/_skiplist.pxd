@@ -2,18 +2,16 @@
 cimport cython
 from cpython.object cimport PyObject
 from libc.stddef cimport size_t
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore.shm cimport Region
-from fastcore._internal.cbase cimport fc_slice
+from fastcore._internal.cbase cimport fc_grow, fc_grow_add, fc_grow_init, fc_grow_reserve, fc_grow_reset, fc_slice
 
 
 cdef extern from "fc/ds/skiplist.h" nogil:
     enum:
         FC_SKIPLIST_MIN_BYTES
         FC_SKIPLIST_EFULL
-        FC_SKIPLIST_ESIZE
-        FC_SKIPLIST_EFORMAT
         FC_SKIPLIST_EBUSY
         FC_SKIPLIST_ENOMEM
         FC_SKIPLIST_ESPACE
@@ -71,8 +69,7 @@ cdef class KeyCodec:
     cdef bint shape_declared
     cdef list shape  # The element types of tuple keys.
     cdef char[8] word  # Storage for an encoded number.
-    cdef char *buffer  # Storage for an encoded tuple.
-    cdef size_t used, capacity
+    cdef fc_grow buffer  # Storage for an encoded tuple.
     cdef bytes held  # Storage for an encoded str that contains surrogates.
 
     # Point `out` at the encoded bytes of `key`. They are valid until the next call, as long as `key` is alive. If
@@ -117,8 +114,7 @@ cdef class SharedSkipList:
     # Records that this object holds the write lock: the process's fork count plus 1 if it does, and 0 otherwise. A
     # plain flag would make a forked child believe that it holds its parent's lock.
     cdef unsigned int writing
-    cdef char *buffer
-    cdef size_t capacity
+    cdef fc_grow buffer
     cdef object __weakref__
 
     # Find the item nearest to `key` that satisfies the comparison `op`. Return 1 if there is one, else 0. `c.item`
@@ -127,7 +123,6 @@ cdef class SharedSkipList:
     cdef int put(self, object key, const unsigned char[::1] value) except -1
     cdef int check_open(self) except -1
     cdef int check_writer(self) except -1
-    cdef int enlarge(self, size_t need) except -1
     cdef void unlock(self) noexcept
     cdef tuple item(self, fc_skiplist_cursor *c)
     cdef object near(self, object key, fc_skiplist_op op)

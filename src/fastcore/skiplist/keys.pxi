@@ -13,7 +13,6 @@ from cpython.tuple cimport PyTuple_Check
 from cpython.unicode cimport PyUnicode_Check, PyUnicode_DecodeUTF8
 from libc.math cimport fabs
 from libc.stdint cimport int64_t
-from libc.stdlib cimport free, realloc
 from libc.string cimport memchr, memcmp, memcpy
 
 
@@ -97,6 +96,7 @@ cdef object float_of_word(uint64_t word):
 @cython.final
 cdef class KeyCodec:
     def __cinit__(self, spec):
+        fc_grow_init(&self.buffer, <size_t>-1)
         self.shape = []
         if spec is None:
             return
@@ -112,7 +112,7 @@ cdef class KeyCodec:
             self.kind = kind_named(spec)
 
     def __dealloc__(self):
-        free(self.buffer)
+        fc_grow_reset(&self.buffer, 0)
 
     cdef int encode(self, object key, bint infer_type, fc_slice *out) except -1:
         cdef int kind = self.kind if self.kind else kind_of(key)
@@ -162,7 +162,7 @@ cdef class KeyCodec:
         if self.shape_declared and len(key) > known:
             raise TypeError(f"a tuple key must have at most {known} elements, not {len(key)}")
         more = []
-        self.used = 0
+        self.buffer.len = 0
         for i in range(len(key)):
             if i < known:
                 kind = self.shape[i]
@@ -178,24 +178,13 @@ cdef class KeyCodec:
                 self.add(part.p, part.n)
         if infer_type and more:
             self.shape.extend(more)
-        out.p = self.buffer
-        out.n = self.used
+        out.p = self.buffer.p
+        out.n = self.buffer.len
         return 0
 
     cdef int add(self, const char *p, size_t n) except -1:
-        cdef size_t capacity = self.capacity
-        cdef char *larger
-        if self.used + n > capacity:
-            while capacity < self.used + n:
-                capacity = 2 * capacity if capacity else 64
-            larger = <char *>realloc(self.buffer, capacity)
-            if larger == NULL:
-                raise MemoryError
-            self.buffer = larger
-            self.capacity = capacity
-        if n:  # An empty buffer may be NULL, which memcpy(3) does not allow.
-            memcpy(self.buffer + self.used, p, n)
-        self.used += n
+        if not fc_grow_add(&self.buffer, p, n):
+            raise MemoryError
         return 0
 
     cdef int add_escaped(self, const char *p, size_t n) except -1:

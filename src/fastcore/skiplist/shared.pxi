@@ -41,6 +41,7 @@ cdef class SharedSkipList:
     __class_getitem__ = classmethod(types.GenericAlias)
 
     def __cinit__(self, Region region not None, str name not None, size, *, key, writer=False, timeout=0.0):
+        fc_grow_init(&self.buffer, <size_t>-1)
         self.codec = KeyCodec(key)
         if key is None:
             raise TypeError("the key type must be specified and must be the same in all processes")
@@ -61,7 +62,7 @@ cdef class SharedSkipList:
         if self.region is not None:
             self.unlock()
             self.region.unpin()
-        free(self.buffer)
+        fc_grow_reset(&self.buffer, 0)
 
     cdef void unlock(self) noexcept:
         if self.list.size and self.writing == forks + 1:
@@ -124,20 +125,13 @@ cdef class SharedSkipList:
     def __exit__(self, *exception):
         self.close()
 
-    cdef int enlarge(self, size_t need) except -1:
-        cdef char *larger = <char *>realloc(self.buffer, need)
-        if larger == NULL:
-            raise MemoryError
-        self.buffer = larger
-        self.capacity = need
-        return 0
-
     cdef int read(self, fc_slice key, fc_skiplist_op op, fc_skiplist_cursor *c) except -1:
         self.check_open()
-        cdef int found = fc_skiplist_read(&self.list, key, op, c, self.buffer, self.capacity)
+        cdef int found = fc_skiplist_read(&self.list, key, op, c, self.buffer.p, self.buffer.cap)
         while found == FC_SKIPLIST_ESPACE:
-            self.enlarge(2 * c.need)
-            found = fc_skiplist_read(&self.list, key, op, c, self.buffer, self.capacity)
+            if not fc_grow_reserve(&self.buffer, c.need):
+                raise MemoryError
+            found = fc_skiplist_read(&self.list, key, op, c, self.buffer.p, self.buffer.cap)
         return found
 
     cdef int put(self, object key, const unsigned char[::1] value) except -1:
@@ -319,21 +313,20 @@ cdef class SharedSkipList:
 cdef class _SharedIterator:
     cdef SharedSkipList list
     cdef fc_skiplist_cursor c
-    cdef char *buffer
-    cdef size_t capacity
+    cdef fc_grow buffer
     cdef bytes begin, stop
     cdef bint started, inclusive, begin_inclusive, reverse
     cdef int yield_kind
 
     def __dealloc__(self):
-        free(self.buffer)
+        fc_grow_reset(&self.buffer, 0)
 
     def __iter__(self):
         return self
 
     cdef int step(self):
         if self.started:
-            return fc_skiplist_read_next(&self.list.list, &self.c, self.reverse, self.buffer, self.capacity)
+            return fc_skiplist_read_next(&self.list.list, &self.c, self.reverse, self.buffer.p, self.buffer.cap)
         cdef fc_skiplist_op op = FC_SKIPLIST_LAST if self.reverse else FC_SKIPLIST_FIRST
         cdef fc_slice k = fc_slice(NULL, 0)
         if self.begin is not None:
@@ -342,21 +335,17 @@ cdef class _SharedIterator:
                 op = FC_SKIPLIST_LE if self.begin_inclusive else FC_SKIPLIST_LT
             else:
                 op = FC_SKIPLIST_GE if self.begin_inclusive else FC_SKIPLIST_GT
-        return fc_skiplist_read(&self.list.list, k, op, &self.c, self.buffer, self.capacity)
+        return fc_skiplist_read(&self.list.list, k, op, &self.c, self.buffer.p, self.buffer.cap)
 
     def __next__(self):
-        cdef char *larger
         cdef int found
         if self.list is None:
             raise StopIteration
         self.list.check_open()
         found = self.step()
         while found == FC_SKIPLIST_ESPACE:
-            larger = <char *>realloc(self.buffer, 2 * self.c.need)
-            if larger == NULL:
+            if not fc_grow_reserve(&self.buffer, self.c.need):
                 raise MemoryError
-            self.buffer = larger
-            self.capacity = 2 * self.c.need
             found = self.step()
         if not found or (
             self.stop is not None and is_past_end(self.c.item.key, self.stop, self.inclusive, self.reverse)
@@ -379,6 +368,7 @@ cdef _SharedIterator make_shared_iterator(
     cdef fc_slice k
     list.check_open()
     begin, end = (hi, lo) if reverse else (lo, hi)
+    fc_grow_init(&self.buffer, <size_t>-1)
     self.list = list
     self.yield_kind = yield_kind
     self.reverse = reverse

@@ -7,7 +7,7 @@ from libc.stddef cimport size_t
 from libc.stdint cimport int8_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.websocket.handshake cimport Deflate as Negotiated, fc_deflate_params
-from fastcore._internal.cbase cimport fc_grow, fc_grow_add, fc_grow_init, fc_grow_reserve, fc_grow_reset
+from fastcore._internal.cbase cimport fc_grow, fc_grow_init, fc_grow_reserve, fc_grow_reset
 
 cdef extern from "fc/proto/mask.h" nogil:
     ctypedef enum fc_mask_level:
@@ -26,7 +26,6 @@ cdef extern from "fc/proto/utf8.h" nogil:
 cdef extern from "fc/proto/deflate.h" nogil:
     ctypedef enum fc_deflate_result:
         FC_DEFLATE_OK
-        FC_DEFLATE_NOMEM
     ctypedef struct fc_deflate_options:
         uint8_t bits
         uint8_t mem_level
@@ -55,7 +54,6 @@ cdef extern from "fc/proto/websocket.h" nogil:
         FC_WS_PING
         FC_WS_PONG
     ctypedef enum fc_ws_error:
-        FC_WS_OK
         FC_WS_NO_MEMORY
     const char *fc_ws_error_name(fc_ws_error error)
     const char *fc_ws_error_text(fc_ws_error error)
@@ -83,7 +81,6 @@ cdef extern from "fc/proto/websocket.h" nogil:
         const char *p
         size_t n
         uint64_t at
-        uint64_t frame_at
         uint32_t key
         uint16_t code
         uint8_t opcode

@@ -183,7 +183,7 @@ cdef class FrameParser:
         if not self.closed and not fc_ws_at_boundary(&self.reader.parser):
             raise RemoteProtocolError(
                 "the peer closed the connection before the message was complete", name="incomplete", code=1002,
-                                      offset=self.reader.parser.at)
+                offset=self.reader.parser.at)
 
     @property
     def closed(self):

@@ -56,7 +56,7 @@ cdef bytes frame(int byte0, const char *p, size_t n, const uint32_t *key):
     return out
 
 
-cdef int check_control(int opcode, size_t n, bint fin) except -1:
+cdef int check_control(size_t n, bint fin) except -1:
     if n > FC_WS_CONTROL_MAX:
         raise local_error(f"control frame payload must be at most {FC_WS_CONTROL_MAX} bytes, not {n}",
                           "control_too_long")
@@ -90,7 +90,7 @@ def build_frame(int opcode, payload=b"", *, mask=None, bint fin=True, bint rsv1=
     if not 0 <= opcode <= FC_WS_PONG or FC_WS_BINARY < opcode < FC_WS_CLOSE:
         raise local_error(f"{opcode} is not a valid WebSocket opcode", "bad_opcode")
     if opcode >= FC_WS_CLOSE:
-        check_control(opcode, n, fin)
+        check_control(n, fin)
     if rsv1 and not FC_WS_TEXT <= opcode <= FC_WS_BINARY:
         raise local_error("RSV1 must be set only on the first frame of a text or binary message", "bad_rsv")
     if mask is True:
@@ -288,8 +288,7 @@ cdef class Encoder:
         The message is text if its first fragment is a str, and binary otherwise. Later bytes-like fragments of a text
         message are not validated as UTF-8. Only control frames may be sent between fragments.
         """
-        cdef bint first = self.open == 0
-        if first:
+        if self.open == 0:
             return self.make_frame(FC_WS_TEXT if isinstance(data, str) else FC_WS_BINARY, data, True, last, compress)
         return self.make_frame(self.open, data, False, last, compress)
 
@@ -330,7 +329,7 @@ cdef class Encoder:
         cdef uint32_t key = 0
         cdef Payload payload = Payload(data)
         self.check_send(False)
-        check_control(opcode, payload.n, True)
+        check_control(payload.n, True)
         if self.client:
             next_mask_key(&key)
         return frame(opcode | FC_WS_FIN, payload.p, payload.n, &key if self.client else NULL)

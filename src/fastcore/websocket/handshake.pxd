@@ -19,7 +19,6 @@ cdef extern from "fc/proto/ws_handshake.h" nogil:
     ctypedef enum fc_ws_handshake_error:
         FC_WS_HANDSHAKE_OK
         FC_WS_NOT_GET
-        FC_WS_OLD_HTTP
         FC_WS_NO_UPGRADE
         FC_WS_BAD_VERSION
     ctypedef struct fc_ws_handshake_options:

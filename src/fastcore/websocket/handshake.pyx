@@ -191,10 +191,8 @@ cdef Handshake new_handshake(const fc_ws_handshake *h, list headers):
 
 def accept_key(key):
     """Return the Sec-WebSocket-Accept value for `key`. Raises ValueError unless it is 16 bytes in base64."""
-    cdef bytes text = header_bytes(key)
-    cdef char[28] out  # The size is FC_WS_ACCEPT_SIZE, the length of a Sec-WebSocket-Accept value.
-    if not fc_ws_key_valid(text, len(text)):
-        raise ValueError("Sec-WebSocket-Key must be 16 bytes in base64")
+    cdef bytes text = checked_key(key)
+    cdef char[FC_WS_ACCEPT_SIZE] out
     fc_ws_accept(text, out)
     return out[:FC_WS_ACCEPT_SIZE]
 
@@ -214,9 +212,8 @@ def server_handshake(str method not None, headers, *, str http_version not None=
     cdef ProtocolNames names = ProtocolNames(protocols)
     cdef fc_ws_handshake_options options
     cdef fc_ws_handshake h
-    cdef char[28] accept
-    # The size is FC_WS_DEFLATE_TEXT_MAX, enough for any Sec-WebSocket-Extensions value that is generated.
-    cdef char[160] text
+    cdef char[FC_WS_ACCEPT_SIZE] accept
+    cdef char[FC_WS_DEFLATE_TEXT_MAX] text
     options.protocols, options.protocols_len = names.items, names.length
     options.deflate = &deflate.params if deflate is not None else NULL
     options.accept = NULL
@@ -240,7 +237,7 @@ def server_handshake(str method not None, headers, *, str http_version not None=
 def client_key():
     """Return a new Sec-WebSocket-Key: 16 random bytes in base64."""
     cdef bytes nonce = os.urandom(16)
-    cdef char[24] out  # The size is FC_WS_KEY_SIZE, the length of a Sec-WebSocket-Key value.
+    cdef char[FC_WS_KEY_SIZE] out
     fc_ws_key_write(<const uint8_t *><const char *>nonce, out)
     return out[:FC_WS_KEY_SIZE]
 
@@ -262,7 +259,7 @@ def client_headers(key, *, protocols=(), Deflate deflate=None):
     """
     cdef ProtocolNames names = ProtocolNames(protocols)
     cdef fc_ws_handshake_options options
-    cdef char[160] text
+    cdef char[FC_WS_DEFLATE_TEXT_MAX] text
     fields = [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"), (b"Sec-WebSocket-Key", checked_key(key)),
               (b"Sec-WebSocket-Version", b"13")]
     if names.names:
@@ -284,7 +281,7 @@ def client_handshake(key, int status, headers, *, protocols=(), Deflate deflate=
     cdef ProtocolNames names = ProtocolNames(protocols)
     cdef fc_ws_handshake_options options
     cdef fc_ws_handshake h
-    cdef char[28] accept
+    cdef char[FC_WS_ACCEPT_SIZE] accept
     cdef bytes text = checked_key(key)
     fc_ws_accept(text, accept)
     options.protocols, options.protocols_len = names.items, names.length

@@ -184,9 +184,6 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     def _on_signal(self) -> None:
         with contextlib.suppress(BlockingIOError):
             os.read(self.PIPE[0], 4096)
-        self._wake_if_stopping()
-
-    def _wake_if_stopping(self) -> None:
         if not self.alive:
             self._stopping.set()
 
@@ -317,7 +314,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         if self.alive:
             self.log.info("Autorestarting worker after current request.")
             self.alive = False
-            self._wake_if_stopping()
+            self._stopping.set()
 
 
 # --- gunicorn settings ---

@@ -35,7 +35,6 @@ cdef extern from "Python.h":
     void *PyUnicode_DATA(object text)
     Py_ssize_t PyUnicode_GET_LENGTH(object text)
     PyObject *PyDict_SetDefault(object d, object key, object default) except NULL
-    PyObject *PyDict_GetItemWithError(object d, object key) except? NULL
 
 
 include "input.pxi"

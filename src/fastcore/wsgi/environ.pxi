@@ -89,11 +89,8 @@ cdef inline str latin1(const char *base, fc_span s):
     return PyUnicode_DecodeLatin1(base + s.off, s.len, NULL)
 
 
-cdef inline int hex_digit(char c) noexcept:
-    if c'0' <= c <= c'9':
-        return c - c'0'
-    c |= 32
-    return c - c'a' + 10 if c'a' <= c <= c'f' else -1
+cdef extern from "fc/base/slice.h" nogil:
+    int fc_hex_value(char c)
 
 
 cdef str percent_decode(const char *p, uint32_t n):
@@ -107,7 +104,7 @@ cdef str percent_decode(const char *p, uint32_t n):
     cdef int high, low
     while i < n:
         if p[i] == c'%' and i + 2 < n:
-            high, low = hex_digit(p[i + 1]), hex_digit(p[i + 2])
+            high, low = fc_hex_value(p[i + 1]), fc_hex_value(p[i + 2])
             if high >= 0 and low >= 0:
                 out[m] = <char>(high * 16 + low)
                 m += 1
@@ -143,7 +140,8 @@ cdef int set_peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
 cdef int merge_repeated_header(dict env, key, str value, int kind) except -1:
     """Append the value of a repeated header, separated by a semicolon for Cookie and a comma otherwise."""
     if kind == NAME_CONTENT_TYPE or kind == NAME_HOST:
-        raise InvalidRequestError(400, f"Invalid HTTP Header: {'CONTENT-TYPE' if kind == NAME_CONTENT_TYPE else 'HOST'!r}")
+        name = "CONTENT-TYPE" if kind == NAME_CONTENT_TYPE else "HOST"
+        raise InvalidRequestError(400, f"Invalid HTTP Header: {name!r}")
     env[key] = f"{env[key]}{'; ' if kind == NAME_COOKIE else ','}{value}"
     return 0
 
@@ -182,8 +180,9 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
     cdef uint8_t kind
     cdef uint32_t i
     cdef str value, script_name = server.script_name, uri, scheme = None
-    if server.limit_line and head.method.len + head.target.len + 10 > server.limit_line:
-        raise InvalidRequestError(414, f"Request Line is too large ({head.method.len + head.target.len + 10} > {server.limit_line})")
+    cdef size_t line_bytes = head.method.len + head.target.len + 10  # Plus two spaces and "HTTP/1.1".
+    if server.limit_line and line_bytes > server.limit_line:
+        raise InvalidRequestError(414, f"Request Line is too large ({line_bytes} > {server.limit_line})")
     if head.method_id != FC_METHOD_OTHER:
         env["REQUEST_METHOD"] = METHODS[head.method_id]
     else:

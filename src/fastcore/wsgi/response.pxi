@@ -142,8 +142,12 @@ cdef class Request:
     cdef bint is_head, head_sent, chunked, no_body, keep, upgrade, warned, hijacked
 
     def __dealloc__(self):
+        self.release_buffer()
+
+    cdef inline void release_buffer(self) noexcept:
         if self.stage is not NULL:
             fc_buf_unref(self.stage)
+            self.stage = NULL
 
     # --- Lifecycle of the C request ---
 
@@ -151,9 +155,7 @@ cdef class Request:
         if self.req is not NULL:
             (<void **>fc_http_app(self.req))[0] = NULL
             self.req = NULL
-            if self.stage is not NULL:
-                fc_buf_unref(self.stage)
-                self.stage = NULL
+            self.release_buffer()
             Py_DECREF(self)
 
     cdef void end(self, bint keep) noexcept:
@@ -241,7 +243,8 @@ cdef class Request:
 
     cdef int run_after_hook(self, dict environ, double seconds) except -1:
         try:
-            self.server.after(environ, self.status or "500 Internal Server Error", self.headers or [], self.sent, seconds)
+            self.server.after(environ, self.status or "500 Internal Server Error", self.headers or [], self.sent,
+                              seconds)
         except Exception:
             self.server.error_log.exception("Exception in the post-request hook or access log")
         return 0
@@ -276,11 +279,7 @@ cdef class Request:
         if type(result) is list or type(result) is tuple:
             for item in result:
                 self.write_body(item, False)
-        elif isinstance(result, FileWrapper):
-            if not self.send_file(<FileWrapper>result):
-                for item in result:
-                    self.write_body(item, True)
-        else:
+        elif not (isinstance(result, FileWrapper) and self.send_file(<FileWrapper>result)):
             for item in result:
                 self.write_body(item, True)
         self.finish()
@@ -304,7 +303,8 @@ cdef class Request:
             raise TypeError(f"status must be a str, not {status!r}")
         n = PyUnicode_GET_LENGTH(status)
         p = <const uint8_t *>PyUnicode_DATA(status)
-        if (PyUnicode_KIND(status) != 1 or n < 3 or not (c'0' <= p[0] <= c'9' and c'0' <= p[1] <= c'9' and c'0' <= p[2] <= c'9')
+        if (PyUnicode_KIND(status) != 1 or n < 3
+                or not (c'0' <= p[0] <= c'9' and c'0' <= p[1] <= c'9' and c'0' <= p[2] <= c'9')
                 or (n > 3 and p[3] != c' ') or not all_allowed(p, n, 2)):
             raise ValueError(
                 f"Invalid status {status!r}: it must be three digits and an optional reason, such as '200 OK'"
@@ -393,9 +393,7 @@ cdef class Request:
         self.hijacked = True
         # fc_http_release freed the C request. Clean up here instead of calling detach(), which would write to it.
         self.req = NULL
-        if self.stage is not NULL:
-            fc_buf_unref(self.stage)
-            self.stage = NULL
+        self.release_buffer()
         Py_DECREF(self)
         self.status = self.status or "101 Switching Protocols"
         read = PyBytes_FromStringAndSize(rest.p, rest.len)
@@ -419,14 +417,17 @@ cdef class Request:
 
     # --- Output ---
 
-    cdef char *reserve(self, size_t n) except NULL:
-        """Return a pointer to `n` free bytes in the output buffer. Write to them, then call commit() to send them."""
+    cdef inline int require_active(self) except -1:
         if self.req is NULL:
             raise ClientDisconnectedError(self.failure or "cannot send response data: the request has already ended")
+        return 0
+
+    cdef char *reserve(self, size_t n) except NULL:
+        """Return a pointer to `n` free bytes in the output buffer. Write to them, then call commit() to send them."""
+        self.require_active()
         self.sync_clock()
         if self.stage is not NULL and fc_buf_available(self.stage) < n:
-            fc_buf_unref(self.stage)
-            self.stage = NULL
+            self.release_buffer()
         if self.stage is NULL:
             self.stage = fc_buf_get(self.server.reactor.loop.bufs, n)
             if self.stage is NULL:
@@ -465,8 +466,7 @@ cdef class Request:
         fc_http_flush(self.req)
         while self.req is not NULL and fc_http_full(self.req):
             self.park()
-        if self.req is NULL:
-            raise ClientDisconnectedError(self.failure or "cannot send response data: the request has already ended")
+        self.require_active()
         return 0
 
     cdef int send_head(self, size_t extra) except -1:
@@ -481,7 +481,8 @@ cdef class Request:
             raise AssertionError("the application did not call start_response")
         size = HEAD_FIXED + len(server.server_field) + PyUnicode_GET_LENGTH(self.status) + self.headers_bytes
         start = at = self.reserve(size + extra if size + extra <= FC_BUF_LARGE else size)
-        self.keep = (server.keepalive and fc_http_can_keep_alive(self.req) and self.req.head.method_id != FC_METHOD_CONNECT
+        self.keep = (server.keepalive and fc_http_can_keep_alive(self.req)
+                     and self.req.head.method_id != FC_METHOD_CONNECT
                      and (self.length >= 0 or self.chunked or self.no_body))
         at = put(at, PROTOCOL[self.minor], 9)
         at = put_str(at, self.status)
@@ -515,8 +516,8 @@ cdef class Request:
         n = PyBytes_GET_SIZE(data)
         if not self.head_sent:
             self.send_head(n + 32)
-        elif self.req is NULL:
-            raise ClientDisconnectedError(self.failure or "cannot send response data: the request has already ended")
+        else:
+            self.require_active()
         if self.no_body:
             if n:
                 self.warn("sent a body in a response that must not have one; the body was dropped (RFC 9110)")
@@ -546,8 +547,7 @@ cdef class Request:
     cdef int finish(self) except -1:
         if not self.head_sent:
             self.send_head(8)
-        if self.req is NULL:
-            raise ClientDisconnectedError(self.failure or "cannot send response data: the request has already ended")
+        self.require_active()
         if self.chunked:
             self.put_bytes(b"0\r\n\r\n", 5)
         elif self.length >= 0 and self.sent < self.length and not self.no_body:

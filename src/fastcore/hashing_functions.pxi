@@ -1,0 +1,111 @@
+# Stateless hash functions and checksums. Included by hashing.pyx.
+
+# crc32c releases the GIL for inputs of at least this many bytes (about 100 microseconds of work). For smaller inputs,
+# releasing and reacquiring the GIL is not worth its cost.
+cdef Py_ssize_t NOGIL_MIN_BYTES = 1 << 20
+
+
+cdef fc_hash_key key_of(bytes key) except *:
+    cdef fc_hash_key words = fc_hash_key(0, 0)
+    cdef unsigned i
+    if key is None or len(key) != 16:
+        raise ValueError(f"the hash key must be 16 bytes, not {0 if key is None else len(key)}")
+    for i in range(8):
+        words.k0 |= <uint64_t><unsigned char>key[i] << (8 * i)
+        words.k1 |= <uint64_t><unsigned char>key[i + 8] << (8 * i)
+    return words
+
+
+cdef uint64_t keyed(const fc_hash_key *key, const char *p, size_t n) noexcept nogil:
+    return fc_hash(key, p, n)
+
+
+cdef uint32_t crc(uint32_t value, const char *p, size_t n) noexcept nogil:
+    return fc_crc32c(value, p, n)
+
+
+def random_key():
+    """Return a secure random 16-byte hash key, for tables whose keys come from untrusted input."""
+    return os.urandom(16)
+
+
+def siphash13(data, bytes key not None=bytes(16)):
+    """Return the 64-bit SipHash-1-3 of a bytes-like object. CPython uses the same function to hash bytes.
+
+    With a secret `key` from `random_key()`, the hash resists hash-flooding attacks.
+
+    Raises:
+        ValueError: `key` is not 16 bytes long.
+    """
+    cdef fc_hash_key words = key_of(key)
+    cdef Py_buffer view
+    PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
+    cdef uint64_t found = fc_hash(&words, view.buf, view.len)
+    PyBuffer_Release(&view)
+    return found
+
+
+# An alias for callers that need a keyed 64-bit hash but no specific algorithm.
+hash64 = siphash13
+
+
+def crc32c(data, uint32_t value=0):
+    """Return the CRC-32C (Castagnoli, RFC 3720) of a bytes-like object, continuing from the checksum `value`."""
+    cdef Py_buffer view
+    PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
+    if view.len < NOGIL_MIN_BYTES:
+        value = fc_crc32c(value, view.buf, view.len)
+    else:
+        with nogil:
+            value = fc_crc32c(value, view.buf, view.len)
+    PyBuffer_Release(&view)
+    return value
+
+
+def crc32c_mask(uint32_t value):
+    """Return a reversibly scrambled form of a CRC for storage, as LevelDB does. `crc32c_unmask` reverses it.
+
+    Stored CRCs are masked because a CRC is weak over data that itself contains plain CRCs.
+    """
+    return fc_crc32c_mask(value)
+
+
+def crc32c_unmask(uint32_t value):
+    """Recover the original checksum from the result of `crc32c_mask`."""
+    return fc_crc32c_unmask(value)
+
+
+def crc16(data, uint16_t value=0):
+    """Return the CRC-16/XMODEM of a bytes-like object, continuing from the checksum `value`."""
+    cdef Py_buffer view
+    PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
+    value = fc_crc16(value, view.buf, view.len)
+    PyBuffer_Release(&view)
+    return value
+
+
+def crc16_slot(key):
+    """Return the Redis Cluster hash slot of `key`, from 0 to 16383.
+
+    If the key has a non-empty hash tag (the bytes between the first '{' and the next '}'), only the tag is hashed.
+    """
+    cdef Py_ssize_t n
+    cdef const char *p
+    if isinstance(key, bytes):
+        return fc_crc16_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+    if isinstance(key, str):
+        p = PyUnicode_AsUTF8AndSize(key, &n)
+        return fc_crc16_slot(p, n)
+    return crc16_slot(bytes(memoryview(key)))
+
+
+def jump_hash(key, buckets):
+    """Map an int to a bucket in `range(buckets)` with jump consistent hashing (Lamping and Veach 2014).
+
+    Args:
+        key: Only the low 64 bits are used. For bytes, pass `hash64(data)` or use the Jump class.
+        buckets: Number of buckets, from 1 to 2**31.
+    """
+    if not 1 <= buckets <= 1 << 31:
+        raise ValueError(f"buckets must be between 1 and {1 << 31}, not {buckets}")
+    return fc_jump(key & 0xFFFFFFFFFFFFFFFF, buckets)
