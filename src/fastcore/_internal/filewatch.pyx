@@ -12,6 +12,7 @@ import os
 
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport uint32_t
+from posix cimport unistd
 
 __all__ = ["DirectoryWatch"]
 
@@ -23,14 +24,9 @@ cdef extern from "<sys/inotify.h>" nogil:
     uint32_t IN_CLOSE_WRITE, IN_MOVED_TO, IN_MOVED_FROM, IN_CREATE, IN_DELETE, IN_ONLYDIR
     uint32_t IN_DELETE_SELF, IN_MOVE_SELF, IN_Q_OVERFLOW, IN_IGNORED
     struct inotify_event:
-        int wd
         uint32_t mask
         uint32_t len
         char name[0]
-
-cdef extern from "<unistd.h>" nogil:
-    ssize_t c_read "read"(int fd, void *data, size_t n)
-    int c_close "close"(int fd)
 
 
 cdef class DirectoryWatch:
@@ -67,7 +63,7 @@ cdef class DirectoryWatch:
 
     cpdef void close(self):
         if self.fd >= 0:
-            c_close(self.fd)
+            unistd.close(self.fd)
         self.fd = -1
 
     def read(self):
@@ -81,7 +77,7 @@ cdef class DirectoryWatch:
         cdef bint rescan = False
         names = set()
         while True:
-            n = c_read(self.fd, buffer, sizeof(buffer))
+            n = unistd.read(self.fd, buffer, sizeof(buffer))
             if n < 0 and errno == EINTR:
                 continue
             if n < 0 and errno != EAGAIN:

@@ -13,8 +13,8 @@ import os
 
 from libc.stddef cimport size_t
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport free, malloc
-from libc.string cimport memset
+from libc.stdio cimport snprintf
+from libc.stdlib cimport calloc, free
 
 from fastcore.disk import Disk as open_disk
 
@@ -40,10 +40,6 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_keyspace_command_fn command, void *owner)
     uint64_t fc_kv_snapshot_offset(const fc_kv_snapshot *c)
     void fc_kv_snapshot_close(fc_kv_snapshot *c)
-
-
-cdef extern from "stdio.h" nogil:
-    int snprintf(char *to, size_t n, const char *format, ...)
 
 
 ctypedef struct Part:  # The commands for one node.
@@ -97,11 +93,10 @@ cdef class SnapshotReader:
         if len(node_of_slot) != FC_CRC16_SLOTS:
             raise ValueError(f"node_of_slot must have {FC_CRC16_SLOTS} bytes, not {len(node_of_slot)}")
         cdef fc_kv_snapshot *c = self.use()
-        cdef Parts *parts = <Parts *>malloc(sizeof(Parts))
+        cdef Parts *parts = <Parts *>calloc(1, sizeof(Parts))
         cdef int more, i, count = max(node_of_slot) + 1
         if parts == NULL:
             raise MemoryError
-        memset(parts, 0, sizeof(Parts))
         parts.node_of_slot = node_of_slot
         for i in range(count):
             fc_grow_init(&parts.all[i].requests, <size_t>1 << 40)

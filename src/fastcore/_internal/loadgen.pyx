@@ -14,8 +14,9 @@ import time
 from urllib.parse import urlsplit
 
 cimport cython
+from cpython.exc cimport PyErr_CheckSignals
 from libc.errno cimport errno
-from libc.stdint cimport UINT64_MAX, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore.http import LocalProtocolError, ProtocolError, RequestParser
 
@@ -35,7 +36,6 @@ cdef extern from "fc/base/hist.h" nogil:
     ctypedef struct fc_hist_layout:
         pass
     enum:
-        FC_HIST_COUNT
         FC_HIST_SUM
     uint64_t fc_hist_quantile(fc_hist_layout l, const uint64_t *cells, double q)
 
@@ -112,10 +112,6 @@ cdef extern from "fc/loadgen/loadgen.h" nogil:
     bint fc_load_run(fc_load *load, uint64_t slice_ns)
     void fc_load_stop(fc_load *load)
     fc_load_status fc_load_status_now(const fc_load *load)
-
-
-cdef extern from "Python.h":
-    int PyErr_CheckSignals() except -1
 
 
 SLICE = 0.1  # Seconds between checks for signals and progress reports.
@@ -202,7 +198,6 @@ cdef class Generator:
 
     cdef fc_load *load
     cdef readonly object url, options
-    cdef double rate
     cdef bint interrupted
 
     def __cinit__(self, str url not None, *, uint32_t connections=64, duration=None, requests=None, rate=None,
@@ -259,7 +254,6 @@ cdef class Generator:
         if self.load is NULL:
             raise OSError(errno, os.strerror(errno))
         self.url = url
-        self.rate = o.rate
         self.options = {
             "address": f"{address[0]}:{address[1]}", "connections": connections, "duration": duration,
             "requests": requests, "rate": rate, "keepalive": bool(keepalive), "pipeline": pipeline, "method": method,

@@ -48,15 +48,15 @@ CATEGORIES = {
     sre.CATEGORY_NOT_WORD: ALL - WORDS,
 }
 
-# Regex features that the matcher does not support, each with the start of its error message. CPython's parse tree has
-# no offsets, so the error position is found by scanning the pattern with TOKEN.
+# Unsupported regex features, each with the start of its error message and the group of TOKEN that matches its syntax.
+# CPython's parse tree has no offsets, so the error position is found by scanning the pattern with TOKEN.
 UNSUPPORTED = {
-    sre.GROUPREF: "backreferences are",
-    sre.GROUPREF_EXISTS: "conditional groups are",
-    sre.ASSERT: "lookaround is",
-    sre.ASSERT_NOT: "lookaround is",
-    sre.ATOMIC_GROUP: "atomic groups are",
-    sre.POSSESSIVE_REPEAT: "possessive quantifiers are",
+    sre.GROUPREF: ("backreferences are", "ref"),
+    sre.GROUPREF_EXISTS: ("conditional groups are", "cond"),
+    sre.ASSERT: ("lookaround is", "look"),
+    sre.ASSERT_NOT: ("lookaround is", "look"),
+    sre.ATOMIC_GROUP: ("atomic groups are", "atomic"),
+    sre.POSSESSIVE_REPEAT: ("possessive quantifiers are", "possessive"),
 }
 # Matches one token of a pattern: an escape, a character class, a group opener, a possessive quantifier or a byte.
 TOKEN = re.compile(
@@ -64,14 +64,6 @@ TOKEN = re.compile(
     rb"|(?P<possessive>(?:[*+?]|\{\d*,?\d*\})\+)|.",
     re.DOTALL,
 )
-TOKEN_OF = {
-    sre.GROUPREF: "ref",
-    sre.GROUPREF_EXISTS: "cond",
-    sre.ASSERT: "look",
-    sre.ASSERT_NOT: "look",
-    sre.ATOMIC_GROUP: "atomic",
-    sre.POSSESSIVE_REPEAT: "possessive",
-}
 
 
 class RegexError(ValueError):
@@ -192,8 +184,9 @@ class _Compiler:
         self.insts[at] = (op, arg, first, second)
 
     def unsupported_error(self, op: Any) -> RegexError:
-        positions = (m.start() for m in TOKEN.finditer(self.pattern.encode("ascii")) if m.lastgroup == TOKEN_OF.get(op))
-        return RegexError(f"{UNSUPPORTED.get(op, f'{op} is')} not supported", self.pattern, next(positions, None))
+        feature, group = UNSUPPORTED.get(op, (f"{op} is", None))
+        positions = (m.start() for m in TOKEN.finditer(self.pattern.encode("ascii")) if m.lastgroup == group)
+        return RegexError(f"{feature} not supported", self.pattern, next(positions, None))
 
     def tree(self, items: Any, flags: int) -> None:
         for op, value in items:

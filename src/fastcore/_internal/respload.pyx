@@ -8,6 +8,7 @@ import os
 import socket
 import time
 
+from cpython.exc cimport PyErr_CheckSignals
 from libc.errno cimport errno
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -89,10 +90,6 @@ cdef extern from "fc/loadgen/respload.h" nogil:
     bint fc_respload_run(fc_respload *load, uint64_t slice_ns)
     void fc_respload_stop(fc_respload *load)
     fc_respload_status fc_respload_status_now(const fc_respload *load)
-
-
-cdef extern from "Python.h":
-    int PyErr_CheckSignals() except -1
 
 
 SLICE = 0.1  # Seconds between checks for signals and progress reports.

@@ -5,7 +5,9 @@ from fastcore.hashing cimport fc_hash_key
 from fastcore._internal.pikevm cimport fc_slice
 from fastcore.proxy.limits cimport fc_quota_queue, fc_route_limits
 from fastcore.reactor cimport fc_loop
-from fastcore.proxy.resilience cimport fc_health_cell, fc_health_settings, fc_health_table, fc_status_set, fc_upstream_health
+from fastcore.proxy.resilience cimport (
+    fc_health_cell, fc_health_settings, fc_health_table, fc_status_set, fc_upstream_health,
+)
 from fastcore.proxy.router cimport fc_router, fc_router_scratch
 from fastcore.sharedcache cimport fc_cache
 from fastcore.proxy.spans cimport fc_records
@@ -77,7 +79,8 @@ cdef extern from "fc/proxy/upstream.h" nogil:
     void fc_upstream_free(fc_upstream *u)
     int fc_upstream_adapt(fc_upstream *u, const fc_adaptive_options *options)
     int fc_upstream_set_endpoints(fc_upstream *u, const fc_endpoint_spec *specs, uint32_t n)
-    int fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table, uint32_t pid)
+    int fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table,
+                                 uint32_t pid)
     void fc_upstream_touch(fc_upstream *u)
 
 
@@ -356,9 +359,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         bint has_cors
         void (*release)(fc_route_table *table) noexcept
     ctypedef enum fc_proxy_cell:
-        FC_CELL_BYTES_IN
         FC_CELL_HOOKS
-        FC_CELL_COUNT
     ctypedef struct fc_proxy_metrics:
         uint64_t *row
         uint32_t *cell

@@ -356,10 +356,11 @@ cdef class Proxy:
     cdef QuotaQueue quotas
 
     def __init__(self, Reactor reactor, *, name="fastcore", trusted=(), x_forwarded=True, forwarded=False,
-                 underscores_in_headers=False,
-                 hops_max=10, log_sample=1.0, log_subject=False, lenient=0, header_bytes=32768, headers=100, url_bytes=8192, body_bytes=0,
-                 body_rate_min=0, requests_per_connection=0, connections=65536, buffer_bytes=131072, header_timeout=10.0,
-                 idle_timeout=75.0, body_timeout=30.0, write_timeout=30.0, drain_idle=1.0, http2=None, compressions=1000):
+                 underscores_in_headers=False, hops_max=10, log_sample=1.0, log_subject=False, lenient=0,
+                 header_bytes=32768, headers=100, url_bytes=8192, body_bytes=0, body_rate_min=0,
+                 requests_per_connection=0, connections=65536, buffer_bytes=131072, header_timeout=10.0,
+                 idle_timeout=75.0, body_timeout=30.0, write_timeout=30.0, drain_idle=1.0, http2=None,
+                 compressions=1000):
         cdef fc_proxy_settings settings
         cdef bytes name_bytes = name.encode("ascii"), text
         cdef fc_net *nets
@@ -408,7 +409,8 @@ cdef class Proxy:
             settings.trusted = nets
             settings.trusted_len = len(trusted)
             self.handle = <fc_proxy *>calloc(1, sizeof(fc_proxy))
-            if self.handle is NULL or fc_proxy_init(self.handle, reactor.loop, &settings, int.from_bytes(os.urandom(8), "little")) < 0:
+            seed = int.from_bytes(os.urandom(8), "little")
+            if self.handle is NULL or fc_proxy_init(self.handle, reactor.loop, &settings, seed) < 0:
                 raise MemoryError
         finally:
             PyMem_Free(nets)
@@ -598,12 +600,9 @@ cdef class Proxy:
             ValueError: `text` is malformed or too long.
         """
         cdef bytes data = text.encode()
-        cdef fc_slice s
         if self.cache is None or self.handle is NULL:
             raise RuntimeError("purge_cache requires an open proxy on which use_cache was called")
-        s.p = PyBytes_AS_STRING(data)
-        s.n = PyBytes_GET_SIZE(data)
-        if not fc_proxy_purge(self.handle, <fc_purge><int>PURGE_KINDS[kind], s, soft):
+        if not fc_proxy_purge(self.handle, <fc_purge><int>PURGE_KINDS[kind], fc_slice(data, len(data)), soft):
             raise ValueError(f"cannot purge {kind} {text[:200]!r}: a URL must look like https://example.com/path and "
                              "have at most 8192 bytes, a prefix must also end with /, and a tag must not be blank")
 
@@ -625,7 +624,8 @@ cdef class Proxy:
         self.handle.tracing.sample = UINT64_MAX if sample == 1 else <uint64_t>(sample * 18446744073709551616.0)
         self.handle.tracing.spans = &queue.q if queue is not None else NULL
 
-    def set_routes(self, Router router, routes, Limits limits=None, *, identity_headers=(), secret_parameters=(), maybe_yield=None):
+    def set_routes(self, Router router, routes, Limits limits=None, *, identity_headers=(), secret_parameters=(),
+                   maybe_yield=None):
         """Activate a new route table.
 
         Requests in flight finish on the old table. The first `sweep` after that frees it and its unused upstreams.

@@ -2,10 +2,12 @@
 
 # The possible results of authenticating a request, in the order of the C enum fc_auth_reason. They are also the values
 # of the `reason` label in metrics.
-REASONS = ("ok", "missing", "malformed", "algorithm", "unknown_key", "signature", "critical", "issuer", "audience", "expired",
-           "early", "claim", "unknown", "inactive", "revoked", "scope", "unavailable", "busy")
+REASONS = ("ok", "missing", "malformed", "algorithm", "unknown_key", "signature", "critical", "issuer", "audience",
+           "expired", "early", "claim", "unknown", "inactive", "revoked", "scope", "unavailable", "busy")
 
-SOURCES = {"bearer": FC_AUTH_BEARER, "header": FC_AUTH_HEADER, "query": FC_AUTH_QUERY, "certificate": FC_AUTH_CERTIFICATE}
+SOURCES = {
+    "bearer": FC_AUTH_BEARER, "header": FC_AUTH_HEADER, "query": FC_AUTH_QUERY, "certificate": FC_AUTH_CERTIFICATE,
+}
 
 
 @dataclass(frozen=True)
@@ -65,7 +67,8 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
             f"upstream (`fields`) must total at most {FC_AUTH_RESULT_MAX - sizeof(v)} bytes, not "
             f"{len(subject) + len(fields)}"
         )
-    if fields and (not fields.endswith(b"\r\n") or any(b < 32 or b == 127 for line in fields.removesuffix(b"\r\n").split(b"\r\n") for b in line)):
+    lines = fields.removesuffix(b"\r\n").split(b"\r\n")
+    if fields and (not fields.endswith(b"\r\n") or any(b < 32 or b == 127 for line in lines for b in line)):
         raise ValueError("fields must be header lines that end with CRLF and contain no control characters")
     v.reason = REASONS.index(reason)
     v.expires_s = max(0, int(expires))
@@ -114,7 +117,8 @@ cdef class Authenticator:
         self.reactor, self.verified, self.refused, self.wake = reactor, verified, refused, wake
         self.owned = <owned_auth *>calloc(1, sizeof(owned_auth))
         if self.owned is NULL or fc_auth_init(&self.owned.auth, reactor.loop, &verified.c, &refused.c,
-                                              <const fc_hash_key *>&verified.c.options.key, _count(pending, "pending")) < 0:
+                                              <const fc_hash_key *>&verified.c.options.key,
+                                              _count(pending, "pending")) < 0:
             raise MemoryError
         self.owned.owner = <PyObject *>self
         self.owned.auth.wake = _wake_authenticator
@@ -148,8 +152,8 @@ cdef class Authenticator:
                 f"the auth cache key must have {FC_AUTH_KEY_BYTES} bytes, not {len(key)}; pass the key that "
                 "take() returned"
             )
-        return fc_auth_complete(&self.owned.auth, <const unsigned char *>PyBytes_AS_STRING(key), PyBytes_AS_STRING(result),
-                              PyBytes_GET_SIZE(result))
+        return fc_auth_complete(&self.owned.auth, <const unsigned char *>PyBytes_AS_STRING(key),
+                                PyBytes_AS_STRING(result), PyBytes_GET_SIZE(result))
 
     @property
     def waiting(self):
@@ -171,66 +175,3 @@ cdef class Authenticator:
                 counter = metrics.counter(f"{prefix}_auth_refused", "Requests refused by authentication", reason=reason)
                 self.owned.auth.cell[<uint32_t>FC_AUTH_CELL_REFUSED + i] = counter.cell
         return 0
-
-
-cdef class _Credentials:
-    """Owns the C structs for the auth providers and requirements of one route table."""
-
-    cdef list references
-    cdef dict indexes      # Maps a Credential to its index in `providers`.
-    cdef fc_auth_provider *providers
-    cdef fc_route_auth *routes
-    cdef const fc_auth_provider **order
-    cdef uint32_t order_used, routes_used
-
-    def __dealloc__(self):
-        PyMem_Free(self.providers)
-        PyMem_Free(self.routes)
-        PyMem_Free(self.order)
-
-    cdef fc_slice slice(self, str text):
-        cdef bytes data = text.encode("ascii")
-        cdef fc_slice s
-        self.references.append(data)
-        s.p = PyBytes_AS_STRING(data)
-        s.n = PyBytes_GET_SIZE(data)
-        return s
-
-    cdef int prepare(self, list specs) except -1:
-        """Allocate the C arrays for the auth settings of the routes in `specs`, and fill in the providers.
-
-        The arrays are never resized, because C code keeps pointers into them.
-        """
-        cdef uint32_t i, route_count = sum(spec.auth is not None for spec in specs)
-        self.references = []
-        distinct = list(dict.fromkeys(c for spec in specs if spec.auth is not None for c in spec.auth.credentials))
-        self.indexes = {credential: index for index, credential in enumerate(distinct)}
-        self.providers = <fc_auth_provider *>PyMem_Calloc(len(distinct) + 1, sizeof(fc_auth_provider))
-        self.routes = <fc_route_auth *>PyMem_Calloc(route_count + 1, sizeof(fc_route_auth))
-        credential_count = sum(len(spec.auth.credentials) for spec in specs if spec.auth is not None)
-        self.order = <const fc_auth_provider **>PyMem_Calloc(credential_count + 1, sizeof(fc_auth_provider *))
-        if self.providers is NULL or self.routes is NULL or self.order is NULL:
-            raise MemoryError
-        for i, credential in enumerate(distinct):
-            if len(credential.fingerprint) != 16:
-                raise ValueError(f"Credential.fingerprint must have 16 bytes, not {len(credential.fingerprint)}")
-            self.providers[i].id = credential.id
-            memcpy(self.providers[i].fingerprint, PyBytes_AS_STRING(credential.fingerprint), 16)
-            self.providers[i].source = <fc_auth_source><int>SOURCES[credential.source]
-            self.providers[i].name = self.slice(credential.name)
-            self.providers[i].forward = credential.forward
-        self.order_used = self.routes_used = 0
-        return 0
-
-    cdef const fc_route_auth *route(self, object spec) except NULL:
-        cdef fc_route_auth *r = &self.routes[self.routes_used]
-        self.routes_used += 1
-        r.providers = &self.order[self.order_used]
-        r.providers_len = len(spec.credentials)
-        for credential in spec.credentials:
-            self.order[self.order_used] = &self.providers[<uint32_t>self.indexes[credential]]
-            self.order_used += 1
-        r.required = spec.required
-        r.scopes = spec.scopes
-        r.scope_text = self.slice(spec.scope_text)
-        return r

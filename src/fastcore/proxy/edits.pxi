@@ -71,14 +71,16 @@ class FixedResponse:
 
 @cython.final
 cdef class _Policies:
-    """Builds and owns the C structs for the transforms and policies of one route table."""
+    """Owns the memory of one route table, and builds the C structs for its transforms and policies."""
 
     cdef list references
     cdef list blocks  # Addresses of the allocations, as integers.
+    cdef dict providers  # Maps each Credential to the address of its fc_auth_provider, which routes share.
 
     def __cinit__(self):
         self.references = []
         self.blocks = []
+        self.providers = {}
 
     def __dealloc__(self):
         for block in self.blocks or ():
@@ -92,11 +94,8 @@ cdef class _Policies:
         return p
 
     cdef fc_slice bytes_of(self, bytes data):
-        cdef fc_slice s
         self.references.append(data)
-        s.p = PyBytes_AS_STRING(data)
-        s.n = PyBytes_GET_SIZE(data)
-        return s
+        return fc_slice(data, len(data))
 
     cdef fc_slice slice(self, str text):
         if any(c in "\r\n\0" for c in text):
@@ -166,6 +165,37 @@ cdef class _Policies:
         cors.expose = self.slice(", ".join(spec.expose))
         cors.max_age_s = _count(spec.max_age, "max_age")
         return cors
+
+    cdef const fc_auth_provider *provider(self, object credential) except NULL:
+        cdef fc_auth_provider *provider
+        if credential in self.providers:
+            return <const fc_auth_provider *><size_t>self.providers[credential]
+        if len(credential.fingerprint) != 16:
+            raise ValueError(f"Credential.fingerprint must have 16 bytes, not {len(credential.fingerprint)}")
+        provider = <fc_auth_provider *>self.allocate(sizeof(fc_auth_provider))
+        provider.id = credential.id
+        memcpy(provider.fingerprint, PyBytes_AS_STRING(credential.fingerprint), 16)
+        provider.source = <fc_auth_source><int>SOURCES[credential.source]
+        provider.name = self.bytes_of(credential.name.encode("ascii"))
+        provider.forward = credential.forward
+        self.providers[credential] = <size_t>provider
+        return provider
+
+    cdef const fc_route_auth *auth(self, object spec) except? NULL:
+        cdef fc_route_auth *auth
+        cdef const fc_auth_provider **providers
+        if spec is None:
+            return NULL
+        auth = <fc_route_auth *>self.allocate(sizeof(fc_route_auth))
+        providers = <const fc_auth_provider **>self.allocate(len(spec.credentials) * sizeof(fc_auth_provider *))
+        for i, credential in enumerate(spec.credentials):
+            providers[i] = self.provider(credential)
+        auth.providers = providers
+        auth.providers_len = len(spec.credentials)
+        auth.required = spec.required
+        auth.scopes = spec.scopes
+        auth.scope_text = self.bytes_of(spec.scope_text.encode("ascii"))
+        return auth
 
     cdef const fc_route_hooks *hooks(self, object spec) except? NULL:
         cdef fc_route_hooks *hooks

@@ -53,16 +53,13 @@ cdef class HookCall:
             self._complete(FC_HOOK_FAILED, b"", b"")
 
     cdef int _complete(self, fc_hook_result result, bytes head, bytes body) except -1:
-        cdef fc_slice h, b
         cdef fc_hook_call *call = self.call
         if call is NULL:
             raise RuntimeError(
                 "the hook call has already been completed; call only one of proceed, change, respond and fail"
             )
         self.call = NULL
-        h.p, h.n = PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head)
-        b.p, b.n = PyBytes_AS_STRING(body), PyBytes_GET_SIZE(body)
-        fc_hooks_complete(call, result, h, b)
+        fc_hooks_complete(call, result, fc_slice(head, len(head)), fc_slice(body, len(body)))
         return 0
 
     def proceed(self):

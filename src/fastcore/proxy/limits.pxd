@@ -21,7 +21,6 @@ cdef extern from "fc/base/addr.h" nogil:
 cdef extern from "fc/shm/inflight.h" nogil:
     enum:
         FC_INFLIGHT_WAYS
-        FC_INFLIGHT_BUCKETS
         FC_INFLIGHT_VERSION
         FC_INFLIGHT_EBUSY
     ctypedef struct fc_inflight:

@@ -9,6 +9,7 @@ its state when it is recreated on the same region, as in a reload. Changing its 
 
 import hashlib
 import os
+import re
 import struct
 from dataclasses import dataclass
 
@@ -42,8 +43,8 @@ from fastcore.limiter.quota import Quota
 from fastcore.shm import RegionError
 
 __all__ = [
-    "CONCURRENT_MAX", "CAPACITY", "CAPACITY_MAX", "LIMITS_MAX", "PARTS_MAX", "SHARED_RATE_MAX", "SOURCES", "Limit", "Limits",
-    "QuotaRequest", "QuotaQueue",
+    "CONCURRENT_MAX", "CAPACITY", "CAPACITY_MAX", "LIMITS_MAX", "PARTS_MAX", "SHARED_RATE_MAX", "SOURCES", "Limit",
+    "Limits", "QuotaRequest", "QuotaQueue",
 ]
 
 cdef extern from "fc/base/clock.h" nogil:
@@ -78,7 +79,9 @@ cdef dict BY = {
     "cookie": FC_LIMIT_COOKIE,
 }
 
-cdef dict FALLBACKS = {"local": FC_LIMIT_FALLBACK_LOCAL, "admit": FC_LIMIT_FALLBACK_ADMIT, "refuse": FC_LIMIT_FALLBACK_REJECT}
+cdef dict FALLBACKS = {
+    "local": FC_LIMIT_FALLBACK_LOCAL, "admit": FC_LIMIT_FALLBACK_ADMIT, "refuse": FC_LIMIT_FALLBACK_REJECT,
+}
 
 OUTCOMES = ("admitted", "refused", "dry_run")
 
@@ -124,8 +127,12 @@ class Limit:
 
         It omits the value of `max_concurrent`, so requests in flight stay counted when that value changes.
         """
-        quota = "at once" if self.max_concurrent else Quota(self.rate, self.period, self.burst).as_ratio() + (self.burst,)
-        return repr((self.name, self.by, self.ipv4_prefix, self.ipv6_prefix, quota) + ((self.lease,) if self.shared else ()))
+        if self.max_concurrent:
+            quota = "at once"
+        else:
+            quota = Quota(self.rate, self.period, self.burst).as_ratio() + (self.burst,)
+        lease = (self.lease,) if self.shared else ()
+        return repr((self.name, self.by, self.ipv4_prefix, self.ipv6_prefix, quota) + lease)
 
     def quota_and_lease(self):
         """Return (quota to enforce, lease duration in nanoseconds).
@@ -245,7 +252,8 @@ cdef class QuotaRequest:
 
     cdef void record_debt(self, uint64_t now, uint64_t debt) noexcept:
         cdef uint64_t tat = now + debt
-        fc_limiter_update(&self.queue.held.rates[1 if self.reject_when_full else 0], self.fingerprint, now, _later, &tat)
+        fc_limiter_update(&self.queue.held.rates[1 if self.reject_when_full else 0], self.fingerprint, now,
+                          _later, &tat)
 
 
 cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
@@ -400,7 +408,8 @@ cdef class Limits:
         RegionError: The region is full, or its tables have an incompatible layout.
     """
 
-    def __init__(self, Region region not None, specs, *, uint64_t capacity=CAPACITY, Metrics metrics=None, str prefix=""):
+    def __init__(self, Region region not None, specs, *, uint64_t capacity=CAPACITY, Metrics metrics=None,
+                 str prefix=""):
         self.region = region
         self.specs = tuple(specs)
         self.indexes, self.routes, self.references = {}, {}, []
@@ -445,16 +454,13 @@ cdef class Limits:
 
     cdef fc_slice slice(self, str text):
         cdef bytes data = text.encode("ascii")
-        cdef fc_slice s
         self.references.append(data)
-        s.p = PyBytes_AS_STRING(data)
-        s.n = PyBytes_GET_SIZE(data)
-        return s
+        return fc_slice(data, len(data))
 
     cdef int _fill(self, fc_limit *limit, object spec) except -1:
         cdef bytes scope = spec.scope().encode()
         cdef uint32_t i
-        if len(spec.name) > FC_LIMIT_NAME_MAX or not spec.name.replace("_", "a").replace("-", "a").replace(".", "a").isalnum():
+        if len(spec.name) > FC_LIMIT_NAME_MAX or not re.fullmatch(r"[\w.-]+", spec.name):
             raise ValueError(
                 f"invalid limit name {spec.name!r}: it must have 1 to {FC_LIMIT_NAME_MAX} characters from A-Z "
                 "a-z 0-9 _ - ."

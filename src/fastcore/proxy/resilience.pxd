@@ -48,7 +48,8 @@ cdef extern from "fc/proxy/health.h" nogil:
     uint32_t fc_leader_pid(uint64_t word)
     uint64_t fc_health_size(uint32_t cells)
     int fc_health_open(fc_health_table *t, void *base, uint64_t size, uint32_t cells)
-    fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now_ms, bint passed)
+    fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now_ms,
+                                          bint passed)
     bint fc_health_acquire_leader(fc_health_cell *cell, uint32_t pid, uint64_t now_ms)
     void fc_health_resign(fc_health_cell *cell, uint32_t pid)
 

@@ -2,13 +2,13 @@ from libc.stddef cimport size_t
 from libc.stdint cimport int32_t, uint32_t, uint64_t
 
 from fastcore.hashing cimport fc_hash_key
+from fastcore._internal.cbase cimport fc_span
 from fastcore._internal.pikevm cimport fc_slice
 
 
 cdef extern from "fc/proxy/path.h" nogil:
     ctypedef enum fc_path_result:
         FC_PATH_SAME
-        FC_PATH_TOO_LONG
     const char *fc_path_error_text(fc_path_result result)
 
 
@@ -26,9 +26,6 @@ cdef extern from "fc/proto/http1.h" nogil:
         FC_METHOD_PATCH
         FC_METHOD_QUERY
         FC_METHOD_COUNT
-    ctypedef struct fc_span:
-        uint32_t off
-        uint32_t len
     ctypedef struct fc_http1_field:
         fc_span name
         fc_span value
@@ -37,8 +34,6 @@ cdef extern from "fc/proto/http1.h" nogil:
 
 cdef extern from "fc/proxy/router.h" nogil:
     enum:
-        FC_ROUTER_PARAMS_MAX
-        FC_ROUTER_METHODS_MAX
         FC_ROUTER_UNSET
     ctypedef enum fc_router_kind:
         FC_ROUTER_EXACT

@@ -7,8 +7,6 @@ from fastcore.shm cimport Region
 cdef extern from "fc/shm/records.h" nogil:
     enum:
         FC_RECORDS_SLOTS_MAX
-        FC_RECORDS_EVERSION
-        FC_RECORDS_ESIZE
         FC_RECORDS_EBUSY
     ctypedef struct fc_records:
         uint32_t slots, bytes

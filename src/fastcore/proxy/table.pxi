@@ -17,14 +17,7 @@ cdef class _Table:
     cdef list references
     # The proxy's list of route tables that can be freed. This table adds itself once no request uses it.
     cdef list retired
-    cdef fc_path_part **parts
-    cdef _Credentials credentials
     cdef _Policies policies
-    cdef fc_split *splits
-    cdef fc_split_branch *shares
-    cdef fc_mirror *mirrors
-    # Names of the headers to strip from requests, followed by those of query parameters to hide in logs.
-    cdef fc_slice *names
 
     def __cinit__(self):
         memset(&self.owned, 0, sizeof(owned_table))
@@ -32,48 +25,32 @@ cdef class _Table:
         self.table = &self.owned.table
 
     def __dealloc__(self):
-        cdef uint32_t i
-        if self.parts is not NULL:
-            for i in range(self.table.routes_len):
-                PyMem_Free(self.parts[i])
-            PyMem_Free(self.parts)
-        PyMem_Free(self.names)
-        PyMem_Free(self.splits)
-        PyMem_Free(self.shares)
-        PyMem_Free(self.mirrors)
-        PyMem_Free(self.table.routes)
         if self.table.router is not NULL:
             fc_router_unref(self.table.router)
 
     cdef fc_slice slice(self, str text):
-        cdef bytes data = text.encode()
-        cdef fc_slice s
-        self.references.append(data)
-        s.p = PyBytes_AS_STRING(data)
-        s.n = PyBytes_GET_SIZE(data)
-        return s
+        return self.policies.bytes_of(text.encode())
 
-    cdef int fill(self, Router router, list routes, list identity_headers, list secret, Proxy proxy, Limits limits, object maybe_yield) except -1:
-        cdef uint32_t i, n, matchable = len(routes)
+    cdef int fill(self, Router router, list routes, list identity_headers, list secret, Proxy proxy, Limits limits,
+                  object maybe_yield) except -1:
+        cdef uint32_t i, n, next_branch, next_mirror, matchable = len(routes)
         self.references = [limits]
         # Put all routes into one C array: first those that the router matches, then the branches of traffic splits, and
         # then the routes for mirrored requests.
         mirrored = [route.mirror.route for route in routes if route.mirror is not None]
         routes = routes + [share for route in routes if route.split is not None for _, share in route.split.shares]
-        first_mirror = len(routes)
+        next_branch, next_mirror = matchable, len(routes)
         routes = routes + mirrored
         n = len(routes)
         self.table.router = fc_router_ref(router.table)
         self.table.release = _release_table
-        self.table.routes = <fc_route *>PyMem_Calloc(n + 1, sizeof(fc_route))
-        self.parts = <fc_path_part **>PyMem_Calloc(n + 1, sizeof(fc_path_part *))
-        if self.table.routes is NULL or self.parts is NULL:
-            raise MemoryError
-        self.table.routes_len = n
-        self.credentials = _Credentials.__new__(_Credentials)
-        self.credentials.prepare(routes)
         self.policies = _Policies.__new__(_Policies)
-        self.fill_names(identity_headers, secret)
+        self.table.routes = <fc_route *>self.policies.allocate((n + 1) * sizeof(fc_route))
+        self.table.routes_len = n
+        self.table.identity_headers = self.names(identity_headers)
+        self.table.identity_headers_len = len(identity_headers)
+        self.table.secret_parameters = self.names(secret)
+        self.table.secret_parameters_len = len(secret)
         for i in range(n):
             self.route(i, routes[i])
             if limits is not None:
@@ -82,79 +59,58 @@ cdef class _Table:
                 proxy.register_route_metrics(&self.table.routes[i], routes[i].name, routes[i].upstream)
             if maybe_yield is not None:
                 maybe_yield()
-        self.split(routes[:first_mirror], matchable)
-        self.mirror(routes, matchable, first_mirror)
-        return 0
-
-    cdef int mirror(self, list routes, uint32_t matchable, uint32_t next) except -1:
-        cdef uint32_t i, m = 0
-        cdef fc_mirror *mirror
-        self.mirrors = <fc_mirror *>PyMem_Calloc(len(routes) - next + 1, sizeof(fc_mirror))
-        if self.mirrors is NULL:
-            raise MemoryError
         for i in range(matchable):
-            spec = routes[i].mirror
-            if spec is None:
-                continue
-            if spec.route.upstream is None or not 0 <= spec.percent <= 100:
-                raise ValueError(
-                    f"route {routes[i].name}: a mirror must have an upstream and a percentage between 0 and 100"
-                )
-            mirror = &self.mirrors[m]
-            mirror.route = &self.table.routes[next + m]
-            mirror.share = <uint64_t>(spec.percent / 100 * 4294967296.0)
-            mirror.max_concurrent = _count(spec.max_concurrent, "max_concurrent")
-            self.table.routes[i].mirror = mirror
-            m += 1
+            if routes[i].split is not None:
+                self.table.routes[i].split = self.split(routes[i], &self.table.routes[next_branch])
+                next_branch += len(routes[i].split.shares)
+            if routes[i].mirror is not None:
+                self.table.routes[i].mirror = self.mirror(routes[i], &self.table.routes[next_mirror])
+                next_mirror += 1
         return 0
 
-    cdef int split(self, list routes, uint32_t matchable) except -1:
-        cdef uint32_t i, k, s = 0, next = 0, splits = sum(route.split is not None for route in routes[:matchable])
-        cdef fc_split *split
-        self.splits = <fc_split *>PyMem_Calloc(splits + 1, sizeof(fc_split))
-        self.shares = <fc_split_branch *>PyMem_Calloc(len(routes) - matchable + 1, sizeof(fc_split_branch))
-        if self.splits is NULL or self.shares is NULL:
-            raise MemoryError
-        for i in range(matchable):
-            if routes[i].split is None:
-                continue
-            split = &self.splits[s]
-            s += 1
-            split.on = <fc_split_on><int>SPLIT_ON[routes[i].split.on[0]]
-            if len(routes[i].split.on) > 1:
-                split.name = self.slice(routes[i].split.on[1])
-            split.shares = &self.shares[next]
-            for weight, share in routes[i].split.shares:
-                if share.split is not None or share.upstream is None:
-                    raise ValueError(
-                        f"route {routes[i].name}: a split branch must have an upstream and must not contain another "
-                        "traffic split"
-                    )
-                self.shares[next].weight = _count(weight, "weight")
-                self.shares[next].route = &self.table.routes[matchable + next]
-                split.total += self.shares[next].weight
-                next += 1
-            if split.total == 0:
-                raise ValueError(f"route {routes[i].name}: at least one split weight must be positive")
-            self.table.routes[i].split = split
-        return 0
+    cdef fc_mirror *mirror(self, object route, fc_route *target) except NULL:
+        cdef fc_mirror *mirror = <fc_mirror *>self.policies.allocate(sizeof(fc_mirror))
+        spec = route.mirror
+        if spec.route.upstream is None or not 0 <= spec.percent <= 100:
+            raise ValueError(f"route {route.name}: a mirror must have an upstream and a percentage between 0 and 100")
+        mirror.route = target
+        mirror.share = <uint64_t>(spec.percent / 100 * 4294967296.0)
+        mirror.max_concurrent = _count(spec.max_concurrent, "max_concurrent")
+        return mirror
 
-    cdef int fill_names(self, list identity_headers, list secret) except -1:
+    cdef fc_split *split(self, object route, fc_route *targets) except NULL:
+        cdef fc_split *split = <fc_split *>self.policies.allocate(sizeof(fc_split))
+        cdef fc_split_branch *branches
         cdef uint32_t i
-        self.names = <fc_slice *>PyMem_Calloc(len(identity_headers) + len(secret) + 1, sizeof(fc_slice))
-        if self.names is NULL:
-            raise MemoryError
-        for i, name in enumerate(identity_headers + secret):
-            self.names[i] = self.slice(name)
-        self.table.identity_headers = self.names
-        self.table.identity_headers_len = len(identity_headers)
-        self.table.secret_parameters = self.names + len(identity_headers)
-        self.table.secret_parameters_len = len(secret)
-        return 0
+        spec = route.split
+        split.on = <fc_split_on><int>SPLIT_ON[spec.on[0]]
+        if len(spec.on) > 1:
+            split.name = self.slice(spec.on[1])
+        branches = <fc_split_branch *>self.policies.allocate(len(spec.shares) * sizeof(fc_split_branch))
+        for i, (weight, share) in enumerate(spec.shares):
+            if share.split is not None or share.upstream is None:
+                raise ValueError(
+                    f"route {route.name}: a split branch must have an upstream and must not contain another "
+                    "traffic split"
+                )
+            branches[i].weight = _count(weight, "weight")
+            branches[i].route = &targets[i]
+            split.total += branches[i].weight
+        if split.total == 0:
+            raise ValueError(f"route {route.name}: at least one split weight must be positive")
+        split.shares = branches
+        return split
+
+    cdef fc_slice *names(self, list names) except NULL:
+        cdef fc_slice *slices = <fc_slice *>self.policies.allocate(len(names) * sizeof(fc_slice))
+        for i, name in enumerate(names):
+            slices[i] = self.slice(name)
+        return slices
 
     cdef int route(self, uint32_t i, object spec) except -1:
         cdef fc_route *r = &self.table.routes[i]
         cdef Upstream upstream = spec.upstream
+        cdef fc_path_part *parts
         cdef uint32_t k
         r.name = self.slice(spec.name)
         if (upstream is not None) + (spec.fixed is not None) + (spec.split is not None) != 1:
@@ -176,20 +132,18 @@ cdef class _Table:
             )
         self.table.has_cors |= r.cors is not NULL
         if spec.path is not None:
-            self.parts[i] = <fc_path_part *>PyMem_Calloc(len(spec.path) + 1, sizeof(fc_path_part))
-            if self.parts[i] is NULL:
-                raise MemoryError
+            parts = <fc_path_part *>self.policies.allocate((len(spec.path) + 1) * sizeof(fc_path_part))
             for k, piece in enumerate(spec.path):
                 if isinstance(piece, Literal):
-                    self.parts[i][k].kind = FC_PART_LITERAL
-                    self.parts[i][k].text = self.slice(piece.text)
+                    parts[k].kind = FC_PART_LITERAL
+                    parts[k].text = self.slice(piece.text)
                 elif isinstance(piece, Parameter):
-                    self.parts[i][k].kind = FC_PART_PARAM
-                    self.parts[i][k].text = self.slice(piece.name)
+                    parts[k].kind = FC_PART_PARAM
+                    parts[k].text = self.slice(piece.name)
                 else:
-                    self.parts[i][k].kind = FC_PART_TAIL
-                    self.parts[i][k].text = self.slice(piece.prefix)
-            r.parts = self.parts[i]
+                    parts[k].kind = FC_PART_TAIL
+                    parts[k].text = self.slice(piece.prefix)
+            r.parts = parts
             r.parts_len = len(spec.path)
         if spec.host == "preserve":
             r.host_mode = FC_HOST_PRESERVE
@@ -213,8 +167,7 @@ cdef class _Table:
         fill_statuses(&r.retry.statuses, spec.retry.statuses)
         r.retry.any_method = spec.retry.any_method
         r.log = spec.log
-        if spec.auth is not None:
-            r.auth = self.credentials.route(spec.auth)
+        r.auth = self.policies.auth(spec.auth)
         return 0
 
 

@@ -90,8 +90,8 @@ cdef class Upstream:
                     text = host.encode("ascii")
                     failed = fc_py_sockaddr(&specs[i].addr, &specs[i].addr_len, text, port)
                 if failed:
-                    raise ValueError(f"{self.name}: {endpoint.address!r} is neither a numeric address with a port nor the "
-                                     "path of a unix socket")
+                    raise ValueError(f"{self.name}: {endpoint.address!r} is neither a numeric address with a port "
+                                     "nor the path of a unix socket")
                 specs[i].weight = endpoint.weight
                 text = endpoint.name().encode()[:107]
                 memcpy(specs[i].label, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
@@ -182,7 +182,8 @@ cdef class Upstream:
         for i in range(self.handle.endpoints_len):
             e = self.handle.endpoints[i]
             if <bytes>e.spec.label == label:
-                return probe_name(fc_health_record_probe(&self.handle.health.settings.probe, e.cell, self.now_ms(), passed))
+                state = fc_health_record_probe(&self.handle.health.settings.probe, e.cell, self.now_ms(), passed)
+                return probe_name(state)
         return None
 
     def adaptive(self):
