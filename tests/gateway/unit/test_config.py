@@ -44,7 +44,7 @@ def test_minimal_config_loads_with_defaults() -> None:
     assert settings.routes[0].upstream == "hello"
     assert settings.timeouts.header == 10_000
     assert settings.limits.header_bytes == 32 * 1024
-    assert str(loaded.position(("routes", 0, "upstream"))) == "g.yaml:7:17"
+    assert str(loaded.document.position(("routes", 0, "upstream"))) == "g.yaml:7:17"
 
 
 def test_empty_mapping_gives_the_defaults() -> None:

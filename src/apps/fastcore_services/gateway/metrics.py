@@ -173,40 +173,26 @@ class EngineMetrics:
                     self._endpoint_gauges[series] = self._gauge(key, labels)
                 self._endpoint_gauges[series].set(value)
         if (adaptive := engine.adaptive()) is not None:
-            self._publish_adaptive(engine, adaptive, published)
-        if engine.tracks_health:
-            self._publish_health(engine, is_leader, published)
-
-    def _publish_adaptive(self, engine: Upstream, stats: dict[str, int], published: set[tuple[str, str, str]]) -> None:
-        counter = self._metrics.counter(
-            f"{self._prefix}_upstream_shed",
-            "Requests shed by the adaptive concurrency limit",
-            upstream=engine.name,
-        )
-        counter.inc(self._delta(engine, "", "shed", stats["shed"]))
-        for key, text in ADAPTIVE_GAUGES.items():
-            series = (engine.name, "", key)
-            published.add(series)
-            gauge = self._endpoint_gauges[series] = self._metrics.gauge(
-                f"{self._prefix}_upstream_{key}", text, upstream=engine.name
-            )
-            gauge.set(stats[key])
-
-    def _publish_health(self, engine: Upstream, is_leader: bool, published: set[tuple[str, str, str]]) -> None:
-        health = engine.health()
-        for key, text in UPSTREAM_COUNTERS.items():
-            name = COUNTER_NAMES.get(key, key)
-            counter = self._metrics.counter(f"{self._prefix}_upstream_{name}", text, upstream=engine.name)
-            counter.inc(self._delta(engine, "", key, health[key]))
+            self._count_upstream(engine, "shed", "Requests shed by the adaptive concurrency limit", adaptive["shed"])
+            for key, text in ADAPTIVE_GAUGES.items():
+                self._upstream_gauge(engine, key, text, published).set(adaptive[key])
+        if health := engine.health():
+            for key, text in UPSTREAM_COUNTERS.items():
+                self._count_upstream(engine, key, text, health[key])
         if "breaker" in health:
-            series = (engine.name, "", "breaker_open")
-            published.add(series)
-            gauge = self._endpoint_gauges[series] = self._metrics.gauge(
-                f"{self._prefix}_upstream_breaker_open",
-                "1 while the upstream's breaker is not closed",
-                upstream=engine.name,
-            )
-            gauge.set(int(is_leader and health["breaker"] != "closed"))
+            text = "1 while the upstream's breaker is not closed"
+            is_open = health["breaker"] != "closed"
+            self._upstream_gauge(engine, "breaker_open", text, published).set(int(is_leader and is_open))
+
+    def _count_upstream(self, engine: Upstream, key: str, text: str, total: int) -> None:
+        name = f"{self._prefix}_upstream_{COUNTER_NAMES.get(key, key)}"
+        self._metrics.counter(name, text, upstream=engine.name).inc(self._delta(engine, "", key, total))
+
+    def _upstream_gauge(self, engine: Upstream, key: str, text: str, published: set[tuple[str, str, str]]) -> Gauge:
+        gauge = self._metrics.gauge(f"{self._prefix}_upstream_{key}", text, upstream=engine.name)
+        self._endpoint_gauges[engine.name, "", key] = gauge
+        published.add((engine.name, "", key))
+        return gauge
 
     def _counter(self, key: str, labels: dict[str, str]) -> Counter:
         series = (labels["upstream"], labels["endpoint"], key)

@@ -16,7 +16,7 @@ class GatewayApp(ServiceApp[Any]):
 
         super().__init__(
             ReloadablePlane(config_source, self._settings_changed),
-            lambda service: create_app(service.plane, service.reloader),
+            lambda service: create_app(service, service.reloader),
         )
 
     def _settings_changed(self) -> None:

@@ -76,15 +76,6 @@ class Tasks(ProcessSettings):
     """
     control: SocketAddress = Address("127.0.0.1", 7420)
     """Address of the control plane: health, metrics, queues."""
-    control_tls: Tls | None = None
-    """Serve the control plane over HTTPS."""
-    control_token: SecretStr | None = None
-    """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
-    `password` serves as the token for everything but monitoring."""
-    control_token_file: str | None = None
-    """File that contains `control_token`, such as a mounted secret."""
-    control_hosts: Annotated[tuple[str, ...], Listed] = ()
-    """Host names that the control plane accepts besides its own address and localhost. Prevents DNS rebinding."""
     audit_log: Annotated[str, Field(min_length=1)] = "-"
     """Where to record changes made through the control plane: `-` for the server log, `off`, or a file to append to.
     Each change is one line of JSON, written before the response is sent.

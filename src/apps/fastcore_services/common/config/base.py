@@ -1,12 +1,13 @@
 """The base class and field validators for the settings models of all services."""
 
 import ast
+import difflib
 import importlib.util
 import inspect
 import itertools
 import re
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Annotated, Any, ClassVar
 from urllib.parse import SplitResult, urlsplit
 
@@ -62,6 +63,12 @@ def _attribute_docstrings(model: type[BaseModel]) -> Iterator[tuple[str, str]]:
             case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(text))):
                 if name in model.model_fields:
                     yield name, inspect.cleandoc(text)
+
+
+def did_you_mean(word: str, known: Iterable[str]) -> str:
+    """Return an error message suffix that suggests the `known` word closest to `word`, or "" if none is close."""
+    close = difflib.get_close_matches(word, known, 1)
+    return f"; did you mean {close[0]}?" if close else ""
 
 
 def listed(value: Any) -> Any:
@@ -140,4 +147,7 @@ def _redis_url(value: SecretStr) -> SecretStr:
 Name = Annotated[str, AfterValidator(_plain_name)]
 FieldToken = Annotated[str, AfterValidator(field_token)]
 Listed = BeforeValidator(listed)
+AutoAsZero = BeforeValidator(lambda value: 0 if value == "auto" else value)
+TrueAsDefaults = BeforeValidator(lambda value: {} if value is True else value)
+BoolAsEnabled = BeforeValidator(lambda value: {"enabled": value} if isinstance(value, bool) else value)
 RedisUrl = Annotated[SecretStr, AfterValidator(_redis_url)]

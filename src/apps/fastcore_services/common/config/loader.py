@@ -17,8 +17,9 @@ from typing import Any, Generic, TypeVar, Union, get_args, get_origin
 from pydantic import BaseModel, ValidationError
 
 from fastcore_services.common.config import masking, yaml_source
+from fastcore_services.common.config.base import did_you_mean
 from fastcore_services.common.config.damage import find_damage
-from fastcore_services.common.config.yaml_source import Document, Path, Position, Problem, dotted
+from fastcore_services.common.config.yaml_source import Document, Path, Problem, dotted
 
 Model = TypeVar("Model", bound=BaseModel)
 
@@ -51,10 +52,6 @@ class Loaded(Generic[Model]):
         """Return a Problem for `path`, attributed to the file position, environment variable or flag that set it."""
         source = self._override(path)
         return Problem(path, message, None if source else self.document.position(path), source or self.document.file)
-
-    def position(self, path: Path) -> Position | None:
-        """Return the file position of the value at `path`, or of its nearest ancestor in the file."""
-        return self.document.position(path)
 
     def origin(self, path: Path) -> str:
         """Return the source of the value at `path`: a file position, an environment variable, a flag or "default"."""
@@ -229,8 +226,7 @@ def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
     names = list(known.model_fields) if known else []
     if known and (replacement := _renamed_keys(known).get(key)):
         return f"this key has been renamed to {replacement}"
-    close = difflib.get_close_matches(key, names, 1)
-    return f"unknown key; did you mean {close[0]}?" if close else f"unknown key (known here: {', '.join(names)})"
+    return "unknown key" + (did_you_mean(key, names) or f" (known here: {', '.join(names)})")
 
 
 def _format_error(kind: str, message: str, value: Any, context: Mapping[str, Any]) -> str:
@@ -261,21 +257,14 @@ def _format_error(kind: str, message: str, value: Any, context: Mapping[str, Any
             return f"the number of items must be at most {context['max_length']}"
         case "literal_error":
             choices = [word.strip("' ") for word in str(context["expected"]).replace(" or ", ",").split(",")]
-            close = difflib.get_close_matches(str(value), choices, 1)
-            return f"{value!r} is not one of {', '.join(choices)}" + (f"; did you mean {close[0]}?" if close else "")
+            return f"{value!r} is not one of {', '.join(choices)}{did_you_mean(str(value), choices)}"
     return message
 
 
 def describe_settings(loaded: Loaded[Any]) -> dict[str, Any]:
     """Return the effective settings as {dotted path: {value, origin}}, in model order and with secrets masked."""
-    out: dict[str, Any] = {}
-    if loaded.settings is None:
-        return out
-    plain = masking.dump(loaded.settings)
-    for path in _leaves(plain):
-        value = _value_at(plain, path)
-        out[dotted(path)] = {"value": value, "origin": loaded.origin(path)}
-    return out
+    plain = {} if loaded.settings is None else masking.dump(loaded.settings)
+    return {dotted(path): {"value": _value_at(plain, path), "origin": loaded.origin(path)} for path in _leaves(plain)}
 
 
 def _leaves(plain: Any, path: Path = ()) -> Iterator[Path]:

@@ -2,12 +2,16 @@
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Annotated, Any, Generic, TypeVar
+
+from pydantic import SecretStr
 
 from fastcore.logformat import LogFormat, LogLevel
-from fastcore_services.common.config.base import NULL_SECRET, Finding, Section
+from fastcore_services.common.config.base import NULL_SECRET, Finding, Listed, Section
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
 from fastcore_services.common.config.settings_file import read_settings, read_token
+from fastcore_services.common.config.tls import Tls
+from fastcore_services.common.config.units import SocketAddress
 from fastcore_services.common.config.yaml_source import Path, Problem
 
 
@@ -21,6 +25,17 @@ class ProcessSettings(Section):
     `console` on a terminal and `json` elsewhere."""
     pid_file: str | None = None
     """The file to which the master process writes its PID."""
+    control: SocketAddress
+    """Address of the control plane. Each service declares its own default."""
+    control_tls: Tls | None = None
+    """Serve the control plane over HTTPS."""
+    control_token: SecretStr | None = None
+    """Bearer token of the control plane; required when `control` is reachable from other machines. Without it, the
+    top-level `password` or `api_key`, in services that have one, serves as the token for everything but monitoring."""
+    control_token_file: str | None = None
+    """File that contains `control_token`, such as a mounted secret."""
+    control_hosts: Annotated[tuple[str, ...], Listed] = ()
+    """Host names that the control plane accepts besides its own address and localhost. Prevents DNS rebinding."""
 
 
 Model = TypeVar("Model", bound=Section)

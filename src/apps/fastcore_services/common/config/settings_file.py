@@ -44,17 +44,17 @@ def read_token(loaded: Loaded[Any], file: str, setting: str = "control_token_fil
         token = read_prefix(file, BYTES_MAX).decode().strip()
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "the file must be UTF-8 text"
-        loaded.problems.append(loaded.problem((setting,), f"{file}: {reason}"))
-        return None
-    if not token or NUL in token:
-        damage = "the file contains NUL bytes; restore it from a backup or write it again"
-        loaded.problems.append(loaded.problem((setting,), f"{file}: {damage if token.strip(NUL) else EMPTY_FILE}"))
-        return None
-    if len(token) > TOKEN_LENGTH_MAX:
-        message = f"{file}: the token must have 1 to {TOKEN_LENGTH_MAX} characters"
-        loaded.problems.append(loaded.problem((setting,), message))
-        return None
-    return SecretStr(token)
+    else:
+        if not token.strip(NUL):
+            reason = EMPTY_FILE
+        elif NUL in token:
+            reason = "the file contains NUL bytes; restore it from a backup or write it again"
+        elif len(token) > TOKEN_LENGTH_MAX:
+            reason = f"the token must have 1 to {TOKEN_LENGTH_MAX} characters"
+        else:
+            return SecretStr(token)
+    loaded.problems.append(loaded.problem((setting,), f"{file}: {reason}"))
+    return None
 
 
 def file_error(error: FileError) -> CommandError:

@@ -7,10 +7,10 @@ at the first handshake.
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field
+from pydantic import AfterValidator, Field
 
 from fastcore.tls import ServerContext
-from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.base import Finding, Section, TrueAsDefaults
 from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.config.units import Address, Timeout, Whole, is_host_name
 from fastcore_services.common.config.yaml_source import Path
@@ -154,7 +154,7 @@ class ClientTls(Section):
         return context
 
 
-ClientTlsOrTrue = Annotated[ClientTls, BeforeValidator(lambda value: {} if value is True else value)]
+ClientTlsOrTrue = Annotated[ClientTls, TrueAsDefaults]
 
 
 def check_tls(tls: Tls | None, path: Path) -> Iterator[Finding]:

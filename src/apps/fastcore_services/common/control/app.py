@@ -5,27 +5,15 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 import falcon
-from pydantic import SecretStr
 
 from fastcore import __version__
 from fastcore.metrics import OPENMETRICS
 from fastcore_services.common.config.loader import Loaded, describe_settings
-from fastcore_services.common.config.units import Address
+from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.control import openapi, problems
 from fastcore_services.common.control.guard import DataPlaneAuth, Guard
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime import background
-
-
-class Settings(Protocol):
-    """The settings that the control plane needs for access control."""
-
-    @property
-    def control(self) -> Address: ...
-    @property
-    def control_token(self) -> SecretStr | None: ...
-    @property
-    def control_hosts(self) -> tuple[str, ...]: ...
 
 
 class Plane(Protocol):
@@ -35,7 +23,7 @@ class Plane(Protocol):
     """
 
     @property
-    def settings(self) -> Settings: ...
+    def settings(self) -> ProcessSettings: ...
 
     @property
     def started(self) -> float:

@@ -85,8 +85,7 @@ class Guard:
             )
 
     def process_response(self, req: falcon.Request, resp: falcon.Response, resource: object, succeeded: bool) -> None:
-        for name, value in SECURITY_HEADERS.items():
-            resp.set_header(name, value)
+        resp.set_headers(SECURITY_HEADERS)
         if resp.get_header("Content-Security-Policy") is None:
             resp.set_header("Content-Security-Policy", DENY_ALL_POLICY)
 

@@ -66,36 +66,28 @@ class _Resource:
 
     def __init__(self, endpoints: Sequence[Endpoint]):
         for endpoint in endpoints:
-            setattr(
-                self,
-                f"on_{endpoint.method.lower()}",
-                _read_responder(endpoint) if endpoint.method == "GET" else _write_responder(endpoint),
-            )
+            setattr(self, f"on_{endpoint.method.lower()}", _responder(endpoint))
             if endpoint.method == "GET":
-                self.on_head = _read_responder(endpoint)
+                self.on_head = _responder(endpoint)
 
 
-def _read_responder(endpoint: Endpoint) -> Handler:
+def _responder(endpoint: Endpoint) -> Handler:
     def respond(req: falcon.Request, resp: falcon.Response, **params: str) -> None:
-        endpoint.handler(req, resp, **_decode_params(params))
+        if endpoint.method != "GET":
+            _check_body(endpoint, req)
+        endpoint.handler(req, resp, **{name: unquote(value) for name, value in params.items()})
 
     return respond
 
 
-def _write_responder(endpoint: Endpoint) -> Handler:
-    def respond(req: falcon.Request, resp: falcon.Response, **params: str) -> None:
-        needs_type = endpoint.body is not None or endpoint.method == "POST"
-        if needs_type and (req.content_type or "").partition(";")[0].strip().lower() not in endpoint.body_types:
-            raise falcon.HTTPUnsupportedMediaType(
-                description=f"the request must have Content-Type: {' or '.join(endpoint.body_types)}"
-            )
-        if (req.content_length or 0) > endpoint.body_bytes:
-            raise falcon.HTTPContentTooLarge(
-                description=f"the request body must have at most {endpoint.body_bytes} bytes"
-            )
-        endpoint.handler(req, resp, **_decode_params(params))
-
-    return respond
+def _check_body(endpoint: Endpoint, req: falcon.Request) -> None:
+    needs_type = endpoint.body is not None or endpoint.method == "POST"
+    if needs_type and (req.content_type or "").partition(";")[0].strip().lower() not in endpoint.body_types:
+        raise falcon.HTTPUnsupportedMediaType(
+            description=f"the request must have Content-Type: {' or '.join(endpoint.body_types)}"
+        )
+    if (req.content_length or 0) > endpoint.body_bytes:
+        raise falcon.HTTPContentTooLarge(description=f"the request body must have at most {endpoint.body_bytes} bytes")
 
 
 class EncodedPaths:
@@ -107,10 +99,6 @@ class EncodedPaths:
     def process_request(self, req: falcon.Request, resp: falcon.Response) -> None:
         raw_path = str(req.env.get("RAW_URI", "")).partition("?")[0]
         req.path = raw_path if unquote(raw_path) == req.path else quote(req.path)
-
-
-def _decode_params(params: dict[str, str]) -> dict[str, str]:
-    return {name: unquote(value) for name, value in params.items()}
 
 
 def by_path(endpoints: Sequence[Endpoint]) -> dict[str, list[Endpoint]]:

@@ -2,8 +2,8 @@
 
 import ssl
 import urllib.request
-from http.client import HTTPException, HTTPMessage
-from typing import IO, Any
+from http.client import HTTPException
+from typing import Any
 
 import gevent
 
@@ -11,9 +11,7 @@ import gevent
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
     """Rejects redirects, which would let an attacker substitute another server for the trusted one."""
 
-    def redirect_request(
-        self, req: urllib.request.Request, fp: IO[bytes], code: int, msg: str, headers: HTTPMessage, newurl: str
-    ) -> None:
+    def redirect_request(self, *args: Any, **kwargs: Any) -> None:
         return None
 
 

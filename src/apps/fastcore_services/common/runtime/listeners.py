@@ -30,16 +30,12 @@ log = logging.getLogger("fastcore")
 
 def probe(addresses: Iterable[Address]) -> None:
     """Raise CommandError unless this process can currently listen on all `addresses` at once."""
-    held: list[socket.socket] = []
-    try:
+    with contextlib.ExitStack() as held:
         for address in addresses:
             if address.path:
                 _probe_path(address)
             else:
-                held.append(_listen_on(address))
-    finally:
-        for listener in held:
-            listener.close()
+                held.enter_context(_listen_on(address))
 
 
 def probe_added(wanted: Iterable[Address], held: Sequence[Address]) -> None:

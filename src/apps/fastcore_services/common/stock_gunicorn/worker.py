@@ -389,7 +389,7 @@ def _vacate_standard_descriptor(listener: socket.socket) -> socket.socket:
     moved = socket.socket(fileno=fcntl.fcntl(listener, fcntl.F_DUPFD_CLOEXEC, 3))
     # Point the freed standard descriptor at /dev/null, so that no other file reuses its number.
     #
-    # Not durable: /dev/null needs no fsync.
+    # Not durable: the null device needs no fsync.
     with Path(os.devnull).open("r+b") as null:
         os.dup2(null.fileno(), listener.detach())
     return moved

@@ -336,11 +336,7 @@ class AuthService:
         elif not remote.would_fetch():
             # Verify again, because the signing keys may have been downloaded since the first attempt found them
             # missing.
-            result = self._verify((state, key, presented))
-            if result is None:
-                self._refuse(state, key, "unavailable" if remote.error else "unknown_key")
-            else:
-                self._complete((state, key, presented), result)
+            self._verify_again(state, remote, key, presented)
         elif self._fetching * 4 > self._max_pending:
             # Let only a quarter of the pending credentials wait for a JWKS download. Otherwise, tokens with forged key
             # IDs could fill the verification queue while the issuer is unresponsive.
@@ -352,14 +348,17 @@ class AuthService:
     def _fetch_and_verify(self, state: ProviderState, remote: RemoteKeys, key: bytes, presented: bytes) -> None:
         try:
             remote.fetch()
-            pending = state, key, presented
-            result = self._verify(pending)
-            if result is None:
-                self._refuse(state, key, "unavailable" if remote.error else "unknown_key")
-            else:
-                self._complete(pending, result)
+            self._verify_again(state, remote, key, presented)
         finally:
             self._fetching -= 1
+
+    def _verify_again(self, state: ProviderState, remote: RemoteKeys, key: bytes, presented: bytes) -> None:
+        """Verify a token whose signing key was missing, and reject it if the key is still missing."""
+        result = self._verify((state, key, presented))
+        if result is None:
+            self._refuse(state, key, "unavailable" if remote.error else "unknown_key")
+        else:
+            self._complete((state, key, presented), result)
 
     def _refuse(self, state: ProviderState | None, key: bytes, reason: str) -> None:
         seconds = state.provider.negative_cache_ttl / 1000 if state else 0.0
@@ -374,12 +373,9 @@ class AuthService:
             assert provider.api_keys is not None
             return ApiKeyVerifier(provider.api_keys), None
         keys = self._keys(name, provider.jwt)
-        assert keys is not None
         return JwtVerifier(provider.jwt, keys), keys if isinstance(keys, RemoteKeys) else None
 
-    def _keys(self, name: str, jwt: Jwt | None) -> Keys | None:
-        if jwt is None:
-            return None
+    def _keys(self, name: str, jwt: Jwt) -> Keys:
         jwk.load_library()
         static = static_keys(jwt)
         if jwt.jwks_url is None:

@@ -4,7 +4,7 @@ The verifier does no I/O or caching. If a signing key is missing, it raises Keys
 after fetching the keys.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -106,5 +106,4 @@ def _claim_matches(claims: Mapping[str, Any], name: str, accepted: tuple[str | i
     if value is None:
         return False
     values = value if isinstance(value, list) else [value]
-    same: Callable[[Any, Any], bool] = lambda one, other: type(one) is type(other) and one == other  # noqa: E731
-    return not accepted or any(same(item, expected) for item in values for expected in accepted)
+    return not accepted or any(type(item) is type(wanted) and item == wanted for item in values for wanted in accepted)

@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from typing import Annotated
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
 from fastcore.proxy import CachePolicy
-from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.base import Finding, Section, TrueAsDefaults
 from fastcore_services.common.config.units import Duration, Size
 from fastcore_services.common.config.yaml_source import Path
 
@@ -69,7 +69,7 @@ class RouteCache(Section):
         )
 
 
-RouteCacheOrTrue = Annotated[RouteCache, BeforeValidator(lambda value: {} if value is True else value)]
+RouteCacheOrTrue = Annotated[RouteCache, TrueAsDefaults]
 
 
 def check_cache(at: Path, cache: RouteCache | None, memory: int) -> Iterator[Finding]:

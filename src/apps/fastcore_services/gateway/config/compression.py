@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from typing import Annotated
 
-from pydantic import AfterValidator, BeforeValidator, Field
+from pydantic import AfterValidator, Field
 
 from fastcore.proxy import Compression
-from fastcore_services.common.config.base import Finding, Listed, Section
+from fastcore_services.common.config.base import BoolAsEnabled, Finding, Listed, Section
 from fastcore_services.common.config.units import Size, Whole
 from fastcore_services.common.config.yaml_source import Path
 
@@ -65,9 +65,7 @@ class Compress(Section):
         )
 
 
-CompressOrSwitch = Annotated[
-    Compress, BeforeValidator(lambda value: {"enabled": value} if isinstance(value, bool) else value)
-]
+CompressOrSwitch = Annotated[Compress, BoolAsEnabled]
 
 
 def check_compress(at: Path, compress: Compress | None) -> Iterator[Finding]:

@@ -8,7 +8,7 @@ from pydantic import AfterValidator, BeforeValidator, Field
 
 from fastcore.proxy import Adaptive as EngineAdaptive
 from fastcore_services.common.config import masking
-from fastcore_services.common.config.base import Finding, Listed, Section
+from fastcore_services.common.config.base import Finding, Listed, Section, TrueAsDefaults
 from fastcore_services.common.config.units import Duration, Timeout, Whole
 from fastcore_services.common.config.yaml_source import Path
 
@@ -213,14 +213,11 @@ def check_health(
     at: Path, check: HealthCheck | None, outlier: Outlier | None, breakers: dict[str, Breaker | None], http2: bool
 ) -> Iterator[Finding]:
     """Yield conflicts between an upstream's health check, outlier and circuit breaker settings."""
-    if check is not None and check.timeout > check.interval:
-        yield (
-            (*at, "health_check", "timeout"),
-            "the health check timeout must not exceed its interval",
-        )
-    if check is not None and check.type == "grpc" and not http2:
-        yield (*at, "health_check", "type"), "a gRPC health check requires `http2: true` on the upstream"
     if check is not None:
+        if check.timeout > check.interval:
+            yield (*at, "health_check", "timeout"), "the health check timeout must not exceed its interval"
+        if check.type == "grpc" and not http2:
+            yield (*at, "health_check", "type"), "a gRPC health check requires `http2: true` on the upstream"
         for key in INAPPLICABLE_KEYS[check.type]:
             if key in check.model_fields_set:
                 yield (*at, "health_check", key), f"{key} has no effect with type {check.type}"
@@ -241,4 +238,4 @@ def check_retries(at: Path, retries: Retries) -> Iterator[Finding]:
         yield (*at, "retries", "budget"), "percent and per_second are both 0, so no request would ever be retried"
 
 
-AdaptiveOrTrue = Annotated[Adaptive, BeforeValidator(lambda value: {} if value is True else value)]
+AdaptiveOrTrue = Annotated[Adaptive, TrueAsDefaults]

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Annotated
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
-from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.base import BoolAsEnabled, Finding, Section
 from fastcore_services.common.config.units import Size, Whole
 
 WINDOW_MAX = (1 << 31) - 1  # The largest HTTP/2 flow control window (RFC 9113, section 6.9.1).
@@ -34,9 +34,7 @@ class Http2(Section):
         return ("h2", "http/1.1") if self.enabled else ("http/1.1",)
 
 
-Http2OrSwitch = Annotated[
-    Http2, BeforeValidator(lambda value: {"enabled": value} if isinstance(value, bool) else value)
-]
+Http2OrSwitch = Annotated[Http2, BoolAsEnabled]
 
 
 def check_http2(settings: Http2) -> Iterator[Finding]:

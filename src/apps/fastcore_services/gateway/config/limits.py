@@ -1,6 +1,5 @@
 """Settings and validation of `rate_limits`. Limits on the size of a request are in the `limits` section."""
 
-import difflib
 from collections.abc import Collection, Iterator, Sequence
 from typing import Annotated, Literal
 
@@ -17,7 +16,7 @@ from fastcore.proxy.limits import (
     SOURCES,
     Limit,
 )
-from fastcore_services.common.config.base import Finding, Listed, Section, field_token
+from fastcore_services.common.config.base import Finding, Listed, Section, did_you_mean, field_token
 from fastcore_services.common.config.units import Duration, Whole
 from fastcore_services.common.config.yaml_source import Path
 
@@ -139,8 +138,6 @@ def check_limit_names(at: Path, names: Sequence[str], known: Collection[str]) ->
     """Yield errors for unknown or duplicate names in a list of rate limits."""
     for index, name in enumerate(names):
         if name not in known:
-            close = difflib.get_close_matches(name, known, 1)
-            hint = f"; did you mean {close[0]}?" if close else ""
-            yield (*at, index), f"unknown rate limit {name!r}{hint}"
+            yield (*at, index), f"unknown rate limit {name!r}{did_you_mean(name, known)}"
         elif name in names[:index]:
             yield (*at, index), f"{name} is listed twice"

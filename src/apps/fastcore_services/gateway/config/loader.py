@@ -53,7 +53,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     for index, raw in enumerate(_as_list(data.get("routes"))):
         if isinstance(raw, dict):
             yield from validation.check_route_shape(index, raw)
-    defined = set(data["upstreams"]) if isinstance(data.get("upstreams"), dict) else set()
+    defined = set(_as_dict(data.get("upstreams")))
     providers = _valid_providers(loaded)
     for index, route in routes.items():
         yield from validation.check_route(index, route, defined)
@@ -88,9 +88,7 @@ def _auth_findings(
 
 
 def _raw_providers(loaded: Loaded[Gateway]) -> dict[str, Any]:
-    raw = loaded.data.get("auth")
-    raw = raw.get("providers") if isinstance(raw, dict) else None
-    return raw if isinstance(raw, dict) else {}
+    return _as_dict(_as_dict(loaded.data.get("auth")).get("providers"))
 
 
 def _valid_providers(loaded: Loaded[Gateway]) -> dict[str, Provider]:
@@ -98,24 +96,25 @@ def _valid_providers(loaded: Loaded[Gateway]) -> dict[str, Provider]:
 
     The objects in `loaded.settings` are reused if they exist, because keys read during validation are stored on them.
     """
-    return (
-        dict(loaded.settings.auth.providers)
-        if loaded.settings
-        else _valid_sections(Provider, _raw_providers(loaded).items())
-    )
+    if loaded.settings:
+        return dict(loaded.settings.auth.providers)
+    return _valid_sections(Provider, _raw_providers(loaded).items())
 
 
 def _limit_findings(loaded: Loaded[Gateway], routes: Mapping[int, Route]) -> Iterator[Finding]:
-    raw = loaded.data.get("rate_limits")
-    for name, limit in _valid_sections(RateLimit, raw.items() if isinstance(raw, dict) else ()).items():
+    known = _as_dict(loaded.data.get("rate_limits"))
+    for name, limit in _valid_sections(RateLimit, known.items()).items():
         yield from check_limit(name, limit, has_redis=loaded.data.get("redis") is not None)
-    known = list(raw) if isinstance(raw, dict) else []
     defaults = listed(loaded.data.get("default_rate_limits"))
     yield from check_limit_names(
         ("default_rate_limits",), [name for name in _as_list(defaults) if isinstance(name, str)], known
     )
     for index, route in routes.items():
         yield from check_limit_names(("routes", index, "rate_limits"), route.rate_limits or (), known)
+
+
+def _as_dict(value: Any) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
 
 
 def _as_list(value: Any) -> list[Any]:
@@ -132,8 +131,7 @@ def _tls(loaded: Loaded[Gateway]) -> GatewayTls:
 def _valid_upstreams(loaded: Loaded[Gateway]) -> dict[str, Upstream]:
     if loaded.settings:
         return dict(loaded.settings.upstreams)
-    raw = loaded.data.get("upstreams")
-    return _valid_sections(Upstream, raw.items() if isinstance(raw, dict) else ())
+    return _valid_sections(Upstream, _as_dict(loaded.data.get("upstreams")).items())
 
 
 def _valid_routes(loaded: Loaded[Gateway]) -> dict[int, Route]:
@@ -157,11 +155,7 @@ def _addresses(loaded: Loaded[Gateway]) -> tuple[tuple[Address, ...], Address | 
         return loaded.settings.listen, loaded.settings.control
     defaults = Gateway()
     raw = loaded.data.get("listen")
-    listen = []
-    for text in raw.split(",") if isinstance(raw, str) else _as_list(raw):
-        address = _address(text)
-        if address:
-            listen.append(address)
+    listen = [address for text in _as_list(listed(raw)) if (address := _address(text))]
     control = _address(loaded.data["control"]) if "control" in loaded.data else defaults.control
     return tuple(listen) if raw is not None else defaults.listen, control
 

@@ -9,20 +9,12 @@ from collections.abc import Callable
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Annotated, Any, Literal
 
-from pydantic import (
-    AfterValidator,
-    BeforeValidator,
-    Field,
-    PlainSerializer,
-    PlainValidator,
-    SecretStr,
-    WithJsonSchema,
-)
+from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, WithJsonSchema
 
 from fastcore_services.common.config import masking
-from fastcore_services.common.config.base import FieldToken, Listed, Name, Section, field_token, short_for
+from fastcore_services.common.config.base import AutoAsZero, FieldToken, Listed, Name, Section, field_token, short_for
 from fastcore_services.common.config.service_settings import ProcessSettings
-from fastcore_services.common.config.tls import ClientTlsOrTrue, Tls
+from fastcore_services.common.config.tls import ClientTlsOrTrue
 from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole, is_host_name
 from fastcore_services.gateway.config.auth import Auth, RouteAuthOrName
 from fastcore_services.gateway.config.cache import Cache, RouteCacheOrTrue
@@ -56,10 +48,6 @@ from fastcore_services.gateway.config.transforms import (
 )
 
 Network = IPv4Network | IPv6Network
-
-
-def _auto(value: Any) -> Any:
-    return 0 if value == "auto" else value
 
 
 _AUTHORITY = re.compile(r"([A-Za-z0-9._-]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?")
@@ -444,15 +432,8 @@ class Gateway(ProcessSettings):
     """HTTP/2 for clients, on both cleartext and TLS addresses."""
     control: SocketAddress = Address("127.0.0.1", 8081)
     """Address of the control plane: health, metrics, status page."""
-    control_tls: Tls | None = None
-    """Serve the control plane over HTTPS."""
-    control_token: SecretStr | None = None
-    """Bearer token of the control plane; required when `control` is reachable from other machines."""
-    control_token_file: str | None = None
-    """File that contains the control token, such as a mounted secret."""
     control_hosts: Annotated[tuple[HostPattern, ...], Listed] = ()
-    """Host names that the control plane accepts in addition to its address and localhost. Prevents DNS rebinding."""
-    workers: Annotated[int, Field(ge=0, le=1024), Whole, BeforeValidator(_auto)] = 0
+    workers: Annotated[int, Field(ge=0, le=1024), Whole, AutoAsZero] = 0
     """Number of worker processes. 0 or `auto` starts one per available CPU, considering CPU affinity and cgroup
     quotas.
     """

@@ -2,16 +2,16 @@
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
+from pydantic import AfterValidator, Field, PrivateAttr
 
 from fastcore import proxy as engine
 from fastcore.hooks import fold_header_name
 from fastcore.proxy import VALUE_PARTS, Edit, FixedResponse, Part
 from fastcore_services.common.config import masking
-from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, short_for
+from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, TrueAsDefaults, short_for
 from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.config.secret_references import expand_references
 from fastcore_services.common.config.units import Duration, Whole
@@ -249,9 +249,7 @@ class Respond(Section):
 
 RedirectOrText = Annotated[Redirect, short_for("to")]
 RespondOrText = Annotated[Respond, short_for("body")]
-SecurityOrSwitch = Annotated[
-    SecurityHeaders | Literal[False], BeforeValidator(lambda value: {} if value is True else value)
-]
+SecurityOrSwitch = Annotated[SecurityHeaders | Literal[False], TrueAsDefaults]
 
 
 def edits_of(transforms: HeaderTransforms | QueryTransforms | None) -> list[Edit]:
@@ -260,12 +258,7 @@ def edits_of(transforms: HeaderTransforms | QueryTransforms | None) -> list[Edit
         return []
     edits = [Edit("remove", name) for name in transforms.remove]
     edits += [Edit("rename", old, (Part("literal", new),)) for old, new in transforms.rename.items()]
-    kinds: tuple[tuple[str, Mapping[str, str]], ...] = (
-        ("set", transforms.set),
-        ("add", transforms.add),
-        ("default", transforms.default),
-    )
-    for kind, values in kinds:
+    for kind, values in (("set", transforms.set), ("add", transforms.add), ("default", transforms.default)):
         edits += [Edit(kind, name, parse_template(value)) for name, value in values.items()]
     return edits
 

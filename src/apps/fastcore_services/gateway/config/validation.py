@@ -4,13 +4,12 @@ Routes and upstreams are checked one at a time, so an invalid one does not hide 
 (path, message) pairs, to which the caller adds line numbers.
 """
 
-import difflib
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 from fastcore.proxy import Part
-from fastcore_services.common.config.base import Finding
+from fastcore_services.common.config.base import Finding, did_you_mean
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.auth import Provider
@@ -72,16 +71,12 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
 def check_route_shape(index: int, raw: Mapping[str, Any]) -> Iterator[Finding]:
     """Yield errors for missing or mutually exclusive keys in an unvalidated route."""
     at = ("routes", index)
-    matchers = [key for key in MATCHERS if raw.get(key) is not None]
-    if not matchers:
-        yield at, f"a route needs one of {', '.join(MATCHERS)}"
-    for extra in matchers[1:]:
-        yield (*at, extra), f"{extra} conflicts with {matchers[0]}; a route must have only one of {', '.join(MATCHERS)}"
-    actions = [key for key in ACTIONS if raw.get(key) is not None]
-    if not actions:
-        yield at, f"a route needs one of {', '.join(ACTIONS)}"
-    for extra in actions[1:]:
-        yield (*at, extra), f"{extra} conflicts with {actions[0]}; a route must have only one of {', '.join(ACTIONS)}"
+    for choices in (MATCHERS, ACTIONS):
+        given = [key for key in choices if raw.get(key) is not None]
+        if not given:
+            yield at, f"a route needs one of {', '.join(choices)}"
+        for key in given[1:]:
+            yield (*at, key), f"{key} conflicts with {given[0]}; a route must have only one of {', '.join(choices)}"
     if raw.get("host") is not None and raw.get("hosts"):
         yield (*at, "hosts"), "host and hosts are mutually exclusive"
 
@@ -176,8 +171,7 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
 
 def _check_upstream_name(at: Path, name: str, upstreams: set[str]) -> Iterator[Finding]:
     if name not in upstreams:
-        close = difflib.get_close_matches(name, upstreams, 1)
-        yield at, f"unknown upstream {name!r}" + (f"; did you mean {close[0]}?" if close else "")
+        yield at, f"unknown upstream {name!r}{did_you_mean(name, upstreams)}"
 
 
 def _has_prefix(path: str, prefix: str) -> bool:

@@ -7,6 +7,7 @@ import falcon
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
 
+PURGE_USAGE = "the body must have exactly one of url, prefix, tag, all, and optionally soft"
 PURGE_SCHEMA = {
     "type": "object",
     "properties": {
@@ -62,9 +63,7 @@ class CacheViews:
     def purge(self, req: falcon.Request, resp: falcon.Response) -> None:
         document = req.get_media()
         if not isinstance(document, dict) or set(document) - set(PURGE_SCHEMA["properties"]):  # type: ignore[call-overload]
-            raise falcon.HTTPBadRequest(
-                description="the body must have exactly one of url, prefix, tag, all, and optionally soft"
-            )
+            raise falcon.HTTPBadRequest(description=PURGE_USAGE)
         soft = document.pop("soft", False)
         kinds = [kind for kind, value in document.items() if value]
         selector = {kind: document[kind] for kind in kinds if kind != "all"}
@@ -73,9 +72,7 @@ class CacheViews:
             or not all(isinstance(value, str) for value in selector.values())
             or not isinstance(soft, bool)
         ):
-            raise falcon.HTTPBadRequest(
-                description="the body must have exactly one of url, prefix, tag, all, and optionally soft"
-            )
+            raise falcon.HTTPBadRequest(description=PURGE_USAGE)
         details(req).update(selector or {"all": True}, soft=soft)
         try:
             done = self._service.purge_cache(selector, soft)

@@ -46,11 +46,14 @@ class QueueTimeoutError(Exception):
 class Pipeline:
     """The hook and JSON transform that run, in order, on a request or a response."""
 
-    name: str
     seconds: float
     steps: list[Step]
     fallback: "Pipeline | None"
     """The pipeline to run on the unmodified request or response if one of `steps` fails. None means no fallback."""
+
+    @property
+    def name(self) -> str:
+        return ", ".join(name for name, _ in self.steps)
 
 
 class HookRunner:
@@ -120,12 +123,8 @@ class HookRunner:
             return None
         key = (tuple(steps), timeout, None if fallback is None else tuple(fallback))
         if key not in self._numbers:
-
-            def pipeline(steps: list[Step], fallback: Pipeline | None) -> Pipeline:
-                names = ", ".join(name for name, _ in steps)
-                return Pipeline(names, timeout / 1000, steps, fallback)
-
-            self._pipelines.append(pipeline(steps, None if fallback is None else pipeline(fallback, None)))
+            on_failure = None if fallback is None else Pipeline(timeout / 1000, fallback, None)
+            self._pipelines.append(Pipeline(timeout / 1000, steps, on_failure))
             self._numbers[key] = len(self._pipelines) - 1
         return self._numbers[key]
 

@@ -158,14 +158,9 @@ class DataPlane:
         """Stop the proxy and its background tasks, and close the access log."""
         self._publisher.kill(block=False)
         self._upstreams.stop()
-        if self.auth is not None:
-            self.auth.stop()
-        if self._hooks is not None:
-            self._hooks.stop()
-        if self._quotas is not None:
-            self._quotas.stop()
-        if self._tls is not None:
-            self._tls.stop()
+        for component in (self.auth, self._hooks, self._quotas, self._tls):
+            if component is not None:
+                component.stop()
         self.proxy.stop()
         if self._tracer is not None:
             self._tracer.stop()

@@ -144,11 +144,20 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         return _mirrored_route(settings, index, route, dependencies)
     if route.split is not None:
         return _split_route(settings, index, route, dependencies)
+    common: dict[str, Any] = {
+        "name": route_name(index, route),
+        "body_bytes_max": settings.limits.body_bytes if route.limits.body_bytes is None else route.limits.body_bytes,
+        "log": route.access_log,
+        "limits": limits_of(settings, route),
+        "auth": dependencies.auth(route.auth) if route.auth is not None and dependencies.auth is not None else None,
+        "reply_edits": reply_edits(settings, route),
+        "cors": route.cors.engine() if route.cors else None,
+    }
     if route.upstream is None:
-        return _static_route(settings, index, route, dependencies)
+        response = route.redirect or route.respond
+        return EngineRoute(**common, upstream=None, fixed=response.fixed() if response else None)
     target = settings.upstreams[route.upstream]
     timeouts, overrides = settings.timeouts, route.timeouts
-    body = route.limits.body_bytes
 
     def seconds(override: int | None, default: int) -> float:
         return (default if override is None else override) / 1000
@@ -158,7 +167,7 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
     if target.retries.per_try_timeout is not None:
         first_byte = min(first_byte, target.retries.per_try_timeout / 1000)
     return EngineRoute(
-        name=route_name(index, route),
+        **common,
         upstream=dependencies.upstream(route.upstream),
         path=rewritten_path(route),
         host=route.rewrite.host,
@@ -167,17 +176,11 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         between_bytes_timeout=seconds(overrides.between_bytes, timeouts.between_bytes),
         total_timeout=seconds(overrides.total, timeouts.total),
         tunnel_idle_timeout=TUNNEL_IDLE_SECONDS,
-        body_bytes_max=settings.limits.body_bytes if body is None else body,
         share=IMPORTANCE_PERCENT[route.importance],
         attempts=1 + (target.retries.attempts if route.retries else 0),
         retry=_retry(target.retries, route.retry_any_method),
-        log=route.access_log,
-        limits=limits_of(settings, route),
-        auth=dependencies.auth(route.auth) if route.auth is not None and dependencies.auth is not None else None,
         request_edits=request_edits(route),
         query_edits=tuple(edits_of(route.request_query)),
-        reply_edits=reply_edits(settings, route),
-        cors=route.cors.engine() if route.cors else None,
         cache=route.cache.policy(route_id(route, target, settings.auth.key_parameters)) if route.cache else None,
         coding=compress.coding() if compress else None,
         hooks=dependencies.hooks(route) if dependencies.hooks is not None and _has_hooks(route) else None,
@@ -213,22 +216,6 @@ def _split_route(settings: Gateway, index: int, route: Route, dependencies: Rout
     shares = tuple((share.weight, build_share(share.upstream)) for share in route.split.shares)
     split = Split(shares, tuple(route.split.by.split(":", 1)))
     return replace(shares[0][1], upstream=None, split=split)
-
-
-def _static_route(settings: Gateway, index: int, route: Route, dependencies: RouteDependencies) -> EngineRoute:
-    fixed = route.redirect.fixed() if route.redirect else route.respond.fixed() if route.respond else None
-    body = route.limits.body_bytes
-    return EngineRoute(
-        name=route_name(index, route),
-        upstream=None,
-        fixed=fixed,
-        body_bytes_max=settings.limits.body_bytes if body is None else body,
-        log=route.access_log,
-        limits=limits_of(settings, route),
-        auth=dependencies.auth(route.auth) if route.auth is not None and dependencies.auth is not None else None,
-        reply_edits=reply_edits(settings, route),
-        cors=route.cors.engine() if route.cors else None,
-    )
 
 
 def request_edits(route: Route) -> tuple[Edit, ...]:

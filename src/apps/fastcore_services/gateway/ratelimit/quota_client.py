@@ -24,7 +24,7 @@ from fastcore.cache import LRUCache
 from fastcore.limiter.redis import UNAVAILABLE_ERRORS
 from fastcore.metrics import Metrics
 from fastcore.proxy import Proxy
-from fastcore.proxy.limits import CAPACITY, QuotaQueue, QuotaRequest
+from fastcore.proxy.limits import QuotaQueue, QuotaRequest
 from fastcore.reactor import Reactor
 from fastcore.shm import Region
 from fastcore_services.common.runtime import background
@@ -53,12 +53,7 @@ class QuotaClient:
         """Maps (limit name, key) to (expiry in monotonic nanoseconds, amount) of the quota last reserved in advance."""
         self._wakeup = gevent.event.Event()
         self.queue = QuotaQueue(
-            reactor,
-            region,
-            self._wakeup.set,
-            max_pending=settings.max_pending,
-            retry=settings.retry_interval / 1000,
-            capacity=CAPACITY,
+            reactor, region, self._wakeup.set, max_pending=settings.max_pending, retry=settings.retry_interval / 1000
         )
         proxy.use_quotas(self.queue)
         self._unreachable = metrics.gauge(f"{prefix}_limit_redis_unreachable", "Workers that cannot reach Redis")
@@ -106,23 +101,13 @@ class QuotaClient:
     def _request_units(self, requests: list[QuotaRequest], epoch: int) -> None:
         started = time.monotonic_ns()
         self._requested.inc(len(requests))
-        keys = [self._key(request.name, request.key) for request in requests]
-        wanted = [self._units_to_request(request, started) for request in requests]
-        max_delay = _split_seconds(self._settings.timeout * 1_000_000)
-        calls = [
-            (
-                key,
-                [
-                    units,
-                    request.cost,
-                    *_split_seconds(request.interval),
-                    *_split_seconds(request.span),
-                    *_split_seconds(request.debt),
-                    *max_delay,
-                ],
-            )
-            for key, units, request in zip(keys, wanted, requests, strict=True)
-        ]
+        timeout_ns = self._settings.timeout * 1_000_000
+        calls = []
+        for request in requests:
+            arguments = [self._units_to_request(request, started), request.cost]
+            for duration in (request.interval, request.span, request.debt, timeout_ns):
+                arguments += divmod(duration, NS)
+            calls.append((self._key(request.name, request.key), arguments))
         try:
             with gevent.Timeout(self._timeout, redis.exceptions.TimeoutError(f"no reply within {self._timeout:g} s")):
                 replies = grant(self._client, calls)
@@ -133,7 +118,7 @@ class QuotaClient:
             # Discard the replies: during the call, another worker marked Redis unreachable, so they may be out of date.
             return
         for request, reply in zip(requests, replies, strict=True):
-            apply_reply(request, reply, started, self._settings.timeout * 1_000_000)
+            apply_reply(request, reply, started, timeout_ns)
 
     def _units_to_request(self, request: QuotaRequest, now: int) -> int:
         needed = request.waiting * request.cost
@@ -197,7 +182,3 @@ def _client(settings: Redis) -> redis.Redis:
     return redis.Redis.from_url(
         url, socket_timeout=timeout, socket_connect_timeout=timeout, retry=Retry(NoBackoff(), 0), **options
     )
-
-
-def _split_seconds(ns: int) -> tuple[int, int]:
-    return divmod(ns, NS)

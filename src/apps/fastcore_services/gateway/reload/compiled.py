@@ -9,19 +9,17 @@ import os
 import pickle
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from pathlib import Path as FilePath
-from typing import Any
+from pathlib import Path
 
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import syncing_reads
-from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.gateway.auth.revocation_file import RevocationFile
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway, Route
 
 PROTOCOL = 5
 
-Flags = Mapping[Path, tuple[str, Any]]
 # A callback that long-running work calls between steps, so that the event loop can run.
 YieldCallback = Callable[[], None]
 
@@ -105,7 +103,7 @@ def _check_revocations(path: str, history: str | None) -> None:
         RevocationFile(path).check()
     except OSError as error:
         is_missing = isinstance(error, FileNotFoundError)
-        if is_missing and history and FilePath(history).resolve().is_relative_to(FilePath(error.filename).resolve()):
+        if is_missing and history and Path(history).resolve().is_relative_to(Path(error.filename).resolve()):
             # The missing directory is `reload.directory` or one of its parents, which the gateway creates before
             # workers start.
             return
@@ -137,7 +135,7 @@ def _check_access_log(path: str) -> None:
     if path in ("off", "-", "/dev/stdout"):
         return
     try:
-        if FilePath(path).is_fifo() and os.access(path, os.R_OK | os.W_OK):
+        if Path(path).is_fifo() and os.access(path, os.R_OK | os.W_OK):
             return  # Do not open a FIFO: closing it again would signal end-of-file to its reader.
         # Not durable: the access log is never synced, as in nginx.
         os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o640))

@@ -17,13 +17,14 @@ from gevent import subprocess
 
 from fastcore_services.common.config.damage import is_empty
 from fastcore_services.common.config.loader import InvalidSettingsError, describe_settings
+from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.runtime.helper_process import (
     HelperProcess,
     configure_helper_logging,
 )
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.privileged import check_unprivileged
-from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, Flags, compile_text
+from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, compile_text
 
 TIMEOUT_SECONDS = 60.0
 IDLE_SECONDS = 30.0

@@ -67,12 +67,8 @@ class Reloader:
     def __init__(
         self, config_source: ConfigSource, plane: DataPlane, metrics: Metrics, on_control_change: Callable[[], None]
     ):
-        self._config_source, self._plane, self._metrics, self._on_control_change = (
-            config_source,
-            plane,
-            metrics,
-            on_control_change,
-        )
+        self._config_source, self._plane, self._metrics = config_source, plane, metrics
+        self._on_control_change = on_control_change
         self._history = config_source.history
         self._compiler = Compiler(config_source.file, config_source.flags)
         self.number = config_source.entry.number
@@ -437,7 +433,6 @@ class Reloader:
         workers.
         """
         maybe_yield = TimeSlicer(TIME_SLICE_SECONDS)
-        maybe_yield.begin()
         settings, route_cache = compiled.settings(self._route_cache, maybe_yield)
         before = self._plane.settings
         if changes_needing_new_workers(before, settings):

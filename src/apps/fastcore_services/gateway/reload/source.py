@@ -2,9 +2,10 @@
 
 from dataclasses import dataclass, replace
 
+from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.restart_required import changes_needing_new_workers
-from fastcore_services.gateway.reload.compiled import Compiled, Flags, no_yield
+from fastcore_services.gateway.reload.compiled import Compiled, no_yield
 from fastcore_services.gateway.reload.history import Entry, History
 
 

@@ -7,7 +7,7 @@ last request completes.
 
 import weakref
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import gevent
 
@@ -53,9 +53,6 @@ class UpstreamSet:
 
     def __iter__(self) -> Iterator[ManagedUpstream]:
         return iter(self._members.values())
-
-    def engine(self, name: str) -> Upstream:
-        return self._members[name].engine
 
     def prepare(self, settings: Gateway, maybe_yield: YieldCallback) -> dict[str, ManagedUpstream]:
         """Return the upstreams for `settings`, and start resolving new ones. The current upstreams keep serving."""
@@ -113,15 +110,12 @@ class UpstreamSet:
         connect = timeouts.connect if model.connect_timeout is None else model.connect_timeout
         global_settings = (connect, timeouts.upstream_idle, settings.limits.buffer_bytes)
         old = self._members.get(name)
-        if old is not None and old.global_settings == global_settings and old.model == model:
-            return old
-        if (
-            old is not None
-            and old.global_settings == global_settings
-            and _without_resolver_settings(old.model) == _without_resolver_settings(model)
-        ):
-            resolver = Resolver(name, model, self._applier(old.engine, old.checker), known=old.resolver.known)
-            return ManagedUpstream(model, global_settings, old.engine, resolver, old.checker, old.reporter)
+        if old is not None and old.global_settings == global_settings:
+            if old.model == model:
+                return old
+            if _without_resolver_settings(old.model) == _without_resolver_settings(model):
+                resolver = Resolver(name, model, self._applier(old.engine, old.checker), known=old.resolver.known)
+                return replace(old, model=model, resolver=resolver)
         engine = self._proxy.upstream(
             name,
             balance=model.balance,

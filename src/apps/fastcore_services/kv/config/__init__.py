@@ -142,15 +142,6 @@ class Kv(ProcessSettings):
     """Addresses for Redis clients: `host:port`, `[ipv6]:port`, `:port` (every interface), `unix:/path`."""
     control: SocketAddress = Address("127.0.0.1", 6381)
     """Address of the control plane: health, metrics, settings."""
-    control_tls: Tls | None = None
-    """Serve the control plane over HTTPS."""
-    control_token: SecretStr | None = None
-    """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
-    `password` serves as the token for everything but monitoring."""
-    control_token_file: str | None = None
-    """File that holds the control token, such as a mounted secret."""
-    control_hosts: Annotated[tuple[str, ...], Listed] = ()
-    """Host names that the control plane accepts besides its own address and localhost, against DNS rebinding."""
     data: Annotated[str, Field(min_length=1)] = "var/kv"
     """The data directory, which is created if it is missing. Only one node can use it at a time."""
     write: Literal["flushed", "quorum", "local", "memory"] = "flushed"

@@ -1,12 +1,12 @@
 """The top-level settings model, its validation and its loader."""
 
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
+from pydantic import AfterValidator, Field, SecretStr
 
 from fastcore_services.common.config.addresses import check_addresses
-from fastcore_services.common.config.base import Finding, Listed, Name, Section, short_for
+from fastcore_services.common.config.base import AutoAsZero, Finding, Listed, Name, Section, short_for
 from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
@@ -23,10 +23,6 @@ CONFIG_VARIABLE = "FASTCORE_REALTIME_CONFIG"
 # Shared memory supports 64 worker processes. Stay below half of that, because old and new workers run side by side
 # during a reload.
 WORKERS_MAX = 28
-
-
-def _auto(value: Any) -> Any:
-    return 0 if value == "auto" else value
 
 
 def _power_of_two(value: int) -> int:
@@ -184,16 +180,7 @@ class Realtime(ProcessSettings):
     """Use TLS on the TCP addresses of `listen`. Clients then connect with `wss://` and `https://`."""
     control: SocketAddress = Address("127.0.0.1", 8001)
     """Address of the control plane: health checks, metrics and the web UI."""
-    control_tls: Tls | None = None
-    """Serve the control plane over HTTPS."""
-    control_token: SecretStr | None = None
-    """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
-    `api_key` serves as the token for everything but monitoring."""
-    control_token_file: str | None = None
-    """Path of a file that contains `control_token`, such as a mounted secret."""
-    control_hosts: Annotated[tuple[str, ...], Listed] = ()
-    """Host names that the control plane accepts besides its own address and localhost. Prevents DNS rebinding."""
-    workers: Annotated[int, Field(ge=0, le=WORKERS_MAX), Whole, BeforeValidator(_auto)] = 0
+    workers: Annotated[int, Field(ge=0, le=WORKERS_MAX), Whole, AutoAsZero] = 0
     """Worker processes; 0 or `auto` is one for each CPU that the affinity mask and the cgroup's quota allow."""
     api_key: SecretStr | None = None
     """The key that your backend must send as `X-API-Key` to `/api/`. Without it, the server API is disabled."""
