@@ -127,21 +127,23 @@ class Channels:
             TimeoutError: Another process has stalled while holding the channels' lock.
         """
     def position(self, channel: str | Buffer) -> Position:
-        """Return the channel's Position, which includes its last message's sequence number (offset) and stream ID
-        (epoch).
-        """
+        """Return the Position of the channel's latest message, including its sequence number (`offset`)."""
     def entries(self, channel: str | Buffer, epoch: int, first: int, last: int) -> list[bytes] | None:
         """Return the channel's stored messages with offsets `first` to `last` inclusive, or None if any is unavailable.
 
         `epoch` identifies the message stream that the offsets belong to. Take it from `Position.epoch`.
         """
     def reset_history(self, channel: str | Buffer) -> None:
-        """Discard the channel's stored messages and restart its message numbering at offset 0 with a new epoch (stream
-        ID).
+        """Discard the channel's stored messages and restart its message numbering from 0.
+
+        The channel gets a new `Position.epoch`, which tells clients that their old message numbers are invalid.
         """
     def set_position(self, channel: str | Buffer, offset: int, epoch: int) -> None:
-        """Set the channel's offset (last message number) and epoch (stream ID) to those of an external broker such as
-        Redis.
+        """Make the channel's message numbering match that of an external broker such as Redis.
 
         Subscribers at any other position are considered to have missed messages.
+
+        Args:
+            offset: The sequence number of the broker's latest message.
+            epoch: The broker's ID for the stream, which changes whenever the numbering restarts.
         """

@@ -125,7 +125,7 @@ class SimDisk(Disk):
         """Simulate a power loss and restart. Any unsynced data may be lost, and open files then fail with EIO."""
     @property
     def power_off(self) -> bool:
-        """Whether the simulated disk has lost power, which happens at the operation number given as `crash_at`."""
+        """Whether the simulated disk has lost power. `crash_at` schedules a power loss, and `crash()` ends it."""
     def flip(self, name: str, bit: int) -> None:
         """Simulate corruption by inverting bit number `bit` of the file `name`. The change survives `crash()`.
 

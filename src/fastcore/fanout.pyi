@@ -119,13 +119,18 @@ class Fanout:
         `slot` identifies the channel. It is a field of the Position that `Client.subscribe` returns.
         """
     def stats(self) -> dict[str, int]:
-        """Return the fan-out's statistics.
+        """Return a dict of message delivery statistics for this process.
 
-        The counters are deliveries, sends (socket writes), bytes, messages (received), lagged (times that a client fell
-        behind), overrun and process_overruns (times that the ring overwrote messages unread by a client or by this
-        process), and slow and ping_timeouts (clients closed for those reasons).
-
-        The gauges are clients, lagging, topics and subscriptions.
+        Returns:
+            deliveries: Channel messages delivered to clients.
+            sends, bytes: Socket writes, and the bytes that they sent.
+            messages: Messages received from clients.
+            lagged: Times that a client fell behind the publishers.
+            overrun: Times that a client missed messages because the shared ring buffer overwrote them.
+            process_overruns: Times that this whole process missed messages for that reason.
+            slow, ping_timeouts: Clients disconnected for reading too slowly, or for not replying to a ping.
+            clients, lagging: The current numbers of connected clients and of clients that are behind.
+            topics, subscriptions: The current numbers of subscribed channels and of subscriptions to them.
         """
 
 @final
@@ -170,12 +175,14 @@ class Client:
             ConnectionError: The client has disconnected.
         """
     def follow(self, slot: int, ring: int, offset: int = 0) -> None:
-        """Start delivering the messages of a subscribed channel to this client.
+        """Start delivering a channel's messages to this client, which must already have subscribed to it.
 
         Args:
-            slot: The channel's `Position.slot`, as returned by `subscribe`.
-            ring: The position in the shared ring buffer at which delivery starts, usually `Position.ring`.
-            offset: Publications up to this stream offset are skipped.
+            slot: Identifies the channel. Pass the `slot` field of the result of `subscribe`.
+            ring: The byte position in the shared message buffer at which delivery starts. Usually the `ring` field of
+                the result of `subscribe`.
+            offset: Skip messages with a sequence number up to this one, for example because the client already has
+                them.
         """
     def unsubscribe(self, slot: int) -> bool:
         """Unsubscribe from a channel. Return False if the client was not subscribed.
@@ -207,6 +214,4 @@ class Client:
         """The number of bytes in the client's output queue that the socket has not accepted yet."""
     @property
     def lag_bytes(self) -> int:
-        """How far this client is behind in the ring buffer that all channels share, in bytes. 0 if it is not
-        lagging.
-        """
+        """The number of bytes published, on any channel, that this client has yet to catch up on. Normally 0."""

@@ -235,8 +235,6 @@ class BoundedLoad:
         The limit is ceil(factor * (total load + 1) * node weight / sum of all weights).
         """
     def load(self, node: _Node) -> int:
-        """Return the number of times that `node` was acquired and not yet released. Raises KeyError if it is
-        unknown.
-        """
+        """Return how often `node` was acquired and not yet released. Raises KeyError for an unknown node."""
     def loads(self) -> dict[_Node, int]:
         """Return a dict that maps each node to its load, which is its number of unreleased `acquire` calls."""

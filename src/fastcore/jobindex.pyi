@@ -179,7 +179,7 @@ class JobIndex:
         The IDs can be reused immediately. Memory is freed incrementally by later calls, or by `purge`.
         """
     def purge(self, n: SupportsIndex = 1000) -> int:
-        """Free the memory of up to `n` jobs of dropped queues, and return how many remain to be freed."""
+        """Free the memory of up to `n` jobs whose queue was deleted by `drop`, and return how many remain."""
     def clear(self) -> None:
         """Remove all jobs and queues and free their memory."""
     @property

@@ -86,8 +86,8 @@ class LineWriter(io.BufferedIOBase):
     def write(self, data: ReadableBuffer) -> int: ...
     def truncate(self, size: int | None = None) -> int: ...
     def seek(self, offset: int, whence: int = ...) -> int:
-        """Wait for buffered lines, then change the position.
+        """Wait until the buffered lines are written, then change the file position.
 
-        `tell` and a seek to the end only return the size, including buffered lines. They must not wait, because
-        RotatingFileHandler calls them for every record.
+        Two cases do not wait, because RotatingFileHandler uses them for every record: `tell()` and a seek to the end.
+        Both return the size that the file will have once the buffered lines are written.
         """

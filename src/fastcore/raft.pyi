@@ -221,9 +221,10 @@ class Member:
     def status(self) -> Status:
         """Return this member's role, term, leader and log indexes."""
     def to_save(self) -> Save | None:
-        """Return the next state and log change to write to disk, as a `Save`. Call `saved` once it is durable.
+        """Return a `Save` with the Raft state and log entries that the caller must write to disk next.
 
-        Returns None if nothing has changed, or if too many earlier saves are still in progress.
+        Call `saved(save.number)` once they are synced. Returns None if nothing has changed, or if too many earlier
+        writes are still unconfirmed.
         """
     def saved(self, number: int) -> None:
         """Report that the changes returned by `to_save` are on disk, up to the one whose `Save.number` is `number`.

@@ -66,11 +66,15 @@ class Reactor:
     def call_later(self, seconds: float, function: Callable[..., object], *args: object) -> Timer:
         """Call `function(*args)` once after `seconds`, with millisecond resolution. Returns a cancellable Timer."""
     def stats(self) -> dict[str, int]:
-        """Return the loop's statistics.
+        """Return a dict of the event loop's statistics.
 
-        The counters are wakeups, batches, events, timers, budget_exhausted, rejected (connections), accept_errors and
-        fd_shortages (upstream connections for which no descriptor was free). accept_errno is the last accept error.
-        buffers_mapped and buffers_in_use are in bytes.
+        Returns:
+            wakeups, batches, events, timers: Counts of wakeups, epoll_wait calls, I/O events and fired timers.
+            budget_exhausted: Times that the loop yielded because it had run for `budget` seconds.
+            rejected: Incoming connections that were rejected.
+            accept_errors, accept_errno: The number of failed accept calls, and the errno of the last one.
+            fd_shortages: Upstream connections for which no file descriptor was free.
+            buffers_mapped, buffers_in_use: Bytes of I/O buffers that are allocated, and that are in use.
         """
 
 @disjoint_base
@@ -84,9 +88,7 @@ class Timer:
 
 @disjoint_base
 class Transport:
-    """Holds a connection's TLS session while the connection is handed over, as from an HTTP server to a WebSocket
-    handler.
-    """
+    """Holds a connection's TLS session while it passes between owners, such as from HTTP to WebSocket."""
 
 class Protocol:
     """Base class for connection callbacks. A Server creates one instance per connection."""
@@ -145,7 +147,7 @@ class Connection:
         Nothing is written if the result is FULL or CLOSED. The queue holds at most `high` bytes plus one write.
         """
     def pause_reading(self) -> None:
-        """Stop calling `data_received` until `resume_reading`, which applies back-pressure to the peer."""
+        """Stop reading from the socket until `resume_reading` is called. Pausing applies back-pressure to the peer."""
     def resume_reading(self) -> None:
         """Resume reading after `pause_reading`."""
     def set_deadline(self, seconds: float | None) -> None:
@@ -206,8 +208,8 @@ def connection_limit(*, proxied: bool = False) -> int:
     """
 
 def descriptor_share() -> int:
-    """Return 1/16 of the process's limit on open files, but at most 1,024.
+    """Return the unit in which file descriptors are reserved: 1/16 of the open file limit, but at most 1,024.
 
-    Servers reject new clients as needed to keep four times this many file descriptors available for storage, logs,
-    admin ports, cluster peers and upstream connections.
+    Servers reject new clients as needed to keep four such units available for storage, logs, admin ports, cluster peers
+    and upstream connections.
     """

@@ -144,7 +144,9 @@ class SharedCache:
         """The size in bytes of the blocks in which the cache allocates memory for entries."""
     @property
     def tag_slots(self) -> int:
-        """The size of the hash table that `invalidate_tag` uses. Tags that share a slot are invalidated together."""
+        """The size of the hash table of invalidation tags. Invalidating a tag also affects tags that collide with
+        it.
+        """
     @overload
     def get(self, key: Buffer, default: None = None, *, now: float | None = None) -> bytes | None:
         """Return the value for `key` as bytes, or `default` if it is missing or stale."""

@@ -14,9 +14,7 @@ class SectionInfo(NamedTuple):
     size: int
 
 class RegionError(RuntimeError):
-    """A shared memory region is full, has an incompatible format, or already has the named section with another
-    layout.
-    """
+    """A shared memory region is full or incompatible, or a section of it exists with a different layout."""
 
 @final
 class Region:
@@ -47,9 +45,7 @@ class Region:
         """The region's size in bytes, or 0 if it is closed."""
     @property
     def used(self) -> int:
-        """The number of bytes allocated in the region, including its table of sections and pages that were never
-        accessed.
-        """
+        """The number of bytes of the region that are allocated to its sections and its header."""
     @property
     def closed(self) -> bool:
         """Whether the region has been closed."""

@@ -54,9 +54,10 @@ class TimerWheel:
     def max_timers(self) -> int: ...
     @property
     def now(self) -> float:
-        """The wheel's current time, rounded down to a whole tick.
+        """The time up to which the wheel has advanced, rounded down to a whole tick.
 
-        If `advance` stopped at its `limit`, this is the deadline of the last item returned.
+        This is normally the latest time passed to `advance`. If that call stopped early because it had collected
+        `limit` items, it is the deadline of the last of those items.
         """
     def __len__(self) -> int: ...
     def set(self, deadline: float, item: object) -> Timer:

@@ -55,9 +55,9 @@ def take_events() -> list[tuple[int, int | None, str]]:
     """
 
 def set_fatal_log(fd: int) -> None:
-    """Set the file descriptor that receives the queued events and the reason when a node aborts the process.
+    """Set the file descriptor to which a node writes its pending log messages and the error before a fatal abort.
 
-    The default is standard error. Python code cannot run at that point, because memory may be exhausted.
+    The default is standard error. The messages bypass Python's logging, because memory may be exhausted.
     """
 
 @type_check_only
@@ -181,10 +181,11 @@ class Node:
     def send_message(self, to: int, text: bytes) -> None:
         """Send a message to node `to`, or to all connected nodes if it is 0. Delivery is ordered but not guaranteed."""
     def open_group(self, number: int, initial_voters: Collection[int] = ()) -> None:
-        """Open this node's replica of a group, using any stored data.
+        """Open this node's replica of Raft group `number`, loading its data from disk if there is any.
 
         Args:
-            initial_voters: All voters of a new group, identical on each of them. Empty for an existing group.
+            initial_voters: The node IDs of a new group's voters; each of them must pass the same list. Leave it empty
+                for an existing group.
 
         Raises:
             FileExistsError: The group is already open.
@@ -200,18 +201,21 @@ class Node:
         """Delete this node's replica of Raft group `number`. The node must no longer be a voter in that group."""
     @property
     def stored_groups(self) -> list[int]:
-        """The numbers of the groups that have data in the directory, whether open or not."""
+        """The numbers of the Raft groups that have data in this node's directory, including groups that are not
+        open.
+        """
     def set_slot_map(self, groups: Iterable[tuple[int, int, int, Collection[int]]]) -> None:
         """Set the routing table for clients. Each item is (group, first slot, last slot, node IDs)."""
     def set_leaderless_nodes(self, nodes: Iterable[tuple[int, bool]]) -> None:
-        """Set the nodes that store leaderless keys, including this one. Each item is (ID, whether it is draining).
+        """Set the nodes that store the keys with leaderless (Dynamo-style) replication.
 
-        Only the 32 nodes with the lowest IDs are used.
+        `nodes` lists (node ID, whether it is draining) pairs and includes this node. Only the 32 lowest IDs are used.
         """
     def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
-        """Set the quorums of the leaderless key prefixes. Each policy is (prefix, read quorum, write quorum, refusal).
+        """Set the read and write quorums for the key prefixes that use leaderless replication.
 
-        If the text `refusal` is not empty, commands on keys with the prefix fail with CLUSTERDOWN and that text.
+        Each policy is (prefix, read quorum, write quorum, error text). A non-empty error text disables the prefix:
+        commands on its keys fail with CLUSTERDOWN and that text.
         """
     def groups(self) -> list[Group]:
         """Return a dict for each open group.
@@ -238,9 +242,10 @@ class Node:
             BlockingIOError: This node is not the group's leader, or its previous checksum is still running.
         """
     def call(self, number: int, args: Sequence[str | bytes], callback: Callable[[bytes], object]) -> None:
-        """Run a Redis command in a group that this node leads.
+        """Run the Redis command `args` on Raft group `number`, of which this node must be the leader.
 
-        `callback` is called once with the RESP2 reply, which may be an error, and possibly before this method returns.
+        `callback` is called once with the RESP2 reply, which may be an error. This can happen before the method
+        returns.
         """
     @property
     def metadata(self) -> bytes | None:
@@ -344,11 +349,12 @@ class Replay:
     """
     def __new__(cls, group: int) -> Replay: ...
     def load(self, path: str | PathLike[str]) -> dict[str, int]:
-        """Load a snapshot file, or the intact blocks of a damaged one. Raises OSError.
+        """Load the keys from a snapshot file, skipping damaged blocks. Raises OSError.
 
         Returns:
-            A dict of the header's `applied`, `keys` and `term`, the offset `damaged_at`, and `lost_bytes`, which is 0
-            if the file is intact. If the damage is at offset 0, the header's values may be wrong.
+            A dict. `applied` (log position), `keys` (key count) and `term` (Raft term) come from the file's header.
+            `damaged_at` is the offset of the damage, and `lost_bytes` is 0 if there is none. With damage at offset 0,
+            the header's values may be wrong.
         """
     def apply(self, entry: bytes) -> bool:
         """Apply a log entry. Return False if it is malformed or has an unknown command; it may be partly applied."""

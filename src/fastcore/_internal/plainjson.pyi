@@ -23,4 +23,6 @@ def have_shapes(values: Iterable[object], shapes: tuple[Any, ...]) -> bool:
     """Return whether `has_shape(values[i], shapes[i])` holds for all values. False if there are too few `shapes`."""
 
 def have_plain_shapes(values: Sequence[object], shapes: tuple[Any, ...], min_count: int) -> bool:
-    """Return whether `values` has at least `min_count` items, all plain JSON and of the types given in `shapes`."""
+    """Return whether `values` has at least `min_count` items, and each is a JSON value of the type at its index in
+    `shapes`.
+    """

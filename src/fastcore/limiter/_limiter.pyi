@@ -63,7 +63,7 @@ class RateLimitResult:
 
 @final
 class Gcra:
-    """Stateless GCRA arithmetic for one Quota, for callers that store the state themselves."""
+    """The generic cell rate algorithm (GCRA) for one Quota, for callers that store each key's state themselves."""
     def __new__(cls, quota: Quota) -> Gcra: ...
     @property
     def quota(self) -> Quota: ...
@@ -82,9 +82,13 @@ class Gcra:
     def peek(self, tat_ns: int, now_ns: int, cost: int = 1) -> RateLimitResult:
         """Return a RateLimitResult that says whether `decide` would allow the request, without charging it."""
     def by_policy(self, allowed: bool, retry_after: float = 0.0) -> RateLimitResult:
-        """Return a fallback result with `enforced` False, for use when the state is unavailable.
+        """Return a RateLimitResult for a request that could not be checked, for example because Redis is down.
 
-        If `allowed`, it reports the full limit as remaining. Otherwise it reports a wait of `retry_after` seconds.
+        The result's `enforced` attribute is False.
+
+        Args:
+            allowed: Whether to allow the request. If true, the result reports the full quota as remaining.
+            retry_after: The wait in seconds to report for a rejected request.
         """
 
 @final
@@ -140,16 +144,16 @@ class RateLimiter:
             A RateLimitResult, which is truthy if the request was allowed.
         """
     def peek(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResult:
-        """Return a RateLimitResult for a request without charging it.
+        """Check whether the limit would allow `cost` units for `key`, without using any quota.
 
-        `allowed` and `retry_after` are as for `hit`. The other fields describe the current state.
+        Returns a RateLimitResult whose `remaining` and `reset_after` describe the quota as it is now.
         """
     def test(self, key: _Key, cost: int = 1, now: float | None = None) -> bool:
         """Return whether `hit` would be allowed, without charging the key."""
     def reset(self, key: _Key, now: float | None = None) -> bool:
         """Restore the key's full quota. Return True if the key had used any of it."""
     def counts(self, now: float | None = None) -> Counts:
-        """Return usage statistics for the whole table. This scans the table, at about 1 ms per 10 MB."""
+        """Return statistics on the keys that the limiter tracks. This scans its hash table, at about 1 ms per 10 MB."""
 
 @final
 class RateLimitResults:
@@ -188,9 +192,7 @@ class RateLimits:
     def hit(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
         """Charge `cost` units to `key` in all limits or in none. The returned results are truthy if allowed."""
     def peek(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
-        """Check whether each limit would allow `cost` units for `key`, without using any quota. Returns
-        RateLimitResults.
-        """
+        """Return whether each limit would allow `cost` units for `key`, as RateLimitResults. No quota is used."""
     def test(self, key: _Key, cost: int = 1, now: float | None = None) -> bool:
         """Return whether `hit` would be allowed, without charging the key."""
     def reset(self, key: _Key, now: float | None = None) -> bool:

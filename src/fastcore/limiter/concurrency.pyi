@@ -106,9 +106,7 @@ class AdaptiveLimiter:
         """The estimated latency without queueing, in seconds. It is 0.0 until the first window completes."""
     @property
     def probing(self) -> bool:
-        """Whether a probe is running: the limit is temporarily lowered to `minimum` to measure the latency without
-        load.
-        """
+        """Whether the limit is temporarily lowered to `minimum`, in order to measure the latency without load."""
     def acquire(self, now: float | None = None) -> bool:
         """Start a request without blocking. Return False if the limit has been reached."""
     def release(self, latency: float, now: float | None = None, *, dropped: bool = False) -> None:

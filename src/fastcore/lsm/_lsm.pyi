@@ -494,10 +494,13 @@ class Store(Writer):
     def path(self) -> str | bytes | None:
         """The store's directory, or None on a simulated disk."""
     def close(self) -> None:
-        """Sync all writes, wake all waiters and release the directory and every file descriptor. Open iterators and
-        snapshots become unusable. In a forked child, this releases nothing.
+        """Sync all writes to disk and close the store.
 
-        Raises the error that kept a write from becoming durable; the store is closed nevertheless.
+        Waiting callers are woken, the directory is unlocked, and open iterators and snapshots become unusable. In a
+        forked child, the store is only marked as closed.
+
+        Raises:
+            StoreError: Some writes could not be synced. The store is closed nevertheless.
         """
     def __enter__(self) -> Self: ...
     def __exit__(

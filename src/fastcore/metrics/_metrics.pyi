@@ -49,7 +49,12 @@ class Family(NamedTuple):
     samples: list[Sample]
 
 def section_size(*, series_max: int = ..., slots_max: int = ...) -> int:
-    """Return the number of bytes that Metrics with these limits reserves in a Region. Pages are committed on use."""
+    """Return the number of bytes of shared memory that a Metrics registry with these limits reserves.
+
+    Args:
+        series_max: Maximum number of time series.
+        slots_max: Maximum number of live processes that record values.
+    """
 
 @final
 class Metrics:
@@ -87,9 +92,7 @@ class Metrics:
         """The maximum number of live processes that can record values."""
     @property
     def series_count(self) -> int:
-        """The number of time series defined, excluding the catch-all series that are used once a series limit is
-        reached.
-        """
+        """The number of time series defined so far, excluding the automatic `{overflow="true"}` series."""
     @property
     def slot(self) -> int | None:
         """The index of this process's own set of metric values in shared memory, or None if it has not claimed one."""
@@ -109,8 +112,9 @@ class Metrics:
                 one bucket per power of two; finer buckets only improve `quantile`.
         """
     def claim(self) -> int:
-        """Reserve this process's worker slot (its own set of metric values), if it has none, and return the slot's
-        index.
+        """Reserve a slot in shared memory for this process's metric values, and return the slot's index.
+
+        Does nothing more if the process already has a slot. Recording a value calls this method automatically.
 
         Raises:
             RuntimeError: All slots are in use.
@@ -126,9 +130,10 @@ class Metrics:
         Use it to run a periodic task in only one worker.
         """
     def collect(self) -> list[Family]:
-        """Return a snapshot of all metrics, summed over workers, in definition order.
+        """Return a snapshot of all metrics, summed over all processes, in definition order.
 
-        The catch-all series for labels beyond the series limit are omitted while they are unused.
+        A metric's `{overflow="true"}` series, which collects label combinations beyond `series_max`, is included only
+        once it has a value.
         """
     def openmetrics(self) -> bytes:
         """Render all metrics as OpenMetrics 1.0 text, whose content type is OPENMETRICS."""
@@ -200,8 +205,8 @@ class HistogramValue:
     def quantile(self, q: float) -> float:
         """Estimate the quantile `q` (0 to 1), or return 0 if the histogram is empty.
 
-        Within the range of the histogram's Layout, the estimate is never too low, and its relative error is at most `2
-        ** -Layout.sub`.
+        For values within the histogram's range, the estimate is never too low, and is too high by at most the width of
+        one bucket.
         """
     def since(self, earlier: HistogramValue) -> HistogramValue:
         """Return the observations recorded since `earlier`, an older snapshot of the same series."""

@@ -93,8 +93,8 @@ class Cors:
 
     Attributes:
         origins: Allowed origins: exact values, "https://*.example.com" for subdomains, or "*" for all.
-        methods: Allowed methods. None allows any method that the preflight requests.
-        headers: Allowed request headers. None allows any header that the preflight requests.
+        methods: Allowed methods. None allows any method.
+        headers: Allowed request headers. None allows any header.
     """
 
     origins: tuple[str, ...]

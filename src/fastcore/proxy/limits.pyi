@@ -97,7 +97,9 @@ class Limit:
 
 @final
 class QuotaRequest:
-    """A request for units of one key of a distributed limit. Resolve it with `grant` or `refuse`.
+    """A request to reserve quota from Redis for one key, such as a client IP, of a distributed rate limit.
+
+    Quota is counted in units. Pass Redis's decision to `grant` or `refuse`.
 
     Attributes:
         name: The limit's `shared_name()`, which is the same on all machines.
@@ -106,7 +108,7 @@ class QuotaRequest:
         waiting: Number of HTTP requests that wait for this key.
         interval: Nanoseconds to replenish one unit.
         span: Nanoseconds to replenish the whole burst.
-        lease: Lease duration in nanoseconds.
+        lease: Nanoseconds for which reserved units may be used.
         debt: The key's last known usage, as nanoseconds until it is fully replenished.
     """
 

@@ -245,9 +245,10 @@ class Encoder:
         If any message raises, the whole batch is discarded and the compression context is reset.
         """
     def prepared(self, message: PreparedMessage, *, compress: bool = True) -> bytes:
-        """Return the frame for a PreparedMessage. Server encoders with equal parameters share one bytes object.
+        """Return the WebSocket frame for a PreparedMessage, which is a message encoded once for many connections.
 
-        Sending a shared compressed frame resets this encoder's compression context, which does not include that frame.
+        On a server, the frame is cached and shared between connections. If it is compressed, this encoder resets its
+        own compression history, which would otherwise no longer match the peer's.
         """
     def ping(self, data: str | Buffer = b"") -> bytes:
         """Encode a Ping frame. `data` must be at most 125 bytes."""

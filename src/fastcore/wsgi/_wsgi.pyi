@@ -94,10 +94,9 @@ class WSGIServer:
 
         Args:
             tls: A fastcore.tls.ServerContext, if clients must use TLS.
-            admin: The listener serves health checks, and uses reserved file descriptors that other clients cannot
-                exhaust.
-            borrow: An admin listener also uses free client descriptors, until the reactor needs them for other
-                connections.
+            admin: Use file descriptors that are reserved for admin ports, so that health checks still connect when
+                ordinary clients have used up theirs.
+            borrow: With `admin`, also use the descriptors meant for ordinary clients while those do not need them.
         """
     def drain(self, drained: Callable[[], object] | None = None) -> None:
         """Begin a graceful shutdown: stop accepting connections, add `Connection: close` to responses, and close idle

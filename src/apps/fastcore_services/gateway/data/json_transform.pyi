@@ -18,12 +18,12 @@ def split_pointer(pointer: str) -> tuple[str, ...]:
 
 @final
 class JsonTransform:
-    """A fixed list of operations, run in the order of the arguments. Several threads may use it at once.
+    """Edits JSON documents: keeps the fields in `project`, and then applies `remove`, `rename` and `set`. Thread-safe.
 
     Args:
-        growth_max: How many characters `rename` and `set` may add to a document, beyond one use of each.
-        refuse_other_case: Refuse a document with a member whose name differs only in letter case from a token of
-            `remove`, `rename` or `set`, unless another pointer or a new name has that spelling at the same location.
+        growth_max: How many characters `rename` and `set` may add to a document, beyond applying each of them once.
+        refuse_other_case: Reject a document that spells an edited field in another letter case, such as "Admin" for
+            "/admin". A spelling that the operations themselves use at that location is allowed.
     """
 
     def __new__(
