@@ -485,7 +485,7 @@ cdef class JobIndex:
         cdef bint unfiltered = due is None and not_due is None, wants_due = due is not None
         cdef uint64_t now = 0
         if wants_due and not_due is not None:
-            raise ValueError("due and not_due are mutually exclusive")
+            raise ValueError("the page() filters due and not_due are mutually exclusive")
         if not unfiltered:
             now = time_of(due if wants_due else not_due)
         cursor.p = key
@@ -532,7 +532,7 @@ cdef class JobIndex:
         """
         cdef uint32_t c_weight = <uint32_t>bounded_int(weight, FC_JOB_WEIGHT_MAX, "weight")
         if c_weight == 0:
-            raise ValueError(f"weight must be between 1 and {WEIGHT_MAX}, not 0")
+            raise ValueError(f"a queue's weight must be between 1 and {WEIGHT_MAX}, not 0")
         fc_jobindex_set_weight(self.index, self.ensure_queue(queue), c_weight)
 
     def weight(self, str queue not None):

@@ -91,7 +91,7 @@ cdef class Keyspace:
         if not words:
             raise TypeError("a command name is required")
         if protocol != 2 and protocol != 3:
-            raise ValueError(f"protocol must be 2 or 3, not {protocol}")
+            raise ValueError(f"the RESP protocol must be 2 or 3, not {protocol}")
         cdef list texts = [encode_argument(w) for w in words]
         cdef uint32_t argc = <uint32_t>len(texts), i
         cdef const fc_command *command = fc_command_find(slice_of(texts[0]))

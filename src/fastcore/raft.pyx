@@ -385,7 +385,9 @@ cdef class Member:
         cdef fc_raft_members m
         cdef fc_raft_status s = fc_raft_status_of(self.r)
         if not s.snapshot_index <= index <= s.last_log_index:
-            raise IndexError(f"index must be between {s.snapshot_index} and {s.last_log_index}, not {index}")
+            raise IndexError(
+                f"the snapshot's log index must be between {s.snapshot_index} and {s.last_log_index}, not {index}"
+            )
         fc_raft_snapshot_meta_at(self.r, index, &term, &m)
         return term, members_to(&m)
 

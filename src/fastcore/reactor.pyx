@@ -110,7 +110,7 @@ cdef class Reactor:
         """Call `function(*args)` once after `seconds`, with millisecond resolution. Returns a cancellable Timer."""
         cdef Timer t = Timer.__new__(Timer)
         if not 0 <= seconds < 1e9:
-            raise ValueError(f"seconds must be between 0 and 1e9, not {seconds!r}")
+            raise ValueError(f"the delay in seconds must be between 0 and 1e9, not {seconds!r}")
         t.reactor = self
         t.function = function
         t.args = args
@@ -245,7 +245,7 @@ cdef class Connection:
 
     def __init__(self, Reactor reactor not None, sock, protocol, *, high=256 * 1024, low=64 * 1024):
         if not 0 <= low < high:
-            raise ValueError(f"watermarks must satisfy 0 <= low < high, not low={low}, high={high}")
+            raise ValueError(f"the output buffer's watermarks must satisfy 0 <= low < high, not low={low}, high={high}")
         peername = sock.getpeername()
         sock.setblocking(False)
         open_connection(self, reactor, sock.fileno(), protocol, high, low, peername)
@@ -462,7 +462,7 @@ cdef class Server:
     def __init__(self, Reactor reactor not None, sock, factory, *, connections_max=65536, high=256 * 1024,
                  low=64 * 1024, Context tls=None, bytes rejection=None):
         if not 0 <= low < high:
-            raise ValueError(f"watermarks must satisfy 0 <= low < high, not low={low}, high={high}")
+            raise ValueError(f"the output buffer's watermarks must satisfy 0 <= low < high, not low={low}, high={high}")
         if connections_max < 1:
             raise ValueError(f"connections_max must be at least 1, not {connections_max}")
         sock.setblocking(False)

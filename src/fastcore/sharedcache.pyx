@@ -247,7 +247,9 @@ cdef class SharedCache:
             raise RuntimeError("this SharedCache is already initialised")
         cdef double seconds = wait
         if not 0 <= seconds <= 60:
-            raise ValueError(f"wait must be between 0 and 60 seconds, not {wait}")
+            raise ValueError(
+                f"wait must be between 0 and 60 seconds, not {wait}; it is the lock timeout for cache writes"
+            )
         cdef fc_cache_options o = options_of(capacity, item_max, shards, block, tag_slots)
         cdef uint64_t size = fc_cache_size(&o)
         if size == 0:
@@ -270,7 +272,8 @@ cdef class SharedCache:
         ):
             if requested is not None and requested != found:
                 raise ValueError(
-                    f"shared memory section {section!r} exists with {name} {found}, not {requested} as requested"
+                    f"shared memory section {section!r} already exists with {name}={found}, but {name}={requested} "
+                    "was requested; the values must match"
                 )
         self.c.wait_ns = <uint64_t>(seconds * 1e9)
 
@@ -623,7 +626,7 @@ cdef class Writer:
         cdef fc_slice s
         cdef int error
         if self.state == CLOSED:
-            raise ValueError("the writer is closed: commit() or abort() has already been called")
+            raise ValueError("the cache writer is closed: commit() or abort() has already been called")
         _held = hold(data, &s)
         if self.state == OPEN:
             error = fc_cache_put_write(&self.cache.c, &self.put, s.p, s.n, fc_monotonic_ns())
@@ -636,7 +639,7 @@ cdef class Writer:
         """Make the value visible, replacing any existing value, and return whether it was stored."""
         cdef int state = self.state
         if state == CLOSED:
-            raise ValueError("the writer is closed: commit() or abort() has already been called")
+            raise ValueError("the cache writer is closed: commit() or abort() has already been called")
         self.state = CLOSED
         return state == OPEN and fc_cache_put_commit(&self.cache.c, &self.put, fc_monotonic_ns()) > 0
 

@@ -91,7 +91,7 @@ cdef class Region:
     def __init__(self, size: int | None = None, *, fd: int | None = None):
         cdef int error
         if self.r.base != NULL:
-            raise RuntimeError("the region is already open")
+            raise RuntimeError("the shared memory region is already open; __init__ must not be called twice")
         if fd is not None:
             if size is not None:
                 raise ValueError("pass either size or fd, not both")

@@ -125,8 +125,8 @@ cdef class TimerWheel:
             count = -(-when // self.tick) if up else when // self.tick
             if not -(1 << 63) < count < (1 << 63) - 1:
                 raise ValueError(
-                    f"{what} must be within 2**63 ticks of zero, not {when!r}, so that its tick count fits in "
-                    "64 bits"
+                    f"{what} is out of range: {when!r} must fit in a signed 64-bit integer when converted to timer "
+                    "ticks"
                 )
             return count
         else:
@@ -136,7 +136,10 @@ cdef class TimerWheel:
                 t = INFINITY
         t /= self.seconds
         if not fabs(t) < 9.2e18:
-            raise ValueError(f"{what} must be finite and within 2**63 ticks of zero, not {when!r}")
+            raise ValueError(
+                f"{what} is out of range: {when!r} must be finite and fit in a signed 64-bit integer when converted "
+                "to timer ticks"
+            )
         nearest = rint(t)
         # Treat a time that is almost a whole number of ticks as exact. The tolerance grows with `t`, as floating-point
         # rounding error does.

@@ -76,7 +76,7 @@ cdef class Context:
             for number, (chain, key) in enumerate(certificates, 1):
                 if fc_tls_add_certificate(tls, PyBytes_AS_STRING(chain), PyBytes_GET_SIZE(chain),
                                           PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), why) < 0:
-                    raise TlsError(f"certificate {number}: {why.decode(errors='replace')}")
+                    raise TlsError(f"cannot load TLS certificate {number}: {why.decode(errors='replace')}")
         except BaseException:
             fc_tls_unref(tls)
             raise

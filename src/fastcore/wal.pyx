@@ -418,8 +418,8 @@ cdef class Log:
             core.disk.close()
         if error == -EINVAL:
             raise ValueError(
-                "segment_bytes must be a multiple of 8 from 4 KiB to 1 GiB, and record_bytes_max must not "
-                "exceed half a segment or buffer_bytes_max"
+                "segment_bytes must be a multiple of 8 from 4 KiB to 1 GiB, and record_bytes_max must not exceed "
+                "either buffer_bytes_max or half of segment_bytes"
             )
         if error < 0 and not (salvage and core.w != NULL):
             core.fail(error)
@@ -439,7 +439,10 @@ cdef class Log:
         if hub is not None:
             from greenlet import getcurrent
             if getcurrent() is hub:
-                raise RuntimeError("a gevent hub callback cannot wait for the log; spawn a greenlet")
+                raise RuntimeError(
+                    "a gevent hub callback cannot wait for the log, because it must not block; spawn a greenlet to "
+                    "make this call"
+                )
             error = self.notifier_for(hub).wait(hub, pos, timeout)
         else:
             remaining_ns = None if timeout is None else <int64_t>min(timeout * 1e9, 9e18)

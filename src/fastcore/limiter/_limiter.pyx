@@ -339,11 +339,12 @@ cdef class RateLimiter:
         )
         if error == FC_LIMITER_EBUSY:
             raise TimeoutError(
-                f"shared memory section {section!r}: another live process holds the lock of the limiter table"
+                f"timed out opening the rate limiter in shared memory section {section!r}: another live process holds "
+                "the lock of the limiter table"
             )
         if error:
             raise RegionError(
-                f"section {section!r} does not hold a limiter table with a compatible layout and capacity"
+                f"shared memory section {section!r} does not hold a limiter table with a compatible layout and capacity"
             )
         scope = (
             name and f"name {name}"
@@ -474,7 +475,7 @@ cdef class RateLimitResults:
     def __cinit__(self, found):
         self.results = tuple(found)
         if not self.results or not all([isinstance(result, RateLimitResult) for result in self.results]):
-            raise TypeError("expected a non-empty iterable of RateLimitResult objects")
+            raise TypeError("the results to combine must be a non-empty iterable of RateLimitResult objects")
 
     @property
     def allowed(self):

@@ -96,7 +96,9 @@ cdef class ConcurrencyLimiter:
                 "lock"
             )
         if error:
-            raise RegionError(f"section {section!r} does not hold a concurrency limiter with a compatible layout")
+            raise RegionError(
+                f"shared memory section {section!r} does not hold a concurrency limiter with a compatible layout"
+            )
 
     def __dealloc__(self):
         if self.region is not None:

@@ -109,5 +109,5 @@ def _partition(key: bytes | None) -> str:
 
 def _list(items: list[str]) -> str:
     if not items:
-        raise ValueError("at least one policy is required")
+        raise ValueError("at least one policy is required to build a rate limit header")
     return ", ".join(items)

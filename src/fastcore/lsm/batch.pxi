@@ -89,7 +89,9 @@ cdef class WriteBatch(Exclusive):
         """Append the operations and conditions of another batch of the same store."""
         cdef fc_batch *b = self.use()
         if other.writer.core is not self.writer.core:
-            raise ValueError("cannot append: the batch belongs to another store")
+            raise ValueError(
+                "the batch passed to append() belongs to another store; both batches must come from the same store"
+            )
         if other is self:
             raise ValueError("a batch cannot be appended to itself")
         fc_batch_append(b, other.use())

@@ -266,7 +266,9 @@ cdef class Snapshot(Reader):
         """
         cdef Snapshot snapshot = Snapshot.__new__(Snapshot)
         if not isinstance(other, Reader):
-            raise TypeError(f"other must be a Keyspace from Store.keyspace(), not {type(other).__name__}")
+            raise TypeError(
+                f"the argument `other` must be a Store or a Keyspace from Store.keyspace(), not {type(other).__name__}"
+            )
         if (<Reader>other).core is not self.core:
             raise ValueError("the keyspace belongs to another store; it must be in the snapshot's store")
         (<Reader>other).copy_to(snapshot)

@@ -368,7 +368,10 @@ cdef class Scheduler:
         hub = current_hub() if self.core.threaded else None
         if hub is not None:
             if getcurrent() is hub:
-                raise RuntimeError("a gevent hub callback cannot wait for a write stall to end; spawn a greenlet")
+                raise RuntimeError(
+                    "a gevent hub callback cannot wait for a write stall to end, because it must not block; spawn a "
+                    "greenlet to do the write"
+                )
             notifier = self.notifier_for(hub)
             job = notifier.stall_job
             if job is None:

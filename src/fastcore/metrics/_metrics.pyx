@@ -75,7 +75,9 @@ cdef int fail(int64_t error, str subject) except -1:
 
 cdef fc_metrics_limits limits_for(object series_max, object slots_max) except *:
     if not 1 <= series_max <= 1 << 22 or not 1 <= slots_max <= 4096:
-        raise ValueError(f"series_max {series_max} must be in 1..4194304 and slots_max {slots_max} in 1..4096")
+        raise ValueError(
+            f"series_max ({series_max}) must be from 1 to 4194304, and slots_max ({slots_max}) must be from 1 to 4096"
+        )
     return fc_metrics_limits_for(series_max, slots_max)
 
 
@@ -166,7 +168,8 @@ cdef class Metrics:
         ):
             if requested is not None and requested != found:
                 raise ValueError(
-                    f"shared memory section {section!r} exists with {name} {found}, not {requested} as requested"
+                    f"shared memory section {section!r} already exists with {name}={found}, but {name}={requested} "
+                    "was requested; the values must match"
                 )
         _instances.add(self)
 
@@ -268,8 +271,8 @@ cdef class Metrics:
         sub, min_log2, max_log2 = layout or (LATENCY if unit == "seconds" else SIZE)
         if not (0 <= sub <= 6 and 0 <= min_log2 <= 63 and 0 <= max_log2 <= 63):
             raise ValueError(
-                f"metric {name!r}: histogram layout {layout} out of range; sub must be 0 to 6, and min_log2 and "
-                "max_log2 0 to 63"
+                f"metric {name!r}: histogram layout {layout} is out of range; Layout.sub (the precision in bits) must "
+                "be from 0 to 6, and min_log2 and max_log2 must be from 0 to 63"
             )
         instrument.layout = fc_hist_layout(sub, min_log2, max_log2)
         instrument.scale = 1000000 if unit == "seconds" else 1
@@ -420,7 +423,10 @@ cdef class Histogram(Instrument):
         """
         cdef double units = value * self.scale + 0.5
         if not (value >= 0 and units < 9007199254740992.0):
-            raise ValueError(f"histogram value {value} is negative, not a number or too large")
+            raise ValueError(
+                f"cannot record histogram value {value}: it must not be negative or NaN, and must be below 2**53 in "
+                "the histogram's stored unit"
+            )
         fc_hist_record_many(self.layout, self.metrics.row() + self.cell, <uint64_t>units, times)
 
     @property
@@ -481,7 +487,9 @@ cdef class HistogramValue:
         cdef uint64_t *cells
         cdef uint32_t i
         if len(self.cells) != len(other.cells):
-            raise ValueError("both histograms must have the same layout")
+            raise ValueError(
+                "cannot subtract histograms with different numbers of buckets; both must have the same layout"
+            )
         result.layout = self.layout
         result.scale = self.scale
         result.cells = PyBytes_FromStringAndSize(NULL, len(self.cells))

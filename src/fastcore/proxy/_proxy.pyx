@@ -646,13 +646,23 @@ cdef class Proxy:
         cdef _Table table = _Table.__new__(_Table)
         routes = list(routes)
         if self.authenticator is None and any(route.auth is not None for route in routes):
-            raise ValueError("a route requires authentication: call use_auth first")
+            raise ValueError(
+                "a route requires authentication, but this proxy has no authenticator; call use_auth() before "
+                "set_routes()"
+            )
         if self.hooks is None and any(route.hooks is not None for route in routes):
-            raise ValueError("a route has hooks: call use_hooks first")
+            raise ValueError(
+                "a route has hooks, but hooks are not enabled on this proxy; call use_hooks() before set_routes()"
+            )
         if self.cache is None and any(route.cache is not None for route in routes):
-            raise ValueError("a route has a cache policy: call use_cache first")
+            raise ValueError(
+                "a route has a cache policy, but this proxy has no cache; call use_cache() before set_routes()"
+            )
         if limits is not None and limits.has_shared and self.quotas is None:
-            raise RuntimeError("a rate limit is distributed, but the proxy has no quota queue: call use_quotas first")
+            raise RuntimeError(
+                "a rate limit is distributed, but distributed limits are not enabled on this proxy; call "
+                "use_quotas() before set_routes()"
+            )
         table.fill(router, routes, list(identity_headers), list(secret_parameters), self, limits, maybe_yield)
         table.retired = self.retired
         self.cells = {route.name: self.cells[route.name] for route in routes if route.name in self.cells}

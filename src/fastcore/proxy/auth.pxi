@@ -69,7 +69,10 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
         )
     lines = fields.removesuffix(b"\r\n").split(b"\r\n")
     if fields and (not fields.endswith(b"\r\n") or any(b < 32 or b == 127 for line in lines for b in line)):
-        raise ValueError("fields must be header lines that end with CRLF and contain no control characters")
+        raise ValueError(
+            "the `fields` of an authentication result must be HTTP header lines that end with CRLF and contain no "
+            "control characters"
+        )
     v.reason = REASONS.index(reason)
     v.expires_s = max(0, int(expires))
     v.scopes = scopes

@@ -216,7 +216,10 @@ cdef class _Policies:
         if spec is None:
             return NULL
         if not 0 <= spec.gzip <= 9 or not -1 <= spec.br <= 11:
-            raise ValueError(f"compression level gzip must be between 0 and 9 and br between -1 and 11: {spec}")
+            raise ValueError(
+                "the compression level must be between 0 and 9 for gzip and between -1 and 11 for Brotli, not "
+                f"gzip={spec.gzip}, br={spec.br}"
+            )
         coding = <fc_coding_policy *>self.allocate(sizeof(fc_coding_policy))
         types = <fc_slice *>self.allocate(len(spec.types) * sizeof(fc_slice))
         for i, name in enumerate(spec.types):

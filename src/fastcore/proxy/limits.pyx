@@ -519,7 +519,10 @@ cdef class Limits:
             raise ValueError(f"{spec.name}: cost must be between 1 and the burst of {quota.burst}, not {spec.cost}")
         if not (period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.burst < 1 << 64
                 and fc_gcra_init(&limit.quota, rate, period_ns, quota.burst)):
-            raise ValueError(f"{spec.name}: the period and the time to replenish the burst must be at most 146 years")
+            raise ValueError(
+                f"{spec.name}: the rate limit is out of range; its period, and the time needed to refill its full "
+                "burst, must each be at most 146 years"
+            )
         # Disable the handling of backward clock steps, because the monotonic clock has none.
         limit.quota.back_ns = <uint64_t>-1
         limit.cost = spec.cost
@@ -599,18 +602,22 @@ cdef class Limits:
         cdef bytes data
         cdef list found = []
         if limit.table is NULL:
-            raise ValueError(f"cannot reset {spec.name}: it limits requests in flight, not a rate")
+            raise ValueError(
+                f"cannot reset {spec.name}: it limits requests in flight, and only rate limits can be reset"
+            )
         for source in values:
             if source not in spec.by:
                 raise ValueError(
-                    f"{spec.name} is not keyed by {source!r}; its key sources are: "
+                    f"the rate limit {spec.name} is not keyed by {source!r}; its key sources are: "
                     f"{', '.join(spec.by) or 'none'}"
                 )
         for source in spec.by:
             data = values.get(source, "").encode("utf-8", "surrogateescape")
             if source == "ip":
                 if not fc_addr_parse(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), &address):
-                    raise ValueError(f"invalid IP address {values.get(source, '')!r}")
+                    raise ValueError(
+                        f"invalid IP address {values.get(source, '')!r} in the key for rate limit {spec.name}"
+                    )
                 fc_limit_mask(limit, &address)
                 data = (<char *>address.ip)[:sizeof(address.ip)]
             elif source == "host":

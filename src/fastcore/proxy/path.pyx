@@ -44,6 +44,6 @@ def normalise(bytes path not None, *, bint merge_slashes=False, bint refuse_enco
             return path
         if result == FC_PATH_CHANGED:
             return out[:at]
-        raise ValueError(f"{fc_path_error_text(result).decode()} (at offset {at})")
+        raise ValueError(f"invalid URL path: {fc_path_error_text(result).decode()} (at offset {at})")
     finally:
         free(out)

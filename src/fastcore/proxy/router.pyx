@@ -232,7 +232,7 @@ cdef class RouterBuilder:
             try:
                 program = (text if isinstance(text, regex_module.Regex) else _compile_for_paths(text)).program
             except regex_module.RegexError as bad:
-                raise ValueError(f"route {label}: {bad}.") from None
+                raise ValueError(f"route {label}: cannot compile the path regex: {bad}.") from None
             encoded_path = b""
         else:
             program = b""
@@ -274,7 +274,7 @@ cdef class RouterBuilder:
         for spelling in dict.fromkeys((_INNER_ENCODED_SLASH.sub(b"/", encoded_path), encoded_path)):
             rule.path = as_slice(spelling)
             if fc_router_builder_add(self.builder, &rule, &error) != 0:
-                raise ValueError(f"route {label}: {error.text.decode('utf-8', 'replace')}")
+                raise ValueError(f"route {label}: cannot add it to the router: {error.text.decode('utf-8', 'replace')}")
         self.names[index] = label
 
     def build(self):

@@ -90,8 +90,8 @@ cdef class _Table:
         for i, (weight, share) in enumerate(spec.shares):
             if share.split is not None or share.upstream is None:
                 raise ValueError(
-                    f"route {route.name}: a split branch must have an upstream and must not contain another "
-                    "traffic split"
+                    f"route {route.name}: each branch of a traffic split must have an upstream and must not contain "
+                    "another traffic split"
                 )
             branches[i].weight = _count(weight, "weight")
             branches[i].route = &targets[i]
@@ -114,7 +114,10 @@ cdef class _Table:
         cdef uint32_t k
         r.name = self.slice(spec.name)
         if (upstream is not None) + (spec.fixed is not None) + (spec.split is not None) != 1:
-            raise ValueError(f"route {spec.name}: exactly one of upstream, fixed and split must be set")
+            raise ValueError(
+                f"route {spec.name}: exactly one of upstream, fixed (a direct response) and split (a traffic split) "
+                "must be set"
+            )
         if upstream is not None:
             self.references.append(upstream)
             r.upstream = upstream.handle
@@ -128,7 +131,8 @@ cdef class _Table:
         r.hooks = self.policies.hooks(spec.hooks)
         if spec.hooks is not None and spec.hooks.response is not None and spec.cache is not None:
             raise ValueError(
-                f"route {spec.name}: a response hook cannot be combined with cache, because cache hits bypass it"
+                f"route {spec.name}: a response hook cannot be combined with cache, because the hook would not run "
+                "for cached responses"
             )
         self.table.has_cors |= r.cors is not NULL
         if spec.path is not None:

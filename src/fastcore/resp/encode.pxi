@@ -14,7 +14,9 @@ class Verbatim(bytes):
     def __new__(cls, data, format="txt"):
         self = super().__new__(cls, data)
         if len(format) != 3 or not format.isascii():
-            raise ValueError(f"format must be three ASCII characters, not {format!r}")
+            raise ValueError(
+                f"a verbatim string's format must be three ASCII characters, such as 'txt', not {format!r}"
+            )
         self.format = format
         return self
 
@@ -177,7 +179,7 @@ def encode(value, protocol=2, *, max_depth=128):
     """
     cdef Encoding encoding = Encoding.__new__(Encoding)
     if protocol != 2 and protocol != 3:
-        raise ValueError(f"protocol must be 2 or 3, not {protocol!r}")
+        raise ValueError(f"the RESP protocol must be 2 or 3, not {protocol!r}")
     encoding.out.protocol = protocol
     encoding.max_depth = in_range("max_depth", max_depth, 1, 1000)
     encoding.put(value, 0)

@@ -136,7 +136,7 @@ cdef class SkipList:
     cdef tuple take_end(self, bint last):
         cdef fc_skiplist_item removed
         if not fc_skiplist_pop(&self.list, last, &removed):
-            raise KeyError("the list is empty")
+            raise KeyError("cannot pop an item: the list is empty")
         self.changes += 1
         cdef Pair pair = pair_of(&removed)[0]
         item = <object>pair.key, <object>pair.value
@@ -231,7 +231,7 @@ cdef class SkipList:
     cdef tuple peek(self, fc_skiplist_op op):
         cdef fc_skiplist_cursor c
         if not fc_skiplist_seek(&self.list, fc_slice(NULL, 0), op, &c):
-            raise KeyError("the list is empty")
+            raise KeyError("cannot get the first or last item: the list is empty")
         return as_tuple(&c.item)
 
     def update(self, items=(), /):

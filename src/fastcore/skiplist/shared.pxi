@@ -46,7 +46,9 @@ cdef class SharedSkipList:
         if key is None:
             raise TypeError("the key type must be specified and must be the same in all processes")
         if not FC_SKIPLIST_MIN_BYTES <= size <= FC_SKIPLIST_MAX_BYTES:
-            raise ValueError(f"size must be between {FC_SKIPLIST_MIN_BYTES} and {FC_SKIPLIST_MAX_BYTES}, not {size}")
+            raise ValueError(
+                f"size must be between {FC_SKIPLIST_MIN_BYTES} and {FC_SKIPLIST_MAX_BYTES} bytes, not {size}"
+            )
         cdef uint64_t tag = self.codec.tag()
         cdef char *memory = region.address(name, size, 4096)
         self.region = region
@@ -161,14 +163,14 @@ cdef class SharedSkipList:
     cdef object end(self, bint last):
         cdef fc_skiplist_cursor c
         if not self.read(fc_slice(NULL, 0), FC_SKIPLIST_LAST if last else FC_SKIPLIST_FIRST, &c):
-            raise KeyError("the list is empty")
+            raise KeyError("cannot get the first or last item: the list is empty")
         return self.item(&c)
 
     cdef tuple take_end(self, bint last):
         cdef fc_skiplist_item removed
         self.check_writer()
         if not fc_skiplist_pop(&self.list, last, &removed):
-            raise KeyError("the list is empty")
+            raise KeyError("cannot pop an item: the list is empty")
         return self.codec.decode(removed.key), removed.value.p[:removed.value.n]
 
     def __len__(self):

@@ -94,7 +94,9 @@ class App:
             sys.path.insert(0, cwd)  # Unlike `python -m`, a console script does not add this directory.
         found = getattr(importlib.import_module(module), name or "app", None)
         if not isinstance(found, App):
-            raise ValueError(f"{module} has no fastcore.tasks.App called {name or 'app'!r}")
+            raise ValueError(
+                f"cannot load the task application: module {module} has no fastcore.tasks.App called {name or 'app'!r}"
+            )
         return found
 
     # --- tasks ---
@@ -365,7 +367,8 @@ class App:
             )
         if any(step.task.job_options.id is not None for step in draft.steps):
             raise ValueError(
-                f"{name}: a scheduled job must not have an id, because each run of the schedule gets its own"
+                f"{name}: a scheduled job must not have an id, because a new job id is generated for each run of the "
+                "schedule"
             )
         fields = {"name": name, "cron": cron, "every": every, "tz": tz, "missed": missed, "paused": paused}
         template = from_json(to_json(draft.build()[0]), type=dict[str, Any])
@@ -454,7 +457,9 @@ def _check_duplicate(job: Job) -> bool:
     IdInUseError if a running job tries to enqueue a job with its own ID.
     """
     if (context := running()) is not None and context.id == job.jid:
-        raise IdInUseError(f"job {job.jid} must not enqueue its own id; to run it again, raise Snooze(seconds)")
+        raise IdInUseError(
+            f"the running job {job.jid} must not enqueue a job with its own id; to run it again, raise Snooze(seconds)"
+        )
     return _has_random_id(job)
 
 

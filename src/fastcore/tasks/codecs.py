@@ -97,8 +97,9 @@ class Encoder:
             return self._encode(str.__str__(value), depth)
         if self._codec is None or self._is_binary or not self._codec_preserves(self._codec, value):
             raise ValuePathError(
-                f"the type {type_name(cls)} is not supported; name it in the task's annotations if it is an enum,"
-                " a dataclass, a named tuple, a Struct or a pydantic model, or pass it to App.register_type"
+                f"the type {type_name(cls)} is not supported in task arguments or results; pass it to "
+                "App.register_type. For an enum, dataclass, named tuple, Struct or pydantic model, it is enough to "
+                "name it in the task's annotations"
             )
         return value
 

@@ -100,14 +100,15 @@ class Options(Struct, frozen=True, kw_only=True):
         if self.unique_until not in ("success", "start", "end"):
             raise ValueError(f"unique_until must be success, start or end, not {self.unique_until!r}")
         if self.id == "":
-            raise ValueError("id must not be empty")
+            raise ValueError("the job id must not be empty")
         if self.unique_for is None and (self.unique_key is not None or self.unique_until != "success"):
             raise ValueError(
                 "the task options unique_key and unique_until require unique_for, the duration of the uniqueness lock"
             )
         if not is_plain(dict(self.custom)):
             raise ValueError(
-                "custom must contain only plain JSON values: strings, numbers, booleans, None, lists and dicts"
+                "the task option `custom` must contain only plain JSON values: strings, numbers, booleans, None, "
+                "lists and dicts"
             )
         if self.unique_for is not None and self.codec is not None and self.unique_key is None:
             raise ValueError(
@@ -160,6 +161,9 @@ def parse_rate(rate: float | str) -> tuple[int, float]:
     """Parse the `rate` option into a job count and a period in seconds. Raises ValueError."""
     quota = Quota.parse(rate) if isinstance(rate, str) else Quota(rate)
     if quota.burst != Quota(quota.rate).burst:
-        raise ValueError(f"rate {rate!r} must not specify a burst; all jobs allowed in a period may start at once")
+        raise ValueError(
+            f"the task's rate {rate!r} must not specify a burst, because a task's burst is always the number of jobs "
+            "allowed per period"
+        )
     count, nanoseconds = quota.as_ratio()
     return count, nanoseconds / 1e9

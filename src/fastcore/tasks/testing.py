@@ -76,7 +76,10 @@ class EagerBroker(Commands):
             case "CRON", b"LIST":
                 return to_json(list(self.schedules_set.values()))
             case _:
-                raise RejectedError(f"{command} {word.decode()} is not supported in eager mode")
+                raise RejectedError(
+                    f"the broker command {command} {word.decode()} is not supported in eager mode, which runs jobs "
+                    "inline without a broker"
+                )
         return b"OK"
 
     def _push(self, job: dict[str, Any]) -> str:
@@ -140,7 +143,10 @@ class EagerBroker(Commands):
                     if self._raises:
                         raise
                     return outcome_from_error(job, error)
-        raise RuntimeError(f"{job.jobtype} raised Retry or Snooze {ATTEMPTS_MAX} times in eager mode")
+        raise RuntimeError(
+            f"giving up on task {job.jobtype}: it raised Retry or Snooze {ATTEMPTS_MAX} times, the limit in eager "
+            "mode (which runs jobs inline for tests)"
+        )
 
     def _commit(self, batch: _Batch) -> None:
         if batch.success is not None and not batch.failed:

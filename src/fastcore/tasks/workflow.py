@@ -43,7 +43,7 @@ class Draft(Generic[R]):
             at: Time at which to run. Cannot be combined with `in_`.
         """
         if in_ is not None and at is not None:
-            raise ValueError("in_ and at must not be given together; pass either a delay or a start time")
+            raise ValueError("pass either `in_` (a delay in seconds) or `at` (a start time), not both")
         app = self.task.app
         job, handle = self.build(app.clock() + in_ if in_ is not None else at.timestamp() if at is not None else None)
         handle.created = app.send(job)

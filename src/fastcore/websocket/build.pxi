@@ -149,7 +149,7 @@ def apply_mask(data, mask, *, uint64_t offset=0):
 
 cdef int check_levels(level, mem_level) except -1:
     if not 0 <= level <= 9:
-        raise ValueError(f"level must be from 0 to 9, not {level!r}")
+        raise ValueError(f"compression level must be from 0 to 9, not {level!r}")
     if not 1 <= mem_level <= 9:
         raise ValueError(f"mem_level must be from 1 to 9, not {mem_level!r}")
     return 0

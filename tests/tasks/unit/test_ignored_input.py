@@ -108,7 +108,7 @@ def test_task_option_that_would_be_silently_ignored_raises_value_error(app: App,
 def test_job_with_both_delay_and_run_time_or_schedule_with_a_fixed_job_id_is_rejected(app: App) -> None:
     task = app.task(name="t")(lambda: None)
     with app.eager():
-        with pytest.raises(ValueError, match="in_ and at"):
+        with pytest.raises(ValueError, match=r"either `in_` .* or `at` .* not both"):
             task.job().enqueue(in_=5, at=datetime.now(UTC))
         with pytest.raises(ValueError, match="must not have an id"):
             app.schedule("s", task.options(id="a"), every=60)

@@ -61,7 +61,10 @@ def read_address(url: str | None) -> Address:
     """
     address, *others = read_addresses(url)
     if others:
-        raise ValueError(f"exactly one broker URL is required, not {len(others) + 1}; use a load balancer for several")
+        raise ValueError(
+            f"exactly one broker URL is required, not {len(others) + 1}; to use several brokers, put a load balancer "
+            "in front of them"
+        )
     return address
 
 

@@ -155,7 +155,7 @@ def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
         def check_literal(value: Any) -> None:
             if not any(type(value) is type(choice) and value == choice for choice in args):
                 raise ValuePathError(
-                    f"must be one of {', '.join(map(repr, args))}, as listed in its Literal annotation"
+                    f"the value must be one of {', '.join(map(repr, args))}, as listed in its Literal annotation"
                 )
 
         return check_literal
@@ -196,7 +196,9 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
 
         def check_fields(value: dict[Any, Any]) -> None:
             if missing := [key for key in required if key not in value]:
-                raise ValuePathError(f"must have the key {missing[0]!r}, which its TypedDict annotation requires")
+                raise ValuePathError(
+                    f"the dict must have the key {missing[0]!r}, which its TypedDict annotation requires"
+                )
             _check_each((key, item, fields[key]) for key, item in value.items() if key in fields)
 
         return check_fields
@@ -209,7 +211,7 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
 
     def check_tuple(value: tuple[Any, ...]) -> None:
         if len(value) != len(checks):
-            raise ValuePathError(f"must have {len(checks)} items to match its tuple annotation, not {len(value)}")
+            raise ValuePathError(f"the tuple must have {len(checks)} items to match its annotation, not {len(value)}")
         _check_each(zip(range(len(value)), value, checks, strict=True))
 
     def check_items(value: Any) -> None:
@@ -221,7 +223,9 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
             try:
                 _check_each((key, key, checks[0]) for key in value)
             except ValuePathError as error:
-                raise ValuePathError(f"a key {error.reason}") from None
+                raise ValuePathError(
+                    f"a key of the mapping does not match the annotated key type: {error.reason}"
+                ) from None
         if second is not object and not _all_have_shape(value.values(), second):
             _check_each((key, item, checks[1]) for key, item in value.items())
 

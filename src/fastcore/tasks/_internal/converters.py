@@ -188,7 +188,7 @@ def derive_converter(cls: Any) -> Converter | None:
 
 def _dump_member(member: Enum) -> str:
     if type(member).__members__.get(member._name_) is not member:
-        raise UnsupportedValueError("to serialize an enum value, it must be a declared member of its enum")
+        raise UnsupportedValueError("cannot serialize this enum value: it must be a declared member of its enum class")
     return member._name_
 
 
@@ -262,8 +262,8 @@ def _dump_struct(value: msgspec.Struct) -> dict[str, Any]:
             _load_struct(type(value), fields)
         except Exception:
             raise UnsupportedValueError(
-                "this Struct could not be decoded again: decoding calls its constructor, so its __post_init__ must "
-                "accept the values that it has produced"
+                "a worker could not decode this Struct, because rebuilding it from its current field values fails; "
+                "its __post_init__ must accept the values that it has produced"
             ) from None
     return _with_attributes(value, fields)
 

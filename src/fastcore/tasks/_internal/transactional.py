@@ -53,7 +53,8 @@ def only_schema(row: Any) -> str:
     schemas = _text(row).split()
     if len(schemas) != 1:
         raise UnavailableError(
-            f"no broker is reachable, and the database has {len(schemas)} task queue schemas; set App(schema=...)"
+            "cannot tell which schema to enqueue the job in: no broker is reachable to ask, and the database has "
+            f"{len(schemas)} task queue schemas; set App(schema=...)"
         )
     return check_schema(schemas[0])
 

@@ -40,9 +40,14 @@ class TypeRegistry:
     ) -> None:
         """Allow instances of `cls` in task arguments and results. `App.register_type` documents the parameters."""
         if (encode is None) != (decode is None):
-            raise TypeError("encode and decode must be given together")
+            raise TypeError(
+                "to register a type with custom serialization, the functions encode and decode must be given together"
+            )
         if cls in _BUILTIN_BY_CLASS or cls in (list, bool, type(None)):
-            raise ValueError(f"{cls.__name__} is built in and must not be registered")
+            raise ValueError(
+                f"{cls.__name__} is built in and must not be registered with App.register_type; tasks already support "
+                "this type"
+            )
         if encode is not None and decode is not None:
             converter = Converter(tag_name(cls), cls, encode, decode)
             self.custom_loaders[cls] = decode

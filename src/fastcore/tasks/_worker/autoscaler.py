@@ -58,7 +58,10 @@ class Autoscaler(threading.Thread):
                 continue  # Keep the current size until the broker is reachable.
             except RejectedError as error:
                 log.error(
-                    "autoscaling of %s is disabled because the broker rejected SCALE: %s", process_group.name, error
+                    "autoscaling of process group %s is disabled because the broker rejected the autoscaler's SCALE "
+                    "command: %s",
+                    process_group.name,
+                    error,
                 )
                 return
             recommended = from_json(reply or b"{}", type=ScaleReply).share(process_group.working)

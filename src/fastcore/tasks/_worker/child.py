@@ -188,7 +188,7 @@ class Child:
             except UnavailableError:
                 continue  # Retry without sleeping, because the failed call has already waited for its full timeout.
             except (RejectedError, ValueError) as error:
-                log.error("cannot install a schedule: %s", error)
+                log.error("cannot register the application's job schedules with the broker: %s", error)
                 return
 
 

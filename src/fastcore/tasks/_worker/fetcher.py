@@ -97,7 +97,7 @@ class Fetcher:
                 # Log only rejections here. If the broker is unreachable, the supervisor logs that once for all child
                 # processes.
                 if isinstance(error, RejectedError):
-                    log.error("the broker rejected a fetch: %s", error)
+                    log.error("the broker rejected this worker's request to fetch jobs: %s", error)
                     self._inflight.table.times[FETCHED] = time.monotonic()
                 # Jitter keeps the workers from retrying at the same time.
                 self._wake.wait(pause * random.uniform(0.5, 1.0))  # noqa: S311

@@ -202,7 +202,11 @@ class Supervisor:
         pause = min(RETRY_DELAYS[0] * 2 ** (process_group.failures - 1), RETRY_DELAYS[1])
         process_group.next_start = time.monotonic() + pause * random.uniform(0.5, 1.0)  # noqa: S311
         self.exit_counts["LoadFailed"] += 1
-        log.error("%s could not be loaded: %s", self.settings.app, exit_info.cause.reason)
+        log.error(
+            "the task application %s could not be loaded in a worker process: %s",
+            self.settings.app,
+            exit_info.cause.reason,
+        )
         if exit_info.status == EXIT_LOAD_FAILED and not process_group.brokers and not self.settings.reload:
             self._status = EXIT_LOAD_FAILED  # The App has never loaded, so exit with an error instead of retrying.
             self._stop(0.0)

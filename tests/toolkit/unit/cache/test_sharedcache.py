@@ -355,7 +355,7 @@ def test_caches_in_same_shared_memory_section_share_entries_and_options() -> Non
         assert two.item_max == one.item_max == (1 << 20) // 32 - 512
         one.set(b"k", b"v")
         assert two.get(b"k") == b"v"
-        with pytest.raises(ValueError, match="exists with shards 8, not 4"):
+        with pytest.raises(ValueError, match="exists with shards=8, but shards=4 was requested"):
             SharedCache(region, shards=4)
         with pytest.raises(RuntimeError, match="already initialised"):
             one.__init__(region)

@@ -176,7 +176,7 @@ def check_tls(tls: Tls | None, path: Path) -> Iterator[Finding]:
             error_path = path
             ServerContext(**tls.context_settings())
         except (OSError, ValueError) as error:
-            yield error_path, describe_error(error).removeprefix("certificate 1: ")
+            yield error_path, describe_error(error).removeprefix("cannot load TLS certificate 1: ")
 
 
 def check_control_tls(tls: Tls | None, control: Address) -> Iterator[Finding]:
