@@ -43,7 +43,9 @@ def code(call: object, *arguments: object) -> int:
         *(("personal#google:42", 0), ("teams:x#google:42", 0), ("no#such:x", 0)),
     ],
 )
-def test_channel_name_is_accepted_or_gets_expected_error(rules: Rules, channel: str, expected: int) -> None:
+def test_valid_channel_names_are_accepted_and_invalid_ones_are_rejected(
+    rules: Rules, channel: str, expected: int
+) -> None:
     assert code(rules.options, channel) == expected
 
 
@@ -75,7 +77,7 @@ def test_subscribing_without_token_follows_namespace_and_user_rules(
     assert rules.allows("subscribe", channel, rules.options(channel), user, False) == (expected == 0)
 
 
-def test_subscribe_webhook_cannot_open_private_or_other_users_channels(rules: Rules) -> None:
+def test_subscribe_webhook_cannot_grant_access_to_private_or_other_users_channels(rules: Rules) -> None:
     options = ChannelOptions(subscribe_webhook=True, allow_user_limited_channels=True)
     for channel, expected in (("news", True), ("$news", False), ("teams:x#ann", False), ("personal#ann", False)):
         assert rules.allows("subscribe", channel, options, "bob", False) == expected

@@ -52,7 +52,7 @@ def test_full_table_rejects_new_keys_without_evicting_old_ones() -> None:
     assert table.publish("new") == accepted + 1
 
 
-def test_retry_does_not_report_success_before_the_publication_has_happened() -> None:
+def test_publish_with_the_same_idempotency_key_fails_while_the_first_attempt_is_in_progress() -> None:
     table = Table()
 
     def retry_while_the_first_worker_is_stalled() -> None:

@@ -44,7 +44,7 @@ def test_number_of_channels_with_tracked_rates_is_bounded(monkeypatch: pytest.Mo
     assert rates.of("c0") > 10
 
 
-def test_chart_history_records_rates_summed_over_labels() -> None:
+def test_charted_publication_rate_is_the_sum_over_all_channel_namespaces() -> None:
     clock, metrics = Clock(), Metrics()
     counted = RealtimeMetrics(metrics)
     history = History(metrics, CHART_COLUMNS, clock=clock)

@@ -48,7 +48,9 @@ def stopped_worker(work: Callable[[], object]) -> Iterator[None]:
 
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from("xy"), st.sampled_from(["", "a", "b"]), st.integers(0, 2))))
-def test_presence_counts_match_a_model(steps: list[tuple[bool, str, str, int]]) -> None:
+def test_client_and_user_counts_per_channel_match_a_reference_implementation(
+    steps: list[tuple[bool, str, str, int]],
+) -> None:
     with contextlib.ExitStack() as stack:
         engine = new_engine(Region(1 << 20))
         stack.callback(engine.stop)
@@ -79,7 +81,7 @@ def test_full_presence_table_rejects_the_client_and_stays_consistent(presence_by
     engine.stop()
 
 
-def test_presence_counters_sized_for_one_worker_can_hold_the_clients_of_eight() -> None:
+def test_presence_count_memory_suffices_if_the_server_grows_from_one_worker_to_eight() -> None:
     settings = Realtime.model_validate({"workers": 1, "memory": {"presence": SIZE}})
     counts = PresenceCounts(Region(1 << 22), counts_bytes(settings))
     clients = 8 * SIZE // 200  # Eight full presence tables.

@@ -203,7 +203,7 @@ STEPS = ["subscribe", "unsubscribe", "server_subscribe", "server_unsubscribe", "
     steps=st.lists(st.tuples(st.sampled_from(STEPS), st.sampled_from("aaab"), st.integers(0, 3)), max_size=12),
     end=st.sampled_from(["settle", "close", "server_disconnect"]),
 )
-def test_client_session_and_engine_agree_after_random_operations(
+def test_client_and_server_subscription_state_stays_consistent_after_random_operations(
     may_block: bool, fails: list[bool], steps: list[tuple[str, str, int]], end: str
 ) -> None:
     """After each step, other greenlets run for a random number of loop iterations."""
@@ -245,7 +245,7 @@ def test_client_is_disconnected_when_work_queue_overflows() -> None:
     harness.node.stop()
 
 
-def test_large_reply_is_rejected_while_the_worker_buffers_too_many_unread_replies(
+def test_client_requesting_a_large_reply_is_disconnected_while_slow_clients_exhaust_the_reply_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     large = b'"%s"' % (b"x" * (2 << 20))

@@ -69,9 +69,10 @@ class LabelledCounters(dict[str, Counter]):
 
 
 class RealtimeMetrics:
-    """One worker's real-time metrics.
+    """The Prometheus metrics of one real-time worker process.
 
-    Rare events are counted as they happen. Frequent ones are counted by `Fanout`, and `flush` copies its totals.
+    Rare events update the metrics directly. Frequent ones, such as message deliveries, are counted in C, and `flush`
+    copies those totals to the metrics.
     """
 
     def __init__(self, metrics: Metrics):
@@ -203,5 +204,5 @@ class Rates:
         return (self._current.get(channel, 0) + self._previous.get(channel, 0) * overlap) / RATE_WINDOW_SECONDS
 
     def channels(self) -> set[str]:
-        """Return the channels that had publications in the current or previous window."""
+        """Return the channels to which this worker has published in the last two rate measurement intervals."""
         return self._current.keys() | self._previous.keys()

@@ -45,12 +45,12 @@ class TokenVerifier:
             self._remote.stop()
 
     def claims(self, text: str) -> Mapping[str, Any]:
-        """Return the claims of a token that is valid now. `leeway` applies to `exp`, `nbf` and `iat`.
+        """Verify the JWT `text` and return its claims. `exp`, `nbf` and `iat` may be off by the configured leeway.
 
         Raises:
             CredentialError: The token is invalid. Its `reason` is `expired` if `exp` has passed.
-            CommandError: `expire_at` has passed.
-            ValueError: `expire_at` or `subs` is malformed.
+            CommandError: The `expire_at` claim, which ends the connection or subscription, is in the past.
+            ValueError: The `expire_at` claim or the `subs` claim (channels to subscribe to) is malformed.
         """
         claims = self._cache.get(text)
         if claims is None:

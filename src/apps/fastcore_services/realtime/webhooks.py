@@ -67,7 +67,10 @@ class WebhookClient:
         self._openers = {webhook.url: http_client.opener(webhook.url) for webhook in used}
 
     def headers_to_retain(self, headers: Mapping[str, str]) -> Mapping[str, str]:
-        """Return only the headers that the subscribe webhook needs. Sessions drop the others to save memory."""
+        """Return the client's HTTP headers that must be kept for later calls to the subscribe webhook.
+
+        The session discards all other headers to save memory.
+        """
         names = self._settings.subscribe.headers if self._settings.subscribe is not None else ()
         return {name: headers[name] for name in names if name in headers}
 
@@ -119,7 +122,7 @@ class WebhookClient:
             if response.disconnect is not None:
                 raise DisconnectError(CloseReason(response.disconnect.code, response.disconnect.reason))
             if response.result is None:
-                raise ValueError("one of result, error and disconnect is required in the webhook's reply")
+                raise ValueError("the webhook's reply must contain one of the fields `result`, `error` or `disconnect`")
             claims.check_not_expired(response.result, time.time())
             return parse(response.result)
         except (ValueError, RecursionError) as error:
@@ -162,6 +165,6 @@ class WebhookClient:
 
 
 def webhook_payload(client: str, **fields: Any) -> Payload:
-    """Build a webhook request body from the common fields and the non-empty values in `fields`."""
+    """Build a webhook request body from the client ID, the transport details and the non-empty values in `fields`."""
     common = {"client": client, "transport": "websocket", "protocol": "json", "encoding": "json"}
     return {**common, **{name: value for name, value in fields.items() if value}}

@@ -109,7 +109,7 @@ class Tasks(ProcessSettings):
     """Resource and retention limits."""
 
     def addresses(self) -> tuple[Address, ...]:
-        """Return every address that the workers listen on."""
+        """Return the addresses on which the broker serves its job protocol and its HTTP API."""
         return (*self.listen, self.control)
 
 

@@ -125,7 +125,10 @@ class TaskService:
             self.server.stop_accepting()
 
     def drained(self) -> bool:
-        """Return True. Acknowledged changes are durable, so shutdown need not wait for clients to disconnect."""
+        """Return whether the process may exit, which is always true.
+
+        Every change is stored before it is acknowledged, so shutdown need not wait for clients to disconnect.
+        """
         return True
 
     def stop(self) -> None:

@@ -211,7 +211,7 @@ def test_protected_handlers_run_with_a_credential_and_public_ones_without(gatewa
 
 @pytest.mark.parametrize("framework", FRAMEWORKS)
 @pytest.mark.parametrize("count", [500, pytest.param(6000, marks=pytest.mark.full)])
-def test_no_request_spelling_reaches_a_protected_handler_without_a_credential(
+def test_obfuscated_requests_cannot_reach_a_protected_handler_without_a_credential(
     gateway: Gateway, framework: str, count: int
 ) -> None:
     rng = random.Random(f"{SEED} {framework} {count}")

@@ -128,7 +128,9 @@ def test_header_with_underscore_is_forwarded_if_the_route_config_names_it(proxy:
     assert proxy.forward(get("/header-key", "api_key: secret"))["api_key"] == "secret"
 
 
-def test_allowing_underscore_headers_forwards_only_harmless_ones(lenient_proxy: Proxy) -> None:
+def test_cgi_variables_and_spoofed_proxy_headers_are_dropped_even_if_underscores_are_allowed(
+    lenient_proxy: Proxy,
+) -> None:
     names = ["X_Custom", "SCRIPT_NAME", "PATH_INFO", "X_Forwarded_For", "X_Forwarded_Ssl", "X.Real.IP", "X_Request_Id"]
     for source in ("", TRUSTED):
         assert forged(lenient_proxy.forward(get("/", *(f"{name}: evil" for name in names)), source)) == ["X_Custom"]
@@ -137,13 +139,15 @@ def test_allowing_underscore_headers_forwards_only_harmless_ones(lenient_proxy: 
 @pytest.mark.parametrize(
     "name", ["Transfer_Encoding", "Content_Length", "Transfer--Encoding", "content---length", "Content.Length_"]
 )
-def test_header_name_resembling_a_framing_header_gets_400(proxy: Proxy, lenient_proxy: Proxy, name: str) -> None:
+def test_lookalike_of_content_length_or_transfer_encoding_header_gets_400(
+    proxy: Proxy, lenient_proxy: Proxy, name: str
+) -> None:
     for gateway in (proxy.gateway, lenient_proxy.gateway):
         assert gateway.request(get("/", f"{name}: 5")).status == 400
 
 
 @pytest.mark.parametrize("path", ["/headers", "/hook"])
-def test_set_and_remove_transforms_apply_to_every_spelling_of_a_header_name(
+def test_setting_or_removing_a_header_also_drops_its_case_and_punctuation_variants(
     proxy: Proxy, lenient_proxy: Proxy, path: str
 ) -> None:
     names = ["X-Tenant", "X_Tenant", "x.tenant", "X--Tenant", "X-Internal", "X_Internal", "X-Internal-"]
@@ -168,7 +172,9 @@ def test_trailer_names_are_filtered_like_header_names(proxy: Proxy) -> None:
 @pytest.mark.parametrize(
     ("path", "trailer"), [("/hook", "X-Tenant: evil"), ("/role", "X-Role: admin"), ("/", "X-HTTP-Method-Override: PUT")]
 )
-def test_trailer_does_not_bypass_hook_or_route_condition(proxy: Proxy, path: str, trailer: str) -> None:
+def test_request_trailer_is_dropped_if_it_could_spoof_a_header_used_by_hooks_or_routing(
+    proxy: Proxy, path: str, trailer: str
+) -> None:
     """uvicorn adds trailers to the request's headers."""
     request = get(path, "Transfer-Encoding: chunked", method="POST") + f"0\r\n{trailer}\r\n\r\n".encode()
     assert proxy.forward(request).trailers == []
@@ -201,7 +207,9 @@ def test_route_can_set_and_remove_forwarding_headers(proxy: Proxy) -> None:
         ("set: {Content_Length: '1'}", "is managed by the gateway"),
     ],
 )
-def test_transform_that_would_duplicate_a_gateway_header_is_rejected(transform: str, message: str) -> None:
+def test_config_that_would_duplicate_a_forwarding_or_content_length_header_is_rejected(
+    transform: str, message: str
+) -> None:
     text = (
         f"upstreams: {{u: {{targets: ['a:1']}}}}\nroutes: [{{path: /, upstream: u, request_headers: {{{transform}}}}}]"
     )
@@ -237,7 +245,7 @@ def test_equivalent_spellings_of_a_rate_limit_key_share_one_quota(proxy: Proxy, 
     assert [proxy.gateway.request(request).status for request in requests] == [200, 200, 429, 429]
 
 
-def test_request_trailers_are_dropped_on_a_route_with_many_header_conditions(proxy: Proxy) -> None:
+def test_request_trailers_are_not_forwarded_if_routing_depends_on_many_headers(proxy: Proxy) -> None:
     lines = [f"{name.upper()}: {name}" for name in "abcdef"]
     request = get("/many", *lines, "Transfer-Encoding: chunked", method="POST") + b"0\r\nG: g\r\n\r\n"
     assert proxy.forward(request).trailers == []

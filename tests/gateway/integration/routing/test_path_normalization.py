@@ -247,7 +247,7 @@ def test_path_inserted_into_a_redirect_location_cannot_become_its_host(
         ("/admin/login", 200),
     ],
 )
-def test_case_and_trailing_slash_variants_of_a_path_affect_access_checks_but_not_routing(
+def test_changing_path_case_or_trailing_slash_gets_400_only_if_it_would_bypass_an_access_check(
     gateway: Gateway, path: str, status: int
 ) -> None:
     assert statuses(gateway, path) == {status}
@@ -261,7 +261,7 @@ def test_protected_path_without_its_trailing_slash_is_redirected(gateway: Gatewa
     assert statuses(gateway, "/STAFF") == statuses(gateway, "//staff") == {400}
 
 
-def test_path_with_too_many_possible_interpretations_is_rejected(gateway: Gateway) -> None:
+def test_long_path_mixing_many_ambiguous_encodings_gets_400(gateway: Gateway) -> None:
     assert statuses(gateway, "/s3//%2F%61%5C;%2561" + "a" * 7000) == {400}
 
 

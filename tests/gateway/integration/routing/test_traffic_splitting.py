@@ -110,13 +110,13 @@ def test_split_by_client_ip_is_sticky(gateway: Gateway) -> None:
     assert {name for counts in assignments for name in counts} == {b"old", b"new"}
 
 
-def test_split_route_applies_header_transforms_to_upstream_error(gateway: Gateway) -> None:
+def test_traffic_split_route_adds_its_response_headers_to_the_502_for_an_unreachable_upstream(gateway: Gateway) -> None:
     response = gateway.request(get("/dead"))
     assert (response.status, response["x-route"]) == (502, "dead")
     assert gateway.access_of("/dead")["error"] == "connect"
 
 
-def test_traffic_split_also_applies_to_cached_responses(gateway: Gateway) -> None:
+def test_traffic_split_serves_responses_from_both_upstreams_when_caching_is_enabled(gateway: Gateway) -> None:
     assert set(count_by_upstream(gateway, 50, "/cached")) == {b"old", b"new"}
 
 

@@ -39,7 +39,7 @@ def test_store_refuses_to_open_until_its_missing_file_is_restored(crashed: Path,
     assert read_updates(crashed) == [b"old", b"new"]
 
 
-def test_store_refuses_an_emptied_database_file_and_keeps_its_log(crashed: Path) -> None:
+def test_opening_a_truncated_sqlite_database_fails_and_preserves_its_write_ahead_log(crashed: Path) -> None:
     (crashed / "collab.sqlite").write_bytes(b"")
     with pytest.raises(OSError, match=r"collab\.sqlite is empty; put it back"):
         read_updates(crashed)
@@ -56,7 +56,7 @@ def test_store_opens_after_an_interrupted_first_start_that_only_created_the_data
     [("collab.sqlite", "collab.sqlite* and collab.lock", []), ("collab.sqlite-wal", "collab.sqlite-shm", [b"old"])],
     ids=["database", "log"],
 )
-def test_store_opens_after_deleting_the_files_named_in_the_error(
+def test_store_with_a_missing_file_opens_after_following_the_advice_in_the_error_message(
     crashed: Path, missing: str, advised: str, left: list[bytes]
 ) -> None:
     (crashed / missing).unlink()

@@ -116,7 +116,7 @@ def test_whole_document_is_broadcast_if_an_update_is_compacted_before_it_was_bro
     assert text_of(*start().relayed) == "ab"
 
 
-def test_failed_write_in_one_room_does_not_block_its_batch_or_other_rooms(start: Start) -> None:
+def test_failed_writes_to_one_document_do_not_block_writes_to_another(start: Start) -> None:
     def write(room: str) -> str:
         try:
             worker.write(room, Typist().write("hello"))
@@ -195,7 +195,9 @@ def test_concurrent_parsing_of_large_updates_is_limited_without_blocking_small_o
     assert {worker.read(f"room {number}") for number in range(10)} == {long}
 
 
-def test_cache_memory_limit_applies_to_rooms_in_constant_use(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documents_are_evicted_at_the_cache_memory_limit_even_while_in_use(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def create_document() -> Document:
         documents.add(document := Document())
         return document
@@ -223,7 +225,7 @@ def test_document_at_size_limit_accepts_only_deletions(start: Start) -> None:
     assert start().text() == "a" * 570 + "b" * 600
 
 
-def test_update_that_replaces_content_is_accepted_if_the_result_fits(start: Start) -> None:
+def test_replacing_text_is_accepted_if_the_document_stays_within_its_size_limit(start: Start) -> None:
     ann, worker = Typist(), start({"document": 2000})
     worker.write("room", ann.write("a" * 1500))
 

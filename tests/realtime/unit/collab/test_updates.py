@@ -63,7 +63,7 @@ def test_invalid_update_is_rejected(name: str) -> None:
 @example('[" \n"]')
 @example("[1}")
 @example('{"a":1,}')
-def test_json_validation_agrees_with_a_parser(text: str) -> None:
+def test_check_json_accepts_the_same_inputs_as_json_loads(text: str) -> None:
     try:
         json.loads(text, parse_constant=int)
     except ValueError:
@@ -73,7 +73,7 @@ def test_json_validation_agrees_with_a_parser(text: str) -> None:
         check_json(text.encode())
 
 
-def test_new_update_is_kept_byte_for_byte() -> None:
+def test_yjs_update_with_only_new_changes_is_not_reencoded() -> None:
     """The update uses a non-canonical encoding: a padded varint and unsorted deletions."""
     data = b"\x81\0" + update_of(TEXT, deleted=b"\1\1\2\2\1\0\1")[1:]
     assert apply(Document(), data) == Change(data, [])
@@ -158,7 +158,7 @@ def test_compaction_garbage_collects_the_content_of_deleted_yjs_containers() -> 
     )
 
 
-def test_compaction_keeps_a_deleted_yjs_container_if_an_item_has_only_one_neighbor_inside_it() -> None:
+def test_compaction_changes_nothing_if_a_yjs_insertion_straddles_the_boundary_of_a_deleted_container() -> None:
     document, between_two_types = Document(), b"\xc4\1\2\1\1" + block(b"x")
     update = update_of(*nested_types(2), TEXT, between_two_types, deleted=deletion(1, 0, 1))
     apply(document, update)

@@ -163,7 +163,9 @@ def test_subscribe_error_from_redis_is_raised(topics: Topics, link: Link) -> Non
         opening.get(timeout=5)
 
 
-def test_malformed_and_unsubscribed_messages_are_ignored(topics: Topics, link: Link, ring: Ring) -> None:
+def test_redis_messages_are_ignored_if_malformed_or_for_an_unsubscribed_channel(
+    topics: Topics, link: Link, ring: Ring
+) -> None:
     open_topic(topics, link)
     ring.calls.clear()
     for message in (b"hello", b"1 2\n", b"x y z\n", b""):
@@ -198,7 +200,7 @@ def test_subscriptions_without_clients_are_dropped_when_the_topic_limit_is_excee
         assert len(topics._topics) < 30
 
 
-def test_epoch_of_a_channel_without_publications_is_kept_alive_while_it_has_subscribers(
+def test_history_metadata_of_an_idle_channel_does_not_expire_while_it_has_subscribers(
     topics: Topics, link: Link, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "SWEEP_SECONDS", 0.002)

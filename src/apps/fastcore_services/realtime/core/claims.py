@@ -96,8 +96,9 @@ def grant(fields: Fields) -> Grant:
 
 
 def check_not_expired(fields: Fields, now: float) -> None:
-    """Raise CommandError (110, expired) if `expire_at` has passed, in `fields` or in any of its subscriptions
-    (`subs`).
+    """Raise CommandError if the token claims or webhook result in `fields` have an `expire_at` time in the past.
+
+    The subscriptions listed under `subs` are checked in the same way.
     """
     for part in (fields, *_subs(fields).values()):
         if 0 < (_seconds(part, "expire_at") or 0) <= now:
@@ -117,7 +118,7 @@ def json_field(fields: Fields, name: str) -> bytes:
     try:
         return validate_json(base64.b64decode(encoded, validate=True)) if encoded else b""
     except (binascii.Error, ValueError):
-        raise ValueError(f"b64{name} must be base64-encoded JSON") from None
+        raise ValueError(f"the field b64{name} must be base64-encoded JSON") from None
 
 
 def validate_json(data: bytes) -> bytes:
@@ -133,14 +134,16 @@ def validate_json(data: bytes) -> bytes:
 def _channels(fields: Fields) -> Mapping[str, Grant]:
     names = fields.get("channels") or []
     if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-        raise ValueError("channels must be a list of strings")
+        raise ValueError("channels must be a list of strings (the names of the channels to subscribe the client to)")
     return {**{name: Grant() for name in names}, **{name: grant(sub) for name, sub in _subs(fields).items()}}
 
 
 def _subs(fields: Fields) -> Mapping[str, Fields]:
     subs = fields.get("subs") or {}
     if not isinstance(subs, Mapping) or not all(isinstance(sub, Mapping) for sub in subs.values()):
-        raise ValueError("subs must be an object that maps channel names to objects")
+        raise ValueError(
+            "the field subs must be an object that maps channel names to objects with subscription options"
+        )
     return subs
 
 
@@ -154,7 +157,7 @@ def _seconds(fields: Fields, name: str) -> int | None:
     try:
         seconds = numeric_date(dict(fields), name) if fields.get(name) is not None else None
     except CredentialError:
-        raise ValueError(f"{name} must be a Unix time in seconds") from None
+        raise ValueError(f"the field {name} must be a Unix time in seconds") from None
     if seconds is None:
         return None
     # Callers treat 0 as "never expires". Clamp other timestamps to at least 1, so that a past time such as 0.5 is not
@@ -166,7 +169,7 @@ def _overrides(fields: Fields) -> Mapping[str, bool]:
     """Parse per-client overrides of namespace options, such as `{"presence": {"value": true}}`."""
     override = fields.get("override") or {}
     if not isinstance(override, Mapping):
-        raise ValueError("override must be an object that maps channel options to their values")
+        raise ValueError("the field override must be an object that maps channel options to their values")
     overrides = {}
     for name in OVERRIDES:
         if (setting := override.get(name)) is not None:
@@ -181,5 +184,5 @@ def _text(fields: Fields, name: str) -> str:
     if value is None:
         return ""
     if not isinstance(value, str):
-        raise ValueError(f"{name} must be a string")
+        raise ValueError(f"the field {name} must be a string")
     return value

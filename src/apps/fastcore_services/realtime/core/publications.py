@@ -24,7 +24,7 @@ class Position(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """A publication. `data`, `info` and `tags` are JSON without line breaks."""
+    """A message to publish to a channel. `data`, `info` and `tags` are JSON without line breaks."""
 
     data: bytes
     info: bytes = b""
@@ -36,7 +36,7 @@ class Entry(NamedTuple):
 
 
 def epoch_text(epoch: int) -> str:
-    """Format a numeric epoch from `fastcore.channels` for the protocol. Epoch 0 (no epoch) becomes ""."""
+    """Format an epoch (the ID of a channel's history) as eight hexadecimal digits. 0 means none and becomes ""."""
     return f"{epoch:08x}" if epoch else ""
 
 

@@ -8,7 +8,7 @@ from fastcore_services.realtime.core.claims import identity, webhook_identity
 
 
 class Permit(NamedTuple):
-    """An editor's permission for one room."""
+    """A client's access rights to one collaboratively edited document (a Yjs room)."""
 
     access: Access
     user: str = ""
@@ -18,10 +18,10 @@ class Permit(NamedTuple):
 
 
 def from_token(claims: Mapping[str, Any], room: str, default: Access) -> Permit:
-    """Return the permission that a token's `collab` claim grants for `room`.
+    """Return the access rights that a JWT's `collab` claim grants to the collaborative document named `room`.
 
-    The claim is a list of writable rooms, or an object that maps rooms to access levels. `team/*` matches by prefix. An
-    exact match wins, then the longest pattern. If nothing matches, `default` applies.
+    The claim is a list of writable rooms, or an object that maps rooms to access levels. A name that ends in `*`
+    matches by prefix. An exact match wins, then the longest prefix. If nothing matches, `default` applies.
     """
     principal = identity(claims)
     rooms = claims.get("collab") or {}
@@ -35,9 +35,9 @@ def from_token(claims: Mapping[str, Any], room: str, default: Access) -> Permit:
 
 
 def from_webhook(result: Mapping[str, Any], user: str) -> Permit:
-    """Convert the collab webhook's result to an editor's permission.
+    """Parse the authorization webhook's `result` into a client's access rights to a collaborative document.
 
-    `user` is the user ID from the editor's token. It is used if the result has no user ID.
+    `user` is the user ID from the client's token. It is used if the result has no user ID.
     """
     principal = webhook_identity({**result, "user": user} if result.get("user") is None else result)
     return Permit(_access(result.get("access", "none")), principal.user, principal.expires)

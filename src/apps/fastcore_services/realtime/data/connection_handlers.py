@@ -119,7 +119,10 @@ def _subscribe_server_side(
 
 
 def refresh(session: "Session", request: RefreshRequest) -> bytes:
-    """Extend the connection with a new token for the same user, and return the encoded result."""
+    """Execute a `refresh` command: take the connection's expiry time from a new token, and return the JSON result.
+
+    The client is disconnected if the token belongs to another user.
+    """
     if not request.token:
         raise DisconnectError(codes.BAD_COMMAND)
     principal = _verify_token(session, request.token)

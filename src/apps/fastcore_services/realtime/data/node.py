@@ -44,13 +44,16 @@ DRAIN_DELAY_SECONDS = 0.2
 
 
 class Connection(Protocol):
-    """A client or editor session that the server can disconnect."""
+    """A WebSocket session, for either pub/sub or collaborative editing, that the server can disconnect."""
 
     def disconnect(self, close_reason: CloseReason) -> None: ...
 
 
 class Node:
-    """One worker's registry of sessions, with the engine, channel rules and authenticators that they share."""
+    """The state of one real-time worker process: its client sessions and the services that they share.
+
+    Those services include the pub/sub backend (`engine`), the channel permission rules and the token verifiers.
+    """
 
     def __init__(self, settings: Realtime, fanout: Fanout, engine: Engine, metrics: RealtimeMetrics):
         self.settings, self.fanout, self.engine, self.metrics = settings, fanout, engine, metrics
@@ -104,7 +107,7 @@ class Node:
     # --- sessions ---
 
     def await_connect(self, session: "Session") -> None:
-        """Track a new connection, which must send `connect` within `timeouts.connect`."""
+        """Start the timer (`timeouts.connect`) within which a new WebSocket client must send its `connect` command."""
         self.metrics.connects.inc()
         self._connect_deadlines.append((time.monotonic() + self.settings.timeouts.connect / 1000, session))
 
@@ -119,7 +122,10 @@ class Node:
         self.users.remove(session)
 
     def find_sessions(self, user: str, client: str) -> "Iterable[Session]":
-        """Return this worker's sessions that match both `user` and `client`. One of the two may be empty."""
+        """Return this worker's sessions with the user ID `user` and the client ID `client`.
+
+        To search by only one of the IDs, pass an empty string for the other.
+        """
         if not client:
             return self.users.of(user)
         session = self.sessions.get(client)
@@ -137,7 +143,7 @@ class Node:
 
         Args:
             seconds: Maximum time over which the disconnects are spread.
-            others: Returns further connections to close, such as editors.
+            others: Returns further connections to close, such as those of collaborative editing clients.
         """
         disconnected: set[Connection] = set()
         begin = time.monotonic() + DRAIN_DELAY_SECONDS
@@ -157,9 +163,7 @@ class Node:
         return (session for _, session in self._connect_deadlines if session.awaits_connect or session.is_closed)
 
     def missed(self, slot: int) -> None:
-        """Notify a channel's subscribers that they have missed publications. `slot` is its index in the channel
-        table.
-        """
+        """Notify the sessions subscribed to a channel that messages were lost. `slot` is the channel's numeric ID."""
         for session in self.fanout.subscribers(slot):
             session.missed(slot)
 

@@ -108,7 +108,10 @@ def read_history(
 
 
 def call(session: "Session", request: RpcRequest) -> bytes:
-    """Execute an `rpc` command. Earlier replies are sent first, because the function may be slow."""
+    """Execute an `rpc` command: call the Python function configured for `request.method`, and return its JSON result.
+
+    Buffered replies to earlier commands are sent first, so that a slow function does not delay them.
+    """
     session.flush_replies()
     return run_function(session.node, request.method, request.data, _info.decode(session.client_info()))
 

@@ -116,10 +116,8 @@ class Session:
     def submit(self, function: Callable[..., object], *arguments: Any) -> None:
         """Run `function(*arguments)` after this session's earlier operations have finished.
 
-        It runs immediately if the queue is empty and the server's configuration involves no blocking I/O. Otherwise it
-        runs in a greenlet.
-
-        The queue normally stays short, because the connection is not read while its commands execute.
+        It runs immediately if none is pending and the server uses no blocking I/O, such as webhooks. Otherwise it runs
+        in a greenlet. Few operations are normally pending, because the socket is not read while its commands execute.
         """
         if self._work is not None:
             if len(self._work) >= WORK_MAX and not self.is_closed:
@@ -271,7 +269,7 @@ class Session:
         self.start_delivery()
 
     def start_delivery(self) -> None:
-        """Start delivery for new subscriptions, including the publications that arrived since they were created."""
+        """Start sending messages on the client's new subscriptions, including any published since it subscribed."""
         pending, self._pending_deliveries = self._pending_deliveries, []
         for slot, ring, offset in pending:
             self.client.follow(slot, ring, offset)
@@ -286,7 +284,10 @@ class Session:
         self.client.send(push(channel, kind, body))
 
     def client_info(self, subscription: Subscription | None = None) -> bytes:
-        """Return the encoded ClientInfo that other clients see, with the channel info of `subscription` if given."""
+        """Return the JSON that describes this client to other clients: its user ID, client ID and metadata.
+
+        If `subscription` is given, the client's metadata for that channel is included too.
+        """
         chan_info = subscription.info if subscription is not None else b""
         return encode(
             ClientInfo(
@@ -327,7 +328,8 @@ class Session:
     def overrun(self) -> None:
         """Handle a client so slow that its undelivered messages were overwritten in the ring buffer.
 
-        Each channel's `slow` setting decides what happens. If any of them is `disconnect`, the client is disconnected.
+        The client is disconnected if any of its channels sets `slow: disconnect`. Otherwise it must resubscribe to the
+        channels with `slow: recover`, and skips to the latest message in the others.
         """
         if any(subscription.options.slow == "disconnect" for subscription in self.subscriptions.values()):
             self.disconnect(codes.SLOW)
@@ -340,7 +342,7 @@ class Session:
                 self.submit(subscription_handlers.skip_to_latest, self, subscription)
 
     def expire(self, now: float) -> None:
-        """End the connection, or individual subscriptions, that expired and were not refreshed in the grace period.
+        """Close the connection if it expired at least GRACE_SECONDS ago. Otherwise end any subscriptions that did.
 
         `now` is Unix time in seconds.
         """

@@ -27,5 +27,8 @@ class Subscription:
 
 
 def joins_channel(channel: str) -> str:
-    """Return the internal channel for join and leave events. It is separate because only some subscribers want them."""
+    """Return the name of the internal channel that carries the join and leave events of `channel`.
+
+    The events have their own channel because only some subscribers want them.
+    """
     return f"\x00joins {channel}"

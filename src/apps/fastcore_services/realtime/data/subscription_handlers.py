@@ -220,7 +220,7 @@ def announce_orphan(node: "Node", channel: str, info: bytes) -> None:
 
 
 def unsubscribe_all(session: "Session") -> None:
-    """Release all subscriptions of a closed session, and its entry in the user's connection count."""
+    """Remove all subscriptions of a closed session, and stop counting it against its user's connection limit."""
     subscriptions, session.subscriptions = session.subscriptions, {}
     for subscription in subscriptions.values():
         _release(session, subscription)
@@ -229,7 +229,10 @@ def unsubscribe_all(session: "Session") -> None:
 
 
 def user_connections_channel(user: str) -> str:
-    """Return the internal channel whose presence set tracks a user's connections for `limits.user_connections`."""
+    """Return the name of the internal channel that is used to count a user's connections.
+
+    Each connection registers as present in that channel, so that `limits.user_connections` can be enforced.
+    """
     return f"\x00user {user}"
 
 
@@ -242,7 +245,10 @@ def unsubscribe(session: "Session", request: ChannelRequest) -> bytes:
 
 
 def end(session: "Session", subscription: Subscription, close_reason: CloseReason) -> None:
-    """End a subscription from the server's side. Delivery stops at once, even if the session has work queued."""
+    """Unsubscribe the client at the server's initiative, giving it `close_reason`.
+
+    Message delivery stops at once. The remaining cleanup runs after the session's pending operations.
+    """
     _stop_delivery(session, subscription)
     session.submit(_end, session, subscription, close_reason)
 
@@ -300,7 +306,7 @@ def skip_to_latest(session: "Session", subscription: Subscription) -> None:
 
 
 def refresh(session: "Session", request: SubRefreshRequest) -> bytes:
-    """Extend a subscription with a new token, and return the encoded result."""
+    """Execute a `sub_refresh` command: take a subscription's expiry from a new token, and return the JSON result."""
     subscription = session.subscriptions.get(request.channel)
     if subscription is None:
         raise CommandError(codes.PERMISSION_DENIED)

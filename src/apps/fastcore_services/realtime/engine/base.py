@@ -17,7 +17,11 @@ IDEMPOTENCY_SECONDS = 300
 
 
 class Cursor(NamedTuple):
-    """The point in the ring buffer and in the channel's history at which delivery to a new subscriber starts."""
+    """The point at which message delivery to a new subscriber starts.
+
+    `slot` is the channel's numeric ID, `ring` is a position in the shared buffer of outgoing messages, and `position`
+    is the corresponding position in the channel's history.
+    """
 
     slot: int
     ring: int
@@ -33,7 +37,7 @@ OrphanHandler = Callable[[str, bytes], object]
 
 
 class EngineError(Exception):
-    """An engine operation failed. A retry may succeed."""
+    """An operation on the pub/sub backend (shared memory or Redis) failed. A retry may succeed."""
 
     level = logging.ERROR
     """The level at which callers log this error."""
@@ -67,7 +71,9 @@ class Engine(Protocol):
         Args:
             key: An idempotency key. If a publication with it succeeded within IDEMPOTENCY_SECONDS, nothing is sent
                 and that publication's position is returned.
-            version: The entry is sent only if this exceeds the channel's last version with the same `version_epoch`.
+            version: An optional number from the publisher. The entry is dropped as outdated unless this exceeds the
+                last version published to the channel.
+            version_epoch: Identifies the publisher's version sequence. Different sequences are not compared.
 
         Raises:
             ValueError: The entry is too long for the ring buffer or the history.
@@ -124,11 +130,11 @@ class Engine(Protocol):
     def start(
         self, on_control: Callable[[bytes], None], on_gap: Callable[[int], None], on_orphan: OrphanHandler
     ) -> None:
-        """Start the engine.
+        """Start the pub/sub backend and register its event callbacks.
 
         Args:
             on_control: Called with each message from `broadcast`.
-            on_gap: Called with the slot of a channel whose subscribers have missed publications. Must not block.
+            on_gap: Called with the numeric ID of a channel whose subscribers have missed messages. Must not block.
             on_orphan: Called for each presence entry that is removed because its worker has died.
         """
 

@@ -27,7 +27,7 @@ class _StrictBatch(Batch, forbid_unknown_fields=True):
 
 
 class BatchState(Struct):
-    """The progress of a batch."""
+    """The progress of a batch, which is a set of jobs whose completion is tracked together."""
 
     bid: str
     total: int

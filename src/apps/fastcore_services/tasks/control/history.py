@@ -82,9 +82,7 @@ def _aggregate(rows: list[list[float]]) -> list[float]:
 
 
 class History(Recorder[Sample]):
-    """Samples queue statistics about once per second, for the web UI's charts and the autoscaling estimator
-    `demand`.
-    """
+    """Samples queue statistics about once per second, for the web UI's charts and for autoscaling recommendations."""
 
     def __init__(
         self, store: JobStore, demand: DemandEstimator, lock: "AbstractContextManager[Any]", clock: Callable[[], int]

@@ -130,10 +130,10 @@ class Idempotency:
 
 
 def identify_job(req: falcon.Request, text: bytes, index: int, prefix: str = "") -> bytes:
-    """Return the job JSON `text`, adding a job id that starts with `prefix` if it has none.
+    """Return the job JSON `text`, adding a job ID that starts with `prefix` if it has none.
 
-    If the request has an Idempotency-Key, the id is derived from that key's record and from `index`, the job's position
-    in the request. A retry therefore generates the same id.
+    Retries of a request with the same Idempotency-Key header generate the same ID. `index`, the job's position in the
+    request, keeps the IDs of one request distinct.
     """
     try:
         members: dict[str, Any] = _members(text)

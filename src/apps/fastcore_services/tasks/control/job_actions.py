@@ -25,7 +25,7 @@ CHUNK_SIZE = 50  # Number of jobs changed per acquisition of the store lock.
 
 
 class NewState(Struct):
-    """A job's state after an action."""
+    """The response to an action on a job, such as a retry: the job's ID and its new state."""
 
     jid: str
     state: str
@@ -45,7 +45,7 @@ class BulkRequest(Struct, kw_only=True, forbid_unknown_fields=True, omit_default
 
 
 class BulkResponse(Struct):
-    """The number of jobs that a bulk action changed, and where to continue."""
+    """The number of jobs that a bulk action changed, and a cursor for processing the remaining jobs."""
 
     changed: int
     after: str | None

@@ -17,7 +17,7 @@ API_STATES: dict[str, str] = {"enqueued": "ready", "working": "leased", "failed"
 
 
 class JobRequest(Struct):
-    """A job as PROTOCOL.md describes it, with options such as `priority` in `custom`. Unknown members are rejected. A
+    """A job as PROTOCOL.md describes it, with options such as `priority` in `custom`. Unknown fields are rejected. A
     job without a `jid` gets a random one."""
 
     jobtype: str
@@ -95,7 +95,7 @@ class JobSummary(Struct):
 
 
 class JobDetails(Struct, kw_only=True):
-    """Full details of a job. For a tracked job that has ended, only the state, progress and result remain."""
+    """Full details of a job. If it set the `track` option, its state, progress and result remain after it ends."""
 
     jid: str
     state: str

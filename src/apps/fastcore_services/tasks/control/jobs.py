@@ -42,7 +42,7 @@ FILTERS = {
 
 
 class JobViews:
-    """Handlers for `/jobs` and `/why`."""
+    """HTTP handlers that list, enqueue and inspect jobs (`/jobs`), and explain why jobs are not running (`/why`)."""
 
     def __init__(self, access: StoreAccess):
         self._access = access
@@ -141,7 +141,7 @@ class JobViews:
         except (msgspec.DecodeError, RecursionError) as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         if len(texts) > JOBS_MAX:
-            raise falcon.HTTPBadRequest(description=f"the array must have at most {JOBS_MAX} jobs")
+            raise falcon.HTTPBadRequest(description=f"the array in the request body must have at most {JOBS_MAX} jobs")
         now = self._access.server.clock()
         errors: dict[str, str] = {}
         jobs: dict[int, Job] = {}

@@ -22,7 +22,7 @@ Name = Annotated[str, Meta(min_length=1, max_length=200)]
 
 
 class Schedule(Struct, omit_defaults=True):
-    """A periodic job, timed by either `cron` or `every`."""
+    """A periodic job, which runs according to a cron expression (`cron`) or at a fixed interval (`every`)."""
 
     name: Name
     job: Raw
@@ -60,7 +60,7 @@ class Schedule(Struct, omit_defaults=True):
         try:
             members = msgspec.json.decode(self.job, type=dict[str, Raw])
         except (msgspec.DecodeError, RecursionError) as error:
-            raise InvalidJobError(f"job: {error}") from None
+            raise InvalidJobError(f"job: the schedule's job must be a JSON object: {error}") from None
         if "jid" in members or "at" in members:
             raise InvalidJobError(
                 "a schedule's job must have neither jid nor at, because the scheduler sets the job ID and "
@@ -69,14 +69,17 @@ class Schedule(Struct, omit_defaults=True):
         read_job(self.job_at(now), now)
 
     def next(self, after: int) -> int | None:
-        """Return the first run time later than `after`, or None if there is none."""
+        """Return the schedule's first run time after `after`, or None if there is none. Times are Unix milliseconds."""
         if self.every is not None:
             step = self.every * 1000
             return (after // step + 1) * step
         return _tick(self.cron, self.tz, after)
 
     def continues(self, old: "Schedule") -> bool:
-        """Return whether this schedule, when it replaces `old`, should still enqueue the runs that `old` has due."""
+        """Return whether this schedule takes over the overdue runs of `old`, the schedule that it replaces.
+
+        It does so if both have the same timing and `old` was not paused.
+        """
         return not old.paused and (old.cron, old.tz, old.every) == (self.cron, self.tz, self.every)
 
     def due(self, now: int) -> list[int]:
@@ -99,9 +102,10 @@ class Schedule(Struct, omit_defaults=True):
         return msgspec.json.encode({**self.job_members(), "jid": f"cron-{self.name}-{tick // 1000}"})
 
     def job_members(self) -> dict[str, Raw]:
-        """Return the top-level JSON fields of this schedule's job template, without `jid` and `at`.
+        """Return the top-level JSON fields of this schedule's job template, except the ID (`jid`) and start time
+        (`at`).
 
-        Schedules stored by older releases may still contain those two fields.
+        Only schedules stored by older releases can contain those two fields.
         """
         members = msgspec.json.decode(self.job, type=dict[str, Raw])
         return {name: value for name, value in members.items() if name not in ("jid", "at")}

@@ -9,7 +9,7 @@ from fastcore_services.tasks.core.timestamps import format_time
 
 
 class Group(Struct, array_like=True):
-    """The progress and callbacks of a batch."""
+    """A batch: a set of jobs whose progress is tracked together, with callback jobs to run when all have ended."""
 
     bid: str
     created: int
@@ -31,7 +31,11 @@ class Group(Struct, array_like=True):
     """The states of the batch's two callback jobs, in Faktory's encoding: "" at first, and "1" once enqueued."""
 
     def callbacks(self) -> list[bytes]:
-        """Return the callback jobs that are now due, and mark them as enqueued."""
+        """Return the JSON of the batch's callback jobs that must be enqueued now. Each is returned only once.
+
+        Once the batch is closed to new jobs, `complete` is due when all its jobs have ended, and `success` when all
+        have succeeded.
+        """
         due = []
         if self.committed and self.ended >= self.total and not self.complete_state:
             self.complete_state = "1"
@@ -42,9 +46,9 @@ class Group(Struct, array_like=True):
         return [text for text in due if text]
 
     def pending_steps(self) -> dict[str, bool]:
-        """Return the job ids of the callbacks that are not enqueued yet, and of the jobs chained after them.
+        """Return the IDs of the jobs that will follow this batch: its pending callback jobs and their successors.
 
-        Each id maps to True if the job runs only when the whole batch succeeds.
+        An ID maps to True if that job requires every job in the batch to succeed, and to False if it runs regardless.
         """
         callbacks = ((self.complete, self.complete_state, False), (self.success, self.success_state, True))
         return {jid: needs for text, state, needs in callbacks if text and not state for jid in step_ids([text])}

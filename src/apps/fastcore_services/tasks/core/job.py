@@ -62,7 +62,7 @@ class Custom(Struct, omit_defaults=True):
 
     @property
     def uses_receipts(self) -> bool:
-        """Whether a repeated push of this job's ID is recognized as a duplicate even after the job has ended.
+        """Whether the job asks the broker to remember its ID after it ends, so that a late duplicate is not run again.
 
         See `store/duplicates.py`.
         """
@@ -145,7 +145,7 @@ class Job(Struct, array_like=True):
 
     @property
     def options(self) -> Custom:
-        """The broker options in `custom`, decoded on each access."""
+        """The job's options, such as its rate limit. They are decoded from its `custom` JSON field on each access."""
         return _CUSTOM.decode(b"{%b}" % self.custom) if self.custom else DEFAULT_OPTIONS
 
     def to_wire(self, token: int) -> bytes:

@@ -55,7 +55,7 @@ class Released(Struct):
 
 
 class Report(Struct):
-    """The outcomes of any number of jobs, from one worker."""
+    """A worker's report of the jobs that it has completed, failed or returned unfinished."""
 
     done: list[Done] = []
     failed: list[Failed] = []
@@ -66,7 +66,10 @@ NextState = Literal["waiting", "dead", "gone"]
 
 
 def fail(job: Job, report: Failed, now: int, random: Random, crashes_max: int) -> NextState:
-    """Record a failure on `job`, schedule its retry if one is allowed, and return the job's next state."""
+    """Record a failure on `job`, schedule its retry if one is allowed, and return the job's next state.
+
+    A job that has crashed its worker `crashes_max` times is not retried again.
+    """
     job.failure = Failure.truncated(now, report.errtype or "unknown", report.message, report.backtrace)
     if report.crash:
         job.crashes += 1
@@ -113,9 +116,9 @@ def worker_lost(worker: str) -> Failed:
 
 
 def dead_letter_not_unique(job: Job, holder: str, now: int) -> None:
-    """Mark a chained job as dead because the job `holder` has the same unique key.
+    """Mark the workflow step `job` as dead because another job, with the ID `holder`, has the same uniqueness key.
 
-    The broker creates chained jobs itself, so there is no client to return an error to.
+    The broker enqueues workflow steps itself, so there is no client to return an error to.
     """
     reason = f"could not be enqueued: the unique key is held by job {holder}"
     log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, reason)

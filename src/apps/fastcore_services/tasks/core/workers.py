@@ -62,7 +62,10 @@ class WorkerRegistry:
         self._next_expiry: int | None = None
 
     def hello(self, wid: str, hello: dict[str, Any], timeout: int, now: int) -> Worker:
-        """Count a new connection of a worker, registering the worker if it is unknown."""
+        """Record that the worker with the ID `wid` has opened a connection, and return it. A new worker is registered.
+
+        `hello` holds the fields of its HELLO handshake, and `timeout` is its heartbeat timeout in milliseconds.
+        """
         worker = self.by_wid.get(wid)
         if worker is None:
             worker = self.by_wid[wid] = Worker(wid, timeout, now, started=now)
@@ -72,7 +75,10 @@ class WorkerRegistry:
         return worker
 
     def ensure_registered(self, worker: Worker) -> Worker:
-        """Return the registered worker with the same wid, registering `worker` again if it had timed out."""
+        """Return the registry's entry for this worker's ID.
+
+        If the entry was removed after a timeout, add `worker` again.
+        """
         found = self.by_wid.get(worker.wid)
         if found is None:
             found = self.by_wid[worker.wid] = worker

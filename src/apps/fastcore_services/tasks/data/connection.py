@@ -125,7 +125,7 @@ class ClientConnection(Protocol):
         self._update_flow_control()
 
     def end(self) -> None:
-        """Discard queued requests and accept no new ones."""
+        """Stop serving this connection: discard its unexecuted requests, and accept no new ones."""
         self.ended = True
         self.requests.clear()
 

@@ -138,7 +138,10 @@ def _wait(context: "Dispatcher", jid: str, now: int) -> Reply:
 
 
 def batch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle BATCH: create, reopen, commit or inspect a batch."""
+    """Handle the BATCH command, which manages a set of jobs whose completion is tracked together.
+
+    NEW creates a batch, COMMIT closes it to new jobs, OPEN reopens it, and STATUS returns its progress.
+    """
     action, _, argument = rest.strip().partition(b" ")
     bid = protocol.utf8(argument).decode().strip()
     match action.upper():

@@ -39,7 +39,7 @@ class Beat(Struct):
 
 
 class MutationFilter(Struct):
-    """Selects the jobs that MUTATE changes."""
+    """Selects the jobs that Faktory's MUTATE command deletes, marks as dead or requeues."""
 
     jids: list[str] | None = None
     jobtype: str | None = None
@@ -95,7 +95,7 @@ def push_reply(client: "ClientConnection", error: InvalidJobError | RejectedErro
 
 
 def push_bulk(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle PUSHB: enqueue an array of jobs and reply with the errors by jid."""
+    """Handle the PUSHB command: enqueue a JSON array of jobs. The reply maps each rejected job's ID to its error."""
     replies = context.store.push_array(protocol.utf8(rest), now)
     if replies and not client.supports_extensions:
         replies = {jid: reply for jid, reply in replies.items() if not is_harmless(reply)}
@@ -211,7 +211,10 @@ def flush(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
 
 
 def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle MUTATE: discard, kill or requeue the matching scheduled, retrying or dead jobs."""
+    """Handle the MUTATE command: delete, requeue or mark as dead all jobs that match a filter.
+
+    The request selects one set of jobs to search: scheduled, awaiting a retry, or dead.
+    """
     request = read_mutation(rest)
     store = context.store
     commands = {"clear": store.discard, "discard": store.discard, "kill": store.kill, "requeue": store.requeue}
@@ -219,7 +222,8 @@ def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     target, command = targets.get(request.target), commands.get(request.cmd)
     if target is None or command is None:
         raise BadRequestError(
-            f"MUTATE cmd must be one of {', '.join(commands)}, and target one of {', '.join(targets)}"
+            f"invalid MUTATE request: cmd must be one of {', '.join(commands)}, and target must be one of "
+            f"{', '.join(targets)}"
         )
     criteria = request.filter if request.filter is not None and request.cmd != "clear" else MutationFilter()
     job_filter = Filter(

@@ -59,7 +59,7 @@ class InlineExecutor:
         ]
 
     def stop(self) -> None:
-        """Stop executing requests, and send the replies that are waiting for a sync."""
+        """Stop executing requests. Pending replies are still sent once their changes have been synced to disk."""
         self._stopping = True
         self._has_work.set()
         self._has_replies.set()
@@ -158,7 +158,7 @@ class InlineExecutor:
         try:
             self._store.tick(now)
         except RejectedError as full:
-            log.error("store maintenance is postponed: %s", full)
+            log.error("periodic job store maintenance is postponed, because the store rejected a write: %s", full)
             self._full_until = now + DISK_FULL_RETRY_MS
 
     def _serve(self, clients: Sequence[ClientConnection], now: int, until: int) -> None:

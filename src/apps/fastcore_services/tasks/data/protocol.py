@@ -31,8 +31,10 @@ class LineSplitter:
         self._ended = False
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Consume `data` and return the completed lines. A line over `bytes_max` ends the list with the marker
-        TOO_LONG.
+        """Add received bytes, and return the lines that are now complete.
+
+        If a line is longer than `bytes_max`, the marker TOO_LONG is returned in its place and all later input is
+        ignored.
         """
         if data.endswith(b"\r\n") and not self._pieces and data.find(b"\n") == len(data) - 1 <= self.bytes_max:
             return [] if self._ended else [data[:-2]]  # Fast path: exactly one complete request.
@@ -86,7 +88,7 @@ def utf8(data: bytes) -> bytes:
         try:
             data.decode()
         except UnicodeDecodeError as error:
-            raise BadRequestError(f"invalid UTF-8 at byte {error.start}") from None
+            raise BadRequestError(f"a value in the request has invalid UTF-8 at byte {error.start}") from None
     return data
 
 
@@ -129,9 +131,10 @@ def password_hash(password: str, salt: str, rounds: int) -> str:
 
 
 def verify_password(hello: Hello, password: str, salt: str, expected: str) -> bool:
-    """Return whether HELLO contains the `expected` password hash.
+    """Return whether the client's HELLO handshake contains the correct password hash.
 
-    A HELLO without the version field `v` uses protocol version 1, which hashes the password only once.
+    `expected` is the precomputed hash for current clients. Clients of protocol version 1 use a single hash round, so
+    their hash is computed here from `password` and `salt`.
     """
     wanted = expected if hello.v is not None else password_hash(password, salt, 1)
     given = hello.pwdhash

@@ -64,7 +64,8 @@ def error_reply(cause: BadRequestError | InvalidJobError | RejectedError) -> byt
 def require_worker(client: "ClientConnection", queues: Sequence[str] = ()) -> Worker:
     """Return the worker that owns the connection.
 
-    Raises BadRequestError if the client did not identify itself as a worker, or if `queues` is too long.
+    Raises BadRequestError if the client did not identify itself as a worker, or if it wants to fetch from more than
+    QUEUES_MAX `queues`.
     """
     if client.worker is None:
         raise BadRequestError("this command is for workers: HELLO must include a wid (worker ID)")

@@ -68,7 +68,7 @@ class WaiterRegistry:
         return list(self._by_jid.get(jid, ()))
 
     def expire(self, now: int) -> list[Waiter]:
-        """Return the waiting requests whose timeout has passed, and set their `timed_out`. They stay registered."""
+        """Mark the blocked requests whose deadline has passed as timed out, and return them without removing them."""
         found: list[Waiter] = self._wheel.advance(now / 1000)
         for waiter in found:
             waiter.timed_out = True

@@ -52,7 +52,7 @@ class CallError(Exception):
 
 
 async def abort(context: "grpc.aio.ServicerContext", error: CallError) -> NoReturn:
-    """Abort the call with the error's status code, attaching the reason as google.rpc.Status details."""
+    """Fail the gRPC call with `error`. The trailers carry `error.reason` as a machine-readable google.rpc.ErrorInfo."""
     code, text = STATUSES[error.reason], str(error)
     detail = any_pb2.Any()
     detail.Pack(error_details_pb2.ErrorInfo(reason=NAMES[error.reason], domain=DOMAIN))

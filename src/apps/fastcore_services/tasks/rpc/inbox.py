@@ -16,7 +16,7 @@ class Inbox:
         self._taken = asyncio.Event()
 
     async def put(self, message: Any) -> None:
-        """Append a message, then wait if the queue is over its size limit."""
+        """Queue a message. If the queue then exceeds BYTES_MAX, wait until the consumer has emptied it."""
         self._messages.put_nowait(message)
         self._bytes += MESSAGE_BYTES + message.ByteSize()
         if self._bytes > BYTES_MAX:

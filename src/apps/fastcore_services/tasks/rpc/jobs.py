@@ -84,7 +84,7 @@ def _options(job: Any) -> dict[str, Any]:
 
 
 def limit_members(limit: Any) -> dict[str, Any]:
-    """Convert a `pb.Limit`, except for its key, to JSON fields."""
+    """Return the `concurrency`, `rate` and `per` fields of a protobuf `Limit` as a dict, omitting unset ones."""
     fields = {name: getattr(limit, name) for name in ("concurrency", "rate") if getattr(limit, name)}
     return fields | ({"per": to_seconds(limit.per)} if limit.HasField("per") else {})
 

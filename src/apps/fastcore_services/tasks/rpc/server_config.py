@@ -50,7 +50,10 @@ class ServerSettings(Grpc):
 
 @syncing_reads()
 def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]]) -> ServerSettings:
-    """Load and validate the settings. Raises an error that lists every problem, one per line."""
+    """Load the gRPC server's settings from the config `file`, the environment and the command-line `flags`.
+
+    Raises InvalidSettingsError, which lists every invalid setting.
+    """
     text = read_settings(file) if file else ""
     loaded = load(ServerSettings, PREFIX, text=text, file=file or "", environ=os.environ, flags=flags)
     settings = loaded.settings

@@ -12,7 +12,9 @@ log = logging.getLogger("fastcore.tasks.grpc")
 
 
 def credentials(tls: Tls) -> "grpc.ServerCredentials":
-    """Return credentials that reload when their files change. gRPC checks before each handshake, on its own thread.
+    """Return gRPC server credentials that reload the TLS certificate and key files when they change.
+
+    A gRPC thread checks the files for changes before each TLS handshake.
 
     Raises:
         OSError, ValueError: The files are unreadable or invalid.
@@ -35,7 +37,10 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
         try:
             configuration = read()
         except (OSError, ValueError) as error:
-            log.error("grpc.tls: %s; the certificates that were loaded stay in use", describe_error(error))
+            log.error(
+                "grpc.tls: cannot reload the certificate files: %s; the previous certificates stay in use",
+                describe_error(error),
+            )
             return None
         used = found
         return configuration

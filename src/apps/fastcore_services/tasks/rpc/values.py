@@ -40,7 +40,10 @@ def parse_object(data: bytes, field: str) -> dict[str, Any]:
 
 
 def value_to_python(value: Any) -> Any:
-    """Convert a google.protobuf.Value to Python. Raises CallError for numbers that may have lost precision."""
+    """Convert a google.protobuf.Value to a Python object.
+
+    Raises CallError if a number is not finite, or is so large that protobuf's 64-bit float may have rounded it.
+    """
     match value.WhichOneof("kind"):
         case "number_value":
             number = value.number_value

@@ -87,10 +87,10 @@ class WorkStream:
         self._shutdown = asyncio.Event()
 
     async def run(self, first: Any, requests: AsyncIterator[Any]) -> None:
-        """Serve the stream until the client closes its side. May raise CallError.
+        """Send jobs to the worker and process its reports until it closes the stream. May raise CallError.
 
-        If the stream breaks, this coroutine is cancelled. The broker then requeues the client's jobs and counts a crash
-        for each.
+        `first` is the worker's first message, and `requests` yields the rest. If the stream breaks, this coroutine is
+        cancelled, and the broker handles the worker's unfinished jobs as if the worker had crashed.
         """
         tasks: list[asyncio.Task[Any]] = []
         try:
@@ -122,7 +122,7 @@ class WorkStream:
                 self._finished = True
 
     async def drain(self) -> None:
-        """Stop fetching, and direct the client to reconnect after it finishes its current jobs."""
+        """Stop fetching jobs for this worker, and instruct it to reconnect after it finishes its current jobs."""
         await self._send_directive(pb.DIRECTIVE_RECONNECT)
 
     def end(self) -> None:

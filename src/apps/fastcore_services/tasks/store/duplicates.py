@@ -30,7 +30,11 @@ class Receipt(Struct, array_like=True):
     until: int
 
     def applies_to(self, options: Custom, now: int) -> bool:
-        """Return whether a new job with the same id and these `options` duplicates the finished job recorded here."""
+        """Return whether a new job that reuses this finished job's ID counts as a duplicate of it.
+
+        It does during the deduplication period, or if the `enqueue_token` in its `options` identifies it as a resend of
+        the original request.
+        """
         return now < self.blocks_until or (now < self.until and self.token == options.enqueue_token)
 
 
@@ -54,10 +58,10 @@ def too_many_receipts(maximum: int) -> RejectedError:
 
 
 def resolve_id_conflict(job: Job, existing: Job | Receipt | None, is_running: bool = False) -> RejectedError | None:
-    """Return the rejection for a push whose job id is in use, or None if the push is a resend of the original request.
+    """Return the error for enqueueing `job` under an ID that is already in use.
 
-    Args:
-        existing: The job or deduplication record that has this id, or None if it is not available.
+    Returns None if the client has only resent its original request, which a matching `enqueue_token` proves. `existing`
+    is the job or deduplication record that has the ID, if available, and `is_running` is whether that job is running.
     """
     options = job.options
     stored = existing.options if isinstance(existing, Job) else None
@@ -78,16 +82,16 @@ def resolve_id_conflict(job: Job, existing: Job | Receipt | None, is_running: bo
 def is_harmless(reply: str) -> bool:
     """Return whether the push error `reply` ("CODE message") should be reported to a Faktory client as success.
 
-    This is true for a duplicate job id, because the client may only have resent its request. It is false if a job with
-    different content is running under that id.
+    Only DUPLICATE errors qualify, because the client may simply have resent its request. The exception is a DUPLICATE
+    error caused by a different job that is running under the same ID.
     """
     return reply.startswith(DUPLICATE + " ") and not reply.endswith(DIFFERENT_JOB_RUNNING)
 
 
 def is_repeated_step(job: Job, existing: Job | Receipt) -> bool:
-    """Return whether the workflow step `job` is already enqueued as `existing`, and can therefore be skipped.
+    """Return whether `job`, a step of a workflow, is a copy of the stored job `existing` and need not be enqueued.
 
-    A step is enqueued twice if its preceding step runs twice. Always returns False for a member of a batch.
+    Such a copy is created when the preceding step runs twice. Jobs that belong to a batch are never treated as copies.
     """
     return isinstance(existing, Job) and _is_same(job, existing) and not job.options.bid
 

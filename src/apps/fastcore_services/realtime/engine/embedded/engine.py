@@ -21,9 +21,9 @@ ENTRY_OVERHEAD = 64  # Bytes reserved for a publication's history key and the di
 
 
 def open_history(region: Region, capacity: int) -> SharedCache:
-    """Open the shared-memory cache of `capacity` bytes that stores channel history.
+    """Open the shared-memory cache of `capacity` bytes that stores each channel's recent messages.
 
-    One publication may take just under half of a cache shard, which is the most that `SharedCache` allows.
+    The cache is split into HISTORY_SHARDS equal parts, and a message must be smaller than half of one part.
     """
     item_max = min(capacity // HISTORY_SHARDS // 2 - 1024, 1 << 30)
     return SharedCache(region, section="history", capacity=capacity, shards=HISTORY_SHARDS, item_max=item_max)

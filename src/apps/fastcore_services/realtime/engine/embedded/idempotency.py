@@ -20,7 +20,10 @@ FULL_SWEEP_SECONDS = 1.0  # Interval for freeing expired keys while the table is
 
 
 class IdempotencyKeys:
-    """Remembers each key for IDEMPOTENCY_SECONDS. A full table refuses new keys instead of forgetting old ones."""
+    """Prevents duplicate publications by storing their idempotency keys in shared memory for IDEMPOTENCY_SECONDS.
+
+    When that memory is full, new keys are rejected. Unexpired keys are never evicted.
+    """
 
     def __init__(self, region: Region, capacity: int, clock: Callable[[], float] = time.monotonic):
         self._cache = SharedCache(region, section="idempotency", capacity=capacity, shards=1, wait=WAIT_SECONDS)

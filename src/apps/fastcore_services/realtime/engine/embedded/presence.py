@@ -9,7 +9,10 @@ TABLES_MAX = 64  # Equal to the maximum number of processes that can read the ri
 
 
 class Presence:
-    """A worker's access to the presence tables. `size` is the size of each table in bytes."""
+    """Records which clients are in each channel, in shared memory.
+
+    Each worker writes to its own table of `size` bytes, and can read the tables of all workers.
+    """
 
     def __init__(self, region: Region, size: int):
         self._region, self._size = region, size
@@ -44,7 +47,7 @@ class Presence:
                 table.release_writer()
 
     def own_entries(self) -> list[tuple[str, str, bytes]]:
-        """Return the channel, client id and info of this worker's entries, ordered by channel."""
+        """Return (channel, client ID, encoded ClientInfo) for each of this worker's presence entries, by channel."""
         return _entries(self._own_table)
 
     def add(self, channel: str, client: str, info: bytes) -> None:
@@ -52,7 +55,7 @@ class Presence:
         self._own_table[channel, client] = info
 
     def info(self, channel: str, client: str) -> bytes | None:
-        """Return the info of a client of this worker, or None if it is not in the channel."""
+        """Return the encoded ClientInfo of a client connected to this worker, or None if it is not in the channel."""
         return self._own_table.get((channel, client))
 
     def remove(self, channel: str, client: str) -> None:

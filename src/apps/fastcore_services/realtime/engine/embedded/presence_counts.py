@@ -47,7 +47,7 @@ class PresenceCounts:
         self._retry: gevent.Greenlet[[], None] | None = None
 
     def get(self, channel: str) -> tuple[int, int]:
-        """Return the channel's numbers of clients and users."""
+        """Return how many clients and how many distinct users are in the channel."""
         return self._counts(_digest(channel.encode(), CHANNEL_BYTES))
 
     def add(self, channel: str, client: str, info: bytes) -> None:

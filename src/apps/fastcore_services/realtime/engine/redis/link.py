@@ -126,14 +126,18 @@ class Link:
             raise EngineUnavailableError(f"no connection to Redis at {self.name}")
         if len(self._pending) >= self._max_pending:
             raise EngineError(
-                f"{self._max_pending} commands are already pending for Redis at {self.name} (redis.max_pending)"
+                f"cannot send the command: {self._max_pending} commands are already pending for Redis at "
+                f"{self.name}, which is the limit (redis.max_pending)"
             )
         self._pending.append((on_reply, command))
         self._unsent.append(command)
         self._has_work.set()
 
     def await_connection(self) -> None:
-        """Wait until the connection is up or the timeout elapses. A timeout is not an error here; `send` reports it."""
+        """Wait until Redis is connected or the timeout elapses.
+
+        This never raises; `send` fails if Redis is still down.
+        """
         self._connected.wait(self._timeout)
 
     @contextmanager

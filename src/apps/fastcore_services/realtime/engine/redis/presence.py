@@ -81,7 +81,7 @@ class SharedPresence:
         return {client.decode(): info for client, info in found.items()}
 
     def stats(self, channel: str) -> tuple[int, int]:
-        """Return the numbers of clients and users, after removing the clients whose entries have expired."""
+        """Return how many clients and distinct users are in the channel, after removing expired presence entries."""
         while True:
             clients, users, expired = self._topics.execute(channel, *scripts.STATS.call(self._keys(channel)))
             self._report_orphans((channel, info) for info in expired)

@@ -36,7 +36,7 @@ class Script(NamedTuple):
     sha: str
 
     def call(self, keys: list[bytes], *arguments: object) -> tuple[object, ...]:
-        """Return the EVALSHA command for this script. `Link` loads all scripts when it connects."""
+        """Build the EVALSHA command that runs this script. Every Redis connection loads the script when it connects."""
         return ("EVALSHA", self.sha, len(keys), *keys, *arguments)
 
 

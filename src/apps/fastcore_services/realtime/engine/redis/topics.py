@@ -115,9 +115,9 @@ class Topics:
         return f"{self._prefix}{{:{channel}}}{kind}".encode(errors="surrogatepass")
 
     def name(self, channel: str) -> str:
-        """Return the name under which this worker writes the channel's messages to the shared ring buffer.
+        """Return the channel's name prefixed with this worker's ID, for use in the message buffer that workers share.
 
-        The name is unique to the worker, because every worker writes its own copy of the messages from Redis.
+        Every worker writes its own copy of each Redis message to that buffer. The prefix keeps the copies apart.
         """
         return f"\x00{self._ring.reader_id} {channel}"
 
@@ -235,7 +235,7 @@ class Topics:
         start_epoch: bool = False,
         max_bytes: int = REPLAY_BYTES_MAX,
     ) -> tuple[object, ...]:
-        """Build the Redis command that reads a channel's position and history.
+        """Build the Redis command that reads a channel's latest offset and its stored messages.
 
         Args:
             history_ttl: In milliseconds.
@@ -357,5 +357,5 @@ class Topics:
 
 
 def new_epoch() -> str:
-    """Return a random nonzero 32-bit epoch as eight hexadecimal digits."""
+    """Return a random ID (epoch) for a new channel history, as eight hexadecimal digits. It is never zero."""
     return f"{secrets.randbelow((1 << 32) - 1) + 1:08x}"

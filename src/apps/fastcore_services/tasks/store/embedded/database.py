@@ -61,7 +61,7 @@ class Lease(Struct, array_like=True):
 
 
 class Tracked(Struct, array_like=True):
-    """The progress or final outcome of a tracked job."""
+    """The stored progress or final outcome of a job whose status clients can query."""
 
     updated: int
     state: str = ""

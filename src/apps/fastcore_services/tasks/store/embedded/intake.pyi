@@ -17,14 +17,14 @@ class Intake:
     """
     def __init__(self, jobs: Keyspace, ready: JobIndex) -> None: ...
     def push(self, texts: list[bytes], now: int) -> tuple[dict[str, int], list[int]] | None:
-        """Enqueue the simple jobs in `texts` (one JSON object each), and leave the others to the general Python parser.
+        """Enqueue those JSON jobs in `texts` that use only basic options, which the fast C parser supports.
 
         Returns:
             The number of jobs added per queue, and the indexes in `texts` of the jobs that the caller must still
             handle. None if the caller must handle all of them.
         """
     def push_array(self, text: bytes, now: int, max_jobs: int) -> tuple[dict[str, int], list[tuple[int, bytes]]] | None:
-        """Enqueue the simple jobs in a JSON array, and leave the others to the caller's general Python parser.
+        """Enqueue those jobs of a JSON array that use only basic options, which the fast C parser supports.
 
         Returns:
             The number of jobs added per queue, and (array index, JSON) for each job left to the caller. None if nothing

@@ -68,7 +68,7 @@ cdef class Intake:
         free(self.packed)
 
     def push(self, list texts not None, uint64_t now):
-        """Enqueue the simple jobs in `texts` (one JSON object each), and leave the others to the general Python parser.
+        """Enqueue those JSON jobs in `texts` that use only basic options, which the fast C parser supports.
 
         Returns:
             The number of jobs added per queue, and the indexes in `texts` of the jobs that the caller must still
@@ -94,7 +94,7 @@ cdef class Intake:
         return None if added is None else (added, slow_path)
 
     def push_array(self, bytes text not None, uint64_t now, size_t max_jobs):
-        """Enqueue the simple jobs in a JSON array, and leave the others to the caller's general Python parser.
+        """Enqueue those jobs of a JSON array that use only basic options, which the fast C parser supports.
 
         Returns:
             The number of jobs added per queue, and (array index, JSON) for each job left to the caller. None if nothing

@@ -42,7 +42,10 @@ class LimitState(Struct):
 
 
 class QueueIndex:
-    """Orders waiting jobs by queue, priority and due time, subject to their limits."""
+    """An in-memory index that selects each queue's next job by priority and due time.
+
+    It holds back jobs that would exceed a rate or concurrency limit.
+    """
 
     def __init__(self, load: Callable[[str], Job]):
         """Create an empty index. `load` reads a waiting job by its jid."""
@@ -117,11 +120,11 @@ class QueueIndex:
         return taken
 
     def start(self, job: Job, now: int) -> str | None:
-        """Count a job that is about to run against its own and its queue's rate and concurrency limits.
+        """Count a job that is about to run against the rate and concurrency limits that apply to it.
 
-        Returns:
-            The key of the job's own limit, or "" if it has none. None if that limit no longer has capacity, in which
-            case the job goes back to waiting.
+        Both the queue and the job's options can set a limit. If the limit in the options is exhausted, the job goes
+        back to waiting and None is returned. Otherwise the result is that limit's key, or "" if the options set no
+        limit.
         """
         if self.retries:
             self.retries.discard(job.jid)
@@ -145,9 +148,10 @@ class QueueIndex:
         self.ready.add(entry.id, entry.queue, entry.priority, entry.run_at)
 
     def ended(self, queue: str, key: str, now: int) -> None:
-        """Release the concurrency permits of a job that has stopped running.
+        """Stop counting a job against its concurrency limits, because it is no longer running.
 
-        `queue` is the job's queue, which may have a limit. `key` names the job's own limit, or is empty if it has none.
+        Two limits can apply: that of its `queue`, and the one named `key` in the job's options (empty if there is
+        none).
         """
         if key and (limit_state := self.key_limits.get(key)) is not None:
             limit_state.usage.running -= 1
@@ -156,7 +160,11 @@ class QueueIndex:
             queue_limit.usage.running -= 1
 
     def limit_queue(self, queue: str, limit: Limit | None, usage: Usage) -> None:
-        """Set or remove a queue's limit. `usage` is the initial usage if the queue had no limit before."""
+        """Set the queue's rate and concurrency limit, or remove it if `limit` is None.
+
+        `usage` counts the queue's running and recently started jobs. It is ignored if the queue already has a limit,
+        whose counts are kept.
+        """
         if limit is None:
             self.queue_limits.pop(queue, None)
         else:

@@ -113,7 +113,7 @@ class MemoryState:
             self.db.delete(space, key)
 
     def apply_queue_settings(self, queue: str, settings: QueueSettings) -> None:
-        """Apply a queue's pause flag and limit to the index."""
+        """Put a queue's settings into effect in memory: pause or resume it, and set its rate and concurrency limit."""
         self.queues[queue] = settings
         (self.waiting.ready.pause if settings.paused else self.waiting.ready.resume)(queue)
         running = sum(lease.queue == queue for lease in self.leases.values()) if settings.limit else 0
@@ -154,7 +154,10 @@ class MemoryState:
         self.lease_expiries.move(lease.jid, run_at=min(lease.until, now + self.rules.worker_timeout))
 
     def confirm(self, lease: Lease) -> None:
-        """Record that the worker received the job, and undo the early lease expiry that `mark_unconfirmed` set."""
+        """Record that the worker has received the leased job.
+
+        If the lease was shortened because delivery was in doubt, its original expiry time is restored.
+        """
         if lease.unconfirmed:
             self._set_unconfirmed(lease, False)
             self.lease_expiries.move(lease.jid, run_at=lease.until)
@@ -186,7 +189,7 @@ class MemoryState:
             self._tokens_end = end
 
     def next_token(self) -> int:
-        """Return the next reserved fencing token."""
+        """Return the next fencing token for a job lease. The caller must have called `reserve_tokens` first."""
         self._token += 1
         return self._token
 

@@ -317,7 +317,10 @@ class Transaction:
         return group
 
     def save_group(self, group: Group) -> None:
-        """Store a batch. Also index the ids of its callback jobs, so that clients can query them before they exist."""
+        """Store the state of a batch of jobs.
+
+        The IDs of its callback jobs are indexed too, so that clients can query their status before they are enqueued.
+        """
         self._groups[group.bid] = group
         for jid in group.pending_steps():
             parent = BATCH_PARENT + group.bid.encode()
