@@ -34,7 +34,10 @@ Attributes:
 
 
 class ChannelsError(Exception):
-    """The limit on channels or on reading processes was reached, or the shared memory has an incompatible layout."""
+    """An operation on the shared-memory channels failed.
+
+    Either there are too many channels, too many processes read from them, or the memory has an incompatible layout.
+    """
 
 
 cdef int fail(int error, str subject) except -1:
@@ -69,8 +72,8 @@ cdef fc_channels_options options_of(object ring, object channels) except *:
     o.channels = CHANNELS if channels is None else channels
     if fc_channels_size(&o) == 0:
         raise ValueError(
-            f"ring (64 KiB to 64 GiB) and channels (64 to 67,108,864) must be powers of two, not {o.ring} and "
-            f"{o.channels}")
+            f"invalid sizes ring={o.ring}, channels={o.channels}: both must be powers of two. The ring buffer must "
+            "have 64 KiB to 64 GiB, and the channel table 64 to 67,108,864 slots")
     return o
 
 
@@ -128,7 +131,7 @@ cdef class Channels:
 
     @property
     def reader_count(self):
-        """The number of processes that currently read from the ring buffer."""
+        """The number of processes that currently read published messages from shared memory."""
         return fc_channels_readers(&self.c)
 
     @property
@@ -180,8 +183,8 @@ cdef class Channels:
         p.entry_at, p.entry_tail = entry
         if <uint64_t>p.entry_at + p.entry_tail > p.before.n + p.after.n:
             raise ValueError(
-                f"entry={entry} (the byte counts to trim from the start and the end) must not trim more bytes "
-                "than the message contains"
+                f"entry={entry} must not trim more bytes than the message contains; it gives the number of bytes "
+                "that the history omits from the message's start and end"
             )
         if not 0 <= ttl < 1e9:
             raise ValueError(f"ttl must be at least 0 and less than 1e9 seconds, not {ttl}")

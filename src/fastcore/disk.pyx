@@ -263,7 +263,10 @@ cdef int sim_options(fc_disk_sim_options *o, seed, capacity, crash_at, write_fai
     o.capacity = 0 if capacity is None else checked_uint(capacity, "capacity")
     o.crash_at = 0 if crash_at is None else checked_uint(crash_at, "crash_at")
     if (capacity is not None and o.capacity == 0) or (crash_at is not None and o.crash_at == 0):
-        raise ValueError("capacity and crash_at must be at least 1, or None")
+        raise ValueError(
+            "the simulated disk's capacity (bytes) and crash_at (the number of the operation that crashes) "
+            "must be at least 1, or None"
+        )
     o.write_fail_ppm = probability_to_ppm(write_fail, "write_fail")
     o.sync_fail_ppm = probability_to_ppm(sync_fail, "sync_fail")
     if not 0 <= sync_stall <= 3600:
@@ -315,7 +318,10 @@ cdef class SimDisk(Disk):
 
     @property
     def power_off(self):
-        """Whether the simulated disk has lost power. `crash_at` schedules a power loss, and `crash()` ends it."""
+        """Whether the simulated disk is off because of the power loss that the `crash_at` option scheduled.
+
+        The disk stays off until `crash()` is called, which simulates the restart.
+        """
         return fc_disk_sim_off(self.handle())
 
     def flip(self, name, bit):
@@ -325,7 +331,7 @@ cdef class SimDisk(Disk):
         """
         cdef int error = fc_disk_sim_flip(self.handle(), encode_name(name), checked_uint(bit, "bit"))
         if error == -EINVAL:
-            raise ValueError(f"bit {bit} is beyond the end of {name!r}")
+            raise ValueError(f"cannot flip bit {bit}: it is beyond the end of the file {name!r}")
         check(error, name)
 
     def stats(self):

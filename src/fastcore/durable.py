@@ -27,7 +27,10 @@ PRESERVED_ATTRIBUTES = ("user.", "system.", "security.selinux")
 
 
 def sync(path: StrPath) -> None:
-    """Sync the contents of a file or the entries of a directory, but not the entry of `path` in its parent."""
+    """Flush a file or directory to disk.
+
+    If `path` was just created or renamed, sync its parent directory too, or the name may be lost in a crash.
+    """
     try:
         fd = os.open(path, os.O_RDONLY)
     except PermissionError:
@@ -46,9 +49,9 @@ def sync(path: StrPath) -> None:
 
 
 def make_directory(path: StrPath, mode: int = 0o700) -> None:
-    """Create a directory unless it exists. Missing parents are created too, with the default mode.
+    """Create a directory and any missing parents, and sync them to disk. `mode` does not apply to the parents.
 
-    Existing directories are synced as well, because the process that created them may have died before it did so.
+    Directories that already exist are synced too, because their creator may have crashed before syncing them.
     """
     Path(path).mkdir(mode, parents=True, exist_ok=True)
     directory, status = Path(path), Path(path).stat()
@@ -91,7 +94,11 @@ def replacing(path: StrPath, mode: int = 0o600) -> Iterator[BinaryIO]:
     target = _follow_links(path)
     exists = target.exists()
     if exists and not target.is_file():
-        raise OSError(errno.EINVAL, "only a regular file can be replaced", str(target))
+        raise OSError(
+            errno.EINVAL,
+            "the destination is a directory or a special file; only a regular file can be replaced",
+            str(target),
+        )
     with _temporary_file(target, 0o600 if exists else mode) as (temporary, file):
         if exists:
             with _report_errors_as(target, temporary):
@@ -227,7 +234,9 @@ def _copy_access_rights(source: Path, fd: int) -> None:
                 raise
             if matters:
                 reason = f"user {os.geteuid()} cannot preserve the owner and group {old.st_uid}:{old.st_gid}"
-                raise OSError(errno.EPERM, f"{reason}; make that user and its group the file's owner") from None
+                raise OSError(
+                    errno.EPERM, f"{reason}; change the file's owner to the user and group that this process runs as"
+                ) from None
     wanted, inherited = _read_attributes(source), _read_attributes(fd)
     # Remove attributes that only the new file has, such as an ACL inherited from the directory.
     for name in inherited.keys() - wanted.keys():

@@ -103,7 +103,10 @@ cdef class Fanout:
     def __cinit__(self, Reactor reactor not None, Channels channels not None, *, Histogram latency=None,
                   double budget=0.002, compress=None):
         if not 0 <= budget < 1e6:
-            raise ValueError(f"the fan-out's time budget is {budget}; it must be at least 0 and below 1e6 seconds")
+            raise ValueError(
+                "budget, the time for delivering messages per event loop iteration, must be at least 0 and "
+                f"below 1e6 seconds, not {budget}"
+            )
         if channels.c.reader >= 0:
             raise ValueError(
                 "these channels already have a fan-out in this process; close that Fanout before creating "
@@ -273,7 +276,10 @@ cdef class Client:
             tls.state = NULL
 
     def send(self, data, *, bint binary=False):
-        """Send a bytes-like message to this client. Returns False if it is closing or has exceeded its queue limit."""
+        """Send a bytes-like object to this client as one WebSocket message.
+
+        Returns False if the connection is closing, or if too much unsent data is queued for it.
+        """
         cdef Py_buffer buffer
         cdef int rc
         if not self.open:
@@ -324,7 +330,10 @@ cdef class Client:
         return bool(self.open and fc_client_unsubscribe(&self.box.client, slot))
 
     def close(self, uint16_t code=1000, str reason=""):
-        """Start the closing handshake; `session.closed` is called when it ends. `reason` is truncated to 123 bytes."""
+        """Start the WebSocket closing handshake with status `code`. `reason` is truncated to 123 bytes.
+
+        Once the connection has closed, the `closed` method of this client's session object is called.
+        """
         cdef fc_slice why
         cdef bytes text = reason.encode()
         why.p = PyBytes_AS_STRING(text)
@@ -368,7 +377,7 @@ cdef class Client:
 
     @property
     def lagging(self):
-        """Whether the client has yet to catch up on publications, usually because its socket was full."""
+        """Whether delivery of published messages to this client is behind, usually because it reads too slowly."""
         return bool(self.open and self.box.client.lagging)
 
     @property
@@ -378,7 +387,7 @@ cdef class Client:
 
     @property
     def lag_bytes(self):
-        """The number of bytes published, on any channel, that this client has yet to catch up on. Normally 0."""
+        """How many bytes this client is behind in the message buffer that all channels share, or 0 if up to date."""
         if not self.lagging:
             return 0
         return fc_channels_written(&self.fanout.channels.c) - self.box.client.cursor

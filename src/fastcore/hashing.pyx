@@ -204,7 +204,7 @@ cdef class Placement:
         """Return up to `n` distinct nodes for `key`, for example to place replicas. The first is `lookup(key)`."""
         cdef uint64_t position = self.locate(key)
         if n < 0:
-            raise ValueError(f"n must be non-negative, not {n}")
+            raise ValueError(f"n must be non-negative, not {n}; it is the number of nodes to return")
         cdef uint32_t i, found, limit = <uint32_t>min(n, self.count)
         cdef uint32_t[16] inline_buffer
         cdef uint32_t *numbers = inline_buffer
@@ -266,7 +266,7 @@ cdef class Placement:
             free(shares)
 
     def stats(self):
-        """Return a PlacementStats with the table's size and the evenness of the key distribution."""
+        """Return a PlacementStats with the size of the lookup table and how evenly it spreads keys over the nodes."""
         ratios = [share * self.weight_sum / self.weights[i] for i, share in enumerate(self.shares().values())]
         return PlacementStats(
             self.count, self.points(), self.table_bytes(), min(ratios, default=1.0), max(ratios, default=1.0)
@@ -309,7 +309,10 @@ cdef class Ring(Placement):
 
     def __cinit__(self, nodes=(), *, points=160, ketama=False, bytes key not None=bytes(16)):
         if not 1 <= points <= POINTS_MAX:
-            raise ValueError(f"points must be between 1 and {POINTS_MAX}, not {points}")
+            raise ValueError(
+                f"points must be between 1 and {POINTS_MAX}, not {points}; it is the number of virtual nodes "
+                "per unit of weight"
+            )
         collected = self._collect(nodes)
         self.key = key_of(key)
         self.options.placement = FC_RING_KETAMA if ketama else FC_RING_SIPHASH
@@ -528,7 +531,10 @@ cdef class Jump(Placement):
         return 0
 
     def remove(self, node):
-        """Remove the last node. Raises KeyError if `node` does not exist, and ValueError if it is not the last."""
+        """Remove `node`, which must be the most recently added node, because jump hashing cannot remove any other.
+
+        Raises KeyError if `node` does not exist, and ValueError if it is not the most recent one.
+        """
         if index_of(self.index_by_name, node) != self.count - 1:
             raise ValueError(f"{node!r} is not the last node; jump hashing can only remove the last node")
         Placement.remove(self, node)
@@ -557,7 +563,10 @@ cdef class BoundedLoad:
                 "BoundedLoad does not support Jump, which has no fallback node; use Ring, Maglev or Rendezvous"
             )
         if not (isfinite(c) and c >= 1):
-            raise ValueError(f"factor must be finite and at least 1, not {factor}")
+            raise ValueError(
+                f"factor must be finite and at least 1, not {factor}; it limits a node's load to that multiple "
+                "of its fair share"
+            )
         self.bounds.factor = c
         self.index_by_name = {}
         self.removed_loads = {}
@@ -607,7 +616,10 @@ cdef class BoundedLoad:
         return self.placement.names[self.choose(key)]
 
     def acquire(self, key):
-        """Choose a node for `key`, increment its load and return it. Raises LookupError if there are no nodes."""
+        """Return the node that should handle `key`, and add 1 to that node's load until `release` is called.
+
+        Raises LookupError if there are no nodes.
+        """
         cdef uint32_t number = self.choose(key)
         fc_bounded_acquire(&self.bounds, number)
         return self.placement.names[number]
@@ -655,7 +667,7 @@ cdef class BoundedLoad:
 
     @property
     def factor(self):
-        """The maximum ratio of a node's load to its fair share."""
+        """How far a node's load may exceed its weighted share of the total load. For example, 1.25 allows 25% more."""
         return self.bounds.factor
 
     @property

@@ -129,7 +129,9 @@ cdef int check_raft(int error, str what) except -1:
             "and only a voter can become its leader"
         )
     if error < 0:
-        raise BlockingIOError(errno.EAGAIN, "this node does not lead the group, or another change is in progress")
+        raise BlockingIOError(errno.EAGAIN, 
+            "cannot change the Raft group's members or leader: this node does not lead the group, or another "
+            "change is in progress")
     return 0
 
 
@@ -239,11 +241,11 @@ cdef class Node:
         if self.disk is not None:
             raise RuntimeError("the node is already open")
         if write not in WRITES:
-            raise ValueError(f"write must be one of {', '.join(WRITES)}, not {write!r}")
+            raise ValueError(f"invalid durability level: write must be one of {', '.join(WRITES)}, not {write!r}")
         if read not in READS:
-            raise ValueError(f"read must be one of {', '.join(READS)}, not {read!r}")
+            raise ValueError(f"invalid consistency level: read must be one of {', '.join(READS)}, not {read!r}")
         if id and not secret:
-            raise ValueError("cluster mode requires `secret`")
+            raise ValueError("cluster mode requires `secret`, the shared key with which nodes authenticate each other")
         if id and write == "memory":
             raise ValueError('cluster mode does not support write="memory"')
         directories.require(path, directories.Format.KV)
@@ -275,7 +277,10 @@ cdef class Node:
         self.contexts += [outgoing, incoming]
         if progress is not None:
             if progress.shape[0] != 3:
-                raise ValueError(f"progress must have 3 items, not {progress.shape[0]}")
+                raise ValueError(
+                    "the `progress` array must have 3 items (a log entry's group, index and term), not "
+                    f"{progress.shape[0]}"
+                )
             self.contexts.append(progress)
             settings.progress = <fc_kv_entry_id *>&progress[0]
         settings.linger_ms = <uint32_t>round(linger * 1000)

@@ -91,7 +91,10 @@ cdef class SnapshotReader:
             For each node index, the encoded requests and their number.
         """
         if len(node_of_slot) != FC_CRC16_SLOTS:
-            raise ValueError(f"node_of_slot must have {FC_CRC16_SLOTS} bytes, not {len(node_of_slot)}")
+            raise ValueError(
+                f"node_of_slot must have {FC_CRC16_SLOTS} bytes (one node index per hash slot), not "
+                f"{len(node_of_slot)}"
+            )
         cdef fc_kv_snapshot *c = self.use()
         cdef Parts *parts = <Parts *>calloc(1, sizeof(Parts))
         cdef int more, i, count = max(node_of_slot) + 1

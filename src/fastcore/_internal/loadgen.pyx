@@ -145,7 +145,10 @@ def _request(str method, str target, str authority, headers, bytes body, bint ke
     given = {name.lower() for name, _ in headers}
     for name in ("content-length", "transfer-encoding", "connection"):
         if name in given:
-            raise ValueError(f"header {name} must not be set, because it is derived from other options")
+            raise ValueError(
+                f"header {name} must not be set, because the load generator manages body framing and keep-alive "
+                "itself"
+            )
     lines = [f"{method} {target} HTTP/1.1"]
     if "host" not in given:
         lines.append(f"Host: {authority}")

@@ -128,7 +128,7 @@ def compile(pattern: str, *, ignore_case: bool = False, program_max: int = PROGR
     flags = tree.state.flags
     for flag, letter in ((re.VERBOSE, "x"), (re.LOCALE, "L")):
         if flags & flag:
-            raise RegexError(f"the flag {letter} is not supported", pattern)
+            raise RegexError(f"the flag {letter} is not supported; remove it from the regular expression", pattern)
     groups = tree.state.groups - 1
     if groups > pikevm.GROUPS_MAX:
         raise RegexError(
@@ -166,8 +166,8 @@ class _Compiler:
     def emit(self, op: int, arg: int = 0, x: int = 0, y: int = 0) -> int:
         if len(self.insts) >= self.program_max:
             raise RegexError(
-                f"the regular expression needs more than {self.program_max} instructions (counted repeats are "
-                "expanded)",
+                f"the regular expression needs more than {self.program_max} instructions when compiled; shorten it "
+                "or lower its repetition counts",
                 self.pattern,
             )
         self.insts.append((op, arg, x, y))

@@ -115,7 +115,7 @@ def _execute(connection, *command):
                 raise UnreachableError("the server closed the connection")
             reader.feed(data)
     except (OSError, RespError) as error:
-        raise UnreachableError(f"no reply to {command[0]}: {error}") from None
+        raise UnreachableError(f"the server sent no valid reply to the {command[0]} command: {error}") from None
     if isinstance(reply, ReplyError):
         raise UnreachableError(f"the server rejected {command[0]}: {reply}")
     return reply

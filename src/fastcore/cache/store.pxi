@@ -57,7 +57,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         now = self.clock.read()
         at = now + self.ttl_units(ttl)
         if isnan(at):   # The expiry time is NaN if the current time and the TTL are infinities of opposite sign.
-            raise ValueError("the time must not be NaN, but the timer's value plus the ttl is NaN")
+            raise ValueError("the item's expiry time must not be NaN; check the ttl and the cache's timer function")
         if self.overrides & EXPIRE:
             self.purge_expired()
     hash = hash_of(<PyObject *>key)

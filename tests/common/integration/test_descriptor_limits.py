@@ -326,7 +326,9 @@ def test_target_stays_healthy_while_no_descriptor_is_free_to_check_it(
     options = "health_check: {interval: 1s, timeout: 1s, unhealthy: 1}"
     gateway = start_gateway(stack, tmp_path, 256, RawUpstream().serve(), options=options)
     with no_free_descriptors(gateway.worker):
-        gateway.wait_log(f"upstream u0: skipping health checks: {os.strerror(errno.EMFILE)}")
+        gateway.wait_log(
+            f"upstream u0: skipping health checks because the gateway is out of resources: {os.strerror(errno.EMFILE)}"
+        )
     assert f"unhealthy: {os.strerror(errno.EMFILE)}" not in "".join(gateway.log)
 
 

@@ -82,7 +82,7 @@ def test_set_creates_or_replaces_values_and_rejects_impossible_pointers() -> Non
     )
     with pytest.raises(ValueError, match="nothing can be set there"):
         edited(user(), set={"/tags/7": 1})
-    with pytest.raises(ValueError, match="cannot be made"):
+    with pytest.raises(ValueError, match="cannot be created"):
         edited(user(), set={"/name/first/x": 1})
 
 

@@ -79,7 +79,9 @@ def test_bootstrap_requires_equal_settings_on_all_nodes():
     world.kill(3)
     world.start(world.node_configs[3], BootstrapPlan(list(world.node_configs.values()), 5, 3))
     world.run(10)
-    with pytest.raises(BootstrapError, match=r"must be the same on node 3: it has .*groups: 5.* has .*groups: 4"):
+    with pytest.raises(
+        BootstrapError, match=r"must be the same on all nodes: node 3 has .*groups: 5.* has .*groups: 4"
+    ):
         world.running[1].agent.bootstrap()
 
 

@@ -62,7 +62,7 @@ def test_new_node_with_the_address_or_number_of_an_old_one_replaces_it(new):
 
 def test_drain_is_rejected_if_fewer_nodes_than_replicas_would_remain():
     drained = apply(small_cluster(), Drain(3))
-    with pytest.raises(CommandRejectedError, match="2 nodes are needed for 2 replicas"):
+    with pytest.raises(CommandRejectedError, match="too few nodes would remain to hold 2 replicas"):
         apply(drained, Drain(2))
 
 

@@ -144,7 +144,7 @@ def test_hostile_http_api_input_values_do_not_affect_the_store(broker: BrokerPro
             broker.get(f"/jobs/{listed['jid']}")
         assert json.loads(peer.call("FETCHB", {"queues": ["hostile"], "n": 1000}))
         assert broker.get("/workers") and broker.get("/schedules") and broker.ready()
-        assert not [line for line in broker.log if "Traceback" in line or "the store" in line]
+        assert not [line for line in broker.log if "Traceback" in line or "the store" in line or "job store" in line]
         peer.call("CRON", "REMOVE s")
         peer.call("FLUSH")
 

@@ -517,7 +517,7 @@ def test_requests_are_counted_as_unsent_when_the_server_cannot_sustain_the_targe
         ({"duration": 1, "method": "G T"}, "not be valid HTTP"),
         ({"duration": 1, "headers": [("A", "x\r\nB: y")]}, "line break"),
         ({"duration": 1, "headers": [("Bad Name", "x")]}, "not be valid HTTP"),
-        ({"duration": 1, "headers": [("Content-Length", "3")]}, "derived from other options"),
+        ({"duration": 1, "headers": [("Content-Length", "3")]}, "manages body framing"),
     ],
 )
 def test_invalid_options_raise_value_error(options: dict, message: str) -> None:

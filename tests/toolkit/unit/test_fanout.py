@@ -326,7 +326,7 @@ def test_invalid_arguments_and_use_after_close_raise(fanout: Fanout) -> None:
             ConnectionOptions(**times)
     with pytest.raises(ValueError, match="queue is"):
         ConnectionOptions(queue=(1 << 30) + 1)
-    with pytest.raises(ValueError, match="budget is"):
+    with pytest.raises(ValueError, match="budget, the time"):
         Fanout(REACTOR, Channels(ring=1 << 16, channels=64), budget=float("nan"))
     with pytest.raises(ValueError, match="have a fan-out"):
         Fanout(REACTOR, fanout.channels)

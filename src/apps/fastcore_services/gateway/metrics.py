@@ -137,7 +137,11 @@ class EngineMetrics:
             self._log_failed = failing
             path = settings.access_log.path
             if failing and log_stats:
-                log.error("access log %s: %s; lines are lost", path, os.strerror(log_stats["last_errno"]))
+                log.error(
+                    "cannot write to the access log %s: %s; lines are lost until a write succeeds",
+                    path,
+                    os.strerror(log_stats["last_errno"]),
+                )
             else:
                 log.warning("access log %s: writing again", path)
 

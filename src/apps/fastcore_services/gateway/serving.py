@@ -89,7 +89,9 @@ def _history_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise InvalidSettingsError(f"reload.directory: {describe_error(error)}") from None
+        raise InvalidSettingsError(
+            f"reload.directory: cannot use the configuration history: {describe_error(error)}"
+        ) from None
 
 
 # Cached, so that the master process uses the same temporary config history after every reload.

@@ -155,7 +155,7 @@ class KvService:
             try:
                 self.node.stop()
             except OSError as error:
-                log.error("data: %s: cannot close the data directory cleanly: %s", self.settings.data, error.strerror)
+                log.error("cannot close the data directory %s cleanly: %s", self.settings.data, error.strerror)
         flush_events()
 
     def reopen_logs(self) -> None:

@@ -122,7 +122,7 @@ def test_file_watcher_applies_valid_changes_and_rejects_invalid_ones(gateway: Ga
     gateway.wait_log("configuration 2 is active (file)", times=2)
     assert body(gateway, "/first") == b"c"
     gateway.write("routes: [{path: /x, upstream: nobody}]\n")
-    gateway.wait_log("settings refused; keeping the active configuration:")
+    gateway.wait_log("settings refused; keeping the active configuration. Fix these errors:")
     gateway.wait_log(f"{gateway.file}:4:21: routes[0].upstream: ")
     assert body(gateway, "/first") == b"c"
     other = gateway.file.with_suffix(".new")  # Save by atomic rename, as editors and deployment tools do.
@@ -176,7 +176,7 @@ def test_put_config_replaces_workers_when_a_setting_requires_it(gateway: Gateway
 @pytest.mark.parametrize(
     ("setting", "reason"),
     [
-        ("pid_file: /nonexistent/gateway.pid", "pid_file: /nonexistent doesn't exist"),
+        ("pid_file: /nonexistent/gateway.pid", "pid_file: cannot create the PID file: /nonexistent doesn't exist"),
         (
             "hooks: {directory: %(directory)s}\nroutes: [{path: /, upstream: a, hooks: {on_request: 'picky:run'}}]",
             "failed to start",
@@ -227,7 +227,7 @@ def test_config_versions_can_be_listed_compared_and_rolled_back(gateway: Gateway
     history = control(gateway, "GET", "/config/history", **token)[1]
     assert history["active"] == 2
     status, result = put(gateway, f"{settings}access_log: /nowhere/log\n", **token)
-    assert status == 422 and "access_log.path: /nowhere/log: No such file or directory" in result["detail"]
+    assert status == 422 and "access_log.path: cannot open /nowhere/log: No such file or directory" in result["detail"]
     assert [(each["number"], each["source"], each["by"], each["routes"]) for each in history["configurations"]] == [
         (1, "start", "", 2),
         (2, "file", "", 2),
@@ -478,7 +478,8 @@ def test_history_directory_survives_restart_and_must_be_private(
     )
     assert refused.returncode == 78
     assert (
-        f"reload.directory: {directory}: the directory must be owned by this user and have mode 0700" in refused.stderr
+        f"reload.directory: cannot use the configuration history: {directory}: "
+        "the directory must be owned by the user that runs the gateway and have mode 0700" in refused.stderr
     )
 
 

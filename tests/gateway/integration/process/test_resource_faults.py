@@ -113,7 +113,7 @@ def test_startup_fails_if_access_log_cannot_be_opened(tmp_path: Path, log: str) 
     )
     result = run_gateway(file)
     assert result.returncode == 78
-    assert f"access_log.path: {log}: " in result.stderr
+    assert f"access_log.path: cannot open {log}: " in result.stderr
     assert "Traceback" not in result.stderr
 
 
@@ -129,7 +129,10 @@ def test_startup_fails_if_port_is_in_use(start_gateway: Start, tmp_path: Path) -
     ("broken", "text"),
     [
         ("nonsense: 1", "nonsense: unknown key"),
-        ("access_log: /nowhere/access.log", "access_log.path: /nowhere/access.log: No such file or directory"),
+        (
+            "access_log: /nowhere/access.log",
+            "access_log.path: cannot open /nowhere/access.log: No such file or directory",
+        ),
         ("routes: [", "invalid YAML: expected the node content"),
     ],
 )
@@ -141,7 +144,7 @@ def test_sighup_with_invalid_settings_keeps_running_config(
     gateway = start_gateway(good)
     gateway.write(broken if broken.startswith("routes") else good + broken)
     gateway.process.send_signal(signal.SIGHUP)
-    gateway.wait_log("reload refused, the running settings stay")
+    gateway.wait_log("reload refused; the service keeps its current settings")
     gateway.wait_log(text)
     assert gateway.request(get()).body == b"ok"
     assert gateway.get("/readyz")[0] == 200

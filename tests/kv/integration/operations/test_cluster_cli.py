@@ -74,7 +74,7 @@ def test_remove_drains_a_node_and_rejects_unknown_or_required_nodes(
     assert "Node 3 has been removed" in output.out and "groups left" in output.err
     live.wait(lambda: set(live.nodes[1].agent.cluster.nodes) == {1, 2})
     assert run("remove", "--control", control, "2") == 1
-    assert "2 nodes are needed for 2 replicas" in capsys.readouterr().err
+    assert "too few nodes would remain to hold 2 replicas" in capsys.readouterr().err
 
 
 def test_status_fails_when_the_control_plane_is_unreachable(capsys: Any) -> None:

@@ -196,7 +196,7 @@ def test_simulated_disk_flip_inverts_one_bit() -> None:
     disk.write("a", b"abc")
     disk.flip("a", 9)
     assert disk.read("a") == b"a`c"
-    with pytest.raises(ValueError, match="bit 24 is beyond the end"):
+    with pytest.raises(ValueError, match="bit 24: it is beyond the end"):
         disk.flip("a", 24)
     with pytest.raises(FileNotFoundError):
         disk.flip("b", 0)

@@ -65,7 +65,10 @@ def open_cache(settings: Gateway, region: Region, maybe_yield: Callable[[], None
         # Another worker created the shared cache at the same time, so attach to that one.
         return SharedCache(region, section=SECTION)
     except RegionError as error:
-        log.error("cache: %s; response caching is disabled until the next restart", error)
+        log.error(
+            "cache: cannot allocate shared memory: %s; response caching is disabled until the next restart",
+            error,
+        )
         return None
 
 

@@ -39,12 +39,12 @@ class HookTimeoutError(Exception):
 
 
 class QueueTimeoutError(Exception):
-    """A call did not start in time, because too many other calls of its hook were running."""
+    """A hook call timed out before it could start, because the hook was at its limit of concurrent calls."""
 
 
 @dataclass(frozen=True)
 class Pipeline:
-    """The hook and JSON transform that run, in order, on a request or a response."""
+    """The steps that a route runs in order on a request or a response: its Python hook, its JSON transform, or both."""
 
     seconds: float
     steps: list[Step]
@@ -59,7 +59,8 @@ class Pipeline:
 class HookRunner:
     """Runs the Python hooks and JSON transforms that the proxy engine requests.
 
-    A route refers to each of its `Pipeline` objects by a number, which stays valid for the lifetime of the worker.
+    The steps to run on a route's requests, or on its responses, form a `Pipeline`. The engine requests a pipeline by
+    its number, which stays valid for the lifetime of the worker.
     """
 
     def __init__(self, settings: HookSettings, reactor: Reactor, proxy: Proxy, metrics: Metrics, prefix: str):
@@ -150,7 +151,9 @@ class HookRunner:
             return True
         except QueueTimeoutError:
             self._failures["timeout"].inc()
-            log.warning("%s did not start within %g s: too many calls are running", pipeline.name, pipeline.seconds)
+            log.warning(
+                "hook %s did not start within %g s: too many calls are running", pipeline.name, pipeline.seconds
+            )
         except HookTimeoutError:
             self._failures["timeout"].inc()
             log.warning("hook %s took longer than %g s", pipeline.name, pipeline.seconds)
@@ -159,7 +162,13 @@ class HookRunner:
             # Log one line instead of a traceback, because a broken hook can fail on every request and flood the log.
             frame = traceback.extract_tb(error.__traceback__)[-1]
             description = f"{type(error).__name__}: {error}"
-            log.error("%s failed at %s:%s: %s", pipeline.name, frame.filename, frame.lineno, description)
+            log.error(
+                "hook or JSON transform %s failed at %s:%s: %s",
+                pipeline.name,
+                frame.filename,
+                frame.lineno,
+                description,
+            )
         return False
 
     def _execute(self, pipeline: Pipeline, call: HookCall) -> None:
@@ -185,7 +194,10 @@ class HookRunner:
                 call.respond(returned.text(), returned.body)
                 return
             if returned is not None:
-                raise TypeError(f"the hook returned {type(returned).__name__}; it must modify its argument in place")
+                raise TypeError(
+                    f"the hook returned {type(returned).__name__}; it must modify its argument in place and "
+                    "return None (only a request hook may return a DirectResponse)"
+                )
         if message.changed:
             call.change(message.text(), (call.body is not None and message.body) or b"")
         else:

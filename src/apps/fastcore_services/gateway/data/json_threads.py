@@ -11,8 +11,8 @@ SMALL_BYTES_MAX = 64 << 10
 
 
 class JsonThreads:
-    """Runs JSON transforms on two threads, one for small and one for large documents, so that small ones are not
-    delayed.
+    """Runs JSON transforms in the background. Small and large documents each have their own thread, so that a small
+    document never waits behind a large one.
 
     Using only two threads also limits memory, because a parsed document can be thirty times larger than its text.
     """

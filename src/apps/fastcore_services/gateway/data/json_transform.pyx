@@ -224,7 +224,7 @@ cdef class Tree:
         qsort(names, count, sizeof(Name *), compare_names)
         for i in range(1, count):
             if is_same(names[i - 1], names[i]):
-                fail(b"duplicate member name", NULL)
+                fail(b"a JSON object has a duplicate member name", NULL)
         return 0
 
     cdef const Name *parse_name(self) except NULL nogil:
@@ -303,7 +303,7 @@ cdef class Tree:
             if operation.action != SET:
                 return 0
             if position + 1 < operation.length and node.kind != OBJECT:
-                fail(b"does not exist, and cannot be made", token.name)
+                fail(b"does not exist, and cannot be created because its parent is not a JSON object", token.name)
             if link == NULL:
                 fail(b"is not a member or element; nothing can be set there", token.name)
             link[0] = self.add_node(token.name if node.kind == OBJECT else NULL, 2)
@@ -565,10 +565,10 @@ cdef class JsonTransform:
         return token
 
     def apply(self, bytes document not None):
-        """Return the compact text of the transformed UTF-8 `document`, without a byte order mark.
+        """Transform the UTF-8 JSON `document`, and return the result as compact JSON without a byte order mark.
 
         Raises:
-            TooLargeError: The operations add too much.
+            TooLargeError: The document would grow by more than `growth_max` allows.
             ValueError: The document is invalid, has a duplicate member name, or a value cannot be set in it.
         """
         cdef Tree tree = Tree()
@@ -577,7 +577,10 @@ cdef class JsonTransform:
         cdef Text result
         cdef size_t i
         if self._projections and root.kind == SCALAR:
-            raise ValueError("the document must be an object or an array")
+            raise ValueError(
+                "the document must be an object or an array, because the `project` setting selects fields from "
+                "it"
+            )
         tree.length_max = tree.length + self._growth_max
         with nogil:
             for i in range(self._count):

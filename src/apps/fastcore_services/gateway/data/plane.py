@@ -44,11 +44,14 @@ log = logging.getLogger("fastcore.gateway")
 
 PREFIX = "fastcore_gateway"
 PUBLISH_SECONDS = 1.0
-RESOLVE_WAIT_SECONDS = 5.0  # How long a configuration change waits for DNS resolution of new targets.
+# Maximum time that a configuration change waits for the host names of new upstream targets to be resolved.
+RESOLVE_WAIT_SECONDS = 5.0
 
 
 class DataPlane:
-    """One worker's proxy. Implements `fastcore.worker.Service` and is started after the fork."""
+    """Runs the reverse proxy in one gunicorn worker. Implements `fastcore.worker.Service` and is started after the
+    fork.
+    """
 
     exclusive = False
 
@@ -66,7 +69,7 @@ class DataPlane:
     # --- Lifecycle methods that the gunicorn worker calls ---
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
-        """Start proxying, and return the listeners that the data plane has taken over.
+        """Start proxying on all `listeners` except the admin API's, and return the sockets that the proxy now serves.
 
         Raises:
             OSError: The access log cannot be opened.
@@ -127,7 +130,9 @@ class DataPlane:
         return data_listeners
 
     def reconfigure(self, settings: Gateway, maybe_yield: YieldCallback) -> None:
-        """Apply changes to the settings in `restart_required.LIVE`. In-flight requests keep their old settings.
+        """Apply new settings to the running proxy. In-flight requests keep their old settings.
+
+        Only the settings that are listed in `restart_required.LIVE` can change this way; the others need new workers.
 
         Args:
             maybe_yield: Called frequently, so that the event loop can serve requests in the meantime.
@@ -173,12 +178,19 @@ class DataPlane:
         try:
             self.proxy.reopen_log()
         except OSError as error:
-            log.error("access log: %s: %s; the old file stays in use", self.settings.access_log.path, error.strerror)
+            log.error(
+                "cannot reopen the access log %s: %s; lines still go to the file that is already open",
+                self.settings.access_log.path,
+                error.strerror,
+            )
 
     # --- Methods that the admin API calls ---
 
     def not_ready(self) -> list[str]:
-        """Return the reasons why this worker is not ready. A failed upstream does not count, as other routes work."""
+        """Return the reasons why this worker is not ready for traffic, or an empty list if it is ready.
+
+        An unhealthy upstream is not such a reason, because routes to other upstreams still work.
+        """
         reasons = ["draining: this worker takes no new connections"] if self.proxy.draining else []
         if self.auth is not None and self.auth.revocations.problem:
             reasons.append(self.auth.revocations.problem)
@@ -213,9 +225,10 @@ class DataPlane:
         return {**self._limits.view(), **({"redis": self._quotas.view} if self._quotas else {})}
 
     def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
-        """Restore the full quota of `key`, such as a client IP, under rate limit `name`. Return whether any was used.
+        """Reset the rate limit `name` for one `key`, such as a client IP, so that the key has its full quota again.
 
-        Raises OSError if Redis is unreachable. The quota has then been reset on this machine only.
+        Returns whether the key had used any of its quota. Raises OSError if the limit is shared through Redis and Redis
+        is unreachable; the quota has then been reset on this machine only.
         """
         had_usage, shared = self._limits.reset(name, key), self._limits.shared_key(name, key)
         if shared is None or self._quotas is None:
@@ -308,7 +321,11 @@ class DataPlane:
             except RegionError as error:
                 # After a live upgrade (SIGUSR2), the inherited shared memory may have the layout of another fastcore
                 # version.
-                log.error("health: upstream state is not shared between workers until the next restart: %s", error)
+                log.error(
+                    "cannot use shared memory for upstream health: %s; upstream state is not shared between "
+                    "workers until the next restart",
+                    error,
+                )
 
     def _start_quota_client(self, settings: Gateway) -> None:
         """Start the Redis client for rate limits that are shared between gateways, unless it is already running."""
@@ -341,7 +358,11 @@ class DataPlane:
         try:
             self.proxy.open_log(path)
         except OSError as error:  # The file has become inaccessible since the settings were validated.
-            log.error("access log: %s: %s; the old file stays in use", path, error.strerror)
+            log.error(
+                "cannot open the access log %s: %s; logging continues with the previous destination",
+                path,
+                error.strerror,
+            )
 
     def _http2(self) -> Http2 | None:
         s = self.settings.http2

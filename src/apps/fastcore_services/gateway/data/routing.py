@@ -73,7 +73,7 @@ def upstreams_of(route: Route) -> tuple[str, ...]:
 
 
 def without_cache(route: EngineRoute) -> EngineRoute:
-    """Return a copy of the route, and of its traffic split, with caching disabled."""
+    """Return a copy of `route` with caching disabled, including in the per-upstream sub-routes of a traffic split."""
     if route.split is None:
         return replace(route, cache=None)
     shares = tuple((weight, without_cache(share)) for weight, share in route.split.shares)
@@ -104,9 +104,10 @@ class RouteFactory:
         has_cache: bool = True,
         maybe_yield: Callable[[], None],
     ) -> list[EngineRoute]:
-        """Return the engine's routes in file order, calling `maybe_yield` after each one.
+        """Convert `settings.routes` to the proxy engine's route objects, and return them in the same order.
 
-        If `has_cache` is false, caching is disabled on all routes.
+        `maybe_yield` is called after each route, so that the event loop can serve requests. If `has_cache` is false,
+        caching is disabled on all routes.
         """
         limits, timeouts = settings.limits, settings.timeouts
         defaults = (
@@ -196,7 +197,10 @@ def _has_hooks(route: Route) -> bool:
 
 
 def _mirrored_route(settings: Gateway, index: int, route: Route, dependencies: RouteDependencies) -> EngineRoute:
-    """Build a route with its mirror. The mirror has no authentication, caching, hooks or JSON transforms."""
+    """Build a route that also sends copies of its requests to a second upstream, the mirror.
+
+    The sub-route for the copies has no authentication, caching, hooks or JSON transforms of its own.
+    """
     assert route.mirror is not None
     overrides = {"mirror": None, "name": route_name(index, route)}
     mirror_overrides = {"split": None, "upstream": route.mirror.upstream, "auth": None, "cache": None, **WITHOUT_HOOKS}

@@ -10,7 +10,7 @@ from fastcore_services.common.runtime.tls import TlsWatcher
 
 
 class ListenerTls(TlsWatcher):
-    """Holds the TLS context for client connections, and publishes handshake and certificate metrics."""
+    """Holds the TLS context for connections from clients, and publishes handshake and certificate metrics."""
 
     def __init__(self, settings: Tls, protocols: tuple[str, ...], region: Region, metrics: Metrics, prefix: str):
         self._metrics, self._prefix = metrics, prefix
@@ -25,7 +25,9 @@ class ListenerTls(TlsWatcher):
         super().__init__(settings, region, protocols=protocols)
 
     def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:
-        """Record when each certificate expires."""
+        """Record each certificate's expiry time for the metrics. Called whenever the certificate files have been
+        loaded.
+        """
         pairs = zip(settings.all_certificates(), arguments["certificates"], strict=True)
         expiries = {item.file: certificate_expiry(chain) for item, (chain, _) in pairs}
         for removed in self._expiries.keys() - expiries.keys():
@@ -50,7 +52,7 @@ class ListenerTls(TlsWatcher):
 
 
 class HealthCheckTls:
-    """TLS for health checks, which use the standard library with the upstream's settings."""
+    """Opens TLS connections for health checks, using Python's `ssl` module and the upstream's TLS settings."""
 
     def __init__(self, settings: ClientTls, http2: bool = False):
         self._context = settings.ssl_context()

@@ -72,7 +72,7 @@ class QuotaClient:
         try:
             return reset_key(self._client, self._key(name, key), span)
         except UNAVAILABLE_ERRORS as error:
-            raise OSError(f"Redis: {error}") from None
+            raise OSError(f"cannot reset the rate limit in Redis: {error}") from None
 
     @property
     def view(self) -> dict[str, Any]:

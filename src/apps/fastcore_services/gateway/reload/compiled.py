@@ -140,4 +140,4 @@ def _check_access_log(path: str) -> None:
         # Not durable: the access log is never synced, as in nginx.
         os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o640))
     except OSError as error:
-        raise InvalidSettingsError(f"access_log.path: {path}: {error.strerror}") from None
+        raise InvalidSettingsError(f"access_log.path: cannot open {path}: {error.strerror}") from None

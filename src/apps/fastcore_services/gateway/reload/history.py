@@ -86,7 +86,9 @@ class History:
         durable.make_directory(directory)
         info = directory.stat()
         if info.st_uid != os.geteuid() or stat.S_IMODE(info.st_mode) & 0o077:
-            raise PermissionError(1, "the directory must be owned by this user and have mode 0700", str(directory))
+            raise PermissionError(
+                1, "the directory must be owned by the user that runs the gateway and have mode 0700", str(directory)
+            )
         self.directory = directory
         self._temp_ids = itertools.count()
 
@@ -110,7 +112,8 @@ class History:
                 # already see the new file, and losing it in a crash is harmless because a restart reads the config
                 # file.
                 log.error(
-                    "reload.directory: %s; a power cut may remove configuration number %d from the history",
+                    "reload.directory: cannot sync the configuration history to disk: %s; a power cut may remove "
+                    "configuration number %d from the history",
                     error,
                     entry.number,
                 )

@@ -231,7 +231,8 @@ class Reloader:
             in_thread(verify_revocations_move, old, new)
             if not has_file:
                 raise NeedsReloadError(
-                    f"changing {', '.join(restart_keys)} needs new workers, so it must be saved to a config file"
+                    f"changing {', '.join(restart_keys)} needs new workers, which read their settings from disk, so "
+                    "the change must be saved to a config file"
                 )
             _verify_master_can_be_signalled(restart_keys)
             try:
@@ -364,7 +365,11 @@ class Reloader:
         try:
             text = in_thread(read_settings, str(file))
             if is_empty(text):  # An editor may have truncated the file; its next write triggers another reload.
-                log.error("settings refused; keeping the active configuration:\n%s: %s", file, EMPTY_CONFIG)
+                log.error(
+                    "new settings refused; keeping the active configuration. Fix these errors:\n%s: %s",
+                    file,
+                    EMPTY_CONFIG,
+                )
                 return
             in_thread(sync_files, [str(file)])
             compiled = self._compiler.compile(text)
@@ -377,9 +382,9 @@ class Reloader:
                 self._apply(compiled, "file", "")
         except (InvalidSettingsError, FileError, NeedsReloadError) as error:
             self._rejected.inc()
-            log.error("settings refused; keeping the active configuration:\n%s", error)
+            log.error("new settings refused; keeping the active configuration. Fix these errors:\n%s", error)
         except OSError as error:
-            log.error("settings: %s; keeping the active configuration", error)
+            log.error("cannot load the new settings: %s; keeping the active configuration", error)
 
     # --- Applying changes from the history ---
 
@@ -458,8 +463,8 @@ def _verify_master_can_be_signalled(restart_keys: list[str]) -> None:
         os.kill(os.getppid(), 0)
     except PermissionError:
         raise NeedsReloadError(
-            f"changing {', '.join(restart_keys)} needs new workers, and the master runs as another user; "
-            f"make the change in the config file and send HUP to process {os.getppid()}"
+            f"changing {', '.join(restart_keys)} needs new workers, but this worker cannot request them because the "
+            f"master runs as another user; make the change in the config file and send HUP to process {os.getppid()}"
         ) from None
 
 

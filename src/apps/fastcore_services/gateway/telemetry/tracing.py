@@ -40,7 +40,11 @@ class Tracer:
             try:
                 queue = SpanQueue(region)
             except RegionError as error:
-                log.error("tracing: %s; span export is disabled until the next restart", error)
+                log.error(
+                    "tracing: cannot set up the span queue in shared memory: %s; span export is disabled until "
+                    "the next restart",
+                    error,
+                )
         proxy.use_tracing(queue, sample=settings.sample, trust=settings.trust)
         if queue is not None:
             self._greenlet = background.spawn(self._supervise_exporter)

@@ -145,7 +145,11 @@ class HealthChecker:
             reason = str(error)
         except OSError as error:
             if not self._is_skipping:
-                log.error("upstream %s: skipping health checks: %s", self._upstream.name, error.strerror)
+                log.error(
+                    "upstream %s: skipping health checks because the gateway is out of resources: %s",
+                    self._upstream.name,
+                    error.strerror,
+                )
             self._is_skipping = True
             return
         finally:

@@ -79,7 +79,10 @@ class _Probe:
     def _check_grpc_response(self) -> None:
         status = self._headers.get("grpc-status")
         if status != "0":
-            raise CheckFailedError(f"grpc-status {status or 'missing'}: {self._headers.get('grpc-message', '')}"[:200])
+            raise CheckFailedError(
+                f"the gRPC health check failed with grpc-status {status or 'missing'}: "
+                f"{self._headers.get('grpc-message', '')}"[:200]
+            )
         if self._body[5:] != SERVING:
             raise CheckFailedError(
                 "the gRPC service is not serving: its health check returned a status other than SERVING"

@@ -153,7 +153,9 @@ class StoreClient:
             yield
             time.sleep(RETRY_DELAY)
             self.refresh_leaders()
-        raise TimeoutError(f"{message} within {TIMEOUT:.0f} s")
+        raise TimeoutError(
+            f"{message} within {TIMEOUT:.0f} s, despite retries; check the cluster with `fastcore kv status`"
+        )
 
     def close(self) -> None:
         for address in list(self._connections):

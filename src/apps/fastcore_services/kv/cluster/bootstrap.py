@@ -63,8 +63,8 @@ class BootstrapPlan:
         for number in self.nodes:
             if waiting[number].plan != self.settings:
                 raise BootstrapError(
-                    f"`peers`, `groups` and `replicas` must be the same on node {number}: it has "
-                    f"{waiting[number].plan}, but this node has {self.settings}"
+                    f"the settings `peers`, `groups` and `replicas` must be the same on all nodes: node {number} "
+                    f"has {waiting[number].plan}, but this node has {self.settings}"
                 )
         nodes = [node for number in self.nodes if (node := waiting[number].candidate)]
         return initial_metadata(nodes, groups=self._groups, replicas=self._replicas)

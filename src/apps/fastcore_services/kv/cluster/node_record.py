@@ -67,9 +67,11 @@ def load(directory: Path) -> Record | None:
         name = read_node_name(directory)
         if name and not name.startswith(CLUSTER_NAME_PREFIX):
             raise OSError(errno.EINVAL, STANDALONE) from None
-        raise OSError(errno.EILSEQ, f"{NAME} is missing, so this directory is incomplete") from None
+        raise OSError(
+            errno.EILSEQ, f"the node's identity file {NAME} is missing, so this directory is incomplete"
+        ) from None
     except msgspec.DecodeError as error:
-        raise OSError(errno.EILSEQ, f"{NAME} is corrupt ({error})") from None
+        raise OSError(errno.EILSEQ, f"the node's identity file {NAME} is corrupt ({error})") from None
     if record.cluster and not record.cluster_id:
         raise OSError(
             errno.EINVAL,

@@ -104,7 +104,10 @@ class NodeViews:
 
     def _clients(self, req: falcon.Request, resp: falcon.Response) -> None:
         if self._service.node is not None and self._service.node.stats()["clients"] > CLIENTS_MAX:
-            raise falcon.HTTPConflict(description=f"cannot list more than {CLIENTS_MAX} clients; use CLIENT LIST")
+            raise falcon.HTTPConflict(
+                description=f"the admin API cannot list more than {CLIENTS_MAX} clients; use CLIENT LIST from a Redis "
+                "client instead"
+            )
         clients = [
             one for line in self._execute("CLIENT", "LIST").splitlines() if (one := _parse_client(line)).name != NAME
         ]

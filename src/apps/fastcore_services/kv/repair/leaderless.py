@@ -84,7 +84,10 @@ def _open(path: Path) -> lsm.Store:
 def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -> None:
     kinds = {kind for replica in replicas if (kind := replica.store.get(prefix.encode()))}
     if len(kinds) > 1:
-        raise ValueError("the prefix's `kind` differs between the nodes; their `leaderless` settings must match")
+        raise ValueError(
+            "the nodes store different data types (`kind`) under this key prefix; their `leaderless` settings "
+            "must match"
+        )
     for kind in kinds:
         merged.put(prefix.encode(), kind)
     target = merged.keyspace(prefix)

@@ -116,7 +116,7 @@ def _open_survivor(path: Path, diagnosis: Diagnosis) -> Iterator[Diagnosis]:
         try:
             if path.samefile(diagnosis.path):
                 raise RepairError(
-                    "this is the directory that is being repaired; --merge must name another node's data directory"
+                    "--merge must name another node's data directory, not the directory that is being repaired"
                 )
             directory.check_format(path)
             stack.enter_context(directory.locked(path, create=False))
@@ -129,7 +129,7 @@ def _open_survivor(path: Path, diagnosis: Diagnosis) -> Iterator[Diagnosis]:
                         "directories must have the same cluster ID"
                     )
             elif not (other.is_clustered and diagnosis.cluster and other.node_id in diagnosis.cluster.nodes):
-                raise RepairError("the directory does not belong to a node of this cluster")
+                raise RepairError("the directory given to --merge does not belong to a node of this cluster")
         except RepairError as error:
             raise RepairError(f"cannot merge {path}: {error}") from None
         yield other
@@ -412,7 +412,10 @@ def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | 
         number, index, term = entry
         name = f"entry {number}:{index}:{term}"
         if number == META or number not in cluster.groups:
-            raise RepairError(f"{name} cannot be skipped: the group must be between 1 and {len(cluster.groups) - 1}")
+            raise RepairError(
+                f"{name} cannot be skipped: in --skip-entry GROUP:INDEX:TERM, the group must be between 1 and "
+                f"{len(cluster.groups) - 1}"
+            )
         if identity.node not in cluster.groups[number].members or (index, term) in diagnosis.agreed_skips(number):
             continue
         if number in diagnosis.sources and entry not in diagnosis.unappliable:

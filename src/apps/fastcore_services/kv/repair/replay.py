@@ -110,7 +110,10 @@ def replay(
         if not position:
             raise RepairError(f"cannot read or write the keys of group {source.group}: {reason}")
         failed[position, term] = reason
-    raise RepairError(f"more than {UNAPPLIABLE_MAX} entries cannot be applied; check that there is enough free memory")
+    raise RepairError(
+        f"stopped replaying the Raft log, because more than {UNAPPLIABLE_MAX} entries cannot be applied; check "
+        "that there is enough free memory"
+    )
 
 
 def _describe_death(exit_code: int, timeout: float) -> str:
@@ -118,7 +121,7 @@ def _describe_death(exit_code: int, timeout: float) -> str:
         return f"it did not finish within {timeout:g} s of CPU time"
     if exit_code in (-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGFPE, -signal.SIGILL, -signal.SIGABRT, -signal.SIGKILL):
         return f"it crashes the process ({signal.Signals(-exit_code).name})"
-    raise RepairError(f"the replay was interrupted (exit code {exit_code})")
+    raise RepairError(f"the process that replays the Raft log was interrupted (exit code {exit_code})")
 
 
 def _run(

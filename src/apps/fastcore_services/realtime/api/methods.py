@@ -208,7 +208,7 @@ class Methods:
         if not (request.user or request.client or request.session):
             raise ValueError("user or client is required to select the connections")
         if request.client and request.session and request.client != request.session:
-            raise ValueError("client and session must name the same connection if the request sets both fields")
+            raise ValueError("the request fields `client` and `session` must name the same connection if both are set")
         self._node.send_command(kind, **msgspec.to_builtins(request))
         return b"{}"
 

@@ -56,7 +56,7 @@ class Authorizer:
         if self._node.settings.webhooks.collab is not None:
             permit = self._call_webhook(room, permit.user, headers)
         elif not token and not self._node.settings.anonymous:
-            raise AccessDeniedError(UNAUTHORIZED, "a token is required")
+            raise AccessDeniedError(UNAUTHORIZED, "a token is required in the URL's `token` parameter")
         if permit.access == "none":
             raise AccessDeniedError(FORBIDDEN, "access to this room is denied")
         return permit

@@ -58,7 +58,10 @@ def compact(document: Document, size_max: int) -> Compacted:
     for update in (snapshot, *pending):
         loaded.load(update)
     if loaded.state_vector() != document.state_vector() or loaded.deleted != document.deleted:
-        raise MalformedError("compaction check failed: the snapshot differs from the document")
+        raise MalformedError(
+            "compaction check failed: the new snapshot differs from the document that it was made from, so it "
+            "is discarded"
+        )
     return Compacted(snapshot, pending, loaded)
 
 

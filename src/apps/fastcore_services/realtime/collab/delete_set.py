@@ -90,7 +90,10 @@ def _read_range(reader: Reader) -> tuple[int, int]:
     checkpoint()
     start, length = reader.number(), reader.number()
     if not length or start + length > CLOCK_MAX:
-        raise MalformedError(f"a deleted range must not be empty or end after clock {CLOCK_MAX} in a Yjs update")
+        raise MalformedError(
+            "invalid Yjs update: a deleted range must not be empty or end after the largest supported clock "
+            f"value, {CLOCK_MAX}"
+        )
     return start, start + length
 
 

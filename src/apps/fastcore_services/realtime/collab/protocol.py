@@ -56,7 +56,7 @@ class Reader:
     def count(self, limit: int, items: str) -> int:
         count = self.number()
         if count > limit:
-            raise MalformedError(f"a message must not list more than {limit} {items}")
+            raise MalformedError(f"the Yjs message is too large: it must not list more than {limit} {items}")
         return count
 
     def take(self, size: int) -> bytes:

@@ -43,7 +43,9 @@ class RoomLocks:
             for offset in (turnstile, turnstile + 1):
                 while not self._try_lock(offset):
                     if time.monotonic() > deadline:
-                        raise TimeoutError(f"another worker has locked room {room!r} for {TIMEOUT_SECONDS:g} s")
+                        raise TimeoutError(
+                            f"timed out after {TIMEOUT_SECONDS:g} s, because another worker has locked room {room!r}"
+                        )
                     gevent.sleep(POLL_SECONDS)
             fcntl.lockf(self._file, fcntl.LOCK_UN, 1, turnstile)
             yield

@@ -122,7 +122,10 @@ class Store:
         self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None)
         if (found := self._format()) not in (0, FORMAT):
             self._db.close()
-            raise OSError(f"{path} has format {found}, but this version requires format {FORMAT}")
+            raise OSError(
+                f"the document database {path} has format {found}, but this version of fastcore requires format "
+                f"{FORMAT}"
+            )
         self._db.execute("PRAGMA journal_mode = WAL")
         self._db.execute("PRAGMA synchronous = NORMAL")
         with self._writing():

@@ -56,7 +56,9 @@ def read_header(reader: Reader) -> Header:
     kind, has_key = info & _KIND_MASK, bool(info & _HAS_KEY)
     if kind in (GC, SKIP):
         if info != kind:
-            raise MalformedError(f"a Yjs struct of type {kind} must not have flags set in its info byte")
+            raise MalformedError(
+                f"invalid Yjs update: a GC or Skip struct (type {kind}) must not have flags set in its first byte"
+            )
         return Header(kind)
     origin = (reader.number(), reader.number()) if info & _HAS_ORIGIN else None
     right_origin = (reader.number(), reader.number()) if info & _HAS_RIGHT_ORIGIN else None

@@ -109,7 +109,8 @@ def parse_update(data: bytes) -> Update:
                 if run is None:
                     if len(runs) == CLIENTS_MAX:
                         raise MalformedError(
-                            f"a Yjs update must not have more than {CLIENTS_MAX} runs of structs (one run per client)"
+                            f"a Yjs update must not have more than {CLIENTS_MAX} runs (sequences of consecutive "
+                            "edits by one client)"
                         )
                     runs.append(run := Run(client, clock))
                 run.append(reader.since(start), end)
@@ -150,8 +151,8 @@ def _check_struct(reader: Reader, client: int, clock: int) -> tuple[int, int]:
     for target_client, target_clock in header.dependencies():
         if target_clock >= (clock if target_client == client else CLOCK_MAX):
             raise MalformedError(
-                f"Yjs struct {client}:{clock} must not refer to the later {target_client}:{target_clock} (IDs "
-                "are client:clock)"
+                f"invalid Yjs update: the item with ID {client}:{clock} must not refer to the later item "
+                f"{target_client}:{target_clock}, which cannot exist yet"
             )
     end = clock + skip_content(reader, header.kind)
     if not clock < end <= CLOCK_MAX:

@@ -72,10 +72,12 @@ def skip_subdocument_options(reader: Reader) -> None:
     The server must check them, because clients pass them directly to the `Y.Doc` constructor.
     """
     if reader.byte() != _OBJECT:
-        raise MalformedError("the options of a subdocument must be an object")
+        raise MalformedError("invalid Yjs update: the options of a subdocument must be an object")
     for _ in range(reader.number()):
         if (key := reader.text()) in ("guid", "gcFilter", "__proto__"):
-            raise MalformedError(f"the options of a subdocument must not contain {key}")
+            raise MalformedError(
+                f"invalid Yjs update: the options of a subdocument must not contain {key}, which is a reserved key"
+            )
         skip_value(reader)
 
 
@@ -84,7 +86,7 @@ def check_json(text: bytes) -> None:
     try:
         text.decode()
     except UnicodeDecodeError:
-        raise MalformedError("JSON must be valid UTF-8") from None
+        raise MalformedError("invalid Yjs data: embedded JSON must be valid UTF-8") from None
     closing: list[bytes] = []
     at = 0
     while True:
@@ -106,10 +108,13 @@ def check_json(text: bytes) -> None:
             if separator[1] == b",":
                 break
             if separator[1] != closing.pop():
-                raise MalformedError(f"invalid JSON at byte {separator.start()}")
+                raise MalformedError(
+                    f"invalid JSON at byte {separator.start()} of a Yjs value: the closing bracket does not "
+                    "match the opening one"
+                )
         else:
             if at < len(text):
-                raise MalformedError(f"invalid JSON at byte {at}")
+                raise MalformedError(f"invalid JSON at byte {at} of a value in the Yjs message")
             return
 
 
@@ -132,5 +137,5 @@ def _skip_string(text: bytes, at: int) -> int:
 def _expect(pattern: re.Pattern[bytes], text: bytes, at: int) -> re.Match[bytes]:
     found = pattern.match(text, at)
     if found is None:
-        raise MalformedError(f"invalid JSON at byte {at}")
+        raise MalformedError(f"invalid JSON at byte {at} of a value in the Yjs message")
     return found

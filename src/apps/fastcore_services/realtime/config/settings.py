@@ -27,7 +27,7 @@ WORKERS_MAX = 28
 
 def _power_of_two(value: int) -> int:
     if value & (value - 1):
-        raise ValueError(f"must be a power of two, not {value}")
+        raise ValueError(f"this size must be a power of two, not {value}")
     return value
 
 

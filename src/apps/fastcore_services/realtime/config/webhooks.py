@@ -14,7 +14,9 @@ from fastcore_services.common.config.yaml_source import Path
 def _url(value: str) -> str:
     parts = split_url(value)
     if parts.scheme not in ("http", "https") or not parts.hostname or "@" in parts.netloc:
-        raise ValueError("must be an HTTP URL without a user name, as in https://backend.example/path")
+        raise ValueError(
+            "a webhook's address must be an HTTP URL without a user name, as in https://backend.example/path"
+        )
     return value
 
 

@@ -83,7 +83,7 @@ class GreenletExecutor:
     def fail(self, reason: str) -> None:
         """Report the store as unavailable until its next periodic maintenance run (`tick`) succeeds."""
         if not self.failed:
-            log.error("the store cannot be used: %s", reason)
+            log.error("the job store cannot be used until its database is available again: %s", reason)
         self.failed = DATABASE_UNAVAILABLE
 
     def _call_store(self, method: Callable[..., Any], *arguments: Any) -> Any:

@@ -73,7 +73,7 @@ class BrokerConnection(asyncio.Protocol):
         # Protect the other users of this connection: a line break would inject a request and shift all later replies,
         # and an oversized line would close the connection.
         if b"\n" in argument:
-            raise CallError(pb.REASON_INVALID, "names and ids must not contain a line break")
+            raise CallError(pb.REASON_INVALID, "names and ids in a request to the broker must not contain a line break")
         request = b"%b %b\r\n" % (command.encode(), self._endpoint.check_size(argument))
         await self._writable.wait()
         if self.ended.is_set():

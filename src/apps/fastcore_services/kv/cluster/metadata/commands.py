@@ -111,8 +111,8 @@ def _execute(cluster: Cluster, command: Command) -> Cluster:
             node = _node(cluster, number)
             if node.usable and len(cluster.usable()) <= cluster.replicas:
                 raise CommandRejectedError(
-                    f"cannot drain node {number}: {cluster.replicas} nodes are needed for {cluster.replicas} "
-                    "replicas; add a node or lower the number of replicas first"
+                    f"cannot drain node {number}: too few nodes would remain to hold {cluster.replicas} replicas of "
+                    "each key; add a node or lower the number of replicas first"
                 )
             return _with_node(cluster, replace(node, draining=True))
         case Resume(number):
