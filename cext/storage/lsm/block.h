@@ -9,7 +9,7 @@
 /* --- building --------------------------------------------------------------------------------------------------- */
 
 typedef struct block_builder {
-    bytes out, key; /* Encoded block and last added key. */
+    bytes out, key; /* `out` is the block encoded so far, and `key` is the last key added. */
     uint32_t *restarts;
     uint32_t restart_n, restart_cap, interval, since_restart;
 } block_builder;
@@ -51,7 +51,8 @@ block_status block_last(block_cursor *c);
 block_status block_next(block_cursor *c);
 block_status block_prev(block_cursor *c);
 block_status block_seek(block_cursor *c, fc_slice user, uint64_t tag);
-/* Find the newest version of `user` whose tag is <= `tag`. Sets the cursor's tag and value, but not its key. */
+/* Find the newest version of the key `user` whose tag (sequence number and type) is <= `tag`. Sets the cursor's tag and
+ * value, but not its key. */
 block_status block_get(block_cursor *c, fc_slice user, uint64_t tag);
 
 #endif

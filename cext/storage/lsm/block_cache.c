@@ -6,7 +6,8 @@
 #include "fc/base/hash.h"
 
 #define SHARDS_MAX 256u
-#define SMALL_PART 10u /* The small queue gets 1/10 of a shard, as in the S3-FIFO paper. */
+/* S3-FIFO's small queue, which new blocks enter first, gets 1/10 of a shard's bytes, as in the paper. */
+#define SMALL_PART 10u
 #define USES_MAX 3u
 #define LINE 64u
 #define PREFETCH_MAX 4352u /* Maximum bytes to prefetch: a 4 KiB block plus the entry that overflows it. */
@@ -43,7 +44,10 @@ struct fc_block_cache {
 struct fc_cached_file {
     uint64_t seed; /* Seed for block hashes. */
     uint32_t n;
-    fc_block *slots[]; /* Protected by each block's shard lock; stored atomically. */
+    /* slots[i] is the file's block i, or NULL if it is not cached. Hold the lock of that block's shard to write the
+     * slot or to dereference its pointer. Only fc_block_cache_get reads a slot without the lock, as a prefetch hint, so
+     * that read and all writes are atomic. */
+    fc_block *slots[];
 };
 
 /* --- blocks ----------------------------------------------------------------------------------------------------- */
@@ -221,7 +225,8 @@ fc_block *fc_block_cache_get(fc_block_cache *c, fc_cached_file *f, uint32_t i, u
         fc_block_retain(b);
     } else {
         s->misses++;
-        /* Prefetch eviction candidates during the caller's disk read. */
+        /* After a miss, the caller reads the block from disk and inserts it. Prefetch the blocks that the insertion may
+         * evict. */
         __builtin_prefetch(s->queues[SMALL].oldest, 1);
         __builtin_prefetch(s->queues[MAIN].oldest, 1);
     }

@@ -154,7 +154,8 @@ static void level_last(fc_iter *it)
 {
     level_iter *li = (level_iter *)it;
     size_t i = li->read_options->bounded_above ? fc_level_find(li->l, li->read_options->upper) : li->l->n;
-    if (!start(li, i < li->l->n ? i : li->l->n - 1)) /* For an empty level the index wraps and start() fails. */
+    /* If the level has no tables, n - 1 wraps to SIZE_MAX, which start() rejects as out of range. */
+    if (!start(li, i < li->l->n ? i : li->l->n - 1))
         return;
     fc_iter_last(li->inner);
     update_current(li);

@@ -59,7 +59,8 @@ static int set_current_file(fc_disk *disk, uint64_t number)
     char line[MANIFEST_CURRENT_BYTES];
     size_t n = manifest_put_current(line, number);
     fc_file *f;
-    int error = fc_disk_remove(disk, CURRENT_NEW); /* A crash may have left this file. */
+    /* Remove the temporary file that a crash during an earlier update may have left. */
+    int error = fc_disk_remove(disk, CURRENT_NEW);
     if (error < 0 && error != -ENOENT)
         return error;
     error = fc_disk_file(disk, CURRENT_NEW, FC_FILE_CREATE, &f);
@@ -172,7 +173,7 @@ static int deliver_items(fc_slice edit, fc_manifest_item_fn fn, void *ctx)
     size_t at = 0;
     int status;
     while ((status = fc_edit_next(edit, &at, &item)) == 1)
-        ; /* Validate the whole edit before delivering any item. */
+        ; /* Decode the whole edit once first, so that `fn` never sees part of a corrupt edit. */
     for (at = 0; status == 0 && fc_edit_next(edit, &at, &item) == 1;)
         status = fn(ctx, &item);
     return status;

@@ -29,12 +29,12 @@ void manifest_put_header(char out[MANIFEST_HEADER], uint64_t number);
 bool manifest_is_header(const char in[MANIFEST_HEADER], uint64_t number);
 /* Return whether `in` is an intact manifest header of a different format version. */
 bool manifest_is_other_version(const char in[MANIFEST_HEADER]);
-/* Write the header and checksums for the payload at out + MANIFEST_RECORD. */
+/* Fill in the record header at `out`, including its checksums. The payload must already be at out + MANIFEST_RECORD. */
 void manifest_seal(char *out, uint64_t number, uint64_t offset, manifest_head head);
 /* Decode and validate the record at `p`, where `n` bytes are available. */
 bool manifest_check(const char *p, uint64_t n, uint64_t number, uint64_t offset, manifest_head *head);
 
-/* Encode the contents of CURRENT and return their length. */
+/* Write the contents of the CURRENT file, which names the active manifest, to `out`. Returns their length. */
 size_t manifest_put_current(char out[MANIFEST_CURRENT_BYTES], uint64_t number);
 bool manifest_get_current(fc_slice in, uint64_t *number);
 

@@ -4,7 +4,8 @@
 #include "memtable_layout.h"
 
 #define UNIT 8u
-/* Memtable capacity per hash slot. 100-byte entries give a load factor of about 2/3. */
+/* The hash index gets one slot for this many bytes of memtable capacity. With 100-byte entries, about 2/3 of the slots
+ * are used. */
 #define BYTES_PER_SLOT 128u
 /* Headroom for an insertion that splits a block on every skip list level. */
 #define SLACK 8192u
@@ -129,7 +130,8 @@ static void index_head(fc_memtable *m, uint64_t hash, uint64_t at, const uint64_
     STORE(&m->slots[at], hash >> 32 << 32 | (uint64_t)((const char *)head - m->list.base) / UNIT);
 }
 
-/* Find the word that refers to a key's newest version. Falls back to the skip list if the hash index is full. */
+/* Return the 64-bit field that refers to the newest version of `key`, or NULL if the key is absent. Once the hash index
+ * is full, keys that it lacks are looked up in the skip list. */
 static uint64_t *look_up_head(const fc_memtable *m, fc_slice key, uint64_t hash)
 {
     uint64_t at;

@@ -11,8 +11,10 @@
 /* One version of a key, immutable once published. References are arena offsets in 8-byte units; 0 is null. */
 typedef struct mem_version {
     uint64_t tag;
-    uint32_t older, jump; /* Previous version and skip pointer. The oldest version jumps to itself. */
-    uint32_t depth;       /* Number of older versions. */
+    /* `older` is the key's previous version. `jump` can lead further back, to speed up searches. In the oldest version,
+     * `jump` refers to that version itself. */
+    uint32_t older, jump;
+    uint32_t depth; /* Number of older versions. */
     uint32_t value_n;
     char value[];
 } mem_version;

@@ -75,7 +75,7 @@ uint64_t fc_range_set_seq(const fc_range_set *s, fc_slice key, uint64_t snapshot
 void fc_range_set_cover(const fc_range_set *s, fc_slice key, uint64_t snapshot, fc_range_cover *out)
 {
     size_t above = 0, to = 2 * s->n;
-    while (above < to) { /* Find the first boundary after the key. */
+    while (above < to) { /* Find the first tombstone start or end that is greater than `key`. */
         size_t middle = above + (to - above) / 2;
         if (fc_key_compare(s->boundaries[middle], key) <= 0)
             above = middle + 1;

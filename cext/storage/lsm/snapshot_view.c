@@ -23,7 +23,7 @@ typedef struct view {
     uint64_t at_tag;
     bool at_end; /* Reverse iteration starts from the last key instead of the saved position. */
     bool backwards;
-    uint32_t run;     /* Entries skipped in this call. */
+    uint32_t run;     /* Entries skipped during the current seek or step; limited by skip_max. */
     uint32_t covered; /* Consecutive entries covered by a range tombstone. */
 } view;
 

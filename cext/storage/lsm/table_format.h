@@ -29,7 +29,7 @@ void table_put_footer(char out[TABLE_FOOTER], const table_footer *f);
 /* Decode a footer. Returns 0, or FC_TABLE_EFORMAT or FC_TABLE_ECORRUPT with a description in *what. */
 int table_get_footer(const char in[TABLE_FOOTER], uint64_t file_bytes, table_footer *f, const char **what);
 
-/* Return the initial CRC value for a block. */
+/* Return the initial CRC value for the block at file offset `offset` of the table `id`. */
 uint32_t table_seed(uint64_t id, uint64_t offset);
 /* Append the trailer to the `n`-byte block at `p`, which will be written at `offset`. */
 void table_seal(char *p, size_t n, fc_codec codec, uint64_t id, uint64_t offset);
@@ -68,7 +68,9 @@ struct fc_table {
     fc_range_set ranges;
     void *range_memory;
     table_index index;
-    int damaged; /* State of `damage`: 0 unset, 1 being written, 2 set. */
+    /* `damage` describes the first corruption found in the table. This is its state: 0 unset, 1 being written, 2
+     * set. */
+    int damaged;
     fc_damage damage;
 };
 

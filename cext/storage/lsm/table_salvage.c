@@ -24,7 +24,7 @@ struct fc_table_salvage {
     uint32_t next;    /* Next block number, if the index is intact. */
     uint64_t at;      /* File offset of the next block to scan. Used when the table's index is unreadable. */
     uint64_t largest; /* Largest block size seen. */
-    bytes last;       /* Last emitted key. */
+    bytes last;       /* The last key recovered so far. */
     uint64_t last_tag;
     bool any;
     char *expanded;
@@ -150,7 +150,8 @@ static int expand(fc_table_salvage *s, uint64_t at, uint64_t n, fc_slice *raw)
     return fc_codec_decompress(s->codecs, codec, p + 4, n - 4, s->expanded, raw->n) == 0;
 }
 
-/* Check that the block's entries decode and ascend from the last emitted key. Returns 1, 0 if not, or -ENOMEM. */
+/* Check that the block's entries can be decoded, are sorted, and follow the last recovered entry. Returns 1 if so, 0 if
+ * not, or -ENOMEM. */
 static int validate_entries(fc_table_salvage *s, fc_slice raw)
 {
     bytes last = {0};
@@ -229,7 +230,8 @@ static int step_indexed(fc_table_salvage *s, const fc_salvage_sink *sink)
 
 /* Scanning without an index */
 
-/* Find the length of a valid block at `at` by extending its CRC one byte at a time, up to `limit`. */
+/* Find the length *n of the block at offset `at`: try each length up to `limit`, until the bytes that follow are a
+ * trailer with a matching checksum. */
 static int find_block_length(fc_table_salvage *s, uint64_t at, uint64_t limit, uint64_t *n, fc_slice *raw)
 {
     uint64_t left = s->data_bytes - at;

@@ -20,11 +20,11 @@ struct fc_table_writer {
     block_builder block;
     bytes last; /* Last added user key. */
     uint64_t last_tag;
-    bytes buffer; /* Pending output, starting at `offset`. */
+    bytes buffer; /* Bytes not yet written to the file, where they will start at `offset`. */
     uint64_t offset, written_out;
     bytes scratch; /* Compression buffer. */
     bytes index, separator, ranges, smallest, largest;
-    uint32_t pending_block_size; /* Size of the written block that awaits its index entry, or 0. */
+    uint32_t pending_block_size; /* Size of the last data block if its index entry is not yet added, else 0. */
     uint64_t *hashes;            /* User key hashes for the Bloom filter. */
     uint64_t hash_cap;
 };

@@ -41,7 +41,7 @@ class View(Struct, forbid_unknown_fields=True):
 
 
 class Analytics:
-    """The /views resource. It aggregates page views into windows and publishes them."""
+    """Handles /views: collects page view events, and publishes their statistics for each time window."""
 
     def __init__(self, backend: Backend):
         self._backend = backend
@@ -50,7 +50,10 @@ class Analytics:
         self._rejected = 0
 
     def record(self, views: list[View]) -> int:
-        """Add `views` to their windows, and return how many were accepted. Late and future events are rejected."""
+        """Add page views to the statistics of their time windows, and return how many were accepted.
+
+        A view is rejected if its window has already closed, or if its timestamp is too far in the future.
+        """
         now = time.time()
         accepted = sum(
             self._windows.add(now if view.at is None else view.at, now, view.page, view.visitor, view.ms)
@@ -60,14 +63,14 @@ class Analytics:
         return accepted
 
     def on_post(self, req: falcon.Request, resp: falcon.Response) -> None:
-        """Record the view, or the list of views, in the request body."""
+        """Record the page view events in the JSON request body, which holds one event or a list of them."""
         body: View | list[View] = read(req, View | list[View], BODY_BYTES)  # type: ignore[arg-type]
         views = body if isinstance(body, list) else [body]
         accepted = self.record(views)
         resp.status, resp.media = falcon.HTTP_202, {"accepted": accepted, "rejected": len(views) - accepted}
 
     def start(self) -> None:
-        """Start publishing in a background thread."""
+        """Start a thread that publishes the page view statistics of each time window when it closes."""
         threading.Thread(target=background.run_restarting, args=[self._publish], name="windows", daemon=True).start()
         atexit.register(self._free_sketches)
 

@@ -23,13 +23,16 @@ class BackendError(Exception):
 
 
 class Backend:
-    """A client for the real-time backend named in the settings."""
+    """A client for the HTTP API of the real-time (WebSocket) server through which the demos publish messages."""
 
     def __init__(self, settings: Settings):
         self._settings = settings
 
     def call(self, method: str, **request: Any) -> Any:
-        """Send `POST /api/<method>` and return the `result` field of the response. Raises BackendError."""
+        """Send `POST /api/<method>` to the real-time server, and return the `result` field of the response.
+
+        Raises BackendError if the server is not configured, is unreachable or returns an error.
+        """
         settings = self._settings
         if not settings.api:
             raise BackendError("no real-time backend is configured: set FASTCORE_REALTIME_URL or --realtime")
@@ -53,7 +56,10 @@ class Backend:
         return jwt.encode(claims, self._secret(), "HS256")
 
     def authenticate(self, req: falcon.Request) -> tuple[str, str]:
-        """Return the user ID and name from the request's bearer token. Raises falcon.HTTPUnauthorized."""
+        """Return the user ID and name from the request's bearer token.
+
+        Raises falcon.HTTPUnauthorized if the token is missing or invalid.
+        """
         try:
             claims = jwt.decode((req.auth or "").removeprefix("Bearer "), self._secret(), ["HS256"])
             return claims["sub"], claims["info"]["name"]

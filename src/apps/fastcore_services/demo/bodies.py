@@ -9,7 +9,9 @@ T = TypeVar("T")
 
 
 def read(req: falcon.Request, kind: type[T], max_bytes: int = 16_384) -> T:
-    """Decode the request body as `kind`. Raises a Falcon error with status 400, 413 or 415.
+    """Decode the JSON request body into the type `kind`.
+
+    Raises an HTTP error if the body is invalid (400), exceeds `max_bytes` (413) or is not application/json (415).
 
     Requiring application/json prevents CSRF, because it forces a CORS preflight.
     """

@@ -44,7 +44,9 @@ def registry_url() -> str:
 
 
 def fetch_package(registry: str, package: str, pinned: modules.Modules) -> dict[str, bytes]:
-    """Return the package's verified scripts, package.json and licenses, keyed by their path in node_modules.
+    """Download an npm package, and return its scripts, package.json and licenses as {path in node_modules: contents}.
+
+    Raises DownloadError if the download fails or a script does not match its checksum in `pinned`.
 
     Only regular files with expected names are read, so an archive cannot choose where a file is written.
     """
@@ -92,7 +94,9 @@ def install(directory: Path) -> None:
                 (staging / path).parent.mkdir(parents=True, exist_ok=True)
                 durable.write(staging / path, data, 0o666)
         if not modules.is_current(staging):
-            raise DownloadError(f"a package.json from {registry} does not match modules.json")
+            raise DownloadError(
+                f"a package.json downloaded from {registry} does not match the version pinned in modules.json"
+            )
         for parent in staging.glob("**/"):
             durable.sync(parent)
         durable.write(staging / MARKER, b"", 0o666)

@@ -66,7 +66,10 @@ def checksum(data: bytes) -> str:
 
 
 def read(directory: Path) -> Modules:
-    """Resolve ENTRIES and their imports in a node_modules directory. Raises OSError if a file is missing."""
+    """Find the JavaScript modules that the demo pages need in the node_modules `directory`.
+
+    These are the modules listed in ENTRIES and everything that they import. Raises OSError if a file is missing.
+    """
     resolved = Modules({}, {}, {})
     for name, file in ENTRIES.items():
         _resolve_import(directory, resolved, name, Path(name, file) if file else None)

@@ -34,7 +34,11 @@ DEMOS = {
 
 
 class DemoPage:
-    """Serves the page of one demo. Import maps must be inline, so each response has a new CSP nonce."""
+    """Serves the HTML page of one demo.
+
+    The page has an inline script, its import map. The Content-Security-Policy permits that script through a nonce,
+    which is generated for each response.
+    """
 
     def __init__(self, settings: Settings, path: str):
         self._demo, self._connect = DEMOS[path], settings.connect

@@ -29,7 +29,7 @@ def sales(region: str, year: int) -> int:
 
 @app.task(track=True)
 def total(pieces: list[int]) -> str:
-    """Add up the results of the `sales` jobs."""
+    """Add up the numbers of pieces sold, which the `sales` task computed for each region."""
     return f"{sum(pieces)} pieces"
 
 
@@ -44,11 +44,17 @@ def report(year: int) -> str:
 
 @app.task(rate="20/minute", concurrency=2, limit_key="geocoder", track=True)
 def locate(address: str) -> tuple[float, float]:
-    """Simulate a call to a rate-limited API. The limits cover all tasks with this `limit_key`, across all workers."""
+    """Demonstrate rate and concurrency limits with a simulated geocoding call that returns made-up coordinates.
+
+    All tasks with the same `limit_key` share these limits, across all workers.
+    """
     time.sleep(0.5)
     return (len(address) % 90, len(address) % 180)
 
 
 @app.task(every=60, unique_for=86_400)
 def tidy_up() -> None:
-    """Run once a minute. The task is unique, so at most one job accumulates while no worker is running."""
+    """Demonstrate a periodic task, which runs once a minute and does nothing.
+
+    `unique_for` prevents duplicate jobs, so they do not pile up while no worker is running.
+    """

@@ -82,7 +82,11 @@ class Windows:
         self._summaries: dict[int, Summary] = {}
 
     def add(self, at: float, now: float, key: str, user: str, value: float) -> bool:
-        """Add an event that happened at time `at`. Return False if it is too late or too far in the future."""
+        """Add an event that happened at Unix time `at`, and return whether it was accepted.
+
+        It is rejected if its time window has already closed, or if `at` is further ahead of `now` than the allowed
+        clock skew.
+        """
         index = int(at // self._step)
         if index < self._first or at > now + self._ahead:
             return False
@@ -94,7 +98,7 @@ class Windows:
     def advance(self, now: float) -> Iterator[Window]:
         """Yield the time windows that have closed since the last call, oldest first.
 
-        If more than `panes` (the constructor argument) have closed, the older ones are skipped.
+        After a long pause, windows that closed more than one sliding window's length ago are skipped.
         """
         due = self._first_open_pane(now)
         self._first = max(self._first, due - self._panes)

@@ -50,7 +50,10 @@ namespaces:
 
 
 class Files:
-    """The generated files in one directory. The methods raise CommandError if a file cannot be written."""
+    """Writes the config files and secrets that `fastcore up` generates for its services in `directory`.
+
+    The methods raise CommandError if a file cannot be written.
+    """
 
     def __init__(self, directory: Path):
         self.directory = directory
@@ -81,7 +84,7 @@ class Files:
         return file
 
     def find_modified_gateway(self) -> str | None:
-        """Return the gateway's config file if it has been modified since it was generated."""
+        """Return the path of the generated gateway.yaml if the user has edited it, and otherwise None."""
         path = self.directory / "gateway.yaml"
         return str(path) if _is_modified(path) else None
 

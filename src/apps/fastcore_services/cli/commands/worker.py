@@ -156,7 +156,7 @@ def _range(text: str) -> tuple[int, int]:
         and int(min_children) <= int(max_children)
         and int(max_children)
     ):
-        raise argparse.ArgumentTypeError(f"must be a range MIN:MAX such as 1:20, not {text!r}")
+        raise argparse.ArgumentTypeError(f"the number of processes must be a range MIN:MAX such as 1:20, not {text!r}")
     return int(min_children), int(max_children)
 
 
@@ -171,7 +171,7 @@ def _size(text: str) -> int:
 def _address(text: str) -> tuple[str, int]:
     address = parse_argument(parse_address, text)
     if address.path:
-        raise argparse.ArgumentTypeError("must be a TCP address HOST:PORT, not a Unix socket")
+        raise argparse.ArgumentTypeError("the address must be a TCP address HOST:PORT, not a Unix socket")
     return address.host, address.port
 
 
@@ -194,15 +194,15 @@ def run(arguments: argparse.Namespace) -> int:
 
     for old, new in RENAMED_FLAGS.items():
         if getattr(arguments, old) is not None:
-            raise CommandError(f"{old} has been renamed to {new}", USAGE)
+            raise CommandError(f"the option {old} has been renamed to {new}", USAGE)
         if _variable(old) in os.environ:
-            raise CommandError(f"{_variable(old)} has been renamed to {_variable(new)}", USAGE)
+            raise CommandError(f"the environment variable {_variable(old)} has been renamed to {_variable(new)}", USAGE)
     arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{ENV_PREFIX}BROKER")
     if arguments.broker:
         try:
             read_addresses(arguments.broker)
         except ValueError as error:
-            raise CommandError(f"--broker: {error}", USAGE) from None
+            raise CommandError(f"invalid address for --broker: {error}", USAGE) from None
     if arguments.check:
         return check(arguments.app, arguments.broker)
     from fastcore.tasks._worker.service import serve
@@ -214,7 +214,10 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def health_tls(arguments: argparse.Namespace) -> "Callable[[], ServerContext | None]":
-    """Check the health listener's TLS flags, and return a factory for its context. Raises CommandError."""
+    """Return a function that creates the TLS context of the worker's health endpoint, or returns None without TLS.
+
+    Raises CommandError if the TLS flags, or the files that they name, are invalid.
+    """
     shorthands = {
         "certificate": ("--health-certificate", arguments.health_certificate),
         "key": ("--health-key", arguments.health_key or arguments.health_certificate),
@@ -236,7 +239,7 @@ def health_tls(arguments: argparse.Namespace) -> "Callable[[], ServerContext | N
 
 
 def settings(arguments: argparse.Namespace) -> "Settings":
-    """Build the worker's settings from its flags. Raises CommandError."""
+    """Build the worker's settings from its flags. Raises CommandError if the flags are invalid or conflict."""
     from fastcore.tasks._worker.settings import Settings
 
     if arguments.health_certificate is None and arguments.health_tls is None:
@@ -264,7 +267,7 @@ def _dedicated_group(names: str, spec: str) -> "GroupConfig":
     try:
         jobs = positive(number) if has_number else None
     except argparse.ArgumentTypeError as error:
-        raise CommandError(f"--queue {names}={spec}: {error}", USAGE) from None
+        raise CommandError(f"invalid concurrency in --queue {names}={spec}: {error}", USAGE) from None
     return _group(names.split(","), pool, jobs)
 
 
@@ -302,7 +305,10 @@ def _group(
 
 
 def check(target: str, urls: str | None) -> int:
-    """Print the App's tasks and check that its broker responds. Raises CommandError."""
+    """Load the task application named by `target`, print its tasks, and check that its broker responds.
+
+    `urls` overrides the application's broker URLs. Raises CommandError if loading or the broker request fails.
+    """
     from msgspec import structs
 
     from fastcore.tasks import App, TasksError
@@ -313,7 +319,7 @@ def check(target: str, urls: str | None) -> int:
         client = select_brokers(app, urls)
     except Exception as error:
         traceback.print_exc()
-        raise CommandError(f"{target} cannot be loaded: {error}", CONFIG) from None
+        raise CommandError(f"the task application {target} cannot be loaded: {error}", CONFIG) from None
     for name, task in sorted(app.tasks.items()):
         defaults = structs.asdict(type(task.job_options)())
         overrides = (

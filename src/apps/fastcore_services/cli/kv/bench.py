@@ -56,10 +56,10 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def parse_ratio(text: str) -> float:
-    """Parse a ratio such as `9:1`, and return the fraction of reads."""
+    """Parse a READS:WRITES ratio, and return the fraction of reads. For example, `9:1` gives 0.9."""
     reads, colon, writes = text.partition(":")
     if not colon or not reads.isdigit() or not writes.isdigit() or int(reads) + int(writes) == 0:
-        raise argparse.ArgumentTypeError(f"must be READS:WRITES, such as 9:1, not {text!r}")
+        raise argparse.ArgumentTypeError(f"the ratio must be READS:WRITES, such as 9:1, not {text!r}")
     return int(reads) / (int(reads) + int(writes))
 
 

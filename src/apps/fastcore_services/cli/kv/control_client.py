@@ -48,7 +48,7 @@ def add_node_flags(parser: argparse.ArgumentParser) -> None:
 
 
 class ControlClient:
-    """A client of the control plane that the command-line flags or the config file select."""
+    """An HTTP client for a KV node's admin API. The node's address comes from the flags or the config file."""
 
     def __init__(self, arguments: argparse.Namespace):
         with translate_settings_errors():
@@ -71,7 +71,10 @@ class ControlClient:
             ) from None
 
     def request(self, method: str, path: str, payload: Any = None) -> Any:
-        """Send a request and return the decoded JSON response. Raises CommandError with the node's error message."""
+        """Send a request to the node's admin API, and return the decoded JSON response.
+
+        Raises CommandError if the node is unreachable or responds with an error.
+        """
         headers = {"Content-Type": "application/json", "Host": "localhost"}
         if self._token:
             headers["Authorization"] = bearer_header(self._token.get_secret_value())

@@ -56,7 +56,11 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def assess_health(cluster: ClusterView) -> str:
-    """Return "healthy", "degraded" or "unavailable"."""
+    """Return the cluster's overall health: "healthy", "degraded" or "unavailable".
+
+    It is unavailable if the queried node reports a membership error, or if a Raft group that owns hash slots has no
+    leader. It is degraded if `diagnose_cluster` finds a problem that is marked as severe or degraded.
+    """
     if cluster.membership_error or not all(group.leader for group in cluster.groups if group.slots):
         return "unavailable"
     return (
@@ -121,7 +125,10 @@ def _describe_moves(cluster: ClusterView) -> Iterator[str]:
 
 
 def describe_move(group: GroupView) -> str:
-    """Describe the source, target and stage of a group's replica move."""
+    """Return a status line for a Raft group whose replicas are moving to other nodes.
+
+    It has the form "from <old nodes> to <new nodes> (<stage>)", where the stage is, for example, "queued".
+    """
     added, removed = sorted(set(group.goal) - set(group.voters)), sorted(set(group.voters) - set(group.goal))
     to = f"to {_names(added)}" if added else ""
     source = f"from {_names(removed)}" if removed else ""

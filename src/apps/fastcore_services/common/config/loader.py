@@ -178,9 +178,10 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
 
 
 def _variables(model: type[BaseModel], prefix: str, path: Path = ()) -> Iterator[tuple[str, Path]]:
-    """Yield the key path, such as ("timeouts", "connect"), of each field of `model` and of its nested sections.
+    """Yield (environment variable name, key path) for each field of `model` and of its nested sections.
 
-    Lists and dicts are not entered. With `former`, the old paths of renamed settings are included too.
+    A renamed setting is also yielded under its old variable name, with its current path. A list or dict counts as
+    one setting.
     """
     for key, name in ({name: name for name in model.model_fields} | _renamed_keys(model)).items():
         yield prefix + key.upper(), (*path, name)
@@ -195,7 +196,10 @@ def _renamed_keys(model: type[BaseModel]) -> dict[str, str]:
 
 
 def model_at(annotation: Any, path: Path) -> type[BaseModel] | None:
-    """Return the model class of the mapping at `path` within `annotation`, or None if there is none."""
+    """Return the pydantic model of the config section at the key path `path`, starting from the type `annotation`.
+
+    Returns None if the path does not lead to a section.
+    """
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         if not path:
             return annotation

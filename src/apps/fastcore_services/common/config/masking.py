@@ -57,7 +57,10 @@ def _mask_word(found: re.Match[str]) -> str:
 
 
 def is_masked(value: str) -> bool:
-    """Return whether `value` contains the mask in place of a secret, for example because it was copied from /config."""
+    """Return whether `value` contains the placeholder that stands for a redacted secret.
+
+    This happens, for example, when a user copies a setting from the output of /config.
+    """
     return MASK in value and _MASKED.search(value) is not None
 
 

@@ -50,7 +50,7 @@ def sync_files(files: Iterable[str]) -> None:
 
 
 def read_prefix(file: str, size: int) -> bytes:
-    """Return up to `size` bytes from the start of a file. Raises OSError."""
+    """Return up to `size` bytes from the start of a file. Raises OSError if it cannot be read."""
     if (files := _to_sync.get()) is not None:
         files.add(file)
     with Path(file).open("rb") as stream:

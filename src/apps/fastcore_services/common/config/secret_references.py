@@ -10,7 +10,7 @@ _REFERENCE = re.compile(r"\{\{|\{(env|file)\.([^{}]+)\}")
 
 
 def has_references(text: str) -> bool:
-    """Return whether `expand_references` would read the environment or a file for `text`."""
+    """Return whether `text` contains an `{env.NAME}` or `{file.PATH}` reference."""
     return any(found[1] for found in _REFERENCE.finditer(text))
 
 
@@ -32,11 +32,13 @@ def expand_references(text: str, *, is_template: bool = False) -> str:
         try:
             value = (os.environ.get(found[2], "") if found[1] == "env" else read(found[2]).decode()).strip()
         except UnicodeDecodeError:
-            raise ValueError(f"{found[0]} must be UTF-8 text") from None
+            raise ValueError(f"the secret referenced by {found[0]} must be UTF-8 text") from None
         except OSError as error:
             raise ValueError(describe_error(error)) from None
         if not 0 < len(value) <= SECRET_MAX:
-            raise ValueError(f"{found[0]} must be set to a value of 1 to {SECRET_MAX} characters")
+            raise ValueError(
+                f"the secret referenced by {found[0]} must be set to a value of 1 to {SECRET_MAX} characters"
+            )
         return value.replace("{", "{{").replace("}", "}}") if is_template else value
 
     return _REFERENCE.sub(replace, text)

@@ -94,7 +94,10 @@ class Tls(Section):
         return [*named, clients.ca_file] if (clients := self.client_auth()) else named
 
     def context_settings(self) -> dict[str, Any]:
-        """Read the files and return arguments for fastcore.tls.ServerContext. Raises ValueError and OSError."""
+        """Read the certificate, key and CA files, and return keyword arguments for `fastcore.tls.ServerContext`.
+
+        Raises OSError if a file is unreadable, and ValueError if it is blank or too large.
+        """
         clients = self.client_auth()
         return {
             "certificates": [(read(item.file), read(item.key)) for item in self.all_certificates()],
@@ -134,7 +137,10 @@ class ClientTls(Section):
     """TLS 1.2 cipher suites in OpenSSL's format."""
 
     def ssl_context(self) -> "ssl.SSLContext":
-        """Return an `ssl.SSLContext` with these client settings. The caller must apply `server_name` itself.
+        """Return an `ssl.SSLContext` with these client settings.
+
+        A context cannot hold the `server_name` setting, so the caller must pass it as `server_hostname` when it
+        connects.
 
         Raises OSError if a certificate or key file cannot be loaded.
         """

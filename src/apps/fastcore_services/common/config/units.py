@@ -28,9 +28,9 @@ def parse_duration(value: Any) -> int:
         raise ValueError(f"{value!r} is not a valid duration: write 500ms, 2s, 1m, 1h, or a number of seconds")
     milliseconds = float(match[1]) * _DURATION_UNITS[match[2] or "s"]
     if milliseconds > _DURATION_MAX_MS:
-        raise ValueError(f"{value!r} must not be longer than a year")
+        raise ValueError(f"the duration {value!r} must not be longer than a year")
     if milliseconds != int(milliseconds):
-        raise ValueError(f"{value!r} must be a whole number of milliseconds")
+        raise ValueError(f"the duration {value!r} must be a whole number of milliseconds")
     return int(milliseconds)
 
 
@@ -43,7 +43,10 @@ def format_duration(milliseconds: int) -> str:
 
 
 def parse_size(value: Any) -> int:
-    """Convert an integer or a size such as `64KB` or `1.5GB` (powers of 1024) to bytes. Raises ValueError."""
+    """Convert an integer or a size such as `64KB` or `1.5GB` (powers of 1024) to bytes.
+
+    Raises ValueError if the value is malformed or too large.
+    """
     if isinstance(value, bool) or not isinstance(value, int | str):
         raise ValueError("a size must be a string such as 64KB, 1MB or 2GB, or a number of bytes")
     match = _SIZE.fullmatch(str(value).strip())
@@ -103,7 +106,7 @@ def is_host_name(text: str) -> bool:
 
 
 def parse_address(value: Any) -> Address:
-    """Parse `host:port`, `[ipv6]:port`, `:port` (all interfaces) or `unix:/path`. Raises ValueError."""
+    """Parse `host:port`, `[ipv6]:port`, `:port` (all interfaces) or `unix:/path`. Raises ValueError if invalid."""
     if isinstance(value, Address):
         return value
     hint = "write host:port, [ipv6]:port or unix:/path"

@@ -83,7 +83,7 @@ class Document:
     problems: list[Problem] = field(default_factory=list)
 
     def position(self, path: Path) -> Position | None:
-        """Return the position of `path`, or of its nearest ancestor that is in the file."""
+        """Return the line and column of the key at `path`, or of its closest parent if the file lacks that key."""
         for end in range(len(path), -1, -1):
             if path[:end] in self.positions:
                 return self.positions[path[:end]]
@@ -102,7 +102,10 @@ _DIGITS_MAX = 400  # Numbers with more characters than this are kept as strings,
 
 
 def plain_scalar(text: str) -> Any:
-    """Convert an unquoted scalar by the YAML 1.2.2 core schema (section 10.3.2), except for .inf and .nan."""
+    """Convert an unquoted YAML scalar to None, a bool, a number or a string.
+
+    This follows the YAML 1.2.2 core schema (section 10.3.2), except that `.inf` and `.nan` remain strings.
+    """
     if _NULL.fullmatch(text):
         return None
     if _BOOL.fullmatch(text):

@@ -48,7 +48,7 @@ class AuditTrail:
 
     Args:
         path: `-` for the process log, `off`, or a file. The file is opened for each entry, so it can be rotated.
-        exclude: The URI templates of data requests, which are not recorded.
+        exclude: The URI templates of endpoints that are not audited, such as those that enqueue jobs.
     """
 
     def __init__(self, path: str, exclude: Collection[str] = ()):
@@ -74,7 +74,9 @@ class AuditTrail:
         elif self._path == "-":
             log.info("%s", line)
         elif problem := self._write_with_deadline(line):
-            log.error("audit_log: %s: %s; the entry is logged here instead: %s", self._path, problem, line)
+            log.error(
+                "audit_log: cannot write to %s: %s; the entry is logged here instead: %s", self._path, problem, line
+            )
 
     def _write_with_deadline(self, line: str) -> str | None:
         """Write `line` to the audit file within WAIT_SECONDS. Return None on success, and otherwise the failure reason.
@@ -105,7 +107,10 @@ def _append(path: Path, line: bytes) -> None:
         return
     # Pipe writes are atomic only up to PIPE_BUF bytes. A partially written line would corrupt the next log entry.
     if len(line) >= select.PIPE_BUF:
-        raise OSError("the audit log entry is too long for an atomic write")
+        raise OSError(
+            "the audit log entry is too long for an atomic write to a pipe or device; it must be shorter than "
+            f"{select.PIPE_BUF} bytes"
+        )
     # Not durable: the path is a pipe or a device, which cannot be fsynced.
     fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
     try:

@@ -12,7 +12,10 @@ from fastcore_services.common.config.units import Address
 def connect(
     address: Address, timeout: float, tls: ssl.SSLContext | None = None, server_name: str | None = None
 ) -> http.client.HTTPConnection:
-    """Return an open connection. `server_name` defaults to the address's host. Raises OSError."""
+    """Open an HTTP connection to the control plane at `address`. Raises OSError if connecting fails.
+
+    `timeout` is in seconds. `server_name` is the host name for the TLS handshake, by default the address's host.
+    """
     host = "localhost" if address.path else address.host
     if address.is_any:
         host = "::1" if ":" in host else "127.0.0.1"

@@ -116,7 +116,10 @@ def _has_bearer_token(req: falcon.Request, token: str) -> bool:
 
 
 def bearer_header(token: str) -> str:
-    """Return the value of an Authorization header for `http.client`, which encodes headers as Latin-1."""
+    """Return the Authorization header value "Bearer <token>" for use with `http.client`.
+
+    That module encodes headers as Latin-1, so the token is re-encoded here to reach the server as UTF-8.
+    """
     return f"Bearer {token.encode().strip().decode('latin-1')}"
 
 

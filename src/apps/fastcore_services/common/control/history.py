@@ -15,7 +15,10 @@ LATENCIES = {"median": 0.5, "p99": 0.99}
 
 
 class Columns(NamedTuple):
-    """The metrics that a web UI charts. Each name omits `prefix`, and `levels` lists the gauges."""
+    """The names of the metrics that a service's web UI shows in charts.
+
+    `prefix` is the common start of the metric names, which the other fields leave out. `levels` names the gauges.
+    """
 
     prefix: str
     levels: tuple[str, ...]

@@ -24,7 +24,10 @@ def install(app: "falcon.App[Any, Any]") -> None:
 
 
 def problem(status: int, detail: str) -> dict[str, Any]:
-    """Return a problem document of type `about:blank`, whose title is the phrase for `status`."""
+    """Return the body of an HTTP error response in the Problem Details format (RFC 9457).
+
+    Its title is the standard phrase for `status`, such as "Not Found".
+    """
     document = {"type": "about:blank", "title": HTTPStatus(status).phrase, "status": status}
     return {**document, "detail": detail} if detail else document
 

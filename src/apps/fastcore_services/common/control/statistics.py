@@ -11,7 +11,11 @@ from fastcore_services.common.control.time_series import SPANS, requested_span
 
 
 def statistics(columns: Columns, summary: str, history: Callable[[], History | None]) -> Endpoint:
-    """Return the /statistics endpoint. `history` returns None while the service is not running in this process."""
+    """Return the /statistics endpoint, which serves the recent values of the metrics in `columns`.
+
+    `summary` is the endpoint's OpenAPI summary. `history` returns the recorded values, or None until the service has
+    started.
+    """
     lines = msgspec.defstruct(
         "Lines", [("at", list[str]), *((name, list[float | None]) for name in columns.names)], module=__name__
     )

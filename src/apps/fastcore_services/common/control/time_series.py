@@ -43,7 +43,8 @@ class TimeSeries:
 
         Args:
             total: The overall value of each metric.
-            labelled: The metric values for each label, such as a queue name. The history of any other label is deleted.
+            labelled: The metric values for each label, such as a queue name. If a previously recorded label is missing
+                here, its history is deleted.
         """
         self.times.append(at)
         self.rows.append(array("f", total))
@@ -54,7 +55,11 @@ class TimeSeries:
                 self.labelled.setdefault(label, deque(maxlen=self.times.maxlen)).append(array("f", row))
 
     def to_columns(self, names: Sequence[str], digits: int, label: str | None = None) -> dict[str, Any]:
-        """Return parallel lists for JSON: the times as `at`, and each column rounded to `digits` decimal places."""
+        """Return the samples for JSON, as {"at": [timestamps], metric name: [values], ...}.
+
+        `names` are the metric names, in the order in which each sample stores them. Values are rounded to `digits`
+        decimal places. `label`, such as a queue name, selects that label's samples instead of the totals.
+        """
         rows = self.rows if label is None else self.labelled[label]
         columns = {
             name: [None if math.isnan(row[index]) else round(row[index], digits) for row in rows]
@@ -64,7 +69,10 @@ class TimeSeries:
 
 
 class Recorder(ABC, Generic[Sample]):
-    """Takes a sample every second, and keeps the last 5 minutes, hour and day. `clock` returns Unix time."""
+    """A base class that samples a service's metrics every second, for the charts of its web UI.
+
+    It keeps three time series, which cover the last 5 minutes, hour and day. `clock` returns the Unix time.
+    """
 
     def __init__(self, clock: Callable[[], float]):
         self._clock = clock
@@ -74,7 +82,7 @@ class Recorder(ABC, Generic[Sample]):
 
     @abstractmethod
     def sample(self) -> None:
-        """Read the current values and pass them to `_record`."""
+        """Take one sample of the service's metrics. Implementations must store it by calling `_record`."""
 
     @abstractmethod
     def _make_rows(self, previous: Sample, current: Sample, seconds: float) -> Rows:
@@ -105,16 +113,17 @@ class Recorder(ABC, Generic[Sample]):
 
 
 def requested_span(req: falcon.Request, recorder: Recorder[Any] | None) -> TimeSeries:
-    """Return the time series that the request's `span` query parameter selects.
+    """Return the metric history for the period in the `span` query parameter: 5m (the default), 1h or 24h.
 
-    Raises an HTTP 400 error if the parameter is invalid, or a 503 error if `recorder` is None.
+    Raises an HTTP 400 error if the parameter is invalid, or a 503 error if `recorder` is None because the service has
+    not started.
     """
     if recorder is None:
         raise falcon.HTTPServiceUnavailable(
             description="statistics are unavailable until the service has started; try again when it is ready"
         )
     if (span := recorder.spans.get(req.get_param("span", default="5m"))) is None:
-        raise falcon.HTTPBadRequest(description=f"span must be {SPANS}")
+        raise falcon.HTTPBadRequest(description=f"the query parameter span must be {SPANS}")
     return span
 
 

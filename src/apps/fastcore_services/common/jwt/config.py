@@ -93,7 +93,10 @@ class KeySources(Section):
 
 
 def static_keys(sources: KeySources) -> list[jwk.Key]:
-    """Return the keys from `keys`, `jwks` and `jwks_file`. The settings must have been validated."""
+    """Return the JWT verification keys given in the settings `keys`, `jwks` and `jwks_file`.
+
+    The caller must have validated `sources`.
+    """
     return [*(_build_key(key) for key in sources.keys), *_parse_sets(sources)[0]]
 
 
@@ -135,7 +138,9 @@ def _read_key(key: TokenKey, environ: Mapping[str, str]) -> None:
             except CredentialError:
                 raise ValueError("the secret must be base64url without padding") from None
     elif key.encoding != "text":
-        raise ValueError("encoding applies only to HS secrets; public keys must be PEM")
+        raise ValueError(
+            "the `encoding` setting applies only to HMAC secrets (HS256, HS384, HS512); public keys must be PEM"
+        )
     key._material = data
 
 

@@ -67,7 +67,10 @@ class KeySet:
 
 @functools.cache
 def load_library() -> dict[str, Any]:
-    """Import PyJWT and return its algorithms. The first call takes about 50 ms, so workers make it at start-up."""
+    """Import PyJWT, and return its signature algorithms by name.
+
+    The import takes about 50 ms, so workers call this at start-up to avoid delaying a request.
+    """
     from jwt import algorithms
 
     return dict(algorithms.get_default_algorithms())
@@ -191,8 +194,7 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
         alg = "RS256" if "RS256" in usable else usable[0] if len(usable) == 1 else None
     if alg not in usable:
         raise ValueError(
-            "the key's algorithm is ambiguous or is not accepted; its `alg` must name an allowed algorithm for "
-            "its key type"
+            "cannot choose a signature algorithm for the key; its `alg` must name an allowed algorithm for its key type"
         )
     return from_public(public, alg, kid)
 

@@ -55,7 +55,7 @@ class RemoteKeys:
         self._loop: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
-        """Start refreshing the set in a background greenlet."""
+        """Start a background greenlet that periodically downloads the issuer's JWK Set."""
         self._loop = background.spawn(self._run)
 
     def stop(self) -> None:
@@ -65,7 +65,7 @@ class RemoteKeys:
                 greenlet.kill(block=False)
 
     def would_fetch(self) -> bool:
-        """Return whether `fetch` would start a request or wait for one in progress."""
+        """Return whether a JWK Set download is in progress, or enough time has passed for `fetch` to start another."""
         return (
             self._in_flight is not None
             or self._last_attempt is None
@@ -73,10 +73,10 @@ class RemoteKeys:
         )
 
     def fetch(self) -> bool:
-        """Fetch the set, or wait for the fetch in progress. A failure is recorded in `error`.
+        """Download the issuer's JWK Set, or wait for the download in progress. A failure is stored in `self.error`.
 
         Returns:
-            False if nothing was fetched because the minimum interval has not passed.
+            False if nothing was fetched because the previous attempt was less than `interval` seconds ago.
         """
         if self._in_flight is None:
             if not self.would_fetch():

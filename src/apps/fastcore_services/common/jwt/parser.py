@@ -15,7 +15,10 @@ KID_MAX = 256
 
 
 class CredentialError(Exception):
-    """A credential was rejected. `reason` is one of fastcore.proxy.REASONS."""
+    """A token, API key or certificate was rejected.
+
+    `reason` is a short code from `fastcore.proxy.REASONS`, such as "malformed" or "unknown_key".
+    """
 
     def __init__(self, reason: str, detail: str = ""):
         super().__init__(f"{reason}: {detail}" if detail else reason)
@@ -35,12 +38,19 @@ class Token:
     payload: bytes
 
     def claims(self) -> dict[str, Any]:
-        """Parse and return the claims. Verify the signature first. Raises CredentialError if they are malformed."""
+        """Parse and return the token's claims. Raises CredentialError if they are malformed.
+
+        The caller must verify the token's signature before calling this.
+        """
         return json_object(self.payload)
 
 
 def parse(text: bytes) -> Token:
-    """Parse a compact JWS. Raises CredentialError with the reason "malformed", "critical" or "algorithm"."""
+    """Parse a JWT of the form `header.payload.signature`, without verifying the signature.
+
+    Raises CredentialError if the token is invalid (reason "malformed"), requires a JWS extension ("critical") or is
+    unsigned ("algorithm").
+    """
     parts = text.split(b".")
     if len(parts) != 3:  # Encrypted tokens (JWE), which have five parts, are not supported.
         raise CredentialError("malformed", f"expected 3 parts, not {len(parts)}")
@@ -97,7 +107,7 @@ def _unique_members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _reject_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not valid JSON")
+    raise ValueError(f"the constant {name} is not valid JSON; numbers must be finite")
 
 
 def numeric_date(claims: dict[str, Any], name: str) -> float | None:

@@ -140,7 +140,11 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             self.reap_workers()
 
     def manage_workers(self) -> None:
-        """Finish a pending reload if its outcome is known, and otherwise maintain the number of serving workers."""
+        """Start or stop workers to maintain the configured number, not counting those that are draining.
+
+        A reload in progress is settled first: it is committed if all new workers have started, and rolled back if one
+        has exited. While they are still starting, this method does nothing.
+        """
         if pending := self._pending:
             if not pending.new_workers <= self.WORKERS.keys():
                 self._roll_back(pending, WORKER_FAILED)
@@ -190,7 +194,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
                 if self.pidfile is not None:
                     self.pidfile.create(self.pid)
             except (OSError, RuntimeError) as error:
-                raise CommandError(f"pid_file: {error}") from None
+                raise CommandError(f"pid_file: cannot create the PID file: {error}") from None
 
     def _commit(self, pending: PendingReload) -> None:
         try:

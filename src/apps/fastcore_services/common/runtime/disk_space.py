@@ -19,7 +19,8 @@ def log_disk_space(directory: str, is_store_full: Callable[[], bool] = lambda: F
     """Poll the free space in `directory` forever, and log when the disk becomes full or has space again.
 
     Args:
-        is_store_full: Returns whether the store lacks space. A write-ahead log needs space for a whole segment.
+        is_store_full: Returns whether the service's data store is out of disk space. That can happen while some space
+            is still free, because a write-ahead log allocates a whole segment file at once.
     """
     was_full = False
     while True:

@@ -60,8 +60,9 @@ class ServiceApplication(BaseApplication):  # type: ignore[misc]
         return self.plan.load()
 
     def use_plan(self, plan: Plan) -> None:
-        """Switch to the gunicorn options in `plan`. An invalid option raises an exception, whereas gunicorn would
-        exit.
+        """Replace gunicorn's options with those in `plan`.
+
+        An invalid option raises an exception, unlike in gunicorn's own config loader, which exits the process.
         """
         self.plan = plan
         self.load_default_config()

@@ -66,7 +66,7 @@ class HelperProcess(subprocess.Popen):  # type: ignore[type-arg]
 
 
 def configure_helper_logging() -> None:
-    """Set up logging inside a helper, with the level and format of the worker that started it."""
+    """Set up logging in a helper subprocess, with the log level and format of the worker that started it."""
     process_log.install()
     logstream.install(helper=True)
     logformat.configure()
@@ -74,7 +74,10 @@ def configure_helper_logging() -> None:
 
 
 def helper_command(module: str, *arguments: str) -> list[str]:
-    """Return the command that runs `module`. With -P, files in the working directory cannot shadow its imports."""
+    """Return the command line that runs the Python module `module` in a subprocess.
+
+    It uses Python's -P option, so that files in the working directory cannot shadow imported modules.
+    """
     return [sys.executable, "-P", "-m", module, *arguments]
 
 

@@ -52,7 +52,10 @@ def probe_added(wanted: Iterable[Address], held: Sequence[Address]) -> None:
 
 
 def bind(address: Address, umask: int) -> Any:
-    """Return a gunicorn listener with the same options as those bound at start. Raises CommandError."""
+    """Listen on `address`, and return gunicorn's wrapper for the socket. Raises CommandError if binding fails.
+
+    The socket gets the same options as the listeners opened at start-up. `umask` applies to a Unix socket's file.
+    """
     cfg = Config()
     # Make the current user the owner of a Unix socket. gunicorn would use the master's user by default.
     owner = {"user": os.geteuid(), "group": os.getegid()}
@@ -61,7 +64,9 @@ def bind(address: Address, umask: int) -> Any:
     try:
         (listener,) = create_sockets(cfg, log)
     except SystemExit:  # gunicorn has logged the reason.
-        raise CommandError(f"cannot listen on {address}", UNAVAILABLE) from None
+        raise CommandError(
+            f"cannot listen on {address}; see the preceding log lines for the cause", UNAVAILABLE
+        ) from None
     return listener
 
 
@@ -183,7 +188,11 @@ def assign_addresses(listeners: Iterable[socket.socket], addresses: Iterable[Add
         if substitute := _find_substitute(address, unused):
             assigned[unused.pop(substitute)] = address
         else:
-            log.error("%s is not served: systemd or the previous master passed no socket for it", address)
+            log.error(
+                "the configured address %s is not served: systemd or the previous gunicorn master passed no "
+                "socket for it",
+                address,
+            )
     if unused:
         log.critical(
             "systemd or the previous master passed a socket that the settings do not name: %s",

@@ -67,18 +67,16 @@ class Plan:
         return [parse_address(address) for address in self.options["bind"]]
 
     def added_helper_addresses(self, running: Sequence[Address]) -> list[Address]:
-        """Return the addresses that helper processes need after a reload, except those that overlap one in `running`.
+        """Return the listen addresses of this plan's helper subprocesses that must be free before a reload.
 
-        `running` lists the addresses of the current helpers. They need not be free yet, because the current helpers
-        exit before the new ones start.
+        `running` lists the addresses of the current helpers. Addresses that overlap one of those are left out, because
+        the current helpers exit before the new ones start.
         """
         return [new for new in self.helper_addresses if not any(collide(new, old) for old in running)]
 
     def refuse_reload(self, reason: str) -> None:
-        """Log that a reload was refused for `reason` and that the current settings stay active, and call
-        `on_refusal`.
-        """
-        log.error("reload refused, the running settings stay:\n%s", reason)
+        """Log that a config reload was refused for `reason`, and pass `reason` to the `on_refusal` callback."""
+        log.error("reload refused; the service keeps its current settings. Reason:\n%s", reason)
         self.on_refusal(reason)
 
 

@@ -11,12 +11,15 @@ SUFFIX = ".held"
 
 
 def process_stat(pid: int) -> list[str]:
-    """Return the fields of /proc/PID/stat, starting with field 3, the process state (proc(5)). Raises OSError."""
+    """Return the fields of /proc/PID/stat, starting with field 3, the process state (proc(5)).
+
+    Raises OSError if the process does not exist.
+    """
     return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
 
 
 def start_ticks(pid: int) -> int:
-    """Return when a process started, in clock ticks since boot. Raises OSError."""
+    """Return when a process started, in clock ticks since boot. Raises OSError if it does not exist."""
     return int(process_stat(pid)[19])
 
 
@@ -67,7 +70,7 @@ def create_process_directory(prefix: str, parent: Path | None = None, *, owner: 
 def hold_directory(directory: Path) -> None:
     """Take a shared lock on `directory`, so that `create_process_directory` does not remove it as a leftover.
 
-    The lock lasts until this process and its forks have exited. Raises OSError.
+    The lock lasts until this process and its forks have exited. Raises OSError if locking fails.
     """
     _lock(directory, fcntl.LOCK_SH)
 

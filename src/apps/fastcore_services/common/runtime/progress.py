@@ -24,7 +24,10 @@ def readable_bytes(n: float) -> str:
 
 
 class Progress:
-    """A progress callback that prints nothing for short operations. As a context manager, it clears the bar on exit."""
+    """A callback that displays how many bytes a long operation has processed. Short operations print nothing.
+
+    Use it in a `with` block, which removes the progress bar from the terminal at the end.
+    """
 
     def __init__(self, label: str, stream: TextIO | None = None):
         self._label = label

@@ -52,9 +52,9 @@ class ServiceDescriptor(Generic[Model]):
         return f"FASTCORE_{self.name.upper()}_CONFIG"
 
     def plan(self, launch: Launch) -> Plan:
-        """Load the service's settings with `make_plan`, and return the Plan for running its workers.
+        """Load the service's settings, and return the gunicorn options and callbacks that run its workers.
 
-        This also increases the limit on open files beforehand, and fsyncs the config files afterwards.
+        As side effects, this raises the process's limit on open files and fsyncs the config files that it has read.
         """
         require_file_limit(self.name)
         with syncing_reads():

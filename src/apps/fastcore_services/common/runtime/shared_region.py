@@ -16,8 +16,8 @@ REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
 def size_region(workers: int, tables: int) -> None:
     """Set the environment variables that size the workers' shared memory region, unless they are already set.
 
-    A reload cannot resize the region, so it has slots for two generations of workers, and spare slots in case the
-    worker count grows. Untouched pages use no memory.
+    A reload cannot resize the region, so it has space for the old and new workers that overlap during a reload, and
+    spare space in case the worker count grows. Untouched pages use no memory.
 
     Args:
         tables: The size of the service's own shared tables, in bytes.

@@ -30,7 +30,10 @@ class TimeSlice:
         return self._used >= SLICE_SECONDS
 
     def charge(self, began: float) -> None:
-        """Count the time since `began`, a value of `time.monotonic()`, against this time slice."""
+        """Add the time elapsed since `began` to the time that the handler has run without yielding to the event loop.
+
+        `began` is a value of `time.monotonic()`.
+        """
         self._used += time.monotonic() - began
 
     def yield_if_used_up(self) -> None:

@@ -57,7 +57,7 @@ class TlsWatcher:
                 self.settings = before
 
     def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:
-        """Handle a successful load of the certificates. This hook for subclasses does nothing by default.
+        """Do nothing. Subclasses override this to be notified whenever the certificates have been loaded.
 
         `arguments` are the keyword arguments that were passed to `ServerContext`.
         """
@@ -92,7 +92,11 @@ class TlsWatcher:
             self.loaded(settings, arguments)
         except (OSError, ValueError) as error:
             if not quiet:
-                log.error("%s: %s; the certificates that were loaded stay in use", self._name, describe_error(error))
+                log.error(
+                    "%s: cannot reload the TLS certificates: %s; the previous certificates stay in use",
+                    self._name,
+                    describe_error(error),
+                )
             self.failing = True
             return False
         self.failing = False
@@ -108,7 +112,7 @@ def watched_context(
 
 
 def control_context(settings: Tls | None, region: Region) -> ServerContext | None:
-    """Return the self-reloading TLS context of a control plane, or None if `control_tls` is not configured."""
+    """Return a control plane's TLS context, which reloads when its files change, or None without `control_tls`."""
     return watched_context(settings, region, "control_tls", HTTP1)
 
 

@@ -17,7 +17,10 @@ from fastcore_services.common.runtime.exits import CommandError
 
 
 class NewWorkersExitedError(Exception):
-    """Raised when all new workers of a reload have exited, so that gunicorn stops waiting for the old ones to exit."""
+    """All workers that a reload started have exited, so the reload has failed.
+
+    Raising this interrupts the gunicorn master, which would otherwise keep waiting for the old workers to exit.
+    """
 
 
 def reload_master(master: Any) -> None:
@@ -27,8 +30,12 @@ def reload_master(master: Any) -> None:
         if master.app.cfg.address != master.cfg.address:
             _change_listeners(master, master.app.cfg)
     except (Exception, SystemExit) as error:
-        reason = "gunicorn cannot use its options; see above" if isinstance(error, SystemExit) else error
-        master.log.error("reload refused, the running settings stay:\n%s", reason)
+        reason = (
+            ("gunicorn cannot use its options from the command line or config file; its error is logged above")
+            if isinstance(error, SystemExit)
+            else error
+        )
+        master.log.error("reload refused; the service keeps its current settings. Reason:\n%s", reason)
         return
     finally:
         master.app.cfg = master.cfg
@@ -54,7 +61,10 @@ def _change_listeners(master: Any, new: Config) -> None:
     """
     bind, wanted = new.bind, new.address
     if master.systemd or any(isinstance(address, int) for address in (*wanted, *master.cfg.address)):
-        raise CommandError("changing bind needs a restart, because the sockets are inherited")
+        raise CommandError(
+            "changing bind needs a restart: a reload cannot replace listening sockets that are inherited from "
+            "systemd or given as fd://"
+        )
     if not new.reuse_port:  # With reuse_port, the master has no listeners, because each worker binds its own.
         held = {listener.cfg_addr: listener for listener in master.LISTENERS}
         listeners.probe_added(map(_to_address, wanted), list(map(_to_address, held)))

@@ -87,7 +87,7 @@ class SharedState:
         return [*self.listeners.values(), *([] if self.region is None else [self.region])]
 
     def close(self) -> None:
-        """Close this process's copies of the descriptors."""
+        """Close this process's file descriptors for the listening sockets and the shared memory region."""
         for descriptor in self.descriptors():
             os.close(descriptor)
 
@@ -156,7 +156,7 @@ class SharedState:
         self.close_unused_listeners()
 
     def roll_back(self, reason: str) -> None:
-        """Abandon a reload: discard its settings, close the listeners bound for it, and report `reason`."""
+        """Abandon a reload: discard its settings, close the listeners bound for it, and log `reason`."""
         self.pending_plan = b""
         self.workers, self.previous_workers = [pid for pid in self.previous_workers if is_alive(pid)], []
         self.close_unused_listeners()
@@ -179,7 +179,10 @@ class SharedState:
                 self.borrowed.add(str(address))
 
     def return_borrowed(self) -> None:
-        """Close the listeners that `bind_missing` opened, so that gunicorn can bind their addresses again."""
+        """Close the listeners that were opened in place of gunicorn's own after a rejected reload.
+
+        This frees their addresses, so that gunicorn can bind them again. See `bind_missing`.
+        """
         for address in self.borrowed & self.listeners.keys():
             os.close(self.listeners.pop(address))
         self.borrowed = set()

@@ -62,7 +62,7 @@ class StockWorker(FastcoreWorker):
 
     @classmethod
     def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int, workers: int) -> None:
-        """Convert `worker` to this class, and run `service` in it until gunicorn stops it.
+        """Run `service` in gunicorn's plain gevent `worker` until it is stopped. This sets `worker.__class__` to `cls`.
 
         `reloads` and `workers` are the master's reload count and worker count at the time of the fork.
         """
@@ -153,7 +153,9 @@ class StockWorker(FastcoreWorker):
     def _abandon_reload(self) -> None:
         """Roll back the reload whose settings this worker failed to start with."""
         if not isinstance(sys.exception(), SystemExit):  # With SystemExit, the service has already logged the cause.
-            log.error("cannot start with the new settings: %r", sys.exception())
+            log.error(
+                "a new worker cannot start with the new settings, so the reload is abandoned: %r", sys.exception()
+            )
         with self._edit_state() as state:
             if state.pending_plan == self._state.pending_plan:
                 state.roll_back(WORKER_FAILED)
@@ -188,7 +190,10 @@ class StockWorker(FastcoreWorker):
                 if state.failed:
                     obstacle = ""  # Log nothing, because the worker that failed to start has already logged the reason.
                 elif not state.plan and time.monotonic() < restore_deadline and self._may_have_predecessor():
-                    obstacle = "the fd store is empty; waiting for a running worker to restore it"
+                    obstacle = (
+                        "the helper process that holds the workers' shared state (the fd store) is empty; "
+                        "waiting for a running worker to restore it"
+                    )
                 else:
                     if reloads > state.reloads:
                         self._begin_generation(lock, state, service, reloads)
@@ -258,7 +263,11 @@ class StockWorker(FastcoreWorker):
             try:
                 existing = Region.attach(state.region)
             except RegionError as error:  # The shared memory was created by a fastcore version with a different layout.
-                log.warning("starting with empty shared memory: %s", error)
+                log.warning(
+                    "cannot reuse the previous workers' shared memory, so this worker is starting with empty "
+                    "shared memory: %s",
+                    error,
+                )
                 os.close(state.region)
         self.use_region(existing)
         state.region = self.region.fd
@@ -289,7 +298,11 @@ class StockWorker(FastcoreWorker):
                 log.warning("the fd store process died; process %d replaces it", self._store_pid)
         except OSError as error:
             if is_alive(self.ppid):
-                log.error("the fd store process died and could not be replaced: %s", error)
+                log.error(
+                    "the fd store process, which keeps sockets open across worker restarts, died and could not "
+                    "be replaced: %s",
+                    error,
+                )
         return self._state
 
     def _serve_until_stopped(self, rejections: RejectionReporter) -> None:

@@ -107,7 +107,7 @@ class AuthService:
         self._thread: BackgroundThread[PendingCredential, AuthResult | None] | None = None
 
     def start(self, reactor: Reactor, proxy: Proxy) -> None:
-        """Attach to the proxy engine, and start verifying credentials and fetching keys."""
+        """Start verifying the credentials that `proxy` receives, and start downloading the providers' JWK Sets."""
         self.authenticator = Authenticator(
             reactor, self.verified, self.refused, self._wakeup.set, pending=self._max_pending
         )
@@ -145,11 +145,11 @@ class AuthService:
         self._by_number = {state.number: state for state in (*before.values(), *self._providers.values())}
 
     def commit(self) -> None:
-        """Keep the auth providers that `prepare` set up, and stop refreshing the JWKS of those that they replace."""
+        """Complete a config reload: keep the new auth providers, and stop fetching keys for the replaced ones."""
         self._stop_unused_key_fetchers(self._previous[0], self._providers)
 
     def cancel(self) -> None:
-        """Discard the auth providers that `prepare` set up, and restore the previous ones."""
+        """Undo `prepare` after a failed config reload: discard the new auth providers and restore the old ones."""
         staged, (self._providers, self._by_number) = self._providers, self._previous
         self._stop_unused_key_fetchers(staged, self._providers)
 
@@ -416,7 +416,7 @@ def kind_of(provider: Provider) -> str:
 
 
 def scope_bits(settings: Gateway) -> dict[str, int]:
-    """Assign a bit position to each scope that any route requires."""
+    """Number the OAuth scopes that the routes require, so that a set of scopes can be stored as a bit mask."""
     required: Iterable[str] = {scope for route in settings.routes if route.auth for scope in route.auth.scopes}
     return {scope: number for number, scope in enumerate(sorted(required))}
 
@@ -425,6 +425,8 @@ def credential(number: int, name: str, provider: Provider, scopes: dict[str, int
     """Return a Credential that tells the proxy engine where requests carry this provider's token, key or certificate.
 
     It includes a hash of every setting that affects verification, so changing one invalidates the cached auth results.
+
+    `number` identifies the provider to the proxy engine. The keys of `scopes` are the scopes that routes require.
     """
     inputs = {
         "format": FORMAT,

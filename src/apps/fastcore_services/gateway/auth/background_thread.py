@@ -44,7 +44,7 @@ class BackgroundThread(Generic[Job, Result]):
         self._jobs.put((job,))
 
     def stop(self) -> None:
-        """Stop delivering results. The thread exits after the jobs that are already queued."""
+        """Tell the thread to exit once it has processed the queued jobs. Their results are discarded."""
         self._jobs.put(None)
         # Stop gevent's async watcher without closing it, because the background thread may still call its send().
         self._wakeup.stop()

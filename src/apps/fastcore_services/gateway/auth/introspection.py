@@ -12,7 +12,10 @@ from fastcore_services.gateway.config.auth import Introspection
 
 
 class Introspector:
-    """Verifies opaque tokens, with at most `settings.connections` concurrent requests to the server."""
+    """Verifies opaque tokens by sending them to an OAuth introspection endpoint (RFC 7662).
+
+    At most `settings.connections` requests run at a time.
+    """
 
     def __init__(self, settings: Introspection, post: PostForm | None = None):
         self._settings = settings

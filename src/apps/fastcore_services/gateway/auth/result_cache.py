@@ -45,7 +45,7 @@ class AuthResultCache:
 
         Args:
             name: The provider's name.
-            scopes: The bit position of each scope.
+            scopes: Maps each OAuth scope to its position in the bit mask that records a credential's scopes.
 
         Raises:
             KeysNeededError: The signing keys must be fetched first. Nothing was cached.

@@ -70,11 +70,14 @@ class RevocationFile:
                     durable.append_line(self._path, b"\n".join(map(_encode, missing)))
         except OSError as error:
             live = _unexpired((line for _, line in self._parse_lines(self._read_lines())), now)
-            log.error("auth.revocations: %s; new revocations may not be saved", describe_error(error))
+            log.error(
+                "auth.revocations: cannot update the revocation file: %s; new revocations may not be saved",
+                describe_error(error),
+            )
         return live
 
     def check(self) -> None:
-        """Raise OSError if `load` could not read the file."""
+        """Raise OSError if the revocation file is unreadable. A missing file is accepted if its directory exists."""
         self._read(1)
 
     def check_writable(self) -> None:

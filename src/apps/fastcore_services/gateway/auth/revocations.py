@@ -38,11 +38,13 @@ class TableFullError(Exception):
 
 
 class TableBusyError(Exception):
-    """Another worker did not release the table's lock in time."""
+    """The revocation table in shared memory could not be updated, because another worker held its lock too long."""
 
 
 def tag(kind: str, provider: str, value: str | bytes) -> bytes:
-    """Return the hash that identifies a revoked item. Cached auth results carry it so that they can be purged.
+    """Return the hash that identifies a token, token ID, subject or signing key for revocation.
+
+    Cached auth results are tagged with these hashes, so that revoking an item can purge the results that depend on it.
 
     `kind` says what `value` is: "token" for a token, "jti" for a token ID, "sub" for a subject, or "key" for a signing
     key.
@@ -81,7 +83,7 @@ class Revocations:
 
         Args:
             mark: The hash of the item to revoke, as returned by `tag`.
-            now: The Unix time of the revocation, which `covers` compares with the time a token was issued.
+            now: The Unix time of the revocation. Revoking a subject does not affect tokens issued after this time.
 
         Raises:
             TableFullError, TableBusyError: The revocation could not be stored.
@@ -108,7 +110,7 @@ class Revocations:
             gevent.sleep(POLL_SECONDS)
 
     def in_table(self) -> list[RevocationRecord]:
-        """Return the unexpired revocations in the shared table."""
+        """Return the unexpired revocations from the shared-memory table that all workers use."""
         if not len(self._table):
             return []
         marks = set(self._index.get_many(b"%d" % slot for slot in range(INDEX_SLOTS)).values())
@@ -119,7 +121,10 @@ class Revocations:
         ]
 
     def restore(self, lines: Iterable[RevocationRecord]) -> list[bytes]:
-        """Enforce the records from the revocation file in this worker, even if they do not fit in the shared table.
+        """Start enforcing the revocations in `lines`, which were read from the revocation file.
+
+        They are added to the revocation table that all workers share. This worker also keeps its own copy, so it
+        enforces them even if that table is full.
 
         Returns the hashes of the items that were not already revoked.
         """

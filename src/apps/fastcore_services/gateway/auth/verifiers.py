@@ -65,7 +65,9 @@ class ApiKeyVerifier:
 
 
 def header_lines(headers: Mapping[str, str], claims: Mapping[str, Any]) -> bytes:
-    """Encode claims as header lines, skipping those that are missing or have no text form.
+    """Encode token claims as HTTP header lines for the upstream request.
+
+    A claim is skipped unless it is a string, a number, a boolean or a flat list of those.
 
     Args:
         headers: Maps header names to claim names.
@@ -85,7 +87,10 @@ def header_lines(headers: Mapping[str, str], claims: Mapping[str, Any]) -> bytes
 
 
 def subject_bytes(subject: str) -> bytes:
-    """Encode a subject for logs and rate limit keys. Raises CredentialError if it is too long."""
+    """Encode a credential's subject (the user's identity) for use in logs and rate limit keys.
+
+    Raises CredentialError if the subject is too long.
+    """
     text = _escaped(subject)
     if len(text) > SUBJECT_BYTES_MAX:
         raise CredentialError("claim", "the subject is too long")

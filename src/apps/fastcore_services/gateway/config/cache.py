@@ -51,7 +51,10 @@ class RouteCache(Section):
     """With `collapse`: how long a request waits for the response to an identical one before it is forwarded too."""
 
     def policy(self, route_id: bytes) -> CachePolicy:
-        """Convert these settings to the proxy engine's cache policy."""
+        """Convert these settings to the proxy engine's cache policy.
+
+        `route_id` is a hash of the route's settings, which becomes part of its cache keys.
+        """
         return CachePolicy(
             route_id=route_id,
             default_ttl=self.default_ttl / 1000,

@@ -69,7 +69,7 @@ CompressOrSwitch = Annotated[Compress, BoolAsEnabled]
 
 
 def check_compress(at: Path, compress: Compress | None) -> Iterator[Finding]:
-    """Yield an error if compression is enabled but all of its features are disabled."""
+    """Yield an error if `compress` is enabled although gzip, Brotli and decompression are all turned off."""
     if (
         compress is not None
         and compress.enabled

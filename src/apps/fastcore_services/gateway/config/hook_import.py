@@ -25,7 +25,11 @@ _importable: set[tuple[str, str | None]] = set()
 
 
 def import_hook(name: str, directory: str | None) -> Callable[[Any], Any]:
-    """Return the function `module:function`, looking in `directory` first. Raises ValueError."""
+    """Import and return the hook `name`, which has the form `module:function`.
+
+    `directory` is added to the front of the module search path. Raises ValueError if the import fails or the module has
+    no such function.
+    """
     module, _, attribute = name.partition(":")
     if directory is not None and directory not in sys.path:
         sys.path.insert(0, directory)
@@ -34,9 +38,11 @@ def import_hook(name: str, directory: str | None) -> Callable[[Any], Any]:
     except ImportError as error:
         raise ValueError(f"{name}: {error}") from None
     except (Exception, SystemExit) as error:
-        raise ValueError(f"{name}: importing {module} raised {type(error).__name__}: {error}") from error
+        raise ValueError(
+            f"cannot load hook {name}: importing {module} raised {type(error).__name__}: {error}"
+        ) from error
     if not callable(function):
-        raise ValueError(f"{name}: {module} has no function {attribute}")
+        raise ValueError(f"cannot load hook {name}: {module} has no function {attribute}")
     return function  # type: ignore[no-any-return]
 
 

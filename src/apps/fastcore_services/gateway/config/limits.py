@@ -27,12 +27,12 @@ def _source(value: str) -> str:
         choices = (f"{source}:NAME" if named else source for source, named in SOURCES.items())
         raise ValueError(f"invalid rate limit key {value!r}: must be one of {', '.join(choices)}")
     if colon and not name:
-        raise ValueError(f"{value!r} must include the {kind} name, as in {kind}:user")
+        raise ValueError(f"rate limit key {value!r} must include the {kind} name after the colon, as in {kind}:user")
     if kind == "header":
         field_token(name)
         return f"header:{name.lower()}"
     if not name.isascii():
-        raise ValueError(f"{value!r} must contain only ASCII characters")
+        raise ValueError(f"rate limit key {value!r} must contain only ASCII characters")
     return value
 
 
@@ -80,7 +80,7 @@ class RateLimit(Section):
     """
 
     def limit(self, name: str) -> Limit:
-        """Convert these settings to the proxy engine's representation."""
+        """Return these rate limit settings as the `Limit` object that the proxy engine enforces, named `name`."""
         return Limit(
             name=name,
             rate=self.rate or 0,

@@ -29,13 +29,16 @@ def template_parameters(template: str) -> frozenset[str]:
                 f"invalid parameter name {name!r}: must consist of letters, digits and '_', and not start with a digit"
             )
         if name in names:
-            raise ValueError(f"parameter {name!r} appears twice")
+            raise ValueError(f"parameter {name!r} appears twice in the path pattern; each name must be unique")
         names.add(name)
     return frozenset(names)
 
 
 def regex_parameters(pattern: str) -> frozenset[str]:
-    """Return the names of the `(?P<name>...)` groups. Raises ValueError if linear-time matching is impossible."""
+    """Return the names of the `(?P<name>...)` groups in the regular expression `pattern`.
+
+    Raises ValueError if the pattern is invalid, or uses a feature that the linear-time regex engine does not support.
+    """
     return frozenset(name for name in regex.compile(pattern).names if name)
 
 

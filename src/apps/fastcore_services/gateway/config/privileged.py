@@ -32,7 +32,8 @@ def check_unprivileged(text: str, active_text: str) -> None:
     """Raise TokenRequiredError if the new config `text` adds or changes a section that has a privileged setting.
 
     Privileged settings access files, the environment, code or Unix sockets. Their whole section, such as a route, must
-    be the same as in `active_text`. Otherwise a secret that it reads could be sent somewhere else.
+    be the same as in `active_text`. Otherwise a caller could keep a setting that reads a secret, and change the rest of
+    the section to send that secret elsewhere.
     """
     parts = list(_privileged_parts(text))
     active = [content for _, content in _privileged_parts(active_text)] if parts else []

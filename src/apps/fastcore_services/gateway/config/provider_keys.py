@@ -59,7 +59,7 @@ def check_scopes(routes: Iterator[RouteAuth]) -> Iterator[Finding]:
 
 
 def check_claim_headers(auth: Auth) -> Iterator[Finding]:
-    """Yield an error if a header that forwards a token claim upstream is also one from which API keys are read."""
+    """Yield an error for each header that is configured both to carry API keys and to forward a token claim."""
     key_headers = {
         p.api_keys.header.lower().replace("_", "-") for p in auth.providers.values() if p.api_keys and p.api_keys.header
     }

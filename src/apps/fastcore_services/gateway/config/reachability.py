@@ -39,7 +39,7 @@ class Shadow:
 
 
 def find_shadows(routes: Mapping[int, Route], router: Router) -> Iterator[Shadow]:
-    """Yield a Shadow for each route whose requests are captured by routes with higher precedence.
+    """Yield a `Shadow` record for each route that loses its requests to matching routes with higher precedence.
 
     `router` must have been built from `routes`.
     """

@@ -19,7 +19,8 @@ def route_name(index: int, route: Route) -> str:
 def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuilder:
     """Return a router builder that contains every route, indexed by its position in the file.
 
-    Calls `maybe_yield` after each route. Raises ValueError if a route is invalid.
+    Calls `maybe_yield` after each route, so that the caller can let its event loop run. Raises ValueError if a route is
+    invalid.
     """
     builder = RouterBuilder()
     for index, route in enumerate(settings.routes):
@@ -104,7 +105,11 @@ def check_table(
 
 
 def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hashable]) -> None:
-    """Add the route to the builder. Raises ValueError if the router refuses it."""
+    """Add the route's match conditions to `builder`. Raises ValueError if they are invalid.
+
+    `index` is the route's position in the config file. `guards` identifies its protections, such as authentication and
+    rate limits (see `guards_of`).
+    """
     builder.add(
         index=index,
         hosts=(route.host,) if route.host else route.hosts,
@@ -124,7 +129,11 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
 
 
 def conditions(settings: Mapping[str, Condition]) -> dict[str, str | bytes | bool | regex.Regex]:
-    """Convert match conditions for the router: a string tests equality, a bool presence, and a Regex a full match."""
+    """Convert a route's header or query conditions to the values that the router expects.
+
+    A string must equal the request's value, and a Regex must match all of it. A bool says whether the header or
+    parameter must be present or absent.
+    """
     converted: dict[str, str | bytes | bool | regex.Regex] = {}
     for name, condition in settings.items():
         if condition.equals is not None:

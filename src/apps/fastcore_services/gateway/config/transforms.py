@@ -36,7 +36,7 @@ _ORIGIN = re.compile(r"[a-z][a-z0-9+.-]*://(?:\*\.)?[a-z0-9.-]+(?::[0-9]{1,5})?|
 def parse_template(text: str) -> tuple[Part, ...]:
     """Parse a template into literals and placeholders. Raises ValueError if it is invalid."""
     if any((ord(c) < 32 and c != "\t") or ord(c) == 127 for c in text):
-        raise ValueError("the value must not contain control characters")
+        raise ValueError("the template must not contain control characters other than tab")
     parts: list[Part] = []
     literal, last = "", 0
     for match in _PLACEHOLDERS.finditer(text):
@@ -218,7 +218,10 @@ class Respond(Section):
     _content: bytes | None = PrivateAttr(None)
 
     def content(self) -> bytes:
-        """Return the response body. Raises OSError if its file is unreadable, and ValueError if it is too large."""
+        """Return the body of this static response.
+
+        Raises OSError if `file` cannot be read, and ValueError if the body exceeds 256 KB.
+        """
         if self._content is None:
             if self.file is not None:
                 self._content = read(self.file, allow_empty=True)
@@ -304,7 +307,10 @@ def check_transforms(
 def check_parts(
     at: Path, parts: Iterable[Part], in_response: bool, placeholder_error: Callable[[Part], str | None]
 ) -> Iterator[Finding]:
-    """Yield an error for each template placeholder that would have no value, such as `{status}` in a request."""
+    """Yield an error for each template placeholder that is used where its value is not available.
+
+    For example, the response status `{status}` cannot be used in a request header.
+    """
     for part in parts:
         if in_response and part.kind == "param":
             yield at, f"{{param.{part.text}}}: path parameters are available in requests and redirects only"

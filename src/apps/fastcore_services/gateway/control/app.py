@@ -65,8 +65,9 @@ class Service(Revoker, CacheService, Protocol):
         ...
 
     def limits(self) -> dict[str, Any]:
-        """Return the settings, routes and counters of each rate limit, and how full the table of per-client counters
-        is.
+        """Return the settings, routes and counters of each rate limit.
+
+        The result also reports how full the table that tracks each client's usage is.
         """
         ...
 

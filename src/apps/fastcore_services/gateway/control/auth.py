@@ -26,7 +26,7 @@ REVOCATION_SCHEMA = {
 
 
 class Revoker(Protocol):
-    """The data plane operations that the auth endpoints need."""
+    """The gateway methods that the admin API calls to list auth providers and revoke credentials."""
 
     def auth_providers(self) -> list[dict[str, Any]]:
         """Return the name and kind of each provider, and its JWKS fetch status in this worker."""
@@ -36,7 +36,8 @@ class Revoker(Protocol):
         """Revoke a credential. Return the revocation's expiry in Unix time, or None if auth is not configured.
 
         Args:
-            selector: One of the keys "token", "jti" and "sub", and optionally "provider".
+            selector: What to revoke: {"token": the token}, {"jti": a token ID} or {"sub": a subject}. It may also name
+                an auth provider under the key "provider".
             seconds: Duration of the revocation, or None for the default.
 
         Raises:
@@ -78,7 +79,9 @@ class AuthViews:
             )
         selector = {key: document[key] for key in (*kinds, "provider") if key in document}
         if len(selector[kinds[0]]) > VALUE_LENGTH_MAX:
-            raise falcon.HTTPBadRequest(description=f"{kinds[0]} must have at most {VALUE_LENGTH_MAX} characters")
+            raise falcon.HTTPBadRequest(
+                description=f"the field {kinds[0]} must have at most {VALUE_LENGTH_MAX} characters"
+            )
         # Leave the token out of the audit log, because it is a secret.
         audited = {key: value for key, value in selector.items() if key != "token"}
         details(req).update(revoked=kinds[0], **audited)

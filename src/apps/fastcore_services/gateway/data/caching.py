@@ -104,7 +104,7 @@ def purge(proxy: Proxy, selector: dict[str, str], soft: bool) -> None:
         selector: One of the keys "url", "prefix" and "tag" with its value. Empty selects everything.
 
     Raises:
-        ValueError: The value is malformed, or everything is to be purged softly.
+        ValueError: The selector's value is malformed, or `soft` is combined with an empty selector.
     """
     assert proxy.cache is not None
     for kind, text in selector.items():
