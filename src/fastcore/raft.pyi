@@ -110,7 +110,7 @@ class ReadIndex(NamedTuple):
     index: int  # type: ignore[assignment]  # hides tuple.index
 
 class RaftError(Exception):
-    """Base class for requests that a Raft member cannot accept in its current state."""
+    """Base class of the errors raised when a Raft member cannot accept a request in its current state."""
 
 class NotLeaderError(RaftError):
     """This member is not the leader. `leader` is the leader's ID, or None if unknown."""
@@ -188,7 +188,9 @@ class Member:
             NotLeaderError: This member is not the leader.
         """
     def read_ready(self, request: ReadIndex) -> bool:
-        """Return whether a quorum has confirmed a `ReadIndex`. Serve the read once `request.index` is applied.
+        """Return whether a quorum has confirmed this member's leadership for `request`, a result of `read_index`.
+
+        If so, the caller may serve the read once it has applied the log up to `request.index`.
 
         Raises:
             NotLeaderError: Leadership was lost. Retry the read on the new leader.
@@ -227,9 +229,10 @@ class Member:
         writes are still unconfirmed.
         """
     def saved(self, number: int) -> None:
-        """Report that the changes returned by `to_save` are on disk, up to the one whose `Save.number` is `number`.
+        """Report that Raft state and log entries from `to_save` have been synced to disk.
 
-        Raft messages that had to wait for those changes can then be sent.
+        `number` is the `Save.number` of the latest completed write. Messages that had to wait for it or an earlier
+        write can then be sent.
         """
     def entries(self, first: int, last: int) -> list[Entry]:
         """Return the log entries from index `first` to `last`, inclusive.
@@ -255,7 +258,9 @@ class Member:
         That is the case if the snapshot is newer than the commit index and its last entry is not in the local log.
         """
     def restore(self, index: int, term: int, members: Mapping[int, int]) -> None:
-        """Reset the log to start after an installed snapshot with the given metadata.
+        """Reset the log so that it continues after a snapshot that the caller has installed.
+
+        `index` and `term` identify the snapshot's last entry, and `members` is the cluster membership at that entry.
 
         Raises:
             ValueError: `needs_snapshot` is false for this snapshot.

@@ -63,7 +63,7 @@ ReadIndex.__doc__ = """A pending linearizable read. Once confirmed, it can be se
 
 
 class RaftError(Exception):
-    """Base class for requests that a Raft member cannot accept in its current state."""
+    """Base class of the errors raised when a Raft member cannot accept a request in its current state."""
 
 
 class NotLeaderError(RaftError):
@@ -268,7 +268,9 @@ cdef class Member:
         return ReadIndex(t.term, t.round, t.index)
 
     def read_ready(self, request):
-        """Return whether a quorum has confirmed a `ReadIndex`. Serve the read once `request.index` is applied.
+        """Return whether a quorum has confirmed this member's leadership for `request`, a result of `read_index`.
+
+        If so, the caller may serve the read once it has applied the log up to `request.index`.
 
         Raises:
             NotLeaderError: Leadership was lost. Retry the read on the new leader.
@@ -339,9 +341,10 @@ cdef class Member:
         return Save(s.number, state_to(&s.state), s.first, self.entries(s.first, s.last))
 
     def saved(self, uint64_t number):
-        """Report that the changes returned by `to_save` are on disk, up to the one whose `Save.number` is `number`.
+        """Report that Raft state and log entries from `to_save` have been synced to disk.
 
-        Raft messages that had to wait for those changes can then be sent.
+        `number` is the `Save.number` of the latest completed write. Messages that had to wait for it or an earlier
+        write can then be sent.
         """
         fc_raft_saved(self.r, number)
 
@@ -399,7 +402,9 @@ cdef class Member:
         return fc_raft_needs_snapshot(self.r, index, term)
 
     def restore(self, uint64_t index, uint64_t term, members):
-        """Reset the log to start after an installed snapshot with the given metadata.
+        """Reset the log so that it continues after a snapshot that the caller has installed.
+
+        `index` and `term` identify the snapshot's last entry, and `members` is the cluster membership at that entry.
 
         Raises:
             ValueError: `needs_snapshot` is false for this snapshot.

@@ -84,7 +84,7 @@ class Timer:
         """Cancel the call. Does nothing if it has already run or been cancelled."""
     @property
     def active(self) -> bool:
-        """Whether the call is still pending."""
+        """Whether the timer is still scheduled, that is, it has neither fired nor been cancelled."""
 
 @disjoint_base
 class Transport:
@@ -144,7 +144,8 @@ class Connection:
     def write(self, data: Buffer) -> WriteState:
         """Send a copy of `data`, which may be any contiguous buffer, and return a WriteState.
 
-        Nothing is written if the result is FULL or CLOSED. The queue holds at most `high` bytes plus one write.
+        Nothing is written if the result is FULL or CLOSED. FULL means that the output queue has already reached its
+        high watermark (the constructor's `high`), so the queue exceeds that size by at most one write.
         """
     def pause_reading(self) -> None:
         """Stop reading from the socket until `resume_reading` is called. Pausing applies back-pressure to the peer."""
@@ -208,8 +209,8 @@ def connection_limit(*, proxied: bool = False) -> int:
     """
 
 def descriptor_share() -> int:
-    """Return the unit in which file descriptors are reserved: 1/16 of the open file limit, but at most 1,024.
+    """Return the number of file descriptors in one reserved share: 1/16 of the open file limit, but at most 1,024.
 
-    Servers reject new clients as needed to keep four such units available for storage, logs, admin ports, cluster peers
-    and upstream connections.
+    Servers reject new clients as needed to keep four times this many descriptors available for storage, logs, admin
+    ports, cluster peers and upstream connections.
     """

@@ -175,7 +175,7 @@ cdef class Timer:
 
     @property
     def active(self):
-        """Whether the call is still pending."""
+        """Whether the timer is still scheduled, that is, it has neither fired nor been cancelled."""
         return bool(fc_timer_armed(&self.box.timer))
 
 
@@ -255,7 +255,8 @@ cdef class Connection:
     def write(self, data):
         """Send a copy of `data`, which may be any contiguous buffer, and return a WriteState.
 
-        Nothing is written if the result is FULL or CLOSED. The queue holds at most `high` bytes plus one write.
+        Nothing is written if the result is FULL or CLOSED. FULL means that the output queue has already reached its
+        high watermark (the constructor's `high`), so the queue exceeds that size by at most one write.
         """
         cdef const unsigned char[::1] view = data
         cdef size_t n = view.shape[0]
@@ -598,10 +599,10 @@ def connection_limit(*, proxied=False):
 
 
 def descriptor_share():
-    """Return the unit in which file descriptors are reserved: 1/16 of the open file limit, but at most 1,024.
+    """Return the number of file descriptors in one reserved share: 1/16 of the open file limit, but at most 1,024.
 
-    Servers reject new clients as needed to keep four such units available for storage, logs, admin ports, cluster peers
-    and upstream connections.
+    Servers reject new clients as needed to keep four times this many descriptors available for storage, logs, admin
+    ports, cluster peers and upstream connections.
     """
     return fc_fd_share()
 

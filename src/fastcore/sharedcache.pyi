@@ -180,7 +180,8 @@ class SharedCache:
             stale: Seconds after `ttl` for which `find` still returns the entry. None means forever.
             flags: An unsigned 32-bit integer, returned by `find`.
             meta: Arbitrary bytes, returned by `find`.
-            stamp: The result of calling `stamp(tags)` before reading the source data. Replaces `tags`.
+            stamp: A token from `stamp(tags)`, taken before computing the value and passed instead of `tags`. If one of
+                those tags has been invalidated since then, the new entry is invalidated too.
 
         Returns:
             Whether the value was stored. False if the shard's lock timed out, unfinished writes occupy all the space,
@@ -233,7 +234,8 @@ class SharedCache:
 
         Returns:
             True if the caller should store a new value within `lease` seconds. False if the value is fresh or another
-            caller holds the lease. A lock timeout returns True, since duplicate work is better than none.
+            caller holds the lease. The result is also True if the cache's lock timed out, since computing the value
+            twice is better than not computing it.
         """
     def writer(
         self,

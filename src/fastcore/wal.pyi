@@ -204,7 +204,7 @@ class Log:
         """The position up to which all records are synced to disk."""
     @property
     def end(self) -> int:
-        """The position of the last record."""
+        """The position of the last appended record, which may not be synced to disk yet."""
     @property
     def error(self) -> LogError | None:
         """The LogError that permanently failed the log, or None if the log is healthy."""

@@ -614,7 +614,7 @@ cdef class Log:
 
     @property
     def end(self):
-        """The position of the last record."""
+        """The position of the last appended record, which may not be synced to disk yet."""
         return fc_wal_end(self.core.use())
 
     @property

@@ -86,13 +86,16 @@ class Metrics:
     def region(self) -> Region: ...
     @property
     def series_max(self) -> int:
-        """The maximum number of series."""
+        """The maximum number of time series (combinations of metric name and labels) that the registry can hold."""
     @property
     def slots_max(self) -> int:
         """The maximum number of live processes that can record values."""
     @property
     def series_count(self) -> int:
-        """The number of time series defined so far, excluding the automatic `{overflow="true"}` series."""
+        """The number of time series defined so far.
+
+        This excludes the `{overflow="true"}` series, which collect the label combinations beyond `series_max`.
+        """
     @property
     def slot(self) -> int | None:
         """The index of this process's own set of metric values in shared memory, or None if it has not claimed one."""
@@ -184,7 +187,7 @@ class Histogram(Instrument):
         """Record `value`, given in the histogram's unit, `times` times.
 
         Raises:
-            ValueError: `value` is negative, NaN, or at least 2**53 in the stored unit.
+            ValueError: `value` is negative, NaN, or at least 2**53 (2**53 microseconds if the unit is seconds).
         """
     @property
     def value(self) -> HistogramValue:

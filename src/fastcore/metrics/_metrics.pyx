@@ -225,7 +225,7 @@ cdef class Metrics:
 
     @property
     def series_max(self) -> int:
-        """The maximum number of series."""
+        """The maximum number of time series (combinations of metric name and labels) that the registry can hold."""
         return self.m.limits.series
 
     @property
@@ -235,7 +235,10 @@ cdef class Metrics:
 
     @property
     def series_count(self) -> int:
-        """The number of time series defined so far, excluding the automatic `{overflow="true"}` series."""
+        """The number of time series defined so far.
+
+        This excludes the `{overflow="true"}` series, which collect the label combinations beyond `series_max`.
+        """
         return fc_metrics_series_count(&self.m)
 
     @property
@@ -419,7 +422,7 @@ cdef class Histogram(Instrument):
         """Record `value`, given in the histogram's unit, `times` times.
 
         Raises:
-            ValueError: `value` is negative, NaN, or at least 2**53 in the stored unit.
+            ValueError: `value` is negative, NaN, or at least 2**53 (2**53 microseconds if the unit is seconds).
         """
         cdef double units = value * self.scale + 0.5
         if not (value >= 0 and units < 9007199254740992.0):

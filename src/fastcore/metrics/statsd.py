@@ -57,7 +57,7 @@ def lines(
     Unchanged counters and histograms are omitted; gauges are always included. New series start from 0.
 
     Returns:
-        The lines, and the number of lines dropped because of `lines_max`.
+        The first `lines_max` lines, and the number of further lines that were dropped.
     """
     before = {
         (family.name, tuple(sample.labels.items())): sample.value for family in earlier for sample in family.samples

@@ -42,7 +42,7 @@ class CachePolicy:
         store_cookies: Allow storing responses with Set-Cookie.
         ignore_cookies: Use responses without an explicit lifetime even for requests with cookies.
         collapse: Collapse concurrent misses into one upstream request.
-        wait: Maximum wait of a collapsed request.
+        wait: With `collapse`, how long a request waits for another one to fetch the same response.
         item_max: Maximum body size in bytes.
     """
 
@@ -65,7 +65,7 @@ class Part:
     """One part of the template for a header or query parameter value: literal text, or a value from the request.
 
     Attributes:
-        kind: The source of the value, as a key of VALUE_PARTS.
+        kind: The source of the value, such as "literal", "header" or "client.ip". VALUE_PARTS lists all kinds.
         text: The literal text, or the name of the header, cookie, parameter or claim to look up.
     """
 
@@ -74,12 +74,12 @@ class Part:
 
 @dataclass(frozen=True)
 class Edit:
-    """A transform of the headers or query parameters with a given name.
+    """A change that the proxy makes to the header or query parameter called `name`.
 
     Attributes:
-        kind: "remove", "rename", "set", "add" or "default".
+        kind: "remove", "rename", "set" (replace all values), "add" (append a value) or "default" (set if absent).
         value: Template of the value, or of the new name for "rename".
-        secure_only: Apply the transform only over TLS.
+        secure_only: Apply the change only over TLS.
     """
 
     kind: str
@@ -146,16 +146,19 @@ class Parameter:
 
 @dataclass(frozen=True)
 class Tail:
-    """Part of a rewritten path: the request path, with `prefix` removed if it matches whole leading segments."""
+    """Inserts the original request path into a rewritten path, after removing `prefix` from its start.
+
+    Only whole segments are removed: the prefix "/api" turns "/api/users" into "/users", but leaves "/apis" unchanged.
+    """
 
     prefix: str
 
 @dataclass(frozen=True)
 class Credential:
-    """The location of a credential in a request, and the provider that verifies it.
+    """Specifies where a request carries a credential, and which auth provider (such as a JWT verifier) checks it.
 
     Attributes:
-        id: The provider's ID, as returned by `Authenticator.take`.
+        id: A number that identifies the provider. `Authenticator.take` returns it with each credential to verify.
         fingerprint: A 16-byte hash of all settings that affect the auth result.
         source: "bearer", "header", "query" or "certificate".
         name: Name of the header or query parameter.
@@ -187,10 +190,10 @@ class RouteAuth:
 def pack_auth_result(
     reason: str, *, expires: float = 0, scopes: int = 0, subject: bytes = b"", fields: bytes = b""
 ) -> bytes:
-    """Serialize an auth result for the auth cache.
+    """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 
     Args:
-        reason: One of REASONS.
+        reason: "ok", or the reason for rejecting the credential, such as "expired". See REASONS.
         expires: Expiry as Unix time in seconds.
         scopes: Bitmask of the granted scopes.
         subject: The authenticated user.
@@ -230,7 +233,9 @@ class Authenticator:
         queued.
         """
     def complete(self, key: bytes, result: bytes) -> bool:
-        """Deliver an auth result to the requests that wait for `key`. They resume in the next loop iteration.
+        """Report the result of verifying a credential. The requests that sent it resume in the next loop iteration.
+
+        `key` is the credential's cache key from `take`, and `result` is built with `pack_auth_result`.
 
         Returns:
             False if no verification of `key` is in progress.
@@ -244,7 +249,7 @@ class Split:
     """Weighted traffic splitting for a route.
 
     Attributes:
-        shares: (weight, route) pairs. Each route has an upstream and the same name as the parent route.
+        shares: (weight, route) pairs. Give each route an upstream and the name of the route being split.
         on: The sticky key: ("random",), ("client_ip",), ("user",), ("header", name), ("cookie", name) or ("query",
             name). Requests with the same key take the same branch while the weights are unchanged. Requests without a
             key are assigned randomly.
@@ -275,10 +280,10 @@ class Compression:
 
 @dataclass(frozen=True)
 class Mirror:
-    """Request mirroring for a route. The mirror's responses are discarded.
+    """Settings for sending copies of a route's requests to a second upstream, whose responses are discarded.
 
     Attributes:
-        route: Route for the mirrored requests. It has an upstream and the same name as the parent route.
+        route: The Route that forwards the copies. Give it an upstream and the name of the route being mirrored.
         percent: Percentage of requests to mirror.
         max_concurrent: Maximum mirrored requests in flight per process. Further requests are not mirrored.
     """
@@ -340,14 +345,14 @@ class Route:
 
 @dataclass(frozen=True)
 class RouteHooks:
-    """The hooks of a route.
+    """Selects a route's hooks: Python functions that inspect or change requests and responses in transit.
 
     Attributes:
         request: ID of the request hook, or None.
         response: ID of the response hook, or None.
-        request_body: Maximum request body to buffer for the hook, in bytes. With 0, the hook sees only the head.
+        request_body: Maximum request body to buffer for the hook, in bytes. With 0, the hook sees no body.
         response_body: The same limit for response bodies.
-        fail_open: Forward the message unchanged if the hook fails.
+        fail_open: Forward the request or response unchanged if the hook fails.
     """
 
     request: int | None = None
@@ -364,7 +369,7 @@ class HookCall:
     failed.
     """
     def proceed(self) -> None:
-        """Forward the message unchanged."""
+        """Let the proxy forward the request or response unchanged."""
     def change(self, head: bytes, body: bytes = b"") -> None:
         """Forward the request or response with new headers and, if its body was buffered, a new body.
 
@@ -389,10 +394,10 @@ class HookCall:
         """Whether the message that waits for the hook is a response (True) or a request (False)."""
     @property
     def head(self) -> bytes:
-        """The start line and headers of the message."""
+        """The start line and headers of the HTTP request or response, as bytes."""
     @property
     def body(self) -> bytes | None:
-        """The buffered body, or None if the hook receives only the head."""
+        """The body of the request or response, or None if the proxy did not buffer it for the hook."""
     @property
     def client(self) -> str:
         """The client's IP address, taking trusted proxies into account."""
@@ -477,15 +482,15 @@ class Upstream:
         """Return the upstream's health state as a dict, which is empty if health is not tracked.
 
         The counters are per worker: `opened` (times that the circuit breaker opened), `stopped` (requests that it
-        rejected) and `denied` (retries over the retry budget). If those features are enabled, `breaker` is the
-        breaker's state and `checker_pid` is the worker that runs the health checks.
+        rejected) and `denied` (retries over the retry budget). If the upstream has a circuit breaker, `breaker` is its
+        state. If it has active health checks, `checker_pid` is the PID of the worker that runs them.
         """
     def touch(self) -> None:
         """Keep this upstream's health state in shared memory from expiring. Call this at least every 30 seconds."""
     def acquire_check_lease(self) -> bool:
         """Acquire or renew the lease for running active health checks, and return whether this worker holds it."""
     def release_check_lease(self) -> None:
-        """Release the health check lease, so that another worker can take over."""
+        """Give up this worker's exclusive right to run the upstream's health checks, so that another can take over."""
     def record_check(self, address: str, passed: bool) -> str | None:
         """Record a health check result for the endpoint labelled `address`.
 
@@ -590,7 +595,10 @@ class Proxy:
     def use_region(self, region: Region) -> None:
         """Share the health state of subsequently created upstreams with the other processes that use `region`."""
     def use_quotas(self, queue: QuotaQueue) -> None:
-        """Set the queue in which requests wait for distributed rate limits. Call this before `set_routes`."""
+        """Set the queue in which requests wait while their rate limit quota is fetched from Redis.
+
+        Call this before `set_routes`.
+        """
     def use_metrics(self, metrics: Metrics, prefix: str) -> None:
         """Record metrics with names that begin with `prefix`. Call this in the serving process, before `set_routes`."""
     authenticator: Authenticator | None
@@ -603,7 +611,8 @@ class Proxy:
 
         Args:
             kind: "url", "prefix" or "tag".
-            text: An absolute URL, one that ends with "/", or comma-separated Cache-Tag values.
+            text: For "url", an absolute URL. For "prefix", an absolute URL that ends with "/". For "tag",
+                comma-separated values of the Cache-Tag response header.
             soft: Mark the responses stale instead of removing them.
 
         Raises:
@@ -631,7 +640,8 @@ class Proxy:
     ) -> None:
         """Activate a new route table.
 
-        Requests in flight finish on the old table. The first `sweep` after that frees it and its unused upstreams.
+        Requests in flight finish on the old table. Once they have finished, calling `sweep` frees the old table and any
+        upstreams that are no longer used.
 
         Args:
             router: Maps each request to an index into `routes`.
@@ -661,11 +671,15 @@ class Proxy:
     def reopen_log(self) -> None:
         """Reopen the access log after rotation. On failure, raise OSError and keep using the old file."""
     def close_log(self) -> None:
-        """Flush and close the access log. Waits up to five seconds for the flush, or one second if no write
-        succeeds.
+        """Flush and close the access log.
+
+        Waits up to five seconds for buffered lines to be written, but gives up after one second without progress.
         """
     def log_stats(self) -> dict[str, int] | None:
-        """Return the counts of accepted and dropped lines and the last write's errno, or None if no log is open."""
+        """Return access log statistics, or None if no log is open.
+
+        They include the numbers of lines accepted and dropped, and the errno of the last write.
+        """
     def drain(self) -> None:
         """Begin a graceful shutdown: stop accepting connections, add `Connection: close` to responses, and close idle
         connections after `drain_idle` seconds.

@@ -158,7 +158,10 @@ class Parameter:
 
 @dataclass(frozen=True)
 class Tail:
-    """Part of a rewritten path: the request path, with `prefix` removed if it matches whole leading segments."""
+    """Inserts the original request path into a rewritten path, after removing `prefix` from its start.
+
+    Only whole segments are removed: the prefix "/api" turns "/api/users" into "/users", but leaves "/apis" unchanged.
+    """
 
     prefix: str
 
@@ -183,7 +186,7 @@ class Split:
     """Weighted traffic splitting for a route.
 
     Attributes:
-        shares: (weight, route) pairs. Each route has an upstream and the same name as the parent route.
+        shares: (weight, route) pairs. Give each route an upstream and the name of the route being split.
         on: The sticky key: ("random",), ("client_ip",), ("user",), ("header", name), ("cookie", name) or ("query",
             name). Requests with the same key take the same branch while the weights are unchanged. Requests without a
             key are assigned randomly.
@@ -216,10 +219,10 @@ class Compression:
 
 @dataclass(frozen=True)
 class Mirror:
-    """Request mirroring for a route. The mirror's responses are discarded.
+    """Settings for sending copies of a route's requests to a second upstream, whose responses are discarded.
 
     Attributes:
-        route: Route for the mirrored requests. It has an upstream and the same name as the parent route.
+        route: The Route that forwards the copies. Give it an upstream and the name of the route being mirrored.
         percent: Percentage of requests to mirror.
         max_concurrent: Maximum mirrored requests in flight per process. Further requests are not mirrored.
     """
@@ -521,7 +524,10 @@ cdef class Proxy:
             hooks.owned.hooks.calls = &self.handle.metrics.row[self.handle.metrics.cell[<int>FC_CELL_HOOKS]]
 
     def use_quotas(self, QuotaQueue queue not None):
-        """Set the queue in which requests wait for distributed rate limits. Call this before `set_routes`."""
+        """Set the queue in which requests wait while their rate limit quota is fetched from Redis.
+
+        Call this before `set_routes`.
+        """
         self.quotas = queue
         self.handle.quotas = &queue.owned.queue
 
@@ -593,7 +599,8 @@ cdef class Proxy:
 
         Args:
             kind: "url", "prefix" or "tag".
-            text: An absolute URL, one that ends with "/", or comma-separated Cache-Tag values.
+            text: For "url", an absolute URL. For "prefix", an absolute URL that ends with "/". For "tag",
+                comma-separated values of the Cache-Tag response header.
             soft: Mark the responses stale instead of removing them.
 
         Raises:
@@ -628,7 +635,8 @@ cdef class Proxy:
                    maybe_yield=None):
         """Activate a new route table.
 
-        Requests in flight finish on the old table. The first `sweep` after that frees it and its unused upstreams.
+        Requests in flight finish on the old table. Once they have finished, calling `sweep` frees the old table and any
+        upstreams that are no longer used.
 
         Args:
             router: Maps each request to an index into `routes`.
@@ -715,8 +723,9 @@ cdef class Proxy:
                 raise OSError(-rc, os.strerror(-rc))
 
     def close_log(self):
-        """Flush and close the access log. Waits up to five seconds for the flush, or one second if no write
-        succeeds.
+        """Flush and close the access log.
+
+        Waits up to five seconds for buffered lines to be written, but gives up after one second without progress.
         """
         cdef fc_logfile *log = self.handle.log
         self.handle.log = NULL
@@ -724,7 +733,10 @@ cdef class Proxy:
             fc_logfile_close(log)
 
     def log_stats(self):
-        """Return the counts of accepted and dropped lines and the last write's errno, or None if no log is open."""
+        """Return access log statistics, or None if no log is open.
+
+        They include the numbers of lines accepted and dropped, and the errno of the last write.
+        """
         cdef fc_logfile_stats s
         if self.handle.log is NULL:
             return None

@@ -12,10 +12,10 @@ SOURCES = {
 
 @dataclass(frozen=True)
 class Credential:
-    """The location of a credential in a request, and the provider that verifies it.
+    """Specifies where a request carries a credential, and which auth provider (such as a JWT verifier) checks it.
 
     Attributes:
-        id: The provider's ID, as returned by `Authenticator.take`.
+        id: A number that identifies the provider. `Authenticator.take` returns it with each credential to verify.
         fingerprint: A 16-byte hash of all settings that affect the auth result.
         source: "bearer", "header", "query" or "certificate".
         name: Name of the header or query parameter.
@@ -47,10 +47,10 @@ class RouteAuth:
 
 
 def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fields=b""):
-    """Serialize an auth result for the auth cache.
+    """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 
     Args:
-        reason: One of REASONS.
+        reason: "ok", or the reason for rejecting the credential, such as "expired". See REASONS.
         expires: Expiry as Unix time in seconds.
         scopes: Bitmask of the granted scopes.
         subject: The authenticated user.
@@ -145,7 +145,9 @@ cdef class Authenticator:
         return provider, (<const char *>key)[:FC_AUTH_KEY_BYTES], credential.p[:credential.n]
 
     def complete(self, bytes key, bytes result):
-        """Deliver an auth result to the requests that wait for `key`. They resume in the next loop iteration.
+        """Report the result of verifying a credential. The requests that sent it resume in the next loop iteration.
+
+        `key` is the credential's cache key from `take`, and `result` is built with `pack_auth_result`.
 
         Returns:
             False if no verification of `key` is in progress.

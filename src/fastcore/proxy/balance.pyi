@@ -37,12 +37,16 @@ class Balancer:
         """Select a target and return its index, or None if none is available.
 
         Args:
+            key_hash: Hash of the request's key, such as its client IP. Only consistent hashing uses it.
             available: Bitmask in which bit i is set if target i may be selected. None allows all targets.
         """
     def started(self, target: int) -> None:
         """Record that a request was sent to `target`."""
     def finished(self, target: int, *, now_ns: int = 0, latency_ns: int = 0, failed: bool = False) -> None:
-        """Record the end of a request. `latency_ns` is the time to the first response byte or to the failure."""
+        """Record that a request to the target with index `target` has ended.
+
+        `latency_ns` is the time that the request took to receive its first response byte, or to fail.
+        """
     def active(self, target: int) -> int:
         """Return the number of requests in flight to `target`."""
     def latency_ns(self, target: int, *, now_ns: int = 0) -> float:

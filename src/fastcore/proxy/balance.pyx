@@ -89,6 +89,7 @@ cdef class Balancer:
         """Select a target and return its index, or None if none is available.
 
         Args:
+            key_hash: Hash of the request's key, such as its client IP. Only consistent hashing uses it.
             available: Bitmask in which bit i is set if target i may be selected. None allows all targets.
         """
         cdef uint64_t[FC_BALANCE_WORDS_MAX] words
@@ -107,7 +108,10 @@ cdef class Balancer:
         fc_balancer_started(self.balancer, target)
 
     def finished(self, target, *, uint64_t now_ns=0, uint64_t latency_ns=0, bint failed=False):
-        """Record the end of a request. `latency_ns` is the time to the first response byte or to the failure."""
+        """Record that a request to the target with index `target` has ended.
+
+        `latency_ns` is the time that the request took to receive its first response byte, or to fail.
+        """
         self.check(target)
         fc_balancer_finished(self.balancer, target, now_ns, latency_ns, failed)
 

@@ -16,7 +16,7 @@ class CachePolicy:
         store_cookies: Allow storing responses with Set-Cookie.
         ignore_cookies: Use responses without an explicit lifetime even for requests with cookies.
         collapse: Collapse concurrent misses into one upstream request.
-        wait: Maximum wait of a collapsed request.
+        wait: With `collapse`, how long a request waits for another one to fetch the same response.
         item_max: Maximum body size in bytes.
     """
 

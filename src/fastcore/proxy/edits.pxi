@@ -17,7 +17,7 @@ class Part:
     """One part of the template for a header or query parameter value: literal text, or a value from the request.
 
     Attributes:
-        kind: The source of the value, as a key of VALUE_PARTS.
+        kind: The source of the value, such as "literal", "header" or "client.ip". VALUE_PARTS lists all kinds.
         text: The literal text, or the name of the header, cookie, parameter or claim to look up.
     """
 
@@ -27,12 +27,12 @@ class Part:
 
 @dataclass(frozen=True)
 class Edit:
-    """A transform of the headers or query parameters with a given name.
+    """A change that the proxy makes to the header or query parameter called `name`.
 
     Attributes:
-        kind: "remove", "rename", "set", "add" or "default".
+        kind: "remove", "rename", "set" (replace all values), "add" (append a value) or "default" (set if absent).
         value: Template of the value, or of the new name for "rename".
-        secure_only: Apply the transform only over TLS.
+        secure_only: Apply the change only over TLS.
     """
 
     kind: str

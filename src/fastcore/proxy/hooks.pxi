@@ -1,16 +1,16 @@
-# The queue through which the proxy passes messages to user-defined hooks. The queue's consumer runs the hooks and
-# enforces their timeouts.
+# The queue through which the proxy passes HTTP requests and responses to user-defined hooks. The queue's consumer runs
+# the hooks and enforces their timeouts.
 
 @dataclass(frozen=True)
 class RouteHooks:
-    """The hooks of a route.
+    """Selects a route's hooks: Python functions that inspect or change requests and responses in transit.
 
     Attributes:
         request: ID of the request hook, or None.
         response: ID of the response hook, or None.
-        request_body: Maximum request body to buffer for the hook, in bytes. With 0, the hook sees only the head.
+        request_body: Maximum request body to buffer for the hook, in bytes. With 0, the hook sees no body.
         response_body: The same limit for response bodies.
-        fail_open: Forward the message unchanged if the hook fails.
+        fail_open: Forward the request or response unchanged if the hook fails.
     """
 
     request: int | None = None
@@ -63,7 +63,7 @@ cdef class HookCall:
         return 0
 
     def proceed(self):
-        """Forward the message unchanged."""
+        """Let the proxy forward the request or response unchanged."""
         self._complete(FC_HOOK_UNCHANGED, b"", b"")
 
     def change(self, bytes head, bytes body=b""):
@@ -110,12 +110,12 @@ cdef class HookCall:
 
     @property
     def head(self):
-        """The start line and headers of the message."""
+        """The start line and headers of the HTTP request or response, as bytes."""
         return _buffer_bytes(&self.waiting().head)
 
     @property
     def body(self):
-        """The buffered body, or None if the hook receives only the head."""
+        """The body of the request or response, or None if the proxy did not buffer it for the hook."""
         cdef fc_hook_call *call = self.waiting()
         return _buffer_bytes(&call.body) if call.has_body else None
 

@@ -163,8 +163,8 @@ cdef class Limits:
     cdef bint has_shared
     cdef fc_inflight inflight
     cdef fc_limit *limits
-    cdef dict indexes          # Maps a name to its index in `limits`.
-    cdef dict routes           # Maps a tuple of names to the address of its fc_route_limits.
+    cdef dict indexes          # Maps a limit's name to its index in `limits`.
+    cdef dict routes           # Maps a route's tuple of limit names to the address of its fc_route_limits.
     cdef list references
     cdef uint32_t pinned
     cdef readonly tuple specs

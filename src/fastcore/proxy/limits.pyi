@@ -43,19 +43,22 @@ OUTCOMES: tuple[str, ...]
 class Limit:
     """A rate limit, or a concurrency limit if `max_concurrent` is set.
 
+    Requests are counted separately for each key, such as a client IP. Each request uses `cost` units of a rate limit.
+
     Attributes:
         rate: Units allowed per `period` seconds.
         burst: Maximum units in a burst. 0 means the same as `rate`.
         max_concurrent: Maximum number of requests in flight.
-        by: Sources of the key; see SOURCES. If empty, all requests share one key.
+        by: Request attributes that make up the key, such as "ip" or "header:X-Api-Key". If empty, all requests share
+            one key.
         ipv4_prefix: Leading bits of an IPv4 address that are part of the key.
         ipv6_prefix: Leading bits of an IPv6 address that are part of the key.
         cost: Units charged per request.
         dry_run: Count violations without rejecting requests.
         send_headers: Add the RateLimit headers to the responses of admitted requests too.
-        on_table_full: Whether to "admit" or "refuse" a new key when the table is full.
-        shared: Distribute the limit across machines; see QuotaQueue.
-        lease: Maximum seconds for which a machine may hold units of a distributed limit.
+        on_table_full: Whether to "admit" or "refuse" a new key when no more keys can be tracked.
+        shared: Distribute the limit across machines through Redis; see QuotaQueue.
+        lease: Maximum seconds for which a machine may use units that it has reserved from Redis in advance.
         on_redis_error: Policy while Redis is unreachable: "local" (count per machine), "admit" or "refuse".
     """
 
@@ -78,22 +81,23 @@ class Limit:
     def scope(self) -> str:
         """Return a string, built from the limit's name and settings, that identifies its usage counters.
 
-        It omits the value of `max_concurrent`, so requests in flight stay counted when that value changes.
+        Changing the rate, burst or key therefore starts new counters. The value of `max_concurrent` is left out, so
+        that requests in flight stay counted when a reload changes it.
         """
     def quota_and_lease(self) -> tuple[Quota, int]:
-        """Return (quota to enforce, lease duration in nanoseconds).
+        """Return the rate and burst to enforce, as a Quota, and the lease duration in nanoseconds.
 
-        For a distributed limit, each machine reserves quota from Redis in advance and may spend it until the lease
-        ends. Spending it late could exceed the configured burst, so the returned burst is reduced by the quota that
-        accrues during one lease, at most by half.
+        The lease is how long a machine may use quota that it has reserved from Redis in advance. Meanwhile the quota in
+        Redis refills, so clients could exceed the configured burst. To prevent that, the returned burst is reduced by
+        the amount that refills during one lease. The lease is shortened if necessary to keep half of the burst.
 
-        The lease is 0 if the limit is not distributed, or if a lease would be under 5 ms or leave too small a burst for
-        one request. A distributed limit then queries Redis for every request.
+        A lease of 0 means that nothing is reserved in advance. That happens if the limit is not distributed, if the
+        lease would be under 5 ms, or if the reduced burst would be too small for one request.
         """
     def shared_name(self) -> str:
         """Return the limit's name in Redis. It includes a hash of the settings, so changing them resets the usage."""
     def policy(self) -> str:
-        """Return this limit's item in the RateLimit-Policy header."""
+        """Return the text that describes this limit's name and quota in the RateLimit-Policy response header."""
 
 @final
 class QuotaRequest:
@@ -123,17 +127,17 @@ class QuotaRequest:
     waiting: int
 
     def grant(self, units: int, until: int, debt: int) -> bool:
-        """Allow this machine to use `units` of the key's quota, which were obtained from Redis.
+        """Record that Redis granted this machine `units` of quota for the rate limit key `self.key`.
 
         Args:
             until: The `time.monotonic_ns` value at which unused units expire.
             debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
 
         Returns:
-            False if the table of granted units is full.
+            Whether the grant was recorded. False means that the shared memory table of grants is full.
         """
     def refuse(self, until: int, debt: int) -> None:
-        """Reject the key's requests on this machine, because its quota in Redis is exhausted.
+        """Make this machine reject HTTP requests with the rate limit key `self.key`, whose quota is exhausted.
 
         Args:
             until: The `time.monotonic_ns` value at which the rejection ends.
@@ -150,7 +154,7 @@ class Batch:
     requests: list[QuotaRequest]
 
     def done(self) -> None:
-        """Resume the waiting HTTP requests, which then check their limits again."""
+        """Resume this batch's HTTP requests, which were waiting for quota from Redis. Each checks its limits again."""
 
 @final
 class QuotaQueue:
@@ -174,17 +178,22 @@ class QuotaQueue:
         capacity: int = ...,
     ) -> None: ...
     def take(self) -> Batch:
-        """Dequeue all HTTP requests that wait for rate limit quota from Redis, as a Batch that may be empty."""
+        """Dequeue all HTTP requests that are waiting for rate limit quota from Redis.
+
+        Returns a Batch whose `requests` list the quota to fetch, if any. Call its `done` method afterwards to resume
+        the HTTP requests.
+        """
     def mark_unreachable(self, epoch: int) -> bool:
         """Mark Redis as unreachable for all processes, and return whether this changed the state.
 
-        `epoch` is the value of `self.epoch` before the failed Redis call. If that has changed since, nothing happens.
+        Pass the value that `self.epoch`, the count of reachability changes, had before the failed Redis call. If
+        another change has been recorded since then, this report is outdated and is ignored.
         """
     def mark_reachable(self, epoch: int) -> bool:
         """Mark Redis as reachable for all processes, and return whether this changed the state.
 
-        `epoch` is the value of `self.epoch` before the successful Redis call. If that has changed since, nothing
-        happens.
+        Pass the value that `self.epoch`, the count of reachability changes, had before the successful Redis call. If
+        another change has been recorded since then, this report is outdated and is ignored.
         """
     @property
     def unreachable(self) -> bool:
@@ -193,11 +202,14 @@ class QuotaQueue:
     def epoch(self) -> int:
         """A counter that increases whenever Redis is marked as reachable or unreachable.
 
-        Quota that was requested from Redis under an earlier value must not be granted.
+        Read it before and after a Redis call. If it has changed, discard the reply, which may be out of date.
         """
     @property
     def waiting(self) -> int:
-        """The number of HTTP requests that wait for quota, either in the queue or in a Batch that is not yet done."""
+        """The number of HTTP requests that are paused until their rate limit quota arrives from Redis.
+
+        This includes requests that have been dequeued with `take` but not resumed yet.
+        """
 
 @final
 class Limits:
@@ -232,27 +244,32 @@ class Limits:
             is not distributed.
         """
     def reset(self, name: str, values: Mapping[str, str]) -> bool:
-        """Reset the usage of one rate limit key on this machine, and return whether it had any.
+        """Reset one key of the rate limit `name` on this machine, and return whether the key had used any quota.
 
         Args:
-            values: Key values by source, such as {"ip": "192.0.2.7"}. An omitted source is treated as absent from the
-                request.
+            values: The request attributes that make up the key, such as {"ip": "192.0.2.7"}. An omitted attribute is
+                treated as absent from the request.
 
         Raises:
             KeyError: The limit does not exist.
-            ValueError: A source is not part of the key, the IP address is invalid, or the limit is a concurrency limit.
+            ValueError: An attribute is not in `Limit.by`, the IP address is invalid, or the limit is a concurrency
+                limit.
         """
     @property
     def capacity(self) -> int:
         """The maximum number of rate limit keys that the shared table can track at once."""
     def table(self) -> dict[str, int]:
-        """Return usage statistics of the shared limit tables.
+        """Return usage statistics of the shared memory tables that track rate and concurrency limits.
 
-        `capacity` and `live` are the maximum and current numbers of tracked keys. `in_flight` counts held concurrency
-        permits. `full` counts this process's requests that found no free table entry.
+        `capacity` and `live` are the maximum and current numbers of rate limit keys, such as client IPs. `in_flight`
+        counts the concurrency limit slots that requests currently occupy. `full` counts this process's requests that
+        found no free table entry.
         """
     @property
     def full(self) -> int:
-        """The number of requests in this process whose key could not be tracked because a limit table was full."""
+        """The number of this process's requests that a rate or concurrency limit could not count.
+
+        That happens when the limit's table in shared memory has no free entry for the request.
+        """
     def reclaim(self) -> int:
-        """Release the concurrency permits held by dead processes, and return their number."""
+        """Free the concurrency limit slots that dead processes still occupy, and return the number of slots freed."""

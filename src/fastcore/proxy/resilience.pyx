@@ -200,8 +200,8 @@ cdef dict target_view(const fc_health_settings *s, const fc_health_cell *cell, u
 cdef dict upstream_view(const fc_upstream_health *h, uint64_t now_ms):
     """Return this worker's circuit breaker and retry counters for an upstream, as a dict.
 
-    If those features are enabled, `breaker` is the breaker's state and `checker_pid` is the worker that runs the health
-    checks.
+    If the upstream has a circuit breaker, `breaker` is its state. If it has active health checks, `checker_pid` is the
+    PID of the worker that runs them.
     """
     view = {"opened": h.opened, "stopped": h.breaker_rejections, "denied": h.retries_denied}
     if fc_breaker_enabled(&h.settings.upstream_breaker):

@@ -39,7 +39,7 @@ class Match:
 
     Attributes:
         outcome: "found", "none" (404), "method" (405, see `allowed`), "bad path" (400, see `error`) or "ambiguous"
-            (400).
+            (400, because an upstream could interpret the request as belonging to another route).
         index: Index of the matched route.
         path: The path to forward.
         params: Undecoded path parameters by name. Unnamed regex groups are keyed by their number.
@@ -200,10 +200,11 @@ cdef class RouterBuilder:
             regex: A pattern or a compiled Regex.
             headers: Conditions by name: True (present), False (absent), str or bytes (equal), or a Regex (full match).
             query: Conditions on query parameters, in the same form as `headers`.
-            guards: Hashable values that name the route's protections. A request is "ambiguous" if an upstream could
-                interpret it as belonging to a route with a guard that the selected route lacks.
-            access_guards: Guards that can deny access. They are also checked for upstreams that ignore letter case or a
-                trailing slash.
+            guards: Hashable values that name the route's protections, such as authentication. They prevent bypasses: a
+                request that matches a route without one of these guards is rejected as "ambiguous" if an upstream could
+                interpret it as a request for this route.
+            access_guards: The guards that can deny access. For these, the check also assumes that an upstream may
+                ignore letter case or a trailing slash.
             forwards: False if the route's requests never reach an upstream.
             name: Name for error messages. Defaults to the index.
 
@@ -404,7 +405,7 @@ cdef class Router:
 
     @property
     def stats(self):
-        """A dict of the route table's sizes, such as `rules`, `nodes` and `bytes`.
+        """A dict of route table statistics, such as its match `rules`, path trie `nodes` and memory in `bytes`.
 
         `visits_worst` is the largest number of nodes, rules and regexes that matching one request can visit.
         """

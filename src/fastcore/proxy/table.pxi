@@ -97,7 +97,7 @@ cdef class _Table:
             branches[i].route = &targets[i]
             split.total += branches[i].weight
         if split.total == 0:
-            raise ValueError(f"route {route.name}: at least one split weight must be positive")
+            raise ValueError(f"route {route.name}: at least one traffic split branch must have a positive weight")
         split.shares = branches
         return split
 

@@ -97,7 +97,7 @@ cdef class Upstream:
                 memcpy(specs[i].label, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
                 text = endpoint.host_name().encode("ascii")
                 if PyBytes_GET_SIZE(text) > 255:
-                    raise ValueError(f"{self.name}: the host of {endpoint.name()} is longer than 255 bytes")
+                    raise ValueError(f"{self.name}: the Host header for {endpoint.name()} must be at most 255 bytes")
                 memcpy(specs[i].host, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
             self.reactor.sync_clock()
             rc = fc_upstream_set_endpoints(self.handle, specs, n)
@@ -146,8 +146,8 @@ cdef class Upstream:
         """Return the upstream's health state as a dict, which is empty if health is not tracked.
 
         The counters are per worker: `opened` (times that the circuit breaker opened), `stopped` (requests that it
-        rejected) and `denied` (retries over the retry budget). If those features are enabled, `breaker` is the
-        breaker's state and `checker_pid` is the worker that runs the health checks.
+        rejected) and `denied` (retries over the retry budget). If the upstream has a circuit breaker, `breaker` is its
+        state. If it has active health checks, `checker_pid` is the PID of the worker that runs them.
         """
         if self.handle.health is NULL:
             return {}
@@ -165,7 +165,7 @@ cdef class Upstream:
         return fc_health_acquire_leader(self.handle.health.cell, self.handle.health.pid, self.now_ms())
 
     def release_check_lease(self):
-        """Release the health check lease, so that another worker can take over."""
+        """Give up this worker's exclusive right to run the upstream's health checks, so that another can take over."""
         if self.handle.health is not NULL:
             fc_health_resign(self.handle.health.cell, self.handle.health.pid)
 

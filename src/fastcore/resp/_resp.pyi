@@ -66,10 +66,11 @@ class Reader:
         Input is ignored after a protocol error. Raises ValueError if the range lies outside `data`.
         """
     def gets(self, should_decode: bool = True, /) -> Any:
-        """Return the next reply, or the `notEnoughData` value if it is incomplete.
+        """Return the next reply, or the constructor's `notEnoughData` value if no complete reply is buffered.
 
-        An exception from `replyError`, from decoding or from an unhashable map key is raised once the reply is
-        complete. That reply is consumed, and the reader remains usable.
+        Converting a reply can fail, because a string cannot be decoded, a map key is unhashable or the `replyError`
+        callback raises. The exception is raised once the whole reply has arrived. That reply is consumed, and the
+        reader remains usable.
 
         Args:
             should_decode: If False, return this reply's strings as bytes even if an encoding is set.
@@ -82,9 +83,12 @@ class Reader:
     def len(self) -> int:
         """Return the number of buffered bytes that have not been parsed."""
     def setmaxbuf(self, maxbuf: int | None, /) -> None:
-        """Set the maximum size in bytes that an empty buffer retains. 0 means unlimited, and None restores 16,384."""
+        """Set how many bytes the input buffer may keep allocated for reuse after all its data has been parsed.
+
+        0 means unlimited, and None restores the default of 16,384.
+        """
     def getmaxbuf(self) -> int:
-        """Return the maximum size in bytes that an empty buffer retains. 0 means unlimited."""
+        """Return how many bytes the input buffer may keep allocated for reuse once it is empty. 0 means unlimited."""
     def set_encoding(self, encoding: str | None = None, errors: str | None = None) -> None:
         """Set the encoding and error handler for subsequent strings. With `encoding=None`, strings remain bytes."""
 

@@ -123,10 +123,11 @@ cdef class Reader:
 
     # --- output -----------------------------------------------------------------------------------------------------
     def gets(self, bint should_decode=True, /):
-        """Return the next reply, or the `notEnoughData` value if it is incomplete.
+        """Return the next reply, or the constructor's `notEnoughData` value if no complete reply is buffered.
 
-        An exception from `replyError`, from decoding or from an unhashable map key is raised once the reply is
-        complete. That reply is consumed, and the reader remains usable.
+        Converting a reply can fail, because a string cannot be decoded, a map key is unhashable or the `replyError`
+        callback raises. The exception is raised once the whole reply has arrived. That reply is consumed, and the
+        reader remains usable.
 
         Args:
             should_decode: If False, return this reply's strings as bytes even if an encoding is set.
@@ -191,7 +192,10 @@ cdef class Reader:
 
     # --- settings ---------------------------------------------------------------------------------------------------
     def setmaxbuf(self, maxbuf, /):
-        """Set the maximum size in bytes that an empty buffer retains. 0 means unlimited, and None restores 16,384."""
+        """Set how many bytes the input buffer may keep allocated for reuse after all its data has been parsed.
+
+        0 means unlimited, and None restores the default of 16,384.
+        """
         if maxbuf is None:
             maxbuf = MAXBUF
         if not 0 <= maxbuf < 2**63:
@@ -199,7 +203,7 @@ cdef class Reader:
         self.maxbuf = maxbuf
 
     def getmaxbuf(self):
-        """Return the maximum size in bytes that an empty buffer retains. 0 means unlimited."""
+        """Return how many bytes the input buffer may keep allocated for reuse once it is empty. 0 means unlimited."""
         return self.maxbuf
 
     def set_encoding(self, encoding=None, errors=None):

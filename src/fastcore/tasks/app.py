@@ -240,7 +240,10 @@ class App:
         return Handles(handle for _, handle in built)
 
     def send(self, job: Job) -> bool:
-        """Enqueue a job. Return True if it was created, or False if it is a duplicate. Raises RejectedError."""
+        """Enqueue a job. Return True if it was created, or False if a job with its id was already enqueued.
+
+        Raises RejectedError if the broker rejects the job.
+        """
         if not self._enqueue_middleware:
             return self._push(job)
         with self._run_middleware([job]):
@@ -255,8 +258,9 @@ class App:
             raise
 
     def send_many(self, jobs: Sequence[Job]) -> list[bool]:
-        """Enqueue jobs. Return, for each, True if it was created or False if it is a duplicate. Raises
-        BulkEnqueueError.
+        """Enqueue jobs in bulk. Raises BulkEnqueueError if the broker rejects any of them.
+
+        Returns one bool per job: True if it was created, or False if a job with its id was already enqueued.
         """
         with self._middleware_context(jobs):
             # Send only the first job with each job id, because the broker's reply is keyed by id and could not tell
@@ -282,8 +286,9 @@ class App:
         return created
 
     def send_with(self, connection: Any, jobs: Sequence[Job]) -> list[bool]:
-        """Enqueue jobs in a PostgreSQL connection's transaction. Return True per created job and False per
-        duplicate.
+        """Enqueue jobs in a PostgreSQL connection's transaction.
+
+        Returns one bool per job: True if it was created, or False if a job with its id was already enqueued.
         """
         with self._middleware_context(jobs), connection.cursor() as cursor:
             if (schema := self._known_schema() or transactional.fetch_schema(self.broker)) is None:
@@ -294,8 +299,9 @@ class App:
             return _check_pushed(jobs, cursor.fetchone())
 
     async def asend_with(self, connection: Any, jobs: Sequence[Job]) -> list[bool]:
-        """Enqueue jobs in a psycopg AsyncConnection's transaction. Return True per created job and False per
-        duplicate.
+        """Enqueue jobs in a psycopg AsyncConnection's transaction.
+
+        Returns one bool per job: True if it was created, or False if a job with its id was already enqueued.
         """
         with self._middleware_context(jobs):
             async with connection.cursor() as cursor:

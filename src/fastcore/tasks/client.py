@@ -166,7 +166,10 @@ class Client(Commands):
         self.close()
 
     def close(self) -> None:
-        """Close all connections. A blocked fetch raises UnavailableError; other calls reconnect."""
+        """Close the connections to the broker.
+
+        A `fetch` that is waiting for jobs raises UnavailableError. The client stays usable: the next call reconnects.
+        """
         with self._mutex:
             connection, self._connection = self._connection, None
             wait_clients, self._idle_wait_clients = self._idle_wait_clients, []

@@ -27,8 +27,8 @@ MSGPACK_INTEGERS = range(-(2**63), 2**64)
 class Codec(NamedTuple):
     """A pair of functions that convert job arguments or results to bytes and back, for example to encrypt them.
 
-    Before `encode` is called, objects of the types that fastcore supports are converted to JSON values with a type tag.
-    Objects of other types reach `encode` unchanged.
+    Before `encode` is called, objects of the types that fastcore supports are converted to JSON values that record the
+    original type. Objects of other types reach `encode` unchanged.
     """
 
     encode: Callable[[Any], bytes]
@@ -50,7 +50,11 @@ def _explain(error: Exception) -> str:
 
 
 class Encoder:
-    """Serializes one job's arguments or one result, adding type tags to values that the format cannot represent."""
+    """Serializes one job's arguments or one result.
+
+    An object that the format cannot represent, such as a set, is replaced by a type tag, which holds its type name and
+    state.
+    """
 
     def __init__(self, types: TypeRegistry, codec: Codec | None = None):
         self._types, self._codec = types, codec
@@ -58,8 +62,10 @@ class Encoder:
         self._has_secrets = False
 
     def encode(self, value: Any) -> Any:
-        """Return `value` in a form that JSON or the codec can represent, with type tags where needed. Raises
-        ValuePathError.
+        """Return `value` in a form that JSON or the codec can represent.
+
+        An object that the format lacks, such as a set, is replaced by its type name and state. Raises ValuePathError if
+        a part of `value` cannot be serialized.
         """
         try:
             return value if is_plain(value) else self._encode(value, 0)
@@ -167,7 +173,10 @@ class Decoder:
         self._saw_tags = False
 
     def decode(self, value: Any) -> tuple[Any, bool]:
-        """Rebuild the Python objects in a value produced by `Encoder`, and return (result, whether it had type tags).
+        """Rebuild the Python objects in a value produced by `Encoder`.
+
+        Returns (result, whether `value` contained type tags). A type tag stands in for an object that the format cannot
+        represent, such as a datetime in JSON.
 
         Raises ValuePathError if a part of the value cannot be decoded.
         """
@@ -178,7 +187,10 @@ class Decoder:
             raise ValuePathError("the value is nested too deeply to deserialize") from None
 
     def unpack(self, codec: str, text: str) -> Any:
-        """Decode Base64 `text` with the named codec. Pass the result to `decode` to resolve its type tags."""
+        """Deserialize Base64 `text` with the named codec, reversing `Encoder.pack`.
+
+        Pass the result to `decode` to rebuild the original Python objects.
+        """
         return self._find_codec(codec).decode(_read_base64(text))
 
     def _decode(self, value: Any) -> Any:

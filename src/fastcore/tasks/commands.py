@@ -30,11 +30,14 @@ class Transport(Protocol):
     """The minimal broker interface that `App.using` accepts."""
 
     def call(self, command: str, argument: bytes = b"") -> bytes | None:
-        """Execute a command and return its reply. Raises RejectedError or UnavailableError."""
+        """Execute a broker command and return its reply.
+
+        Raises RejectedError if the broker replies with an error, or UnavailableError if it does not reply.
+        """
 
 
 class JobStatus(Struct):
-    """A job's state, progress and result, as returned by TRACK."""
+    """A job's state, progress and result, as reported by the broker."""
 
     state: str
     percent: int | None = None
@@ -58,17 +61,23 @@ class Commands:
     """The broker's commands as methods. Subclasses implement `call`."""
 
     def call(self, command: str, argument: bytes = b"") -> bytes | None:
-        """Execute a command and return its reply. Raises RejectedError or UnavailableError."""
+        """Execute a broker command and return its reply.
+
+        Raises RejectedError if the broker replies with an error, or UnavailableError if it does not reply.
+        """
         raise NotImplementedError
 
     # --- producers ---
 
     def push(self, job: Job) -> bool:
-        """Enqueue a job. Return True once it is stored durably, or False if it is a duplicate."""
+        """Enqueue a job. Return True once it is stored durably, or False if a job with its id was already enqueued."""
         return self.call("PUSH", to_json(job)) != b"DUPLICATE"
 
     def push_many(self, jobs: Sequence[Job]) -> dict[str, RejectedError]:
-        """Enqueue jobs, and return the errors by jid. A duplicate has the error code DUPLICATE."""
+        """Enqueue jobs, and return {job id: error} for those that the broker did not create.
+
+        The error code DUPLICATE means that a job with the same id was already enqueued.
+        """
         errors: dict[str, RejectedError] = {}
         for start in range(0, len(jobs), FRAME_JOBS):
             self._push_frame(jobs[start : start + FRAME_JOBS], errors)
@@ -146,11 +155,17 @@ class Commands:
         return (self.call("BATCH", b"NEW " + to_json({"description": description, **callbacks})) or b"").decode()
 
     def commit_batch(self, bid: str) -> None:
-        """Mark a batch as fully enqueued, which allows its callbacks to run."""
+        """Tell the broker that all jobs of the batch with id `bid` have been enqueued.
+
+        The callback jobs that were passed to `new_batch` cannot run before this call.
+        """
         self.call("BATCH", b"COMMIT " + bid.encode())
 
     def set_schedule(self, schedule: Mapping[str, Any]) -> None:
-        """Create or replace a schedule."""
+        """Create or replace a schedule on which the broker enqueues a job periodically.
+
+        `schedule` has a `name`, a `job` template, and either `cron` or `every`. See `App.schedule` for the other keys.
+        """
         self.call("CRON", b"SET " + to_json(schedule))
 
     def remove_schedule(self, name: str) -> None:
@@ -163,7 +178,7 @@ class Commands:
 
 
 class TransportAdapter(Commands):
-    """Adapts a Transport to the Commands interface."""
+    """Provides the broker command methods, such as `push` and `fetch`, on top of an object that has only `call`."""
 
     def __init__(self, transport: Transport):
         self._transport = transport

@@ -33,7 +33,10 @@ class RejectedError(TasksError):
 
 
 class NotUniqueError(RejectedError):
-    """An equivalent job holds the uniqueness lock; see the `unique_for` option."""
+    """A job was rejected because its `unique_for` option forbids duplicates.
+
+    An earlier job of the task, with the same arguments or `unique_key`, still holds the uniqueness lock.
+    """
 
 
 class IdInUseError(RejectedError):

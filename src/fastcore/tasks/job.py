@@ -37,9 +37,10 @@ def new_jid() -> str:
 
 
 def new_enqueue_token(timeout: float) -> dict[str, Any]:
-    """Return a random token and its TTL, as fields for a job's `custom` metadata.
+    """Return job metadata fields that hold a random idempotency token and its lifetime in seconds.
 
-    They let the broker recognize an enqueue request that is resent within `timeout` seconds.
+    The token lets the broker recognize a resent enqueue request. It outlives `timeout`, the seconds for which the
+    client retries (counted up to one day), by one minute.
     """
     return {"enqueue_token": new_jid(), "enqueue_token_ttl": 60 + math.ceil(min(timeout, 86_400))}
 

@@ -119,7 +119,10 @@ class Options(Struct, frozen=True, kw_only=True):
 
     @property
     def varies(self) -> bool:
-        """Whether the `custom` metadata must be computed for each job, instead of once per task."""
+        """Whether these options require per-job metadata, so that it cannot be computed once for the whole task.
+
+        That is the case if `id` or `expires` is set, or if `unique_key` or `limit_key` is a function.
+        """
         return self.id is not None or self.expires is not None or callable(self.unique_key) or callable(self.limit_key)
 
     @property
@@ -158,7 +161,10 @@ class Options(Struct, frozen=True, kw_only=True):
 
 
 def parse_rate(rate: float | str) -> tuple[int, float]:
-    """Parse the `rate` option into a job count and a period in seconds. Raises ValueError."""
+    """Parse a rate, given as jobs per second or as text such as "100/minute", into (job count, period in seconds).
+
+    Raises ValueError if the rate is invalid or specifies a burst.
+    """
     quota = Quota.parse(rate) if isinstance(rate, str) else Quota(rate)
     if quota.burst != Quota(quota.rate).burst:
         raise ValueError(

@@ -35,7 +35,7 @@ class ReceivedJob(Struct):
 
     @property
     def token(self) -> int | None:
-        """The lease's fencing token, which is greater than that of every earlier lease."""
+        """The fencing token of this delivery of the job. It increases each time that a worker fetches the job."""
         return self.custom.get("fencing_token")
 
     @property

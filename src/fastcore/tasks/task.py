@@ -70,7 +70,7 @@ class Task(Generic[P, R]):
 
         Raises:
             TypeError: The arguments do not fit the parameters.
-            SerializationError: An argument does not match its annotation, or would not arrive unchanged.
+            SerializationError: An argument does not match its annotation, or cannot be serialized without loss.
             RejectedError: The broker rejected the job, for example as NotUniqueError.
             UnavailableError: No broker responded in time.
         """
@@ -133,7 +133,8 @@ class Task(Generic[P, R]):
     def job(self, *args: Any, **kwargs: Any) -> Draft[R]:
         """Prepare a call for `chain`, `group`, `chord` or `App.enqueue_many` without enqueuing it.
 
-        Omit the first argument if the job receives the result of a preceding step.
+        A later step of a chain, or a chord's callback, normally receives the preceding result as its first argument.
+        Leave that argument out of `args`.
         """
         return Draft(self, args, kwargs)
 

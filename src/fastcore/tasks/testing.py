@@ -165,7 +165,7 @@ def work(
     """Fetch and run jobs in the calling thread until the queues are empty, and return how many ran.
 
     Args:
-        broker: A Client with a `wid`, or a `fastcore_services.tasks.testing.Broker`.
+        broker: A Client with a worker ID (`wid`), or a `fastcore_services.tasks.testing.Broker`.
         queues: Queues to fetch from, in priority order.
         wait: Seconds to wait for another job before returning.
         batch_size: Maximum number of jobs per fetch.

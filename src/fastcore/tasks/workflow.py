@@ -104,7 +104,7 @@ def chain(*steps: Draft[Any]) -> Draft[Any]:
     """Combine jobs into a chain that runs them sequentially.
 
     Each step receives the previous result as its first argument, unless its task has `takes_result=False`. If a step
-    becomes dead, the remaining steps wait until it is replayed and succeeds.
+    fails permanently, the remaining steps wait until it is retried manually and succeeds.
     """
     if not steps:
         raise ValueError("a chain must have at least one step")
@@ -135,7 +135,7 @@ class Chord(Generic[R]):
         self.jobs, self.callback, self.complete = list(jobs), callback, complete
 
     def enqueue(self) -> Handle[R]:
-        """Enqueue the chord and return the callback's handle.
+        """Enqueue the parallel jobs, and return the handle of the callback job that runs after they all succeed.
 
         Raises:
             BulkEnqueueError: Some jobs were rejected. The callback will not run.

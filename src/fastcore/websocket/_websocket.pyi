@@ -202,7 +202,10 @@ def build_close(code: int | None = None, reason: str = "", *, mask: _Mask = None
     """
 
 def apply_mask(data: Buffer, mask: Buffer, *, offset: int = 0) -> bytes:
-    """Return `data` XORed with the 4-byte `mask` (RFC 6455 5.3). `offset` is its position in the frame payload."""
+    """Return `data` XORed with the 4-byte `mask` (RFC 6455 5.3).
+
+    `offset` is the position of the first byte of `data` within the frame's payload.
+    """
 
 @disjoint_base
 class Encoder:
@@ -242,7 +245,8 @@ class Encoder:
     def batch(self, messages: Iterable[str | Buffer], *, compress: bool = True) -> bytes:
         """Encode several messages into one bytes object: str as text, and bytes-like objects as binary.
 
-        If any message raises, the whole batch is discarded and the compression context is reset.
+        If a message cannot be encoded, the exception propagates, the whole batch is discarded and the compression
+        context is reset.
         """
     def prepared(self, message: PreparedMessage, *, compress: bool = True) -> bytes:
         """Return the WebSocket frame for a PreparedMessage, which is a message encoded once for many connections.

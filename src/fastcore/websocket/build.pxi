@@ -140,7 +140,10 @@ def build_close(code=None, str reason not None="", *, mask=None):
 
 
 def apply_mask(data, mask, *, uint64_t offset=0):
-    """Return `data` XORed with the 4-byte `mask` (RFC 6455 5.3). `offset` is its position in the frame payload."""
+    """Return `data` XORed with the 4-byte `mask` (RFC 6455 5.3).
+
+    `offset` is the position of the first byte of `data` within the frame's payload.
+    """
     cdef Payload source = Payload(memoryview(data))
     cdef bytes out = PyBytes_FromStringAndSize(NULL, source.n)
     fc_mask(PyBytes_AS_STRING(out), source.p, source.n, fc_mask_rotate(key_of(mask), offset), LEVEL)
@@ -295,7 +298,8 @@ cdef class Encoder:
     def batch(self, messages, *, bint compress=True):
         """Encode several messages into one bytes object: str as text, and bytes-like objects as binary.
 
-        If any message raises, the whole batch is discarded and the compression context is reset.
+        If a message cannot be encoded, the exception propagates, the whole batch is discarded and the compression
+        context is reset.
         """
         cdef fc_grow out
         fc_grow_init(&out, FRAME_MAX)

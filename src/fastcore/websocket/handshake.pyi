@@ -81,7 +81,10 @@ class HandshakeError(Exception):
     def __init__(self, message: str, *, name: str, status: int, headers: list[tuple[bytes, bytes]]) -> None: ...
 
 def accept_key(key: _Text) -> bytes:
-    """Return the Sec-WebSocket-Accept value for `key`. Raises ValueError unless it is 16 bytes in base64."""
+    """Return the Sec-WebSocket-Accept value for the client's Sec-WebSocket-Key.
+
+    Raises ValueError unless `key` is the base64 encoding of 16 bytes.
+    """
 
 def server_handshake(
     method: str,
@@ -91,7 +94,9 @@ def server_handshake(
     protocols: Sequence[_Text] = (),
     deflate: Deflate | None = None,
 ) -> Handshake:
-    """Validate a client's upgrade request and return a Handshake. Send its `headers` with status 101.
+    """Validate a client's upgrade request and return a Handshake.
+
+    To accept the request, respond with status 101 and `Handshake.headers`.
 
     Args:
         headers: The request headers, as (name, value) pairs of bytes or str.

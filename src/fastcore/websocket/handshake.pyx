@@ -190,7 +190,10 @@ cdef Handshake new_handshake(const fc_ws_handshake *h, list headers):
 
 
 def accept_key(key):
-    """Return the Sec-WebSocket-Accept value for `key`. Raises ValueError unless it is 16 bytes in base64."""
+    """Return the Sec-WebSocket-Accept value for the client's Sec-WebSocket-Key.
+
+    Raises ValueError unless `key` is the base64 encoding of 16 bytes.
+    """
     cdef bytes text = checked_key(key)
     cdef char[FC_WS_ACCEPT_SIZE] out
     fc_ws_accept(text, out)
@@ -199,7 +202,9 @@ def accept_key(key):
 
 def server_handshake(str method not None, headers, *, str http_version not None="1.1", protocols=(),
                      Deflate deflate=None):
-    """Validate a client's upgrade request and return a Handshake. Send its `headers` with status 101.
+    """Validate a client's upgrade request and return a Handshake.
+
+    To accept the request, respond with status 101 and `Handshake.headers`.
 
     Args:
         headers: The request headers, as (name, value) pairs of bytes or str.

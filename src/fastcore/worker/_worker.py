@@ -76,7 +76,8 @@ class Service(Protocol):
     def drain(self) -> None:
         """Stop accepting connections, and let the requests in progress finish.
 
-        The worker then closes the listening sockets, unless the service's `exclusive` attribute is true.
+        The worker then closes the listening sockets. It leaves them open if the service is `exclusive`, which means
+        that it must stop before its replacement can start.
         """
 
     def drained(self) -> bool:
@@ -103,7 +104,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     @classmethod
     def setup(cls) -> None:
-        """Create the shared region, or attach the one inherited from the previous master.
+        """Create the workers' shared memory region or, after a binary upgrade, attach the old gunicorn master's.
 
         gunicorn calls this whenever it reads its worker_class setting. The first call precedes the first fork.
         """
@@ -115,7 +116,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     @classmethod
     def use_region(cls, existing: Region | None) -> None:
-        """Set the class attributes that all workers share: `region` (shared memory), `metrics` and `handoff`.
+        """Set up the workers' shared memory region, and the metrics and reload state that are stored in it.
 
         Args:
             existing: The shared memory region to use. None creates a new one.
@@ -531,7 +532,7 @@ def _begin_generation(cfg: Config) -> None:
     def pass_region(server: Any) -> None:
         """Pass the shared memory region to the new gunicorn master during a binary upgrade (SIGUSR2).
 
-        gunicorn uses `env_orig` as the environment of that process.
+        The new master inherits the region's file descriptor, and finds its number in an environment variable.
         """
         FastcoreWorker.region.set_inheritable(True)
         server.cfg.env_orig[REGION_FD] = str(FastcoreWorker.region.fd)

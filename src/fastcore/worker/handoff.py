@@ -18,7 +18,7 @@ CURRENT, SERVING, MASTER = range(3)  # Indexes of the three 32-bit fields in the
 class Handoff:
     """Tracks worker generations in shared memory. A generation is the set of workers of one startup or reload.
 
-    No lock is needed, because only masters begin a generation and each value is written with a single store.
+    No lock is needed, because only gunicorn masters begin a generation and each value is written atomically.
     """
 
     def __init__(self, region: Region) -> None:
@@ -34,7 +34,7 @@ class Handoff:
         return self._words[CURRENT]
 
     def current(self) -> int:
-        """Return the number of the latest worker generation, which each startup or reload increments. Initially 0."""
+        """Return the number of the newest set of workers. It starts at 0, and each startup or reload increments it."""
         return self._words[CURRENT]
 
     def mark_serving(self, generation: int) -> None:
@@ -45,7 +45,8 @@ class Handoff:
     def has_pending_successor(self, generation: int) -> bool:
         """Return whether replacements for the workers of `generation` are still starting.
 
-        That is the case if a live gunicorn master has begun a later generation, none of whose workers is serving yet.
+        A generation is the set of workers of one startup or reload. The result is True if a live gunicorn master has
+        begun a later generation, none of whose workers is serving yet.
         """
         return self._words[CURRENT] > max(generation, self._words[SERVING]) and _is_alive(self._words[MASTER])
 

@@ -179,7 +179,8 @@ cdef class WSGIServer:
             tls: A fastcore.tls.ServerContext, if clients must use TLS.
             admin: Use file descriptors that are reserved for admin ports, so that health checks still connect when
                 ordinary clients have used up theirs.
-            borrow: With `admin`, also use the descriptors meant for ordinary clients while those do not need them.
+            borrow: With `admin`, also allow admin connections to use spare descriptors that are meant for ordinary
+                clients.
         """
         cdef Listener l = Listener.__new__(Listener)
         sock.setblocking(False)

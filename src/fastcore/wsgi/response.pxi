@@ -355,7 +355,7 @@ cdef class Request:
     def take_socket(self):
         """Transfer the connection to the application; available as environ["fastcore.take_socket"] on Upgrade requests.
 
-        The application must write the response itself. Its return value is ignored.
+        The application must write the response itself. The server ignores the body that the application returns.
 
         Returns:
             The socket, and the bytes already read after the request head.

@@ -75,8 +75,8 @@ typedef struct fc_limit {
     uint64_t cost;
     fc_limiter *allowances; /* Quota that this machine has leased from Redis; NULL unless the limit is distributed. */
     fc_slice shared_name;   /* The limit's name in Redis, derived from its name, key parts and quota. */
-    /* How long quota fetched from Redis in advance stays valid. If 0, each request fetches its own quota, which does
-     * not expire. */
+    /* How long quota fetched from Redis in advance stays valid. If 0, quota is fetched only for requests that are
+     * already waiting, and expires when the Redis `timeout` has passed since the start of the call. */
     uint64_t lease_ns;
     fc_limit_fallback on_redis_error;
     fc_inflight *inflight;
