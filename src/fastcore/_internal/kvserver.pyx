@@ -129,9 +129,11 @@ cdef int check_raft(int error, str what) except -1:
             "and only a voter can become its leader"
         )
     if error < 0:
-        raise BlockingIOError(errno.EAGAIN, 
+        raise BlockingIOError(
+            errno.EAGAIN,
             "cannot change the Raft group's members or leader: this node does not lead the group, or another "
-            "change is in progress")
+            "change is in progress",
+        )
     return 0
 
 
