@@ -52,9 +52,9 @@ RESTORING = "restore.incomplete"
 
 
 def identify(path: AnyPath) -> Format | None:
-    """Return the format of the directory at `path`, or None if it does not exist or holds no data.
+    """Detect from its files what kind of data the directory `path` holds. Return None if it is missing or has no data.
 
-    A damaged fastcore directory is recognized as long as one of its own files is left, whatever else it contains.
+    A fastcore data directory is recognized even if some of its files are missing or unrelated files were added.
     """
     directory = Path(os.fsdecode(path))
     names = _list_names(directory)

@@ -45,9 +45,10 @@ _PUNCTUATION = re.compile(r"[^a-z0-9]+")
 
 
 def fold_header_name(name: str) -> str:
-    """Return the form in which request header names are compared: `X_User` and `X.User` both give `x-user`.
+    """Normalize a request header name for comparison. For example, `X_User` and `X.User` both become `x-user`.
 
-    CGI and WSGI servers cannot tell such names apart. This is the rule of cext/include/fc/proxy/header_name.h.
+    Such names are treated as equal because CGI and WSGI servers cannot tell them apart. The C proxy does the same in
+    cext/include/fc/proxy/header_name.h.
     """
     return _PUNCTUATION.sub("-", name.lower()).strip("-")
 

@@ -65,7 +65,10 @@ class RemoteProtocolError(ProtocolError):
 
 
 class LocalProtocolError(ProtocolError):
-    """The caller used the parser in a state that does not allow the call. `status` is 500."""
+    """The parser was misused, for example by calling `feed` while it is paused or after it has failed.
+
+    The `status` attribute, which is the HTTP status to respond with, is 500.
+    """
 
 
 # The values of `ProtocolError.code`, in the order of the C enum fc_http1_error.
@@ -482,7 +485,10 @@ cdef class ResponseParser(Parser):
         self.methods = deque()
 
     def expect(self, str method not None):
-        """Register a sent request. Call this in request order, because the method affects the response's framing."""
+        """Tell the parser that a request with this method was sent. Call this once per request, in order.
+
+        The parser needs the method to find the end of the response. For example, a response to HEAD has no body.
+        """
         cdef bytes name = method.encode()
         self.methods.append(<int>fc_http_method_id(name, len(name)))
 

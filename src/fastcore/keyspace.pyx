@@ -136,7 +136,7 @@ cdef class Keyspace:
         return fc_keyspace_version(self.k, slice_of(name), self.now_ms if now is None else now)
 
     def sweep(self, now=None, *, double seconds=0.001):
-        """Free expired keys for at most about `seconds`, and return how many were freed.
+        """Free the memory of expired keys, and return how many were freed. Stops after about `seconds` of work.
 
         Args:
             now: The time in Unix milliseconds, by default that of the last command.

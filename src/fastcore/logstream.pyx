@@ -167,7 +167,7 @@ def reserve_capacity():
 
 
 def use_json(bint enabled):
-    """Select JSON or console text for the lines that C code writes, such as the report of dropped lines."""
+    """Make C code write its own log lines as JSON if `enabled` is true, and as plain text otherwise."""
     fc_logline_use_json(enabled)
 
 

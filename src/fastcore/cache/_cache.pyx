@@ -119,7 +119,7 @@ cdef class TTLCache(Cache):
 
     @property
     def ttl(self):
-        """The default time to live, in the timer's unit."""
+        """The default time to live of an item, in seconds unless a custom `timer` uses another unit."""
         return self.lifetime
 
     @property

@@ -93,6 +93,6 @@ cdef class RateLimiter:
     # Return the key's nonzero 64-bit hash. Raises TypeError for an unsupported key type.
     cdef uint64_t fingerprint_of(self, object key) except 0
     # Charge `cost` units to the key whose hash is `key`, and store the decision in `result`. Pass 2**64 - 1 as `now_ns`
-    # to use the monotonic clock. Returns False if there was no space to track the key; the constructor's `when_full`
-    # option then decides.
+    # to use the monotonic clock. Returns False if there was no space to track the key; the constructor's
+    # `on_table_full` option then decides.
     cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *result) noexcept nogil

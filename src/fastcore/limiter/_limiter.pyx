@@ -213,7 +213,10 @@ cdef class Gcra:
         return tat, make_result(&a, True)
 
     def peek(self, uint64_t tat_ns, uint64_t now_ns, cost=1):
-        """Return a RateLimitResult that says whether `decide` would allow the request, without charging it."""
+        """Return a RateLimitResult that says whether `cost` units would be allowed, without using any quota.
+
+        `tat_ns` is the key's stored GCRA state (theoretical arrival time), and `now_ns` is the current time.
+        """
         cdef fc_gcra_result a
         check_times(tat_ns, now_ns)
         fc_gcra_peek(&self.gcra, tat_ns, now_ns, cost_of(cost), &a)
@@ -556,7 +559,10 @@ cdef class RateLimits:
         ))
 
     def hit(self, key, cost=1, now=None):
-        """Charge `cost` units to `key` in all limits or in none. The returned results are truthy if allowed."""
+        """Charge `cost` units to `key` in every limit, or charge nothing if any limit rejects the request.
+
+        The returned RateLimitResults is truthy if the request was allowed.
+        """
         cdef fc_limiter_limit[LIMITS_MAX] limits
         cdef uint64_t units = cost_of(cost)
         cdef uint32_t n = self.prepare(limits, key, units, now is not None)

@@ -265,7 +265,7 @@ cdef class AdaptiveLimiter:
 
     @property
     def baseline(self):
-        """The estimated latency without queueing, in seconds. It is 0.0 until the first window completes."""
+        """The estimated latency of a request without queueing, in seconds, or 0.0 until enough have been sampled."""
         return self.a.baseline_ns / 1e9
 
     @property

@@ -29,7 +29,7 @@ class Policy:
     """A quota and the name under which clients see it.
 
     Attributes:
-        unit: "content-bytes" or "concurrent-requests". None means requests.
+        unit: What the quota counts, either "content-bytes" or "concurrent-requests". None means requests.
 
     Raises:
         ValueError: `name` or `unit` is not printable ASCII.
@@ -45,7 +45,10 @@ class Policy:
 
 
 def ratelimit_policy(policies: Iterable[Policy], *, partition_key: bytes | None = None) -> str:
-    """Return the RateLimit-Policy header value for one or more policies. It can be reused across responses."""
+    """Return the value of the RateLimit-Policy header, which describes the quotas. It can be reused across responses.
+
+    `partition_key` identifies whose quotas these are, such as a user's. It is sent as the `pk` parameter.
+    """
     items = []
     for policy in policies:
         q, w = _window(policy.quota)
@@ -56,7 +59,12 @@ def ratelimit_policy(policies: Iterable[Policy], *, partition_key: bytes | None 
 
 
 def ratelimit(results: Iterable[tuple[Policy | str, RateLimitResult]], *, partition_key: bytes | None = None) -> str:
-    """Return the RateLimit header value for pairs of a policy (or its name) and the limiter's result."""
+    """Return the value of the RateLimit header, which tells a client how much quota it has left.
+
+    Args:
+        results: Pairs of a policy (or its name) and the limiter's result for that policy.
+        partition_key: Identifies whose quota this is, such as a user's. It is sent as the `pk` parameter.
+    """
     items = []
     for policy, result in results:
         name = policy if isinstance(policy, str) else policy.name
@@ -67,7 +75,10 @@ def ratelimit(results: Iterable[tuple[Policy | str, RateLimitResult]], *, partit
 
 
 def retry_after(results: Iterable[RateLimitResult]) -> str | None:
-    """Return the Retry-After header value in seconds, or None if the request was allowed or never can be."""
+    """Return the Retry-After header value for a rejected request, in seconds.
+
+    Returns None if the request was allowed, or if waiting cannot help because its cost exceeds the burst size.
+    """
     waits = [result.retry_after for result in results if not result.allowed]
     if not waits or max(waits) == math.inf:
         return None
@@ -77,7 +88,10 @@ def retry_after(results: Iterable[RateLimitResult]) -> str | None:
 def headers(
     results: Iterable[tuple[Policy, RateLimitResult]], *, partition_key: bytes | None = None
 ) -> list[tuple[str, str]]:
-    """Return RateLimit-Policy, RateLimit and, if applicable, Retry-After as (name, value) pairs."""
+    """Return the RateLimit-Policy and RateLimit response headers as (name, value) pairs.
+
+    Retry-After is added if the request was rejected and can succeed later.
+    """
     pairs = list(results)
     found = [
         ("RateLimit-Policy", ratelimit_policy((policy for policy, _ in pairs), partition_key=partition_key)),

@@ -333,7 +333,10 @@ class RedisRateLimits(_Limits):
         return limiter
 
     def hit(self, key: Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
-        """Charge `cost` units to `key` in all quotas or in none. The returned results are truthy if allowed."""
+        """Charge `cost` units to `key` in every quota, or charge nothing if any quota rejects the request.
+
+        The returned RateLimitResults is truthy if the request was allowed.
+        """
         results = self._results("hit", key, cost, now)
         if results is None:
             return RateLimitResults(self._fallback_results()) if self.local is None else self.local.hit(key, cost)
@@ -351,7 +354,10 @@ class RedisRateLimits(_Limits):
         return self.peek(key, cost, now).allowed
 
     def reset(self, key: Key, now: float | None = None) -> bool:
-        """Restore the key's quotas in Redis and in the local fallback limiter. Return True if any was in use."""
+        """Restore all of the key's quotas, both in Redis and in the local fallback limiter.
+
+        Returns True if the key had used part of any quota.
+        """
         existed = self._reset(key, now)
         return (self.local is not None and self.local.reset(key)) or existed
 

@@ -240,9 +240,9 @@ cdef class Store(Writer):
     # --- maintenance
 
     def hold(self):
-        """Defer log syncs until `release()`, so that several writes share one sync (group commit).
+        """Defer syncs of the write-ahead log until `release()`, so that several writes share one (group commit).
 
-        Calls can be nested. A caller that waits for durability does not have to wait for `release()`.
+        Calls can be nested. If a caller blocks until its write is durable, the log is synced despite the hold.
         """
         fc_wal_hold(fc_store_log(self.core.use()))
 

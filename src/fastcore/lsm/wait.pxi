@@ -243,7 +243,10 @@ cdef class HubNotifier:
         close_fd(self.c.event_fd)
 
     def ready(self):
-        """Wake the greenlets whose jobs have completed. The hub calls this when the eventfd is readable."""
+        """Wake the greenlets whose disk operations have completed in the thread pool.
+
+        The gevent event loop calls this after a pool thread has signalled the eventfd.
+        """
         cdef uint64_t count
         cdef fc_pool_job *c
         cdef Job job

@@ -189,7 +189,7 @@ cdef class Writer(Reader):
         self.finish_write(&result, level)
 
     def compare_and_set(self, key, version, value, *, ttl=None, durability="written", bint sync=False):
-        """Atomically set `key` to `value` if its current version is `version`, and return whether it was.
+        """Atomically set `key` to `value` if its current version is `version`. Return True on success.
 
         Args:
             version: A version from `get_entry`, or 0 or None to require that the key does not exist.

@@ -119,7 +119,10 @@ class Broker(Commands):
     def report(
         self, done: Sequence[Done] = (), failed: Sequence[Failed] = (), released: Sequence[Released] = ()
     ) -> dict[str, str]:
-        """Log the tracebacks of failed jobs, apply the outcomes, and return the errors by jid."""
+        """Report jobs to the broker as succeeded, failed or given back, and log the tracebacks of the failed ones.
+
+        Returns an error message, keyed by job id, for each report that the broker rejected.
+        """
         for failure in failed:  # pytest shows these log records if the test fails.
             log.warning("job %s has failed\n%s", failure.jid, "\n".join(failure.backtrace))
         return super().report(done, failed, released)

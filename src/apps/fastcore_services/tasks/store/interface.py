@@ -206,10 +206,11 @@ class JobStore(Protocol):
         """
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
-        """Cancel jobs and return the outcome for each jid.
+        """Cancel jobs, and return a dict that maps each job id to one of these outcomes.
 
-        The outcome is "cancelled" if a waiting job was removed, "unknown" if the job is missing or dead, and "told" if
-        it is running. A running job is not retried, and its worker is notified with the next heartbeat.
+        - "cancelled": The job was waiting and has been removed.
+        - "told": The job is running. Its worker is told to stop it at the next heartbeat, and it is not retried.
+        - "unknown": The job does not exist or has permanently failed.
         """
 
     def swap_idempotency_record(
@@ -224,7 +225,12 @@ class JobStore(Protocol):
     # --- workers ---
 
     def hello(self, wid: str, hello: dict[str, Any], now: int, timeout: int | None = None) -> Worker:
-        """Register a worker's connection. `timeout` overrides the heartbeat timeout, in milliseconds."""
+        """Register a new connection of the worker with id `wid`, and return the worker.
+
+        Args:
+            hello: The fields of the worker's HELLO command, such as its hostname and pid.
+            timeout: Overrides the default heartbeat timeout, in milliseconds.
+        """
 
     def release_unheld(self, worker: Worker, holds: Collection[str], epoch: int, now: int) -> bool:
         """Requeue the jobs that are leased to a reconnecting worker but never reached it.
@@ -268,8 +274,9 @@ class JobStore(Protocol):
         """Return the living workers of all brokers. Their `jobs` may be empty unless `with_jobs` is true."""
 
     def signal_worker(self, wid: str, state: str) -> None:
-        """Tell a worker to stop fetching ("quiet") or to exit ("terminate", which is final). Unknown workers are
-        ignored.
+        """Tell worker `wid` to stop fetching jobs (`state` is "quiet") or to exit ("terminate").
+
+        Does nothing if the worker is unknown or has already been told to exit.
         """
 
     # --- timers and periodic maintenance ---
@@ -288,7 +295,10 @@ class JobStore(Protocol):
     def progress(
         self, jid: str, percent: int | None, desc: str | None, now: int, reserve_until: int | None = None
     ) -> None:
-        """Record a leased job's progress, and set its lease to expire at `reserve_until` if that is given."""
+        """Record a running job's progress as a percentage and a description.
+
+        If `reserve_until` (Unix milliseconds) is given, it becomes the expiry time of the job's lease.
+        """
 
     def track(self, jid: str, now: int) -> Track:
         """Return a job's status. The state is "unknown" if the store has no record of it."""
@@ -300,7 +310,10 @@ class JobStore(Protocol):
         """
 
     def commit_group(self, bid: str, now: int) -> None:
-        """Close a batch to new jobs. Raises RejectedError if it does not exist."""
+        """Mark the job batch with id `bid` as fully enqueued, so that its callbacks can run once its jobs have ended.
+
+        Raises RejectedError if the batch does not exist.
+        """
 
     def group(self, bid: str) -> Group | None:
         """Return the batch with this id, or None."""
@@ -308,7 +321,7 @@ class JobStore(Protocol):
     def set_schedule(self, schedule: Schedule, now: int) -> None:
         """Create or replace a periodic job's schedule.
 
-        If the old schedule was paused or had a different timing, runs that were due before `now` are not enqueued.
+        If this resumes a paused schedule or changes when the job runs, runs missed before `now` are skipped.
         """
 
     def remove_schedule(self, name: str) -> bool:
@@ -348,7 +361,7 @@ class JobStore(Protocol):
         """Make a waiting or dead job due now, resetting a dead job's failure counts. Return whether it was found."""
 
     def kill(self, jid: str, now: int) -> bool:
-        """Move a waiting job to the dead set. Return False if the job is missing or leased."""
+        """Mark a waiting job as permanently failed ("dead"). Return False if the job is missing or running."""
 
     def discard(self, jid: str, now: int) -> bool:
         """Delete a waiting or dead job. Return False if the job is missing or leased."""
@@ -369,10 +382,13 @@ class JobStore(Protocol):
 
 
 class LocalStore(JobStore, Protocol):
-    """An in-process store, with batch operations that amortize the cost of writing."""
+    """A job store that runs inside the broker process and can combine many requests into one disk write."""
 
     def group_commit(self) -> AbstractContextManager[None]:
-        """Return a context manager that makes all writes inside it share one fsync, unless `sync` is called earlier."""
+        """Return a context manager that defers fsync until it exits, so that the writes inside it share one.
+
+        Calling `sync` inside the block still flushes them immediately.
+        """
 
     def mark_unconfirmed(self, worker: Worker, jid: str, now: int) -> None:
         """Record that the worker may not have received job `jid`, because its connection broke just after the send.
@@ -388,7 +404,10 @@ class LocalStore(JobStore, Protocol):
         """Lease one job for each (worker, queues) pair. Return each job's JSON, or None where no job is available."""
 
     def report_each(self, reports: Sequence[tuple[Worker | None, Report]], now: int) -> list[dict[str, RejectedError]]:
-        """Apply several workers' reports in one transaction, and return the rejections for each."""
+        """Record the job outcomes that several workers have reported, in one transaction.
+
+        Returns one dict per report, which maps the id of each job whose outcome was rejected to the error.
+        """
 
 
 def all_jobs(store: JobStore, state: State, job_filter: Filter, now: int) -> Iterator[Job]:

@@ -9,7 +9,7 @@ from fastcore_services.tasks.core.timestamps import format_time
 
 
 def track_state(job: Job, is_leased: bool, now: int) -> Any:
-    """Return the state of a stored job, as a value of `Track.state`."""
+    """Return the job's state as shown to clients: "dead", "working", "failed", "scheduled" or "enqueued"."""
     if job.died:
         return "dead"
     if is_leased:
@@ -28,7 +28,12 @@ def describe_lease(wid: str, until: str, is_cancelled: bool) -> str:
 
 
 def describe_limit(subject: str, limit: Limit, usage: Usage, holders: list[str], now: int) -> str:
-    """Describe the exhausted limit of `subject`. `holders` has the ids of some running jobs that count against it."""
+    """Return a message that explains that a job is waiting because a rate or concurrency limit has been reached.
+
+    Args:
+        subject: What the limit applies to, such as "the queue".
+        holders: Ids of some running jobs that count against the limit.
+    """
     available_at = next_available_at(limit, usage, now)
     when = "until one of them ends" if available_at is None else f"until {format_time(available_at)}"
     by = f", held by {', '.join(holders)}" if holders else ""

@@ -19,7 +19,7 @@ _decode_job_id = msgspec.json.Decoder(_JobId).decode
 
 
 class PushMixin:
-    """Implements the JSON push methods on top of `push`. Callers must pass valid UTF-8."""
+    """Adds methods that parse jobs from JSON and enqueue them with the store's `push`. The JSON must be valid UTF-8."""
 
     def push(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
         raise NotImplementedError
@@ -31,7 +31,10 @@ class PushMixin:
             raise refused
 
     def push_array(self, text: bytes, now: int) -> dict[str, str]:
-        """Enqueue a JSON array of jobs, and return the errors by jid or array index. See `JobStore.push_array`."""
+        """Enqueue a JSON array of jobs, and return an error message for each job that was rejected.
+
+        The messages are keyed by job id, or by array index if the job has no readable id.
+        """
         try:
             jobs = _array(text)
         except (msgspec.DecodeError, RecursionError) as error:

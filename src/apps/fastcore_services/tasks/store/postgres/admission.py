@@ -12,9 +12,10 @@ from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 
 class Admission:
-    """Checks the jobs just dequeued for workers against their expiry times and their rate and concurrency limits.
+    """Decides which of the jobs that were just dequeued for workers may start.
 
-    Calling an instance returns the ids of the jobs that may start. It deletes expired jobs and requeues the rest.
+    Calling an instance returns the ids of those jobs. Expired jobs are deleted, and jobs that would exceed a rate or
+    concurrency limit go back to waiting.
     """
 
     def __init__(self, limits: Limits, committer: Committer):

@@ -34,7 +34,10 @@ class End(Struct):
 
 
 class Move(Struct, omit_defaults=True):
-    """A state change of a job's row. Fields that are None are left unchanged."""
+    """An operation in a `Change` that updates a job's row from state `was` to `state`.
+
+    Optional fields that are None leave their columns unchanged.
+    """
 
     jid: str
     was: str
@@ -115,11 +118,11 @@ class Change(Struct):
 
     @property
     def size(self) -> int:
-        """Total size of the encoded jobs, in bytes."""
+        """The total size in bytes of the serialized jobs that this change inserts or rewrites."""
         return sum(len(push.job) for push in self.pushes) + sum(len(move.job or b"") for move in self.moves)
 
     def add(self, other: "Change") -> None:
-        """Append all operations of `other` to this change."""
+        """Merge the database updates of `other` into this change, so that both are committed together."""
         for name in compress(SECTIONS, astuple(other)):
             getattr(self, name).extend(getattr(other, name))
 
@@ -128,7 +131,7 @@ SECTIONS: tuple[LiteralString, ...] = Change.__struct_fields__
 
 
 class Outcome(Struct):
-    """The result of a committed change."""
+    """The database's reply to a committed `Change`: the new jobs that it rejected, and the limits that changed."""
 
     refused: dict[str, RejectedError]
     """The error for each new job that the database rejected, by job id."""
@@ -137,7 +140,11 @@ class Outcome(Struct):
 
 
 class ChangeWriter:
-    """A callable that applies a change, batched with concurrent ones. Raises ConflictError if a precondition fails."""
+    """Writes `Change` objects to the database, merging those of concurrent callers into one SQL statement.
+
+    Calling an instance commits the given change. It raises ConflictError if rows that the change depends on were
+    modified after the caller read them.
+    """
 
     def __init__(self, db: ConnectionPool):
         self._db = db

@@ -31,7 +31,7 @@ Fetched jobs leave dead index entries until PostgreSQL vacuums them. Starting af
 LEASE_CACHE_MS = 10_000
 """Milliseconds for which a new lease is cached, so that its job can be acknowledged without reading its row."""
 SERVER_MS = 20_000
-"""How long the database may keep executing a statement after its connection broke."""
+"""Milliseconds for which the database is assumed to keep executing a statement after its connection broke."""
 UNCERTAIN_MAX = 10_000
 
 _encode = msgspec.json.Encoder().encode
@@ -65,8 +65,9 @@ class UncertainClaim(Struct):
 
 
 class Claims:
-    """Leases jobs to workers. Calling an instance with a `ClaimRequest` returns the database rows of the leased
-    jobs.
+    """Leases jobs to workers.
+
+    Calling an instance with a `ClaimRequest` returns the database rows of the leased jobs.
     """
 
     def __init__(
@@ -123,8 +124,10 @@ class Claims:
             self._uncertain[self._number] = UncertainClaim(delivered)
 
     def clean_up(self, now: int) -> None:
-        """Requeue jobs that the database leased but whose query result was lost. Also evict old entries from the lease
-        cache.
+        """Requeue jobs that were leased but never sent to a worker, and evict old entries from the lease cache.
+
+        Such jobs are left behind if the database connection breaks after a query has leased them, but before its result
+        arrives.
         """
         self.recent = {jid: lease for jid, lease in list(self.recent.items()) if lease.claimed > now - LEASE_CACHE_MS}
         if not (claims := dict(self._uncertain)):

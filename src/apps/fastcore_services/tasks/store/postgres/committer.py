@@ -30,7 +30,7 @@ def decode_group(row: Row) -> Group:
 
 
 class Committer:
-    """Creates and commits `Transaction` objects."""
+    """Commits changes to jobs, and then wakes the workers and clients that wait for those jobs."""
 
     def __init__(
         self,

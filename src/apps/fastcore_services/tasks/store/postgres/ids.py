@@ -14,7 +14,10 @@ PRUNE_MAX = 10_000  # Maximum number of rows deleted per table and statement.
 
 
 class JobIds:
-    """Resolves job id conflicts, and stores idempotency records."""
+    """Detects duplicate enqueue requests, by job id or by HTTP Idempotency-Key header.
+
+    If a new job's id is already in use, this class finds the earlier job and chooses the reply for the client.
+    """
 
     def __init__(self, db: ConnectionPool):
         self._db, self._lookup = db, JobLookup(db)
@@ -28,9 +31,9 @@ class JobIds:
         self._count_at = 0
 
     def count_receipts(self, now: int) -> None:
-        """Update `receipts`, the cached number of deduplication records.
+        """Count the records that are kept to detect duplicate enqueue requests, and store the total in `receipts`.
 
-        Calls are skipped as needed, so that counting takes at most TIME_FRACTION_MAX of the elapsed time.
+        Does nothing if the last count was too recent, so that counting uses at most TIME_FRACTION_MAX of the time.
         """
         if now >= self._count_at:
             started = time.monotonic()
@@ -38,10 +41,10 @@ class JobIds:
             self._count_at = now + round((time.monotonic() - started) * 1000 / TIME_FRACTION_MAX)
 
     def holders(self, jobs: Sequence[Job], now: int) -> dict[str, JobRow | Receipt]:
-        """Find out which ids of `jobs` are in use, and map each to the existing job's row or deduplication record.
+        """Return a dict that maps each id of `jobs` that is already in use to the record that uses it.
 
-        When a job ends, a deduplication record replaces its row. The rows are read first, so that a job that ends
-        between the two queries is not missed.
+        That record is a `JobRow` for an existing job, or a `Receipt`, which reserves an id after its job has ended. Job
+        rows are read before receipts, so that a job that ends between the two queries is not missed.
         """
         found: dict[str, JobRow | Receipt] = {**self._lookup([job.jid for job in jobs])}
         others = {job.jid: job for job in jobs if job.jid not in found and job.options.uses_receipts}
@@ -53,9 +56,10 @@ class JobIds:
         return found
 
     def holder_of_step(self, job: Job, now: int) -> Job | Receipt | None:
-        """Return the existing job or deduplication record that has the same id as the workflow job `job`, or None.
+        """Check whether the id of `job`, the next job of a workflow, is already in use.
 
-        To save a query, the id is assumed to be free unless it has already made a commit fail.
+        Returns the job that has the id, the `Receipt` that reserves it for a finished job, or None. Duplicates are
+        rare, so this returns None without a query unless the database rejected the id in an earlier commit.
         """
         if job.jid not in self.suspected:
             return None
@@ -65,11 +69,14 @@ class JobIds:
 
     @staticmethod
     def resolve_conflict(job: Job, holder: JobRow | Receipt | None, was_resent: bool = False) -> RejectedError | None:
-        """Return the error for enqueuing `job` with an id that is in use, or None if this same request created the job.
+        """Choose the reply to a client that enqueues `job` with an id that is already in use.
 
         Args:
             holder: The existing job row or deduplication record with that id.
             was_resent: Whether this broker may have sent the INSERT twice, after a connection failure.
+
+        Returns:
+            The error to send, or None for success if an earlier attempt of the same request created the existing job.
         """
         if not isinstance(holder, JobRow):
             return resolve_id_conflict(job, holder)

@@ -75,7 +75,10 @@ class Inbox:
         self._move_matching("jid = ANY (%s)", [jid for jid in jids if "\0" not in jid], now)
 
     def import_batch_members(self, bid: str, now: int) -> None:
-        """Move the jobs of batch `bid` from the `inbox` staging table to their queues, before the batch is closed."""
+        """Move the jobs that applications added to batch `bid` through SQL from the `inbox` table to their queues.
+
+        Call this before closing the batch, because a closed batch rejects new jobs.
+        """
         self._move_matching("strpos(job, %s) > 0", storable(f'"{bid}"'), now)
 
     def _move_matching(self, condition: LiteralString, value: object, now: int) -> None:

@@ -43,7 +43,7 @@ class JobCounts:
     def refresh(self, now: int) -> None:
         """Recount the jobs in the database, to include other brokers' changes.
 
-        Calls are skipped as needed, so that counting takes at most TIME_FRACTION_MAX of the elapsed time.
+        Does nothing if the last count was too recent, so that counting uses at most TIME_FRACTION_MAX of the time.
         """
         if self._clock() >= self._next:
             self._recount(now)
@@ -57,7 +57,7 @@ class JobCounts:
         self._next = started + self._duration / TIME_FRACTION_MAX
 
     def has_capacity(self, jobs: int, maximum: int, now: int) -> bool:
-        """Return whether `jobs` more jobs can be stored without exceeding `maximum`."""
+        """Return whether adding `jobs` new jobs keeps the number of waiting and leased jobs within `maximum`."""
         if self.total + jobs > maximum:
             self.get(now)
         return self.total + jobs <= maximum

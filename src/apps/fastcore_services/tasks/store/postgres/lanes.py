@@ -14,15 +14,13 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 LANES_MAX = 65_536
 FAIRNESS_INTERVAL = 16
-"""One in this many claims takes the oldest job regardless of priority, to prevent starvation, as in
-`fastcore.jobindex`.
-"""
+"""One in this many fetched jobs is chosen by age instead of priority, so that low priorities do not starve."""
 
 decode_limit = msgspec.json.Decoder(Limit).decode
 
 
 class Lane:
-    """The cached state of one combination of queue and priority."""
+    """Represents the jobs of one queue that have the same priority, and caches when the next of them is due."""
 
     __slots__ = ("claimed", "claimed_until", "due", "id", "priority", "queue", "version")
 
@@ -46,8 +44,8 @@ class Lane:
     def update_due(self, due: int | None, version: int) -> None:
         """Cache `due`, the time at which the next job is due according to a database query.
 
-        `version` is the value of `self.version` before the query. If it has changed since, `due` is stale and is
-        ignored.
+        Pass the value that `self.version` had before the query. If it differs now, a job may have been added that the
+        query missed, so `due` is ignored.
         """
         if self.version == version:
             self.due = due
@@ -68,7 +66,10 @@ class Lanes:
         self._served: dict[str, int] = {}
 
     def refresh(self) -> None:
-        """Reload the queues' priorities, pause flags and limits from the database, to see other brokers' changes."""
+        """Reload from the database which queues and job priorities exist, and which queues are paused or limited.
+
+        This picks up the changes that other brokers have made.
+        """
         if self._db.run("SELECT count(*) FROM fastcore.lanes")[0][0] != len(self.by_id):
             for id, queue, priority in self._db.run("SELECT id, queue, priority FROM fastcore.lanes"):
                 self._add(Lane(id, queue, priority, due=0))
@@ -135,16 +136,20 @@ class Lanes:
     # --- job availability ---
 
     def expect(self, jobs: Iterable[tuple[int, int]]) -> None:
-        """Update the cached due times of lanes (queue and priority pairs) for new jobs, given as (lane id, due time).
+        """Record when newly enqueued jobs become due, so that fetches query their queues from then on.
 
-        Lanes that are not cached yet are skipped. The next `refresh` loads them.
+        `jobs` holds (lane id, due time) pairs, where a lane is one queue and priority. Unknown lanes are skipped,
+        because the next `refresh` loads them.
         """
         for id, due in jobs:
             if id in self.by_id:
                 self.by_id[id].expect(due)
 
     def next_due(self, queues: Iterable[str]) -> int | None:
-        """Return the earliest cached due time among the unpaused queues, or None."""
+        """Return the earliest time at which a job in `queues` may be due, or None if no job is expected.
+
+        The time is in Unix milliseconds and comes from the cache. Paused queues are ignored.
+        """
         times = [lane.due for queue in queues if queue not in self.paused for lane in self._by_queue.get(queue, ())]
         return min((due for due in times if due is not None), default=None)
 

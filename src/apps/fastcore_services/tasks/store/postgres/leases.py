@@ -46,7 +46,7 @@ class Leases:
         self._membership, self._metrics = membership, metrics
 
     def release(self, leases: Tokens, now: int) -> None:
-        """Requeue the jobs without counting a failure."""
+        """Requeue the jobs in `leases`, which maps job ids to fencing tokens. This does not count as a failure."""
         self._end(leases, now, lambda txn, row: txn.released(row, 0))
 
     def release_unheld(self, wid: str, holds: Collection[str], now: int, epoch: int = 0, departs: bool = False) -> bool:
@@ -70,8 +70,11 @@ class Leases:
         return True
 
     def set_timers(self, ends: list[tuple[JobRow, int]], *, replace: bool) -> None:
-        """Store lease expiry times, given as (job row, Unix milliseconds). Existing ones change only if `replace` is
-        true.
+        """Store when the leases of running jobs expire.
+
+        Args:
+            ends: Pairs of a job's row and its lease's expiry time, in Unix milliseconds.
+            replace: Whether to overwrite an expiry time that is already stored for the same lease.
         """
         self._db.run(
             "INSERT INTO fastcore.lease_timers AS t SELECT * FROM unnest(%s::text[], %s::bigint[], %s::bigint[])"
@@ -113,10 +116,10 @@ class Leases:
         return len(rows) == PASS_JOBS
 
     def audit(self, now: int) -> bool:
-        """Create expiry timers for long-running leases, and end leases that were never delivered or whose worker is
-        gone.
+        """Check the jobs that have been leased for at least AUDIT_MS. Return whether more may remain to be checked.
 
-        Returns whether more leases may remain to be checked.
+        A job is taken back if it was never sent to its worker, or if the worker is no longer registered. Otherwise, its
+        lease's expiry time is stored, so that `expire_reservations` can enforce it.
         """
         rows = self._db.run(
             "SELECT jid, token, worker IN (SELECT wid FROM fastcore.sessions) FROM fastcore.leases() l"

@@ -24,7 +24,11 @@ UNPARK_MAX = 1000
 
 
 class LimitState(Struct):
-    """A rate or concurrency limit and its usage. `version` increases when jobs start, to detect concurrent updates."""
+    """The settings and current usage of a rate or concurrency limit, as read from the database.
+
+    The database increments `version` when jobs start under the limit. A commit with an outdated version fails, so two
+    brokers cannot use the same free capacity.
+    """
 
     name: str
     limit: Limit
@@ -100,11 +104,14 @@ class Limits:
         return available
 
     def park(self, name: str, now: int) -> None:
-        """Take the waiting jobs of the exhausted limit `name` out of their queues, so that fetches do not scan them."""
+        """Set aside the waiting jobs that are blocked by the rate or concurrency limit `name`.
+
+        Fetches then no longer scan these jobs. `reopen` returns them to their queues.
+        """
         self._db.run("SELECT fastcore.put_aside(%s, %s)", (name, now))
 
     def reopen(self, names: Iterable[str], now: int) -> list[tuple[int, int]]:
-        """Requeue as many held-back jobs as the named limits now allow.
+        """Requeue jobs that the named rate or concurrency limits had blocked, as far as capacity now allows.
 
         Returns (lane id, due time) for each lane (queue and priority) that may have new jobs.
         """

@@ -45,12 +45,10 @@ class Maintenance:
         self._inbox = inbox
         self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._purge_at = now
         self._limit_cursor = ""
-        """Name of the last rate or concurrency limit that `_sweep_limits` checked. Its next call continues from
-        there.
-        """
+        """Name of the last rate or concurrency limit that `_sweep_limits` checked. The next sweep starts after it."""
 
     def next_at(self) -> int | None:
-        """Return when `run` is next due, or None if this broker is not the leader."""
+        """Return when maintenance is next due, in Unix milliseconds, or None if this broker is not the leader."""
         if self._membership.term is None:
             return None
         times = (
@@ -64,7 +62,7 @@ class Maintenance:
         return min(time for time in times if time is not None)
 
     def run(self, now: int) -> None:
-        """Run the maintenance tasks that are due, if this broker is the leader."""
+        """Run the periodic work that is due, such as expiring leases. Does nothing unless this broker is the leader."""
         if self._membership.term is None:
             return
         # Expire workers first, while their heartbeat times are known to be current. If the database stalled during one

@@ -75,7 +75,10 @@ class Membership:
             self.follow_clock()
 
     def join(self, now: int) -> None:
-        """Register this broker, measure its clock offset, and send the first heartbeat."""
+        """Register this broker in the database and send its first heartbeat.
+
+        Also measures the difference between the database's clock and this broker's.
+        """
         self._boot_time, before = _boot_time(), now_ms()
         [(self.id, db_time)] = self._db.run("SELECT * FROM fastcore.join(%s, %s)", (self._name, self.lease))
         self.ahead, self._skew = db_time - now, db_time - before

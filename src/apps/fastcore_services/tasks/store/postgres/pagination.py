@@ -32,7 +32,7 @@ DUE: dict[State, LiteralString] = {"ready": "run_at <= %(now)s", "scheduled": "r
 
 
 def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan]:
-    """Return the index scans that together cover the jobs in `state`."""
+    """Return the queries, one `IndexScan` each, that must be run in order to list the jobs in `state`."""
     match state:
         case "dead":
             return [IndexScan("state = 'd'", "run_at, id", backwards=job_filter.newest_first)]
@@ -51,7 +51,10 @@ def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan
 def page(
     db: ConnectionPool, lanes: Lanes, state: State, job_filter: Filter, now: int, after: str | None, limit: int
 ) -> Page:
-    """Return up to `limit` matching jobs that follow the cursor `after`."""
+    """Return a page of up to `limit` jobs that are in `state` and match `job_filter`.
+
+    `after` is the cursor from the previous page, or None for the first page.
+    """
     jobs: list[Job] = []
     for scanned, (job, cursor) in enumerate(_scan(db, plan_scans(state, job_filter, lanes), now, after), 1):
         if job_filter.matches(job):

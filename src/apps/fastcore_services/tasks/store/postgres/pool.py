@@ -32,7 +32,10 @@ Row = tuple[Any, ...]
 
 
 class ConflictError(Exception):
-    """A change was rolled back because of a concurrent modification. `names` lists the failed preconditions."""
+    """A statement was rolled back because rows that it depends on were modified after the caller read them.
+
+    `names` identifies those rows, for example by job id.
+    """
 
     def __init__(self, names: frozenset[str]):
         super().__init__(", ".join(sorted(names)))
@@ -82,12 +85,14 @@ class ConnectionPool:
         return re.sub(r"\bfastcore\b", f'"{self.schema}"', statement).encode()
 
     def run(self, statement: LiteralString, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[Row]:
-        """Execute one statement as one transaction. It must be idempotent: it is resent if its connection was stale.
+        """Execute one SQL statement in its own transaction, and return its rows.
+
+        The statement must be idempotent, because it is sent again if a reused connection turns out to be broken.
 
         Raises:
-            ConflictError: A precondition no longer holds.
+            ConflictError: Rows that the statement depends on were modified after the caller read them.
             RejectedError: PostgreSQL cannot store one of the values.
-            StoreUnavailableError: The database cannot be used.
+            StoreUnavailableError: The database is unreachable, or the statement failed for another reason.
         """
         try:
             return self._run(statement, parameters)

@@ -64,7 +64,10 @@ def limit_name(job: Job) -> str | None:
 
 
 class JobLookup:
-    """A callable that returns the existing job rows by jid. Concurrent lookups share one statement."""
+    """Reads job rows from the database, combining concurrent lookups into one query.
+
+    Calling an instance with job ids returns a dict from id to row. Unknown ids are omitted.
+    """
 
     def __init__(self, db: ConnectionPool):
         self._db = db

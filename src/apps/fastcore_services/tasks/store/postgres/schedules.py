@@ -15,7 +15,7 @@ _decode_schedule = msgspec.json.Decoder(Schedule).decode
 
 
 class Schedules:
-    """Stores schedules and enqueues their jobs."""
+    """Stores the schedules of periodic jobs, and enqueues a job whenever a run is due."""
 
     def __init__(self, db: ConnectionPool, committer: Committer, membership: Membership):
         self._db, self._committer, self._membership = db, committer, membership
@@ -31,14 +31,14 @@ class Schedules:
         return found
 
     def refresh(self) -> None:
-        """Reload the schedules and recompute `next_tick`."""
+        """Reload the periodic jobs' schedules from the database, and set `next_tick` to the earliest next run time."""
         self._known = self.all()
         self.next_tick = earliest_run(self._known)
 
     def save(self, schedule: Schedule, now: int) -> None:
         """Create or replace a periodic job's schedule.
 
-        If the old schedule was paused or had a different timing, runs that were due before `now` are not enqueued.
+        If this resumes a paused schedule or changes when the job runs, runs missed before `now` are skipped.
         """
         text = msgspec.json.encode(schedule).decode()
         while True:

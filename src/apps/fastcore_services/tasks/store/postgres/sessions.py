@@ -67,8 +67,11 @@ class Sessions:
         self.flush_at: int | None = None
 
     def connect(self, wid: str, hello: dict[str, Any], timeout: int, now: int) -> Worker:
-        """Register a new connection of worker `wid`, and return the worker. `timeout` is its heartbeat timeout in
-        ms.
+        """Register a new connection of the worker with id `wid`, and return the worker.
+
+        Args:
+            hello: The fields of the worker's HELLO command, such as its hostname and pid.
+            timeout: Milliseconds without a heartbeat after which the worker is considered dead.
         """
         worker = self._connected.setdefault(wid, Worker(wid, timeout, now, started=now))
         described: dict[str, Any] = {name: hello[name] for name in ("hostname", "pid", "labels") if name in hello}
@@ -81,8 +84,9 @@ class Sessions:
         return worker
 
     def disconnect(self, worker: Worker, now: int) -> None:
-        """Record that a worker's connection has closed. After its last one, the worker has `reconnect_ms` to
-        reconnect.
+        """Record that one of a worker's connections has closed.
+
+        A worker with no connection left is considered dead unless it reconnects in time (see `reconnect_ms`).
         """
         worker.connections -= 1
         if self._connected.get(worker.wid) is worker:
@@ -153,8 +157,9 @@ class Sessions:
         }
 
     def signal(self, wid: str, state: str) -> None:
-        """Tell a worker to stop fetching ("quiet") or to exit ("terminate", which is final). Unknown workers are
-        ignored.
+        """Tell worker `wid` to stop fetching jobs (`state` is "quiet") or to exit ("terminate").
+
+        Does nothing if the worker is unknown or has already been told to exit.
         """
         self.flush()
         self._db.run(

@@ -45,9 +45,7 @@ from fastcore_services.tasks.store.postgres.wakeups import Notification, Wakeups
 from fastcore_services.tasks.store.push import PushMixin
 
 LEASE_MS = 10_000
-"""Milliseconds without a heartbeat after which a broker is considered dead. If it was the leader, another takes
-over.
-"""
+"""Milliseconds without a heartbeat after which a broker is considered dead and can be replaced as the leader."""
 POLL_MS, FAST_POLL_MS = 1000, 100
 """Milliseconds between database polls for new jobs. FAST_POLL_MS applies when LISTEN/NOTIFY is unavailable."""
 AWAITED_MS = 10_000
@@ -65,7 +63,7 @@ class PostgresStore(AdminMixin, PushMixin):
     Args:
         clock: Returns Unix milliseconds, for operations that take no `now`.
         timer: A monotonic clock in seconds, for measuring durations.
-        lease: Duration of this broker's membership lease, in milliseconds.
+        lease: Milliseconds without a heartbeat after which the other brokers consider this one dead.
 
     Raises:
         StoreUnavailableError: The database cannot be used.
@@ -113,9 +111,7 @@ class PostgresStore(AdminMixin, PushMixin):
         self._poll_at = clock()
         self._not_before = 0
         self._watched: set[str] = set()
-        """Ids of unfinished jobs whose status a client has requested. They are polled while LISTEN/NOTIFY is
-        unavailable.
-        """
+        """Ids of unfinished jobs whose status a client has requested, to poll while LISTEN/NOTIFY is unavailable."""
         self._membership.join(clock())
         self._lanes.refresh()
         self._wakeups = Wakeups(db, self._membership, self._on_notification)
@@ -335,8 +331,9 @@ class PostgresStore(AdminMixin, PushMixin):
         return self._lanes.next_due(names)
 
     def _poll(self, now: int) -> None:
-        """Poll the database for other brokers' changes. NOTIFY can be lost, and does not work through a connection
-        pooler.
+        """Poll the database for other brokers' changes.
+
+        Notifications alone are not enough: they can be lost, and LISTEN does not work through a connection pooler.
         """
         self._poll_at = now + (POLL_MS if self._wakeups.listens else FAST_POLL_MS)
         self._awaited = {queue: at for queue, at in self._awaited.items() if at > now - AWAITED_MS}
@@ -422,7 +419,10 @@ class PostgresStore(AdminMixin, PushMixin):
         """Do nothing, because every change is durable once it is committed."""
 
     def health(self) -> dict[str, Any]:
-        """Return database and membership diagnostics. `failure` is empty if the last statement succeeded."""
+        """Return the state of the database connection, the number of brokers, and whether this one is the leader.
+
+        The "failure" entry holds the last database error, or "" if a statement has succeeded since.
+        """
         membership = self._membership
         return {
             "failure": self._db.failure,

@@ -30,7 +30,10 @@ _json = msgspec.json.Encoder().encode
 
 
 class Transaction:
-    """Collects job operations into one `Change`, which is committed atomically. An instance cannot be reused."""
+    """Collects updates to jobs in memory, until `Committer.commit` writes them to the database atomically.
+
+    An instance must not be reused after it has been committed.
+    """
 
     def __init__(
         self, lanes: Lanes, rules: StoreRules, now: int, rng: Random, holder: Callable[[bytes, int], str], ids: JobIds
@@ -62,14 +65,14 @@ class Transaction:
     # --- enqueueing ---
 
     def admit(self, job: Job, *, follows: bool = False) -> None:
-        """Add the insertion of a new job to the transaction.
+        """Add a new job, to be inserted when the transaction commits.
 
         Args:
-            follows: True if the broker enqueues the job with no client waiting, as for a chain step or a periodic job.
+            follows: True if the broker itself enqueues the job, such as the next job of a chain. No client could
+                receive an error, so the job is stored as permanently failed instead of raising RejectedError.
 
         Raises:
-            RejectedError: There are too many combinations of queue and priority. If `follows` is true, the job is
-                dead-lettered instead.
+            RejectedError: The job would exceed the maximum number of distinct (queue, priority) pairs.
         """
         try:
             lane = self._lanes.lane(job.queue, job.priority)
@@ -91,16 +94,20 @@ class Transaction:
                 self._link(job, options, push, follows)
 
     def admit_or_dead_letter(self, job: Job) -> None:
-        """Insert a new job. If its queue cannot be created, store the job as permanently failed instead of raising."""
+        """Add a new job, to be inserted when the transaction commits.
+
+        If the job would exceed the maximum number of distinct (queue, priority) pairs, it is stored as permanently
+        failed instead of raising an error.
+        """
         try:
             self.admit(job)
         except RejectedError:
             self.admit(job, follows=True)
 
     def enqueue_step(self, job: Job) -> None:
-        """Enqueue the next job of a chain, or a batch's callback job.
+        """Enqueue a job that follows other jobs: the next job of a chain, or the callback of a finished batch.
 
-        If another job has the same id or uniqueness key, the new job is stored as dead instead.
+        If an unrelated job has the same id or uniqueness key, the new job is stored as permanently failed.
         """
         existing = self._steps.get(job.jid) or self._ids.holder_of_step(job, self.now)
         if existing is not None:
@@ -114,10 +121,12 @@ class Transaction:
         self.require(job)
 
     def require(self, job: Job) -> None:
-        """Make the whole transaction fail if the database rejects the insertion of `job`, instead of skipping the job.
+        """Make the commit fail if `job`, which was added with `admit`, cannot be inserted.
 
-        Call this after `admit(job)`. A job that is inserted as permanently failed is also counted as a failure in its
-        batch.
+        By default, the database skips such a job (for example, one with a duplicate id) and commits the rest.
+
+        If `job` is already marked as permanently failed and belongs to a batch, this also adds it to the batch's
+        failures.
         """
         self.change.steps.append(job.jid)
         if job.died:
@@ -156,7 +165,10 @@ class Transaction:
     # --- state changes ---
 
     def done(self, row: JobRow, result: bytes) -> None:
-        """Complete a leased job and enqueue the next step of its chain. `result` is JSON, or empty."""
+        """Record that a running job has succeeded, and enqueue its follow-up job (the `then` option), if any.
+
+        `result` is the job's return value as JSON, or empty if there is none.
+        """
         if row.job.linked:
             options = row.job.options
             self._unlink(row, "success", result)
@@ -168,7 +180,11 @@ class Transaction:
         self._end(row)
 
     def failed(self, row: JobRow, report: Failed) -> None:
-        """End a lease with a failure, and retry, dead-letter or drop the job."""
+        """Record that a running job has failed, and schedule a retry if its retry policy allows one.
+
+        Otherwise, the job is kept as permanently failed or deleted, depending on its options. A cancelled job is always
+        deleted.
+        """
         job = row.job
         next_state = reports.fail(job, report, self.now, self._rng, self._rules.crashes_max)
         if row.state == CANCELLED:
@@ -190,7 +206,7 @@ class Transaction:
             self._move(row, WAITING, time_after(self.now, seconds))
 
     def dead_letter(self, row: JobRow) -> None:
-        """Move a job to the dead set."""
+        """Mark a job as permanently failed ("dead"). It stays stored, so that an operator can inspect or retry it."""
         row.job.died = self.now
         self._release_limits(row.job)
         self._move(row, DEAD, self.now, changed=True)
@@ -208,7 +224,7 @@ class Transaction:
         self._end(row)
 
     def requeue(self, row: JobRow) -> None:
-        """Make a waiting or dead job due now."""
+        """Make a waiting or permanently failed job ready to run immediately."""
         job = row.job
         if job.died:
             job.died = job.failures = job.crashes = 0
@@ -218,18 +234,17 @@ class Transaction:
         self._move(row, WAITING, self.now, changed=True)
 
     def _release_limits(self, job: Job) -> None:
-        """Note that `job` no longer occupies its concurrency limits, so that the commit unblocks jobs waiting on
-        them.
-        """
+        """Record that `job` has stopped running, so that jobs blocked by its limits are rechecked after the commit."""
         if job.queue in self._lanes.limits:
             self.reopened.add(f"queue:{job.queue}")
         if name := limit_name(job):
             self.reopened.add(name)
 
     def done_unlinked(self, jid: str, queue: str, token: int) -> None:
-        """Complete a leased job without reading its database row.
+        """Delete a job that has succeeded, without first reading its row. `token` is its lease's fencing token.
 
-        Only valid if the job has no option that needs bookkeeping when it ends, such as chaining or uniqueness.
+        Use `done` instead if the job needs more work when it ends, such as enqueuing a follow-up job or releasing a
+        uniqueness lock.
         """
         if queue in self._lanes.limits:
             self.reopened.add(f"queue:{queue}")
@@ -258,7 +273,10 @@ class Transaction:
         self._move(row, LEASED)
 
     def count_start(self, limit_state: LimitState) -> None:
-        """Save a rate or concurrency limit's usage after jobs have started. A concurrent update fails the commit."""
+        """Save the usage of a rate or concurrency limit after jobs have started under it.
+
+        The commit fails if another transaction has started jobs under the same limit since `limit_state` was read.
+        """
         usage, until = limit_state.usage, limits.window_end(limit_state.limit, limit_state.usage)
         used = {"starts": _json(usage.starts).decode(), "until": until, "since": limit_state.since}
         self.change.starts.append({"name": limit_state.name, "was": limit_state.version, **used})

@@ -61,10 +61,10 @@ class Wakeups:
         ]
 
     def start(self) -> None:
-        """Start the threads that send and receive notifications, and wait for the first attempt to run LISTEN.
+        """Start the threads that send and receive notifications.
 
-        The listener polls the database once when it connects. Waiting keeps that poll from racing with the first client
-        requests, which would cause needless queries.
+        Blocks for up to START_SECONDS, until the listener's first connection attempt has ended. The listener refreshes
+        the broker's queue cache when it connects, which would cause extra queries if clients were already being served.
         """
         for thread in self._threads:
             thread.start()
