@@ -186,7 +186,7 @@ static int send_file(fc_outq *q, int fd)
         if (sent < 0)
             return -errno;
         if (sent == 0)
-            return -EIO; /* The file is shorter than the segment. */
+            return -EIO; /* The file ended before all the bytes that were queued from it could be sent. */
         s->n -= (size_t)sent;
         q->bytes -= (size_t)sent;
     }
@@ -214,8 +214,8 @@ int fc_outq_send(fc_outq *q, int fd)
             total += s->n;
         }
         struct msghdr msg = {.msg_iov = iov, .msg_iovlen = (size_t)n};
-        /* send is about 50 ns cheaper than sendmsg, and one segment is the common case. MSG_MORE joins a head to the
-         * file that follows it. */
+        /* send is about 50 ns cheaper than sendmsg, and one segment is the common case. MSG_MORE lets response headers
+         * share a packet with the file that follows them. */
         int flags = MSG_NOSIGNAL | ((uint32_t)n < q->len ? MSG_MORE : 0);
         ssize_t sent = n == 1 ? send(fd, iov[0].iov_base, iov[0].iov_len, flags) : sendmsg(fd, &msg, flags);
         if (sent < 0 && errno == EINTR)

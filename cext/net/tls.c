@@ -122,12 +122,13 @@ static bool set_verify(const fc_tls *tls, SSL_CTX *ctx, char why[FC_TLS_ERROR_MA
     if (!tls->ca_certs) {
         if (SSL_CTX_set_default_verify_paths(ctx) == 1)
             return true;
-        set_error(why, "the system's trusted certificates cannot be read");
+        set_error(why, "the system's trusted certificates cannot be read from OpenSSL's default locations");
         return false;
     }
     int found = add_trusted_certs(ctx, tls->ca_certs, tls->ca_certs_len, tls->server);
     if (found <= 0)
-        set_error(why, found ? "the trusted certificates cannot be read" : "the CA bundle contains no certificates");
+        set_error(why, found ? "the trusted certificates cannot be read from the CA bundle, which must be valid PEM"
+                             : "the CA bundle contains no certificates");
     return found > 0;
 }
 
@@ -150,7 +151,7 @@ static SSL_CTX *make_ctx(fc_tls *tls, char why[FC_TLS_ERROR_MAX])
     const fc_tls_options *o = &tls->options;
     SSL_CTX *ctx = SSL_CTX_new(tls->server ? TLS_server_method() : TLS_client_method());
     if (!ctx) {
-        set_error(why, "cannot create the TLS context");
+        set_error(why, "OpenSSL cannot create the TLS context (SSL_CTX_new failed)");
         return NULL;
     }
     SSL_CTX_set_options(ctx, SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION);
@@ -160,7 +161,7 @@ static SSL_CTX *make_ctx(fc_tls *tls, char why[FC_TLS_ERROR_MAX])
     bool ok = SSL_CTX_set_min_proto_version(ctx, o->tls13_only ? TLS1_3_VERSION : TLS1_2_VERSION) == 1 &&
               set_session_id_context(tls, ctx);
     if (ok && SSL_CTX_set_cipher_list(ctx, tls->ciphers ? tls->ciphers : CIPHERS) != 1) {
-        set_error(why, "invalid list of ciphers");
+        set_error(why, "invalid list of ciphers; it must select at least one TLS 1.2 cipher that OpenSSL supports");
         goto fail;
     }
     if (ok && tls->server) {
@@ -179,7 +180,9 @@ static SSL_CTX *make_ctx(fc_tls *tls, char why[FC_TLS_ERROR_MAX])
         ok = !tls->alpn || SSL_CTX_set_alpn_protos(ctx, tls->alpn, o->alpn_len) == 0;
     }
     if (!ok) {
-        set_error(why, "cannot apply the TLS settings");
+        set_error(
+            why,
+            "OpenSSL failed to set the minimum TLS version, the session resumption options or the ALPN protocol list");
         goto fail;
     }
     if (!set_verify(tls, ctx, why))
@@ -296,7 +299,7 @@ static bool add_names(fc_tls *tls, SSL_CTX *ctx)
 static int no_password(char *buf, int size, int writing, void *arg)
 {
     (void)buf, (void)size, (void)writing, (void)arg;
-    return -1; /* Fail instead of prompting on the terminal. */
+    return -1; /* Supply no password, so that loading an encrypted key fails instead of prompting on the terminal. */
 }
 
 static bool use_chain(SSL_CTX *ctx, const char *pem, size_t n, char why[FC_TLS_ERROR_MAX])
@@ -306,16 +309,16 @@ static bool use_chain(SSL_CTX *ctx, const char *pem, size_t n, char why[FC_TLS_E
     bool ok = cert && SSL_CTX_use_certificate(ctx, cert) == 1;
     X509_free(cert);
     if (!ok)
-        set_error(why, "the certificate cannot be read");
+        set_error(why, "the certificate cannot be read as PEM, or OpenSSL rejected it");
     while (ok && (cert = PEM_read_bio_X509(in, NULL, no_password, NULL)))
         if (SSL_CTX_add0_chain_cert(ctx, cert) != 1) {
             X509_free(cert);
             ok = false;
-            set_error(why, "the certificate's chain cannot be read");
+            set_error(why, "OpenSSL rejected an intermediate certificate in the certificate chain");
         }
     if (ok && ERR_GET_REASON(ERR_peek_last_error()) != PEM_R_NO_START_LINE) {
         ok = false;
-        set_error(why, "the certificate's chain cannot be read");
+        set_error(why, "the certificate's chain cannot be read, because an intermediate certificate is not valid PEM");
     }
     ERR_clear_error();
     BIO_free(in);
@@ -328,7 +331,7 @@ static bool use_key(SSL_CTX *ctx, const char *pem, size_t n, char why[FC_TLS_ERR
     EVP_PKEY *key = in ? PEM_read_bio_PrivateKey(in, NULL, no_password, NULL) : NULL;
     BIO_free(in);
     if (!key) {
-        set_error(why, "the private key cannot be read");
+        set_error(why, "the private key cannot be read as unencrypted PEM");
         return false;
     }
     bool ok = SSL_CTX_use_PrivateKey(ctx, key) == 1 && SSL_CTX_check_private_key(ctx) == 1;

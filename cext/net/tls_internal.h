@@ -16,7 +16,8 @@ typedef struct tls_name {
 } tls_name;
 
 typedef struct tls_ticket_key {
-    uint64_t epoch; /* Index of the rotation period plus one; 0 if unset. */
+    /* Number of the key rotation period that this ticket key belongs to, plus one; 0 if the key is unset. */
+    uint64_t epoch;
     unsigned char name[16], cipher[32], mac[32];
 } tls_ticket_key;
 
@@ -36,7 +37,7 @@ struct fc_tls {
     BIO_METHOD *socket; /* Socket BIO, whose data pointer is a tls_conn. */
     bool has_tickets;
     unsigned char secret[FC_TLS_SECRET_BYTES];
-    tls_ticket_key keys[2]; /* Keys of the current and the previous rotation period. */
+    tls_ticket_key keys[2]; /* Session ticket keys of the current and the previous rotation period. */
     struct {
         uint64_t peer_key;
         SSL_SESSION *session;
@@ -58,7 +59,7 @@ typedef struct tls_conn {
     bool drained;        /* The last read drained the socket. */
     bool eof;            /* The last socket read returned EOF. */
     bool ended;          /* The peer has shut down cleanly. */
-    bool handshake_done; /* The handshake has completed and been counted. */
+    bool handshake_done; /* The handshake has completed and has been counted in the TLS statistics. */
 } tls_conn;
 
 /* Enable session tickets with rotating keys on `ctx`. Returns false on failure. */

@@ -38,7 +38,8 @@ static void run_server_command(scripts *x, const fc_command *c, const fc_slice *
     /* Scripts use the replication ID in INFO to detect lost writes. That is unsafe in a cluster, whose ID does not
      * change when it is restored from a backup. */
     if (!strcmp(c->name, "info") && (x->s->host || argc != 2 || !arg_is(args[1], "replication"))) {
-        PUT_ERROR(&x->reply, "ERR Scripts can call only INFO REPLICATION, and only on a standalone node");
+        PUT_ERROR(&x->reply,
+                  "ERR The only form of INFO that scripts can call is INFO REPLICATION, and only on a standalone node");
         return;
     }
     for (size_t i = 0; i < FC_ARRAY_LEN(HARMLESS); i++)

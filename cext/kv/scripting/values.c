@@ -149,7 +149,7 @@ void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth)
     size_t n;
     const char *p;
     if (depth > DEPTH_MAX)
-        luaL_error(L, "the result must not nest more than %d tables", DEPTH_MAX);
+        luaL_error(L, "the script's result must not nest more than %d tables inside one another", DEPTH_MAX);
     luaL_checkstack(L, 6, "the result is too deeply nested");
     switch (lua_type(L, -1)) {
     /* Casting an out-of-range double is undefined in C, so return INT64_MIN, as Redis does on x86-64. */

@@ -152,7 +152,7 @@ routes:
         ),
         (
             "{path: /, upstream: hello, rewrite: {host: 'a b'}}",
-            "3:42: routes[0].rewrite.host: invalid host 'a b': must be preserve",
+            "3:42: routes[0].rewrite.host: invalid host 'a b': must be `preserve`",
         ),
         (
             "{path: /, upstream: hello, headers: {'a b': x}}",
@@ -195,7 +195,7 @@ def test_valid_route_is_accepted(route: str) -> None:
         ("{targets: [a:1], hash_on: path}", "hash_on: hash_on has no effect with balance round_robin"),
         (
             "{targets: [a:1], balance: consistent_hash, hash_on: header}",
-            "hash_on: 'header' must include the header name",
+            "hash_on: hash key 'header' must include the header name",
         ),
         ("{targets: [{address: a:1, weight: 0}]}", "targets: every target has weight 0"),
         ("{targets: [a:1, a:1]}", "targets[1]: a:1 is listed twice"),

@@ -24,7 +24,7 @@ def test_hook_module_may_print_and_start_threads_during_import(
         "import signal, threading\nthreading.Thread(target=signal.pause).start()\nprint('hi', flush=True)\nrun = print\n"
     )
     errors = hook_import.find_import_errors(["noisy:missing", "noisy:run"], str(tmp_path))
-    assert errors == {"noisy:missing": "noisy:missing: noisy has no function missing"}
+    assert errors == {"noisy:missing": "cannot load hook noisy:missing: noisy has no function missing"}
     assert "noisy" not in sys.modules and capfd.readouterr().out == ""
 
 

@@ -184,7 +184,7 @@ def test_jwk_set_binds_each_key_to_an_algorithm() -> None:
         (jwk(private("RS256"), use="enc"), "not for signatures"),
         (jwk(private("RS256"), key_ops=["encrypt"]), "not for signatures"),
         (jwk(private("RS256"), alg="HS256"), "is not accepted"),
-        (jwk(private("RS256"), alg="ES256"), "ambiguous or is not accepted"),
+        (jwk(private("RS256"), alg="ES256"), "cannot choose a signature algorithm"),
         (jwk(private("RS256"), alg="RSA-OAEP"), "is not accepted"),
         (jwk(private("RS256"), d="AQAB"), "private key"),
         (jwk(private("RS256"), kid=7), "kid must be a string"),

@@ -146,7 +146,8 @@ routes:
         "5:46: rate_limits.odd.cost: cost has no effect with concurrent",
         "6:10: rate_limits.many.concurrent: must be at most 1024, not 1000000",
         "7:30: rate_limits.source.by[1]: invalid rate limit key 'port': must be one of ip, user, route, host, header:NAME, query:NAME, cookie:NAME",
-        "8:23: rate_limits.nameless.by[0]: 'header:' must include the header name, as in header:user",
+        "8:23: rate_limits.nameless.by[0]: rate limit key 'header:' must include the header name after the colon, "
+        "as in header:user",
         "9:20: rate_limits.named.by[0]: invalid rate limit key 'ip:x': must be one of ip, user, route, host, header:NAME, query:NAME, cookie:NAME",
         "10:20: rate_limits.token.by[0]: 'a b' must be an HTTP token: letters, digits and !#$%&'*+-.^_`|~ (RFC 9110, se",
         "11:20: rate_limits.twice.by: header:a is listed twice",
@@ -154,7 +155,7 @@ routes:
         "12:31: rate_limits.prefix.ipv4_prefix: must be at most 32, not 33",
         "13:34: rate_limits.useless.ipv6_prefix: ipv6_prefix has no effect without `by: [ip]`",
         "14:19: rate_limits.dear.cost: cost 6 must not exceed the burst of 5",
-        "15:19: rate_limits.year.period: '400d' must not be longer than a year",
+        "15:19: rate_limits.year.period: the duration '400d' must not be longer than a year",
         "16:19: rate_limits.full.on_table_full: 'wait' is not one of admit, refuse; did you mean admit?",
         "17:3: rate_limits['bad name']: 'bad name' is not a valid name: it must have 1 to 64 letters, digits, '_', '-' or '.', and start",
         "18:29: default_rate_limits[1]: unknown rate limit 'deer'; did you mean dear?",

@@ -149,7 +149,9 @@ static void list_keys(server *s, const fc_slice *args)
     const fc_leaderless_space *space = keys ? fc_leaderless_space_of(keys, args[2]) : NULL;
     int64_t partition;
     if (!space || !arg_number(args[3], &partition) || partition < 0 || partition >= FC_LEADERLESS_PARTITIONS) {
-        kvs_reply_error(&s->out, "ERR the prefix must be listed by BACKUP SPACES, and the partition must be below %u",
+        kvs_reply_error(&s->out,
+                        "ERR invalid key prefix or partition number: the prefix must be listed by BACKUP SPACES, and "
+                        "the partition must be below %u",
                         FC_LEADERLESS_PARTITIONS);
         return;
     }

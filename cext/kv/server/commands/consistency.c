@@ -168,7 +168,8 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
         *(reads ? &read : &write) = level;
     }
     if (c->s->settings.write == FC_KV_MEMORY && write >= 0) {
-        PUT_ERROR(out, "ERR cannot set a write level, because this server has no log (write: memory)");
+        PUT_ERROR(out, "ERR cannot set a write consistency level, because this server has no write-ahead log (it is "
+                       "configured with write: memory)");
         return;
     }
     c->read = read;

@@ -117,7 +117,9 @@ def replaced(text: str, table: str) -> str:
     before, begin, rest = text.partition(BEGIN)
     _, end, after = rest.partition(END)
     if not begin or not end:
-        raise ValueError("the begin and end markers of the settings reference are missing")
+        raise ValueError(
+            f"cannot insert the settings reference: the Markdown file must contain the markers {BEGIN} and {END}"
+        )
     return f"{before}{BEGIN}\n\n{table}\n{END}{after}"
 
 

@@ -156,7 +156,7 @@ def _raise_if_exited(children: Sequence[Child]) -> None:
     for child in children:
         if child.process is not None and (status := child.process.poll()) is not None:
             cause = f"signal {signal.Signals(-status).name}" if status < 0 else f"exit status {status}"
-            raise CommandError(f"{child.name} ended ({cause})", status if status > 0 else UNAVAILABLE)
+            raise CommandError(f"the child process {child.name} ended ({cause})", status if status > 0 else UNAVAILABLE)
 
 
 @contextlib.contextmanager

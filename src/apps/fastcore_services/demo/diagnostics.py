@@ -29,7 +29,7 @@ class Bytes:
 
     def on_get(self, req: falcon.Request, resp: falcon.Response, size: int) -> None:
         if size > BYTES_MAX:
-            raise falcon.HTTPBadRequest(description=f"the size must be at most {BYTES_MAX} bytes")
+            raise falcon.HTTPBadRequest(description=f"the requested response size must be at most {BYTES_MAX} bytes")
         resp.content_type = "application/octet-stream"
         resp.content_length = size
         resp.stream = chunks(size)

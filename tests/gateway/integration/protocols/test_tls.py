@@ -378,7 +378,7 @@ def test_renewed_certificate_is_reloaded_and_invalid_key_is_ignored(
         assert request_status(kept) == 200  # Existing connections stay open.
     second = serial(pki)
     (pki.directory / "server.key").write_text("this is no key")
-    gateway.wait_log("the certificates that were loaded stay in use")
+    gateway.wait_log("the previous certificates stay in use")
     assert serial(pki) == second
     assert eventually(lambda: gateway.metrics()["tls_reload_failing"] == 1)
     pki.issue("server", "api.test")

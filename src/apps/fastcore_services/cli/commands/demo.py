@@ -47,7 +47,7 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         address = parse_address(arguments.listen)
     except ValueError as error:
-        raise CommandError(f"--listen: {error}", USAGE) from None
+        raise CommandError(f"invalid address for --listen: {error}", USAGE) from None
     settings = _settings(arguments)
     if not listeners.is_inherited():
         listeners.probe([address])

@@ -84,7 +84,7 @@ def _run_action(run: Callable[[argparse.Namespace], int], arguments: argparse.Na
         raise CommandError(f"{error.filename}: {error.strerror}\n{advice}", USAGE) from None
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""
-        raise CommandError(f"{where}{error.strerror or error}", USAGE) from None
+        raise CommandError(f"the store command failed: {where}{error.strerror or error}", USAGE) from None
 
 
 def _open(arguments: argparse.Namespace) -> "Store":

@@ -120,4 +120,4 @@ def _translate_errors() -> Iterator[None]:
         raise CommandError(f"the server returned an error: {error}", FAILED) from None
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""
-        raise CommandError(f"{where}{error.strerror or error}", FAILED) from None
+        raise CommandError(f"a file or network operation failed: {where}{error.strerror or error}", FAILED) from None

@@ -82,5 +82,7 @@ def _check_can_drain(control: ControlClient, node: NodeView) -> None:
     for other in control.cluster().nodes:
         if other.state in ("down", "failed"):
             raise CommandError(
-                f"leaderless keys cannot move while node {other.id} is down: start or remove that node", FAILED
+                f"leaderless keys cannot move to the remaining nodes while node {other.id} is down: start or remove "
+                "that node",
+                FAILED,
             )

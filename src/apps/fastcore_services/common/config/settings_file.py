@@ -29,7 +29,7 @@ def read_settings(file: str) -> str:
         # Reading one byte beyond the limit lets the parser report that the file is too large.
         return read_prefix(file, Bounds().file_bytes + 1).decode("utf-8")
     except UnicodeDecodeError as error:
-        raise FileError(file, OSError(errno.EILSEQ, f"not UTF-8 at byte {error.start}")) from None
+        raise FileError(file, OSError(errno.EILSEQ, f"the config file is not UTF-8 at byte {error.start}")) from None
     except OSError as error:
         raise FileError(file, error) from None
 

@@ -91,7 +91,10 @@ def _connect(master: int) -> socket.socket:
             return client
         client.close()
         _start_store(name, master)
-    raise TimeoutError(errno.ETIMEDOUT, f"the fd store process does not accept connections at @{name[1:]}")
+    raise TimeoutError(
+        errno.ETIMEDOUT,
+        f"timed out connecting to the helper process that holds the workers' sockets (the fd store) at @{name[1:]}",
+    )
 
 
 def _start_store(name: str, master: int) -> None:
@@ -140,7 +143,11 @@ def _receive(connection: socket.socket) -> tuple[int, StoreContents]:
             if len(message) == length:
                 data, directory = pickle.loads(message)  # noqa: S301 (the peer runs as our user)
                 return sender, StoreContents(data, directory, descriptors)
-        raise ConnectionResetError(errno.ECONNRESET, "the connection to the fd store process was closed")
+        raise ConnectionResetError(
+            errno.ECONNRESET,
+            "the connection between a worker and the file descriptor store was closed before a complete "
+            "message arrived",
+        )
     except BaseException:
         _close(descriptors)
         raise

@@ -44,7 +44,7 @@ def load_settings(
         loaded = service.load_settings(file, flags)
     if loaded.settings is not None and loaded.settings.pid_file is not None:
         raise InvalidSettingsError.of(
-            [loaded.problem(("pid_file",), "not supported under gunicorn; use its --pid option")]
+            [loaded.problem(("pid_file",), "this setting is not supported under gunicorn; use its --pid option")]
         )
     for path, (option, value) in flags.items():
         if path in loaded.document.positions and functools.reduce(dict.get, path, loaded.document.data) != value:
@@ -75,7 +75,8 @@ def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Seq
         raise InvalidSettingsError("--proxy-protocol is not supported; remove it from gunicorn's options")
     if cfg.max_requests:
         raise InvalidSettingsError(
-            "--max-requests is not supported, because requests on the data plane are not counted"
+            "--max-requests is not supported, because the service handles most requests outside WSGI, where "
+            "gunicorn cannot count them; remove the option"
         )
     if cfg.protocol != "http":
         raise InvalidSettingsError(f"--protocol {cfg.protocol} is not supported; use gunicorn's default, http")

@@ -46,7 +46,7 @@ def _parameter(value: str) -> str:
 
 def _digest(value: str) -> str:
     if not re.fullmatch(r"[0-9a-fA-F]{64}", value):
-        raise ValueError("must be a SHA-256 hash of 64 hex digits, as printed by `fastcore api-key`")
+        raise ValueError("the API key's hash must be a SHA-256 hash of 64 hex digits, as printed by `fastcore api-key`")
     return value.lower()
 
 

@@ -26,7 +26,9 @@ def _json_value(value: Any) -> Any:
     try:
         json.dumps(value, allow_nan=False)
     except (TypeError, ValueError):
-        raise ValueError("must be a JSON value; quote it to set a string") from None
+        raise ValueError(
+            "the value to set must be a JSON value, which excludes dates and NaN; quote it to set a string"
+        ) from None
     return value
 
 

@@ -81,7 +81,7 @@ def _hash_source(value: str) -> str:
     kind, _, name = value.partition(":")
     if kind in ("header", "query", "cookie"):
         if not name:
-            raise ValueError(f"{value!r} must include the {kind} name, as in {kind}:user")
+            raise ValueError(f"hash key {value!r} must include the {kind} name after a colon, as in {kind}:user")
         if kind == "header":
             field_token(name)
     elif value not in ("client_ip", "path"):
@@ -91,7 +91,10 @@ def _hash_source(value: str) -> str:
 
 def _rewritten_host(value: str) -> str:
     if not _AUTHORITY.fullmatch(value):
-        raise ValueError(f"invalid host {value!r}: must be preserve, upstream, or the host to send")
+        raise ValueError(
+            f"invalid host {value!r}: must be `preserve` (keep the client's Host header), `upstream` (use the "
+            "upstream's address), or the host name to send"
+        )
     return value
 
 

@@ -17,7 +17,9 @@ LIBRARY = "opentelemetry.exporter.otlp.proto.http"
 def _url(value: str) -> str:
     parts = split_url(value)
     if parts.scheme not in ("http", "https") or not parts.netloc or not parts.path.strip("/"):
-        raise ValueError("must be an OTLP/HTTP URL, such as http://127.0.0.1:4318/v1/traces")
+        raise ValueError(
+            "the trace collector's endpoint must be an OTLP/HTTP URL, such as http://127.0.0.1:4318/v1/traces"
+        )
     return value
 
 

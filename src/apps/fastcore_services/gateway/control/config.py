@@ -148,7 +148,10 @@ class ConfigViews:
         body = req.get_media()
         number, save = (body.get("number"), body.get("save", True)) if isinstance(body, dict) else (None, None)
         if type(number) is not int or type(save) is not bool or set(body) - {"number", "save"}:
-            raise falcon.HTTPBadRequest(description='the body must have the form {"number": 12}')
+            raise falcon.HTTPBadRequest(
+                description='the body must have the form {"number": 12}, with the number of the configuration version to '
+                "restore"
+            )
         by = req.env.get("REMOTE_ADDR", "?")
         details(req).update(to=number, save=save, before=self._configuration.number)
         _respond_to_change(req, resp, lambda: self._configuration.roll_back(number, by=by, save=save))
@@ -175,7 +178,9 @@ def _with_http_errors(operation: Callable[[], T]) -> T:
     try:
         return operation()
     except KeyError as error:
-        raise falcon.HTTPNotFound(description=f"configuration {error.args[0]} is not in the history") from None
+        raise falcon.HTTPNotFound(
+            description=f"configuration {error.args[0]} is not in the history of applied configurations"
+        ) from None
     except TokenRequiredError as error:
         raise falcon.HTTPForbidden(description=str(error)) from None
     except InvalidSettingsError as error:
