@@ -149,8 +149,7 @@ class ConfigViews:
         number, save = (body.get("number"), body.get("save", True)) if isinstance(body, dict) else (None, None)
         if type(number) is not int or type(save) is not bool or set(body) - {"number", "save"}:
             raise falcon.HTTPBadRequest(
-                description='the body must have the form {"number": 12}, with the number of the configuration version to '
-                "restore"
+                description='the body must have the form {"number": 12}, where 12 is the configuration to restore'
             )
         by = req.env.get("REMOTE_ADDR", "?")
         details(req).update(to=number, save=save, before=self._configuration.number)
