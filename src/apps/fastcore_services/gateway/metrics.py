@@ -80,7 +80,10 @@ class EngineMetrics:
         self._lost = metrics.counter(f"{prefix}_log_lost", "Access log lines lost to a failing disk")
 
     def publish(self) -> None:
-        """Set the shared gauges, and add the increase since the last call to the shared counters."""
+        """Copy this worker's proxy statistics to the metrics that all workers share.
+
+        Gauges are set to their current values. Counters grow by the increase since the last call.
+        """
         stats = self._proxy.stats()
         log_stats = self._proxy.log_stats()
         values = {
@@ -127,7 +130,7 @@ class EngineMetrics:
         }
 
     def report(self, settings: Gateway) -> None:
-        """Log the state changes of upstreams and of the access log since the last call."""
+        """Log changes in upstream health since the last call, and when access log writes start or stop failing."""
         for member in self._upstreams:
             if member.reporter:
                 member.reporter.report()

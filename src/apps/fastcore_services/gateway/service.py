@@ -8,7 +8,10 @@ from fastcore_services.gateway.reload.source import ConfigSource
 
 
 class GatewayApp(ServiceApp[Any]):
-    """The application that each worker loads. The worker starts `fastcore_service` before it serves requests."""
+    """The WSGI application that each gunicorn worker of the gateway loads. It serves the admin API.
+
+    Its `fastcore_service` attribute holds the proxy, which the worker starts before it serves requests.
+    """
 
     def __init__(self, config_source: ConfigSource):
         # Imported lazily, because commands that only read settings do not need it.

@@ -38,7 +38,10 @@ def table_bytes(settings: Gateway) -> int:
 
 
 def plan(launch: Launch) -> Plan:
-    """Load the settings and return the Plan for the gateway's workers. Raises InvalidSettingsError or FileError."""
+    """Load the settings, and return the gunicorn options and application loader with which to start the gateway.
+
+    Raises InvalidSettingsError or FileError if the settings are invalid or cannot be read.
+    """
     file, flags = launch.file, launch.flags
     if launch.is_reload:
         forget_imports()

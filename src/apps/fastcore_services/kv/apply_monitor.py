@@ -16,7 +16,10 @@ POLL_SECONDS = 0.5
 
 
 class ApplyMonitor:
-    """Tracks the log entry that the server is applying, in shared memory that outlives the worker and needs no I/O."""
+    """Detects write-ahead log entries that crash or hang the server when they are applied.
+
+    The ID of the entry being applied is kept in shared memory, where the next worker can read it after a crash.
+    """
 
     def __init__(self, region: Region, advice: str):
         words = region.section("kv_apply", 7 * 8).cast("Q")

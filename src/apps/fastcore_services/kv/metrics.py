@@ -127,7 +127,7 @@ class NodeMetrics:
             self._cluster.publish()
 
     def publish_local(self) -> None:
-        """Update only the node's own metrics, which is cheap."""
+        """Update the metrics that describe this node. Unlike `publish`, skip the more expensive cluster-wide ones."""
         stats = self._node.stats()
         if (closed := stats["http_requests"] - self._published["http_requests"]) > 0:
             log.warning(

@@ -43,7 +43,7 @@ HEARTBEAT_INTERVAL = 0.5
 
 
 class KvService:
-    """Runs a key-value node. It implements `fastcore.worker.Service`, and the worker starts it after the fork."""
+    """Runs a key-value node in a gunicorn worker, which starts it through the `fastcore.worker.Service` interface."""
 
     exclusive = True
 
@@ -141,7 +141,10 @@ class KvService:
             self.node.drain()
 
     def drained(self) -> bool:
-        """Return whether pending writes and leadership transfers have finished. Idle connections are not waited for."""
+        """Return whether the node is ready to shut down: its pending writes and leadership transfers have finished.
+
+        Idle client connections may still be open.
+        """
         return self.node is None or self.node.drained
 
     def stop(self) -> None:
@@ -174,7 +177,9 @@ def open_node(
     tls: PeerTlsWatcher | None = None,
     progress: memoryview | None = None,
 ) -> Node:
-    """Open the data directory and load its keys. Blocks until they are loaded, and raises OSError as `Node` does.
+    """Open the data directory, block until its keys are loaded, and return the node that serves them.
+
+    Raises OSError if the directory cannot be opened or its data cannot be loaded.
 
     Args:
         on_message: Called with the sender's ID and the payload of each message from another node.

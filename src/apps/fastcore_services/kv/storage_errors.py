@@ -26,7 +26,7 @@ def has_failed(stats: Mapping[str, int]) -> bool:
 
 
 def log_storage_errors(node: Node, directory: str) -> None:
-    """Log each new storage error once. Does not return."""
+    """Poll the node for storage errors forever, and log each error when it first appears. Run this in a greenlet."""
     logged = dict.fromkeys(MESSAGES, 0)
     while True:
         stats = node.stats()

@@ -29,7 +29,7 @@ IMPORTANCE_PERCENT = {"high": 100, "normal": 85, "low": 60}
 
 
 def describe_routes(settings: Gateway) -> list[dict[str, Any]]:
-    """Return the non-default settings of each route as plain data, in file order."""
+    """Return each route's name and non-default settings as a dict, in the order of the config file."""
     return [
         {"name": route_name(index, route), **masking.dump(route, exclude_defaults=True, exclude={"name"})}
         for index, route in enumerate(settings.routes)
@@ -82,7 +82,10 @@ def without_cache(route: EngineRoute) -> EngineRoute:
 
 @dataclass(frozen=True)
 class RouteDependencies:
-    """Callbacks that supply a route's upstreams, authentication and hooks. None means that a feature is unavailable."""
+    """Callbacks that supply the upstreams, authentication and hooks from which a route is built.
+
+    `auth` or `hooks` is None if the caller does not provide that feature.
+    """
 
     upstream: Callable[[str], Upstream]
     auth: Callable[[RouteAuth], EngineAuth] | None = None

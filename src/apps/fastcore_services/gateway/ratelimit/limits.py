@@ -33,7 +33,10 @@ def describe_limits(settings: Gateway) -> list[dict[str, Any]]:
 
 
 class RouteLimits:
-    """The rate limits of one worker. `engine` is None if no limits are configured."""
+    """A worker's access to the configured rate limits.
+
+    The attribute `engine` is the limiter that enforces them, or None if no limits are configured.
+    """
 
     def __init__(
         self,
@@ -70,7 +73,10 @@ class RouteLimits:
         self.reclaim()
 
     def with_settings(self, settings: Gateway) -> "RouteLimits":
-        """Return the limits for new settings. In-flight requests still count against their original limits."""
+        """Return the rate limits to use once the configuration has changed to `settings`.
+
+        Requests that are already in flight still count against the limits that admitted them.
+        """
         if settings is self._settings:
             return self
         return RouteLimits(settings, self._region, self._metrics, self._prefix, previous=self)

@@ -53,7 +53,9 @@ class Compiled:
     def settings(
         self, route_cache: Mapping[bytes, Route], maybe_yield: YieldCallback
     ) -> tuple[Gateway, dict[bytes, Route]]:
-        """Unpickle the settings, including the routes. Return them with the `route_cache` for the next call.
+        """Unpickle the gateway's settings, and return (settings, cache of unpickled routes).
+
+        Pass that cache to the next call, so that unchanged routes are not unpickled again.
 
         Args:
             route_cache: Already unpickled routes, keyed by their pickled bytes.
@@ -113,7 +115,10 @@ def _check_revocations(path: str, history: str | None) -> None:
 
 
 def verify_revocations_move(old: Gateway, new: Gateway) -> None:
-    """Raise InvalidSettingsError if a reload moves the revocation file, or sets one that is not writable."""
+    """Check that a reload may change `auth.revocations`, the path of the file that lists revoked credentials.
+
+    Raises InvalidSettingsError if `old` and `new` name different files, or if a newly set path is not writable.
+    """
     if (path := new.auth.revocations) and path != old.auth.revocations:
         # A reload must not move the file, because the old workers would keep writing revocations to the old path.
         if old.auth.revocations and os.path.realpath(old.auth.revocations) != os.path.realpath(path):

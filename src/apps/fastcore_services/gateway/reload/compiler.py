@@ -32,7 +32,10 @@ NICE = 19  # The lowest priority, so that validation does not slow down requests
 
 
 class Compiler:
-    """A worker's client for the validation process. Calls from several greenlets are serialized."""
+    """Validates gateway configurations in a child process, so that the worker can keep serving requests.
+
+    Calls from several greenlets run one at a time.
+    """
 
     def __init__(self, file: str | None, flags: Flags | None = None):
         self._file, self._flags = file, flags
@@ -51,9 +54,11 @@ class Compiler:
         return compiled
 
     def check_unprivileged(self, text: str, active_text: str) -> None:
-        """Raise TokenRequiredError if changing the config from `active_text` to `text` requires a control token.
+        """Check that a client without the admin API's token may change the config from `active_text` to `text`.
 
-        Raises OSError if the helper process dies or times out.
+        Raises:
+            TokenRequiredError: The change is allowed only with the token.
+            OSError: The child process that runs the check died or timed out.
         """
         self._call("check_unprivileged", (text, active_text))
 
@@ -66,7 +71,7 @@ class Compiler:
         return description
 
     def stop(self) -> None:
-        """Kill the helper process. A call in progress raises OSError."""
+        """Kill the child process that validates configurations. Any call that is waiting for it raises OSError."""
         if self._idle_timer is not None:
             self._idle_timer.kill(block=False)
         if self._process is not None:
@@ -110,7 +115,11 @@ class Compiler:
 
 
 def handle_request(operation: str, text: Any, file: str | None, flags: Flags | None) -> object:
-    """Execute one request in the helper process. A validation error is returned instead of raised."""
+    """Check, compile or describe the configuration `text`, as `operation` specifies, and return the result.
+
+    This runs in a worker's child process. InvalidSettingsError is returned instead of raised, so that it can be sent
+    back to the worker.
+    """
     try:
         if operation == "check_unprivileged":
             check_unprivileged(*text)

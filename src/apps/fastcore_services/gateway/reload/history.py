@@ -51,7 +51,10 @@ class ConfigConflictError(Exception):
 
 
 class NeedsReloadError(Exception):
-    """The change needs new workers, but there is no config file to read or the master cannot be signalled."""
+    """A configuration change requires new worker processes, but they cannot be started.
+
+    Either the gunicorn master would have no config file from which to read the change, or it cannot be signalled.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +83,10 @@ class _AnyReleaseUnpickler(pickle.Unpickler):
 
 
 class History:
-    """A directory of numbered configurations. Raises OSError if it cannot be created or is not private."""
+    """Stores the gateway's active and earlier configurations in a directory, numbered in order of activation.
+
+    The constructor raises OSError if the directory cannot be created, or if another user owns it or can access it.
+    """
 
     def __init__(self, directory: Path):
         durable.make_directory(directory)
@@ -96,7 +102,13 @@ class History:
         return History, (self.directory,)
 
     def add(self, compiled: Compiled, *, source: str, by: str = "", keep: int) -> Entry:
-        """Append `compiled` as the active configuration, and retain only the newest `keep` entries."""
+        """Add `compiled` to the history as the active configuration, and return its entry.
+
+        Args:
+            source: What caused the change, such as "start" or "reload".
+            by: The address of the client that made the change, if known.
+            keep: The number of configurations to retain. Older ones are deleted.
+        """
         with self._lock("index"):
             entries = self.entries()
             last = entries[-1].number if entries else 0
@@ -136,7 +148,7 @@ class History:
         return self._lock("change")
 
     def entries(self) -> list[Entry]:
-        """Return all entries, oldest first. The last one is active."""
+        """Return the metadata of all stored configurations, oldest first. The last is the active configuration."""
         try:
             return [Entry(**each) for each in json.loads((self.directory / INDEX).read_bytes())]
         except FileNotFoundError:
@@ -146,7 +158,7 @@ class History:
             raise OSError(errno.EBADMSG, reason, str(self.directory / INDEX)) from None
 
     def current(self) -> Entry | None:
-        """Return the active entry, or None if the history is empty."""
+        """Return the metadata of the active configuration, or None if the history is empty."""
         entries = self.entries()
         return entries[-1] if entries else None
 
@@ -175,11 +187,14 @@ class History:
             raise KeyError(number) from None
 
     def record_fingerprint(self, fingerprint: str) -> None:
-        """Record the fingerprint of the config file that has just been read."""
+        """Record which version of the config file was last read, so that the file watcher does not reload it again.
+
+        `fingerprint` consists of the file's device, inode, modification time and size.
+        """
         self._write(SEEN, fingerprint.encode())
 
     def last_fingerprint(self) -> str:
-        """Return the config file's last recorded fingerprint, or an empty string."""
+        """Return the string that identifies the last-read version of the config file, or "" if none is recorded."""
         try:
             return (self.directory / SEEN).read_text()
         except FileNotFoundError:

@@ -95,7 +95,10 @@ class Reloader:
             self._greenlets.append(background.spawn(self._watch_file, Path(self._config_source.file)))
 
     def stop_following(self) -> None:
-        """Stop watching for config changes. The validation process keeps running for admin requests in flight."""
+        """Stop watching for configuration changes, and remove this worker from the list of running workers.
+
+        The child process that validates configurations keeps running, because unfinished admin requests may need it.
+        """
         self._is_following = False
         for greenlet in self._greenlets:
             greenlet.kill(block=False)
@@ -124,7 +127,12 @@ class Reloader:
         return self._change(text, "put", by, save, expect)
 
     def roll_back(self, number: int, *, by: str, save: bool = True) -> dict[str, Any]:
-        """Apply the text of an earlier configuration, as `put` does. Raises KeyError if it is not in the history."""
+        """Apply the earlier configuration `number` in all workers. Raises KeyError if it is not in the history.
+
+        Args:
+            by: The address of the requesting client, which is recorded in the history.
+            save: Also write the restored configuration to the config file.
+        """
         text = in_thread(self._history.load_text, number)
         # An empty text means that the gateway started without a config file, so restore the default settings.
         if is_empty(text):
@@ -153,7 +161,9 @@ class Reloader:
         return self._compiler.describe(text)
 
     def compare(self, before: int, after: int) -> dict[str, dict[str, Any]]:
-        """Return {path: {"from": old, "to": new}} for the settings that differ, with None for an absent setting.
+        """Return the settings that differ between the configurations numbered `before` and `after`.
+
+        The result is {setting path: {"from": old value, "to": new value}}. An absent setting has the value None.
 
         Raises KeyError if either configuration is not in the history.
         """

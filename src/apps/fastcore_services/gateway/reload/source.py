@@ -11,7 +11,10 @@ from fastcore_services.gateway.reload.history import Entry, History
 
 @dataclass(frozen=True, slots=True)
 class ConfigSource:
-    """The config file, flags and history, and the configuration that a worker starts with."""
+    """The configuration with which a worker starts, and what the worker needs to load later ones.
+
+    That is the config file's path, the command-line flags and the history of stored configurations.
+    """
 
     file: str | None
     flags: Flags | None

@@ -14,7 +14,7 @@ log = logging.getLogger("fastcore.gateway")
 
 
 class StatsdPush:
-    """Flushes metrics to statsd periodically. Only the leader worker sends them."""
+    """Sends the gateway's metrics to statsd periodically. One elected worker sends them on behalf of all workers."""
 
     def __init__(self, settings: Statsd, metrics: Metrics):
         address = settings.address

@@ -26,7 +26,10 @@ RESTART_SECONDS = 10.0
 
 
 class Tracer:
-    """The tracing state of one worker. Only the worker that is currently the leader runs the span exporter."""
+    """Sets up request tracing in one worker.
+
+    All workers add their spans to a shared queue. One elected worker runs the process that exports them.
+    """
 
     def __init__(self, settings: Tracing, proxy: Proxy, region: Region, metrics: Metrics, prefix: str):
         self._settings, self._region, self._metrics = settings, region, metrics

@@ -28,7 +28,10 @@ LEASE_RENEWAL_SECONDS = 1.0
 
 
 def engine_health(upstream: UpstreamModel) -> Health | None:
-    """Convert an upstream's resilience settings for the proxy engine. Return None if all are disabled."""
+    """Build the proxy engine's options for detecting and handling the failures of an upstream.
+
+    Returns None if the upstream has no health check, retry budget, outlier detection or circuit breaker.
+    """
     check, budget, outlier = upstream.health_check, upstream.retries.budget, upstream.outlier
     if not (check or budget or outlier or upstream.breaker or upstream.target_breaker):
         return None

@@ -69,7 +69,7 @@ class Resolver:
         self._greenlet: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
-        """Publish the known addresses and start resolving host names in the background.
+        """Pass the already known endpoints to the `apply` callback, and start the DNS lookups in the background.
 
         If this resolver replaces another, the old endpoints stay in use until the new names have been looked up.
         """

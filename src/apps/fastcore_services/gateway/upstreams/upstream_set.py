@@ -55,7 +55,10 @@ class UpstreamSet:
         return iter(self._members.values())
 
     def prepare(self, settings: Gateway, maybe_yield: YieldCallback) -> dict[str, ManagedUpstream]:
-        """Return the upstreams for `settings`, and start resolving new ones. The current upstreams keep serving."""
+        """Build the upstreams for a new configuration, and return them by name. New ones start their DNS lookups.
+
+        The current upstreams keep serving until the result is passed to `commit`.
+        """
         members = {}
         for name, model in settings.upstreams.items():
             members[name] = self._member(settings, name, model)
@@ -68,7 +71,7 @@ class UpstreamSet:
         gevent.wait([m.resolver.settled for m in prepared.values() if id(m.engine) not in kept], timeout=seconds)
 
     def commit(self, prepared: dict[str, ManagedUpstream]) -> None:
-        """Activate the prepared upstreams, and stop those that were replaced or removed."""
+        """Switch to the upstreams that `prepare` returned, and stop the old ones that were replaced or removed."""
         before, self._members = self._members, prepared
         resolvers = {id(member.resolver) for member in prepared.values()}
         for name, member in before.items():
@@ -83,14 +86,17 @@ class UpstreamSet:
                 replacement.resolver.start()
 
     def cancel(self, prepared: Mapping[str, ManagedUpstream]) -> None:
-        """Discard the prepared upstreams, and stop those that `prepare` created."""
+        """Abandon a configuration change: stop the upstreams that `prepare` created for it.
+
+        Upstreams in `prepared` that the active configuration also uses keep running.
+        """
         kept = {id(member.engine) for member in self}
         for member in prepared.values():
             if id(member.engine) not in kept:
                 member.stop()
 
     def touch(self) -> None:
-        """Mark the upstreams' shared health state as in use, so that it is not reclaimed."""
+        """Mark the upstreams' health records in shared memory as still in use, so that their space is not reused."""
         for engine in (*(member.engine for member in self), *self._retired):
             engine.touch()
 

@@ -73,7 +73,10 @@ class StoreClient:
         self.refresh_leaders()
 
     def refresh_leaders(self) -> None:
-        """Reload `leaders` from the first node that responds. Raises OSError or ReplyError."""
+        """Fetch the current leader of each hash slot from the first node that responds, and update `self.leaders`.
+
+        Raises OSError if no node responds, or ReplyError if a node replies with an error.
+        """
         for address in dict.fromkeys((self._seed, *self._connections)):
             try:
                 self.leaders = self._fetch_leaders(address)
@@ -139,7 +142,10 @@ class StoreClient:
         raise AssertionError
 
     def attempts(self, slot: int) -> Iterator[Address]:
-        """Yield the address of the hash slot's leader once per attempt. Raises TimeoutError after TIMEOUT seconds."""
+        """Yield the address of the current leader of hash slot `slot` for each iteration of the caller's retry loop.
+
+        Raises TimeoutError if the caller is still retrying after TIMEOUT seconds.
+        """
         return (self.leader(slot) for _ in self.retries(f"no leader of slot {slot} responded"))
 
     def retries(self, message: str) -> Iterator[None]:

@@ -33,7 +33,7 @@ READ_COMMANDS = {"register": ("GET", "PTTL"), "siblings": ("SIBLINGS",), "set": 
 
 
 def fetch_kinds(store: StoreClient) -> dict[str, str]:
-    """Return the CRDT type of each leaderless key prefix.
+    """Return {key prefix: CRDT type} for the leaderless keys, which are replicated by quorum instead of by Raft.
 
     Raises OSError if the reachable nodes disagree, because a backup could then miss keys.
     """
@@ -102,7 +102,7 @@ def _list_partition(
 
 
 def has_keys(store: StoreClient) -> bool:
-    """Return whether the store has any leaderless keys."""
+    """Return whether the store has any leaderless keys, which are replicated by quorum instead of by Raft."""
     return any(any(_list_keys(store, prefix)) for prefix in fetch_kinds(store))
 
 

@@ -25,7 +25,10 @@ Progress = Callable[[int, int], object]
 
 
 class SnapshotFile(Struct, frozen=True):
-    """The manifest entry of a snapshot: the keys of slots `first` to `last`, as of log position `position`."""
+    """Describes one snapshot file of a backup.
+
+    The file holds the keys in hash slots `first` to `last`, as they were at log index `position`.
+    """
 
     file: str
     first: int
@@ -36,7 +39,7 @@ class SnapshotFile(Struct, frozen=True):
 
 
 class LeaderlessFile(Struct, frozen=True):
-    """The manifest entry of the leaderless keys that start with `prefix`."""
+    """Describes the backup file that holds the leaderless (quorum-replicated) keys that start with `prefix`."""
 
     file: str
     prefix: str

@@ -67,9 +67,10 @@ class Agent:
     """The state machine that manages one node's membership in the cluster.
 
     Args:
-        me: This node's addresses, zone and weight. Its identity comes from `record`.
-        plan: The cluster that `bootstrap` would create, or None if the node can only join one.
-        wall_clock: Used only to measure skew. No decision depends on it.
+        me: This node's addresses, zone and weight.
+        record: The contents of this node's `cluster.json`, which include its node ID.
+        plan: The settings for creating a new cluster, or None if this node can only join an existing one.
+        wall_clock: Returns the Unix time. It is used only to report clock skew between nodes.
     """
 
     def __init__(
@@ -169,10 +170,11 @@ class Agent:
         )
 
     def bootstrap(self) -> None:
-        """Ask for the cluster to be created. Call this repeatedly until `self.record` has a cluster ID.
+        """Start creating a new cluster. Call this repeatedly until `self.record` has a cluster ID.
 
         Raises:
-            BootstrapError: The cluster cannot be created, or not yet.
+            PeersMissingError: Not all initial nodes are reachable yet. Try again later.
+            BootstrapError: The cluster already exists, this node has no `peers` setting, or the nodes' settings differ.
         """
         latest = self.unsaved or self.record
         if latest.cluster_id:
@@ -191,9 +193,9 @@ class Agent:
     def accept_invitation(self, cluster_id: str, directory_id: str) -> None:
         """Start joining the cluster `cluster_id`, unless this node already belongs to a cluster.
 
-        The node keeps its configured number as its Raft ID only if its data directory is one of the cluster's original
-        ones. Otherwise it may have lost its disk, along with the record of its Raft votes, and could vote twice in a
-        term. It then takes a new ID and joins as a learner.
+        A node that has lost its disk has also lost the record of its Raft votes, so it could vote twice in one term
+        under its old ID. A node therefore keeps the ID from its settings only if the cluster recognizes its data
+        directory. Otherwise it joins under a new, random ID.
 
         Args:
             directory_id: The ID of the data directory that the cluster has recorded for this node's ID, or "".
@@ -212,8 +214,9 @@ class Agent:
         self.unsaved = replace(latest, node=new_node_id(), alias=alias, cluster=None)
 
     def mark_saved(self, record: Record) -> None:
-        """Tell the agent that `record`, which the caller took from `self.unsaved`, is now on disk and can take
-        effect.
+        """Adopt `record` as this node's current identity and cluster metadata, now that it is on disk.
+
+        Call this after writing the pending record, `self.unsaved`, to `cluster.json`.
         """
         self.record = record
         if self.unsaved is record:
@@ -248,7 +251,10 @@ class Agent:
     # --- periodic work ---
 
     def tick(self, now: float, alive: Collection[int] = (), unfit: Collection[int] = ()) -> float:
-        """Run the periodic work, and return the maximum number of seconds until the next call.
+        """Run one round of cluster management, and return the maximum number of seconds until the next call.
+
+        A round updates the local Raft groups to match the cluster metadata and broadcasts this node's status. The
+        leader of the metadata group also plans replica moves.
 
         Args:
             alive: The nodes that are up according to gossip.
@@ -399,7 +405,10 @@ class Agent:
     # --- peer messages ---
 
     def receive(self, sender: int, payload: bytes) -> bool:
-        """Handle a message from another node, and return whether `tick` should run now."""
+        """Handle a cluster management message from node `sender`.
+
+        Returns True if the caller should call `tick` immediately to act on it, instead of waiting for the timer.
+        """
         latest = self.unsaved or self.record
         if (latest.cluster_id, latest.node) != (self.record.cluster_id, self.me.id):
             # Ignore the message: its connection was authenticated before this node's ID or cluster ID changed.

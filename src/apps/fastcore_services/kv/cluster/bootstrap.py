@@ -48,11 +48,11 @@ class BootstrapPlan:
         self.settings = f"{{peers: [{peers}], groups: {groups}, replicas: {replicas}}}"
 
     def build_metadata(self, statuses: Mapping[int, NodeStatus]) -> Cluster:
-        """Return the first cluster metadata, given the latest status message of each node.
+        """Return the metadata of the new cluster, given the latest status message of each node.
 
         Raises:
-            PeersMissingError: A node is not waiting to be bootstrapped.
-            BootstrapError: A node has other settings.
+            PeersMissingError: A node in `peers` has not reported that it is ready to form a cluster.
+            BootstrapError: A node's `peers`, `groups` or `replicas` setting differs from this node's.
         """
         waiting = {number: status for number, status in statuses.items() if status.candidate}
         if missing := [str(number) for number in self.nodes if number not in waiting]:

@@ -35,13 +35,13 @@ class Mismatch(Struct, frozen=True):
 
     @property
     def diverged(self) -> list[int]:
-        """The nodes that differ from the majority, or all of them if there is no majority."""
+        """The IDs of the nodes whose checksum differs from the majority's, or of all nodes if no majority agrees."""
         value, count = Counter(self.checksums.values()).most_common(1)[0]
         has_majority = 2 * count > len(self.checksums)
         return sorted(node for node, checksum in self.checksums.items() if checksum != value or not has_majority)
 
     def describe(self) -> str:
-        """Return the group, the log index and all checksums as text for a message."""
+        """Format the mismatch as text, such as "group 3 at log index 70 (node 1: CHECKSUM, node 2: CHECKSUM)"."""
         results = ", ".join(f"node {node}: {checksum}" for node, checksum in sorted(self.checksums.items()))
         return f"group {self.group} at log index {self.index} ({results})"
 
@@ -75,17 +75,19 @@ class Checksums:
         return {node for mismatch in self.mismatches.values() for node in mismatch.diverged}
 
     def request(self, groups: Iterable[int]) -> None:
-        """Start a replica checksum in each of the Raft `groups` that this node leads, unless one is already running."""
+        """Make the replicas of the Raft `groups` compute checksums of their data, so that they can be compared.
+
+        A group is skipped if this node is not its leader, or if its previous checksum is still being computed.
+        """
         for number in groups:
             with contextlib.suppress(BlockingIOError):
                 self._host.checksum(number)
 
     def tick(self, cluster: Cluster, me: int, statuses: Mapping[int, NodeStatus], now: float) -> None:
-        """Check the checksums in the nodes' `statuses` for diverged replicas, and request new checksums when they are
-        due.
+        """Detect diverged replicas by comparing the data checksums that the nodes report in `statuses`.
 
-        Runs at most once a second. Each run requests checksums for at most one of the Raft groups that this node (`me`)
-        leads.
+        Also requests new checksums for at most one Raft group that this node (ID `me`) leads, if the group's last
+        checksum is at least `self.interval` seconds old. Does nothing if the last run was less than a second ago.
         """
         if now < self._compared + 1:
             return

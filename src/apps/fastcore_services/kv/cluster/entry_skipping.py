@@ -27,9 +27,10 @@ def pending_skips(cluster: Cluster, requested: Collection[EntryId]) -> tuple[Ent
 
 
 def describe_pending(cluster: Cluster | None, requested: Collection[EntryId]) -> str:
-    """Describe the first Raft log entry in `requested` that the other replicas have not yet agreed to skip.
+    """Return a message that tells the operator how to finish skipping a Raft log entry that cannot be applied.
 
-    Returns "" if there is no such entry.
+    The message is about the first entry in `requested` that the other replicas have not yet agreed to skip. Returns ""
+    if there is no such entry.
     """
     for group, index, term in pending_skips(cluster, requested) if cluster else ():
         return (
@@ -42,7 +43,8 @@ def describe_pending(cluster: Cluster | None, requested: Collection[EntryId]) ->
 def agreed_skips(cluster: Cluster, statuses: Mapping[int, NodeStatus]) -> Iterator[SkipEntry]:
     """Yield a SkipEntry command for each log entry that the replicas of its Raft group have agreed to skip.
 
-    Agreement requires a request from a majority of the voters, and from every member that is not marked as failed.
+    Each node lists the entries that it wants to skip in its status message. An entry must be listed by a majority of
+    the group's voters, and by every member that is not marked as failed.
     """
     for entry in pending_skips(
         cluster, sorted({entry for status in statuses.values() for entry in status.unappliable})

@@ -37,7 +37,10 @@ class Host(Protocol):
         """Connect only to nodes that have this cluster ID."""
 
     def set_wrong_cluster(self, wrong: bool) -> None:
-        """Set whether this node's cluster ID conflicts with its peers'. While it does, commands on keys are refused."""
+        """Make the server reject commands on keys while `wrong` is true.
+
+        This is set when all the peers that this node can reach belong to a different cluster.
+        """
 
     def is_connected(self, id: int) -> bool:
         """Return whether this node has a connection to node `id`."""
@@ -88,7 +91,10 @@ class Host(Protocol):
         """
 
     def stats(self) -> Mapping[str, int]:
-        """Return the server's statistics, which include `leaderless_keys`."""
+        """Return the server's counters and gauges by name.
+
+        They must include `leaderless_keys`, the number of local keys that are replicated by quorum instead of by Raft.
+        """
 
     def groups(self) -> list[GroupState]:
         """Return the state of each open group."""
@@ -100,12 +106,15 @@ class Host(Protocol):
         """
 
     def transfer_leadership(self, number: int, to: int) -> None:
-        """Start a leadership transfer. Raises BlockingIOError if this node is not the group's leader or is busy."""
+        """Start transferring the leadership of Raft group `number` to node `to`.
+
+        Raises BlockingIOError if this node is not the group's leader, or if another transfer is in progress.
+        """
 
     def checksum(self, number: int) -> None:
         """Make all replicas of Raft group `number` compute a checksum of their data.
 
-        Raises BlockingIOError if this node is not the group's leader or is busy.
+        Raises BlockingIOError if this node is not the group's leader, or is still computing the previous checksum.
         """
 
     def call(self, number: int, args: Sequence[bytes], callback: Callable[[bytes], object]) -> None:

@@ -20,7 +20,13 @@ class ReplicaStatus(Struct, frozen=True, array_like=True):
 
 
 class LeaderStatus(Struct, frozen=True, array_like=True):
-    """The state of a Raft group as reported by its leader. The fields are documented in `planner.Report`."""
+    """The state of a Raft group as reported by its leader.
+
+    Attributes:
+        version: The version number of the latest membership change that the group has committed.
+        up: The IDs of the leader and of the members that have responded to it recently.
+        ready: The IDs of the learners that have caught up with the leader's log.
+    """
 
     term: int
     version: int
@@ -31,9 +37,9 @@ class LeaderStatus(Struct, frozen=True, array_like=True):
 
 
 class NodeStatus(Struct, frozen=True, tag=1, array_like=True):
-    """The status that each node broadcasts every second.
+    """The message in which a node reports the state of its Raft groups to all other nodes every second.
 
-    Every node therefore knows all group leaders, and a new metadata leader can start planning immediately.
+    Because every node receives these reports, any node can take over the planning of replica moves without delay.
     """
 
     epoch: int = 0
@@ -87,7 +93,10 @@ class TransferRequest(Struct, frozen=True, tag=5, array_like=True):
 
 
 class ChecksumRequest(Struct, frozen=True, tag=16, array_like=True):
-    """Asks the receiver to start a replica checksum in each listed Raft group that it leads."""
+    """Requests that the replicas of the Raft `groups` compute checksums of their data, to detect divergence.
+
+    The receiving node acts only on the groups that it leads.
+    """
 
     groups: tuple[int, ...]
 

@@ -87,7 +87,7 @@ def load(directory: Path) -> Record | None:
 
 
 def read_node_name(directory: Path) -> bytes | None:
-    """Return the contents of the `node` file, or None if it is missing or damaged."""
+    """Return the node's ID as 40 hex digits, read from the file `node`, or None if that file is missing or damaged."""
     file = directory / SERVER_ID_FILE
     match = re.fullmatch(rb"[0-9a-f]{40}", file.read_bytes()) if file.is_file() else None
     return match[0] if match else None

@@ -28,13 +28,14 @@ class ReplicaManager:
         """
 
     def confirm(self, unconfirmed: Mapping[int, int], epoch: int) -> None:
-        """Record which version of the cluster metadata this node needs before it may change the members of Raft groups.
+        """Allow this node to change the members of the given Raft groups once its metadata reaches version `epoch`.
 
-        This keeps a newly elected leader from acting on stale metadata.
+        A newly elected leader may have stale cluster metadata, so it first asks the metadata leader for the latest
+        version number. Call this with the response.
 
         Args:
-            unconfirmed: {group number: Raft term}, copied from `self.unconfirmed` before `epoch` was requested.
-            epoch: The latest metadata version, as reported by the metadata leader. The local copy must reach it.
+            unconfirmed: {group number: Raft term} for the groups that were waiting when the request was sent.
+            epoch: The version number in the response.
         """
         self._confirmed |= {number: (term, epoch) for number, term in unconfirmed.items()}
 

@@ -26,7 +26,7 @@ class StatusTable:
             self._last_seen[node] = now
 
     def statuses(self, now: float) -> Mapping[int, NodeStatus]:
-        """Return the unexpired status of each node."""
+        """Return each node's latest status message by node ID, omitting those older than STATUS_TTL seconds."""
         return {node: status for node, (status, at) in self._statuses.items() if now - at < STATUS_TTL}
 
     def seconds_since_seen(self, node: int, now: float) -> float:

@@ -40,7 +40,7 @@ agent normally reports a timeout first.
 
 
 class ClusterRuntime:
-    """Drives an `Agent` from greenlets and performs its I/O.
+    """Runs a node's cluster management state machine (`agent`) in greenlets, and performs its network and disk I/O.
 
     Args:
         directory: The data directory, which holds the node record.
@@ -89,7 +89,7 @@ class ClusterRuntime:
         self._greenlets = [background.spawn(self._run), background.spawn(self._resolver.run)]
 
     def announce_leave(self) -> None:
-        """Announce by gossip that this node is leaving, so that it is no longer chosen as a leader."""
+        """Announce by gossip that this node is shutting down, so that no Raft leadership is transferred to it."""
         if not self._left:
             self._left = True
             self._gossip.leave()
@@ -105,10 +105,14 @@ class ClusterRuntime:
             self._wake.set()
 
     def submit(self, command: Command) -> tuple[int, str]:
-        """Submit a cluster metadata command and wait for the result. Raises gevent.Timeout.
+        """Submit a change to the cluster metadata, and wait for the result.
 
         Returns:
-            The resulting metadata epoch (0 if the outcome is unknown), and the rejection reason or "".
+            The metadata's resulting version number (0 if the outcome is unknown), and the reason why the change was
+            rejected ("" if it was not).
+
+        Raises:
+            gevent.Timeout: No result arrived within RESPONSE_TIMEOUT seconds.
         """
         result: AsyncResult[tuple[int, str]] = AsyncResult()
         self.agent.submit(command, lambda epoch, rejection: result.set((epoch, rejection)))
@@ -117,10 +121,11 @@ class ClusterRuntime:
         return response
 
     def bootstrap(self) -> str:
-        """Create the cluster, and return its ID once this node has stored it.
+        """Create a new cluster, and return its ID once this node has saved that ID to disk.
 
         Raises:
-            BootstrapError: The cluster cannot be created, or not yet.
+            PeersMissingError: Not all initial nodes are reachable yet, or the attempt timed out. Try again later.
+            BootstrapError: The cluster already exists, this node has no `peers` setting, or the nodes' settings differ.
         """
         agent, deadline = self.agent, time.monotonic() + RESPONSE_TIMEOUT
         agent.bootstrap()

@@ -51,7 +51,10 @@ def client_address(settings: Kv) -> Address:
 
 
 def describe_node(settings: Kv) -> NodeEntry:
-    """Build this node's entry for the cluster metadata from its settings. The data directory's ID is left unset."""
+    """Build this node's entry for the cluster metadata (ID, addresses, zone and weight) from its settings.
+
+    The entry's `directory_id` is left unset, because it is stored in the data directory and not in the settings.
+    """
     address, clients = peer_address(settings), str(client_address(settings))
     leaderless = tuple(Leaderless(one.prefix, one.kind, one.n, one.r, one.w) for one in settings.leaderless)
     return NodeEntry(
@@ -72,7 +75,10 @@ def bootstrap_local(nodes: Sequence[Kv]) -> str:
 
 
 def create_runtime(settings: Kv, node: Node) -> ClusterRuntime:
-    """Create the cluster runtime for `node`, which must have opened the data directory. Raises OSError."""
+    """Create the object that runs gossip and cluster management for `node`, whose data directory must be open.
+
+    Raises OSError if the node's identity cannot be loaded or the gossip port cannot be bound.
+    """
     assert settings.peer_secret is not None
     peers = [NodeEntry(peer.node, peer.address.host, peer.address.port) for peer in settings.peers]
     plan = BootstrapPlan(peers, settings.groups, settings.replicas) if peers else None

@@ -41,7 +41,7 @@ class Leaderless(Section):
 
 
 def check_prefixes(entries: Sequence[Leaderless]) -> Iterator[Finding]:
-    """Yield an error for each quorum that exceeds `n`, and for each pair of overlapping prefixes."""
+    """Yield an error for each read or write quorum above the replica count `n`, and for overlapping key prefixes."""
     for index, entry in enumerate(entries):
         for name, quorum in (("r", entry.r), ("w", entry.w)):
             if quorum > entry.n:

@@ -27,15 +27,15 @@ OTHER_FORMAT = "the directory has the format of another version of fastcore; use
 
 
 class Diagnosis:
-    """The state of a data directory.
+    """Inspects a data directory and replays its log to find out what needs repair.
 
     Attributes:
         damage: A description of everything that is missing or cannot be read.
-        unappliable: A description of each entry that cannot be applied.
+        unappliable: A description of each log entry that fails when it is replayed.
         record: The contents of cluster.json, if it can be read.
 
     Raises:
-        RepairError: The directory has another format.
+        RepairError: The directory uses an on-disk format that this release does not support.
     """
 
     def __init__(self, path: Path, timeout: float):
@@ -64,12 +64,12 @@ class Diagnosis:
 
     @property
     def node_id(self) -> int:
-        """The ID of a cluster node, or 0 if it is unknown."""
+        """The ID of the cluster node that owns this data directory, or 0 if it is unknown."""
         return self.record.node if self.record else int(self.node_name or b"0", 16)
 
     @property
     def cluster(self) -> state.Cluster | None:
-        """The latest cluster metadata that the directory has."""
+        """The latest cluster metadata stored in this data directory, or None if none can be read."""
         if self.record:
             return self.record.cluster
         text = self.outcomes[META].metadata if self.is_clustered and META in self.outcomes else None
@@ -191,7 +191,7 @@ class Diagnosis:
 
 
 def truncated(source: Source, last: int) -> Source:
-    """Return a copy of `source` whose log ends at position `last`."""
+    """Return a copy of `source` (a Raft group's snapshot and log) that omits the log entries after index `last`."""
 
     def read_log(term: int) -> tuple[bool, Iterable[Entry]]:
         has_gap, entries = source.read_log(term)

@@ -90,7 +90,10 @@ def locked(path: Path, create: bool) -> Iterator[None]:
 
 @contextlib.contextmanager
 def staging(path: Path) -> Iterator[Path]:
-    """Yield an empty staging directory for the repaired files. On exit, delete any that `commit` has not installed."""
+    """Yield an empty temporary directory, inside the data directory `path`, in which to write repaired files.
+
+    Call `commit` within the `with` block to install the files. Otherwise they are deleted when the block ends.
+    """
     shutil.rmtree(path / STAGING, ignore_errors=True)
     (path / STAGING).mkdir(0o700)  # Not durable: the staging directory needs no fsync here, because `commit` syncs it.
     try:

@@ -29,7 +29,7 @@ SEGMENT_BYTES = 16 << 20
 
 @dataclass(frozen=True)
 class Replica:
-    """One node's store of leaderless keys, which the repair merges with the stores of other nodes."""
+    """One node's store of leaderless (quorum-replicated) keys, opened to be merged with those of other nodes."""
 
     store: lsm.Store
     has_valid_horizons: bool
@@ -51,8 +51,12 @@ class Replica:
 def rebuild(sources: Sequence[Diagnosis], staged: Path, keep_horizons: bool = True) -> None:
     """Merge the leaderless (CRDT) keys of the data directories in `sources` into a new store under `staged`.
 
-    The sources are not changed. If `keep_horizons` is false, the new store does not record up to which time tombstones
-    were purged, so other nodes never treat the keys that it lacks as deleted.
+    The sources are not changed.
+
+    Args:
+        keep_horizons: Whether to copy the horizons: the timestamps up to which tombstones have been purged. Other nodes
+            assume that a key was deleted if it is older than the horizon and missing from the store. Pass False if the
+            sources may have lost keys.
 
     Raises:
         RepairError: The stores cannot be merged.

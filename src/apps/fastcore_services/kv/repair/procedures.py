@@ -62,6 +62,8 @@ class Plan:
 def repair(path: Path, options: Options, report: Callable[[str], object]) -> bool:
     """Repair the data directory of a stopped node, and return whether it needed any change.
 
+    `report` is called with each line of output for the operator.
+
     Raises:
         RepairError: The repair was refused or failed, and nothing was changed.
         OSError: A file could not be read or written.

@@ -82,11 +82,11 @@ def replay(
 
     Args:
         timeout: The CPU seconds that one entry may take.
-        skip: The position and term of entries to leave out from the start.
-        save: Called in the child process with the result and the position of the last entry.
+        skip: The (log index, term) of each entry that must not be applied.
+        save: Called in the child process with the rebuilt keys and the index of the last entry.
 
     Raises:
-        RepairError: The replay failed outside of an entry, or too many entries failed.
+        RepairError: The keys cannot be loaded or saved, or more than UNAPPLIABLE_MAX entries failed.
     """
     failed: dict[tuple[int, int], str] = {}
     while len(failed) <= UNAPPLIABLE_MAX:
@@ -169,7 +169,10 @@ def _run(
 
 
 def describe_commands(payload: bytes) -> str:
-    """Return the name and the first argument of an entry's commands. Values are left out, as they may be secret."""
+    """Summarize the Redis commands in a log entry's `payload`, such as "SET user:1, DEL user:2".
+
+    Only the name and first argument of a command are shown, because the other arguments may be secret.
+    """
     commands = [" ".join(repr(word[:60])[2:-1] for word in arguments[:2]) for arguments in _decode(payload)]
     more = f", and {len(commands) - COMMANDS_SHOWN} more" if len(commands) > COMMANDS_SHOWN else ""
     return ", ".join(commands[:COMMANDS_SHOWN]) + more or "none readable"

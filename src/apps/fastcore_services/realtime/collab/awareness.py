@@ -28,7 +28,7 @@ ENTRIES_MAX = 10_000
 
 
 class Entry(NamedTuple):
-    """One client's entry in an awareness update."""
+    """One client's presence information, such as its name and cursor position, in a Yjs awareness update."""
 
     client_id: int
     clock: int
@@ -50,7 +50,10 @@ class ClientState:
 
 
 def read_entries(update: bytes) -> list[Entry]:
-    """Parse an awareness update without validating its states. Raises MalformedError."""
+    """Split a Yjs awareness (presence) update into per-client entries, without checking the JSON inside them.
+
+    Raises MalformedError if the update is incorrectly encoded.
+    """
     return list(_scan_entries(update))
 
 
@@ -148,12 +151,15 @@ class Awareness:
         return {client.editor for client in self._clients.values() if client.entry.state != REMOVED}
 
     def leave(self, editor: Any) -> list[Entry]:
-        """Mark all clients of a closed connection as removed, and return the entries to broadcast."""
+        """Remove the awareness (presence) states that belong to the closed connection `editor`.
+
+        Returns the entries to broadcast so that the other editors remove those states too.
+        """
         removals = [self._clients[client_id].entry._replace(state=REMOVED) for client_id in self.client_ids(editor)]
         return self.apply(removals, editor, 0.0)
 
     def expire(self, now: float) -> None:
-        """Remove the entries that have not been renewed for STATE_TTL_SECONDS."""
+        """Drop the awareness (presence) state of each client that has not updated it for STATE_TTL_SECONDS."""
         for client_id, client in list(self._clients.items()):
             if now - client.updated_at > STATE_TTL_SECONDS:
                 del self._clients[client_id]
@@ -164,7 +170,7 @@ class Awareness:
         return [client.entry for client in self._clients.values() if client.entry.state != REMOVED]
 
     def present_locally(self, now: float) -> list[Entry]:
-        """Return the latest entries of the clients that are connected to this worker."""
+        """Return the latest awareness (presence) entry of each client that is connected to this worker."""
         return [entry for entry in self.present(now) if self._clients[entry.client_id].editor is not None]
 
 

@@ -39,14 +39,14 @@ class Compacted(NamedTuple):
 
 
 def compact(document: Document, size_max: int) -> Compacted:
-    """Build a snapshot of `document`, and verify it by loading it.
+    """Encode `document` as a snapshot in which tombstones replace the deleted content, and verify that it loads.
 
     Args:
-        size_max: Tombstones can be larger than the content that they replace. If they make the snapshot larger than
-            this many bytes, it consists of the unchanged structs instead.
+        size_max: If the snapshot exceeds this many bytes, the document is encoded with its deleted content instead.
+            That can be smaller, because a tombstone can take more space than the content that it replaces.
 
     Raises:
-        MalformedError: The snapshot does not load, or has different clocks or deletions.
+        MalformedError: The snapshot does not load, or its state vector or delete set differs from the document's.
     """
     sections = {
         client: _compact_history(document, history).section(0) for client, history in document.histories.items()

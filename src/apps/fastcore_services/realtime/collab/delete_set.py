@@ -47,9 +47,9 @@ def contains(bounds: Sequence[int], clock: int) -> bool:
 
 
 def partition(bounds: Sequence[int], start: int, end: int) -> Iterator[tuple[int, int, bool]]:
-    """Split the clock range [start, end) at the edges of the deleted ranges in `bounds`.
+    """Split the Yjs clock range [start, end) into deleted and undeleted parts, and yield (start, end, is_deleted).
 
-    Yields (start, end, is_deleted) for each part.
+    `bounds` holds the deleted ranges as a flat, sorted list: [start, end, start, end, ...].
     """
     index = bisect_right(bounds, start)
     while start < end:
@@ -71,7 +71,10 @@ def subtract(bounds: Sequence[int], known: Sequence[int]) -> Sequence[int]:
 
 
 def unite(known: Sequence[int], added: Sequence[int]) -> Sequence[int]:
-    """Return the union of two disjoint sets of clock ranges. Adjacent ranges are merged."""
+    """Return the union of two sets of Yjs clock ranges that do not overlap. Adjacent ranges are merged.
+
+    The arguments and the result are flat, sorted lists: [start, end, start, end, ...].
+    """
     united, at = array("I"), 0
     for boundary in added:
         checkpoint()

@@ -166,7 +166,11 @@ class DocumentCache:
             entry.reset(Document(), None)
 
     def expire(self, open_rooms: Iterable[str]) -> None:
-        """Remove documents that have been unused for `collab.retention`. Must be called at least once an hour."""
+        """Delete the documents that have been unused for longer than the `collab.retention` setting.
+
+        The documents of `open_rooms` are first marked as used. Call this at least once an hour, so that other workers
+        do not delete them.
+        """
         if self._settings.retention and not self.log_sync.failure:
             now = int(time.time())
             self._modify(self._store.touch, open_rooms, now)

@@ -66,7 +66,7 @@ class LogSync:
         self.check()
 
     def schedule(self) -> None:
-        """Sync the committed transactions soon, in the background."""
+        """Sync the committed transactions to disk in the background, starting within DELAY_SECONDS."""
         if self._timer is None:
             self._timer = gevent.spawn_later(DELAY_SECONDS, self._sync_scheduled)
 

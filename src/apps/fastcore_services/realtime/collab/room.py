@@ -27,7 +27,10 @@ def room_channel(name: str) -> str:
 
 
 def publish_update(fanout: Fanout, name: str, update: bytes) -> None:
-    """Send an update to all editors of a room. Retries on lock timeouts, because later updates depend on this one."""
+    """Send a Yjs update to the editors of room `name` on all workers.
+
+    If publishing times out, it is retried, because editors cannot apply later updates without this one.
+    """
     while True:
         try:
             fanout.channels.publish(room_channel(name), sync_message(UPDATE, update), binary=True)

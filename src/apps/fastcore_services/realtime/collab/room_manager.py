@@ -44,7 +44,7 @@ class RejectedSession:
         """Ignore messages that the rejected client sends before it sees the close frame."""
 
     def overrun(self) -> None:
-        """Ignore a ring buffer overrun. A rejected client has no subscriptions, so it cannot miss messages."""
+        """Ignore the notification that the client has missed messages. A rejected client has no subscriptions."""
 
     def closed(self, code: int) -> None:
         """Do nothing: a rejected client has no state to release."""
@@ -167,7 +167,10 @@ class RoomManager:
     # --- disconnection and maintenance ---
 
     def leave(self, editor: Editor, code: int) -> None:
-        """Remove a disconnected editor, and close its room if that is now empty."""
+        """Remove a disconnected editor from its room, and close the room if it is now empty.
+
+        `code` is the WebSocket close code, which is counted in the metrics.
+        """
         self._node.metrics.disconnected(code)
         editor.room.leave(editor)
         self._close_if_empty(editor.room)

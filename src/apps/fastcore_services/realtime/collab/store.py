@@ -143,8 +143,9 @@ class Store:
             self._db.close()
 
     def read(self, name: str, known: Room | None) -> Log:
-        """Return the stored changes to the document of room `name` since version `known`, or all of it if that is
-        None.
+        """Return the updates that were stored for room `name` after `known`, the version that the caller has.
+
+        Returns the whole document if `known` is None, or if the document has since been compacted or recreated.
         """
         with self._transaction("BEGIN"):
             room = self._room(name)
@@ -223,10 +224,10 @@ class Store:
         return found
 
     def unrelayed(self) -> list[tuple[int, str, bytes | None]]:
-        """Return the stored updates that may not have been sent to editors, as (ID for `mark_relayed`, room name,
-        update).
+        """Return the Yjs updates that were stored but have not been marked as sent to the room's editors.
 
-        The update is None if it has since been compacted into the snapshot.
+        Each item is (ID to pass to `mark_relayed`, room name, update). The update is None if it has since been
+        compacted into the document's snapshot.
         """
         return self._db.execute(
             "SELECT untold.id, name, data FROM untold JOIN rooms ON rooms.id = untold.room"

@@ -39,7 +39,7 @@ class Run:
         self.offsets.append(len(self.data))
 
     def find(self, clock: int) -> int:
-        """Return the position, within this run, of the Yjs struct whose clock range contains `clock`."""
+        """Return the index of the Yjs struct whose range of logical clocks contains `clock`."""
         return bisect_right(self.clocks, clock) - 1
 
     def struct(self, index: int, clock: int = 0) -> bytes:

@@ -119,7 +119,7 @@ def check_json(text: bytes) -> None:
 
 
 def check_depth(depth: int) -> None:
-    """Raise MalformedError if `depth` exceeds DEPTH_MAX."""
+    """Raise MalformedError if `depth`, the nesting level of a Yjs value or shared type, exceeds DEPTH_MAX."""
     if depth > DEPTH_MAX:
         raise MalformedError(f"Yjs values and shared types must not be nested more than {DEPTH_MAX} levels deep")
 

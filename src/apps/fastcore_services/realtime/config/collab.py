@@ -53,11 +53,11 @@ class Collab(Section):
 
 
 def check_collab(collab: Collab, at: Path, anonymous: bool, ring: int) -> Iterator[Finding]:
-    """Yield the errors in the `collab` settings.
+    """Yield (setting path, error message) for each invalid setting in the `collab` section, whose path is `at`.
 
     Args:
         anonymous: Whether the server accepts clients without a token.
-        ring: The size of the server's ring buffer, in bytes.
+        ring: The size in bytes of the buffer that carries messages between workers. It limits the document size.
     """
     if FilePath(collab.directory).exists() and not FilePath(collab.directory).is_dir():
         yield (*at, "directory"), f"{collab.directory} is not a directory"

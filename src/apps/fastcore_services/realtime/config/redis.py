@@ -32,6 +32,6 @@ class Redis(Section):
 
 
 def check_redis(redis: Redis, at: Path) -> Iterator[Finding]:
-    """Yield the errors in the Redis settings."""
+    """Yield (setting path, error message) for each invalid setting in the Redis section, whose path is `at`."""
     if redis.cluster and len(redis.urls) > 1:
         yield (*at, "urls"), "cluster mode requires exactly one URL; the other nodes are discovered from it"

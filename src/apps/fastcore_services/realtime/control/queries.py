@@ -26,7 +26,7 @@ class Workers:
 
     @property
     def node(self) -> "Node":
-        """The `Node` that holds this worker's sessions and engine. Raises HTTP 503 if the service has not started."""
+        """This worker's real-time server, which holds its client sessions. Raises HTTP 503 if it has not started."""
         node = self._service.node
         if node is None:
             raise falcon.HTTPServiceUnavailable(
@@ -35,7 +35,10 @@ class Workers:
         return node
 
     def query(self, kind: str, **details: Any) -> list[Any]:
-        """Query all workers and return the replies that are not None. Raises HTTP 503 if the engine fails."""
+        """Send the query named `kind`, with the parameters `details`, to all workers, and return their replies.
+
+        Replies that are None are omitted. Raises HTTP 503 if the pub/sub backend that carries the query fails.
+        """
         try:
             return [reply for reply in self.node.query(kind, **details) if reply is not None]
         except EngineError as error:

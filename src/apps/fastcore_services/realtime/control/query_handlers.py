@@ -18,7 +18,7 @@ Details = Mapping[str, Any]
 
 
 class QueryHandlers:
-    """Registers the handlers for control plane queries. Every worker needs one instance."""
+    """Responds to the admin API's queries about this worker's clients and channels. Create one in every worker."""
 
     def __init__(self, node: "Node"):
         self._node = node

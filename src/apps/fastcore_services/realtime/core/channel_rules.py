@@ -13,7 +13,10 @@ Action = Literal["subscribe", "publish", "history", "presence", "join_leave", "r
 
 
 def split_namespace(channel: str) -> tuple[str | None, str]:
-    """Split a channel name into its namespace (or None) and the rest. Colons in user IDs after `#` are ignored."""
+    """Split a channel name such as "chat:lobby" into ("chat", "lobby"), or (None, name) if it has no namespace.
+
+    The `$` prefix of a private channel is dropped. A colon after `#` is part of a user ID and is not a separator.
+    """
     name = channel.removeprefix(PRIVATE_PREFIX)
     namespace, colon, _ = name.partition(USER_SEPARATOR)[0].partition(":")
     return (namespace, name[len(namespace) + 1 :]) if colon else (None, name)

@@ -53,7 +53,10 @@ def sign_datagram(secret: bytes, datagram: Datagram) -> bytes:
 
 
 def verify_datagram(secrets: Iterable[bytes], packet: bytes) -> Datagram | None:
-    """Return the datagram, or None if it is not authentic or malformed. Only authentic packets are parsed."""
+    """Verify the MAC of `packet`, and only then decode it.
+
+    Returns None if the MAC matches none of the `secrets`, or if the contents are malformed.
+    """
     if not any(hmac.compare_digest(packet[:MAC], mac(secret, packet[MAC:])) for secret in secrets):
         return None
     try:

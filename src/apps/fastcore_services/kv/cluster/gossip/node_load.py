@@ -18,7 +18,10 @@ class ResourceUsage(NamedTuple):
 
 
 class LoadMonitor:
-    """Tracks CPU load, and marks the node as stalled if fsyncs or scheduling take longer than `stall` seconds."""
+    """Measures this process's CPU usage and detects stalls.
+
+    The node counts as stalled if its average fsync time, or any delay of its event loop, exceeds `stall` seconds.
+    """
 
     def __init__(self, now: float, usage: ResourceUsage, stall: float):
         self._stall = stall
@@ -29,7 +32,7 @@ class LoadMonitor:
         self._stalled_until = now
 
     def is_stalled(self, now: float) -> bool:
-        """Return whether a stall was detected within the last STALL_COOLDOWN seconds."""
+        """Return whether the disk or the event loop was found too slow within the last STALL_COOLDOWN seconds."""
         return now < self._stalled_until
 
     def record_delay(self, delay: float) -> None:
@@ -37,7 +40,10 @@ class LoadMonitor:
         self._max_delay = max(self._max_delay, delay)
 
     def sample(self, now: float, usage: ResourceUsage) -> None:
-        """Update the load and the stall state. Call this when `is_due` returns True."""
+        """Compute the CPU usage since the previous sample, and check for slow fsyncs and event loop delays.
+
+        Call this with the process's cumulative `usage` whenever `is_due` returns True.
+        """
         before, self._usage = self._usage, usage
         self.load = min(100, 10 * round(10 * (usage.cpu - before.cpu) / max(now - self._sampled_at, SAMPLE_INTERVAL)))
         syncs = usage.syncs - before.syncs
@@ -48,5 +54,5 @@ class LoadMonitor:
         self._sampled_at, self._max_delay = now, 0.0
 
     def is_due(self, now: float) -> bool:
-        """Return whether it is time for the next sample."""
+        """Return whether SAMPLE_INTERVAL seconds have passed since the CPU and disk usage were last sampled."""
         return now >= self._sampled_at + SAMPLE_INTERVAL

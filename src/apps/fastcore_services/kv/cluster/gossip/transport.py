@@ -42,15 +42,17 @@ def bind_socket(host: str, port: int) -> socket.socket:
 
 
 class Gossip:
-    """Runs a `Membership` state machine on a UDP socket, in background greenlets.
+    """Runs the SWIM gossip protocol on a UDP socket, in background greenlets.
 
     Args:
+        member: This node's protocol state machine.
         secrets: The first one signs outgoing datagrams; all are accepted on incoming ones.
-        changed: Called when a member's state or profile changes. It must not block.
-        on_outsider: Called with each authentic datagram that has another cluster ID. `member` never sees those.
+        changed: Called when a member's liveness, address or load changes. It must not block.
+        on_outsider: Handles correctly signed datagrams whose cluster ID differs from this node's. They are not passed
+            to the state machine.
 
     Raises:
-        ValueError: A secret is too short.
+        ValueError: A secret is shorter than SECRET_MIN bytes.
     """
 
     def __init__(

@@ -10,7 +10,7 @@ from fastcore_services.kv.events import Event
 
 
 def describe_metadata(old: Cluster | None, new: Cluster) -> Iterator[Event]:
-    """Yield an event for each difference between two versions of the cluster metadata."""
+    """Yield (log level, Raft group or None, message) for each change from the `old` cluster metadata to the `new`."""
     if old is None:
         yield INFO, None, f"the cluster has nodes {_ids(new.nodes)} and {len(new.groups) - 1} groups of keys"
         return
@@ -36,7 +36,9 @@ def describe_liveness(down_before: Collection[int], down: Collection[int], clust
 
 
 def describe_skew(skewed: dict[int, float], offsets: Mapping[int, float]) -> Iterator[Event]:
-    """Yield an event for each node whose clock became skewed, reversed its skew or recovered.
+    """Yield a log event when a node's clock drifts more than SKEW_MAX seconds from the median, and when it recovers.
+
+    A clock that jumps from too far ahead to too far behind, or the reverse, is reported again.
 
     `skewed` maps each skewed node to the offset that was last logged, in seconds. This function updates it.
     """

@@ -44,7 +44,10 @@ class Fail(Struct, tag=True, frozen=True):
 
 
 class Remove(Struct, tag=True, frozen=True):
-    """Remove a node that has no replicas. Removing an unknown node succeeds, so the command can be retried."""
+    """Remove a node from the cluster. The node must no longer store a replica of any Raft group.
+
+    Removing an unknown node succeeds, so the command can be retried.
+    """
 
     node: NodeId
 
@@ -77,7 +80,7 @@ class Move(Struct, tag=True, frozen=True):
 
 
 class SkipEntry(Struct, tag=True, frozen=True):
-    """Make all replicas of a group ignore a log entry; see entry_skipping.py."""
+    """Make all replicas of a Raft group skip a log entry that they cannot apply, so that the group can continue."""
 
     group: int
     index: int

@@ -53,7 +53,7 @@ class MetadataWriter:
         self._write()
 
     def tick(self, now: float) -> None:
-        """Expire old commands and retry the pending ones. Call this periodically."""
+        """Try to write the queued metadata commands, and drop those that have timed out. Call this periodically."""
         expired = [pending for pending in self._pending if pending.until <= now]
         self._pending = [pending for pending in self._pending if pending.until > now]
         for pending in expired:

@@ -1,6 +1,6 @@
-"""Plans the steps from the current replica placement to the target placement. Every step keeps each group safe.
+"""Plans the steps that move each Raft group's replicas from their current nodes to their target nodes.
 
-The leader of group 0 calls `plan_actions` periodically with the latest metadata and status reports. The result is valid
+The metadata leader calls `plan_actions` periodically with the latest metadata and status reports. The result is valid
 only for that metadata: the caller submits the commands, sends the leadership transfers, and calls again. The planner is
 stateless, so a new leader continues where its predecessor stopped.
 
@@ -27,7 +27,10 @@ from fastcore_services.kv.cluster.placement.targets import compute_goals
 
 
 class Report(Struct, frozen=True):
-    """The state of a group according to its leader. Callers must pass only recent reports from the highest term."""
+    """The state of a Raft group as reported by its leader.
+
+    The planner does not check whether a report is stale, so give it only recent reports from the group's highest term.
+    """
 
     leader: int
     term: int
@@ -40,10 +43,10 @@ class Report(Struct, frozen=True):
 
 
 class PlannerOptions(NamedTuple):
-    """The concurrency limit and timeouts of the planner."""
+    """Limits on how many replicas move at once, and on how long a node may be unresponsive."""
 
     max_moves: int = 4
-    """Maximum number of groups that move concurrently. Each move transfers one snapshot."""
+    """Maximum number of Raft groups that move a replica at the same time. Each move transfers one snapshot."""
     failure_timeout: float = 300.0
     """Seconds until an unresponsive node is marked as failed and all its replicas are rebuilt. This should be longer
     than a normal restart.
@@ -79,11 +82,12 @@ def plan_actions(
 ) -> Actions:
     """Return the next metadata commands and leadership transfers that balance the Raft groups across nodes.
 
-    There are none if all replicas are in place, or if an earlier step is still in progress.
+    The result is empty if the cluster is balanced, or if all remaining steps have to wait.
 
     Args:
-        silent: Seconds since each unresponsive node was last seen, counted from the caller's election at the earliest.
-            Nodes that are not listed are up.
+        reports: The latest report from each group's leader, by group number.
+        silent: The seconds for which each node has been unresponsive, by node ID. Nodes that are up are not listed.
+            Time before this node became the metadata leader must not be counted.
         unfit: Nodes that should not lead groups, for example because they are overloaded.
     """
     if changes := list(_retire_lost_nodes(cluster, silent, options)):
@@ -111,7 +115,7 @@ def _retire_lost_nodes(cluster: Cluster, silent: Mapping[int, float], options: P
 
 def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int], limit: int) -> Iterator[Move]:
     def urgency(number: int) -> tuple[bool, bool, int]:
-        """Sort groups with a failed voter first, then those with a draining voter."""
+        """Return a sort key that puts Raft groups with a failed voter first, then those with a draining voter."""
         voters = [cluster.nodes[i] for i in cluster.groups[number].voters]
         return not any(node.failed for node in voters), not any(node.draining for node in voters), number
 

@@ -1,4 +1,4 @@
-"""Balances items, such as replicas or leaderships, across nodes with as few moves as possible."""
+"""Balances items, such as replicas or leaderships, by moving them from overloaded nodes to underloaded ones."""
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -13,17 +13,18 @@ Hop = tuple[int, int, int]
 def rebalance(
     assignment: Assignment, shares: Mapping[int, float], is_allowed: Callable[[Hop], bool], rank: Callable[[Hop], int]
 ) -> None:
-    """Modify `assignment` until each node has its share of the items, rounded up or down.
+    """Move items (Raft replicas or leaderships) between nodes until each node has its share, rounded up or down.
 
-    This solves a flow problem whose edges are the allowed moves, by augmenting along shortest paths (Edmonds and Karp
-    1972). An overloaded node passes an item to an underloaded one, through other nodes if necessary. A balanced
-    assignment is found whenever one exists. The hops of a shortest path never conflict, even for the same item, because
-    a conflict would imply a shorter path.
+    An overloaded node passes an item to an underloaded one. If no direct move is allowed, the shortest chain of moves
+    through other nodes is used, as in the maximum flow algorithm of Edmonds and Karp (1972). The moves in a shortest
+    chain never conflict, even for the same item, because a conflict would imply a shorter chain. Balancing stops when
+    no such chain is left.
 
     Args:
-        shares: The target of every node. The shares must add up to the number of items held.
+        assignment: The IDs of the nodes that hold each item. It is modified in place.
+        shares: The number of items that each node should hold. The sum must equal the total that the nodes hold now.
         is_allowed: Returns whether a move is allowed, assuming that nothing else changes.
-        rank: Chooses between possible moves. The lowest rank wins.
+        rank: Scores a move. Among the possible moves to a node, the one with the lowest score is chosen.
     """
     low = {node: floor(share + 1e-6) for node, share in shares.items()}
     high = {node: ceil(share - 1e-6) for node, share in shares.items()}

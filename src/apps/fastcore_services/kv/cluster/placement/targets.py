@@ -1,8 +1,9 @@
 """Computes the target placement of replicas: on distinct nodes, spread across zones, and balanced by weight.
 
-Existing replicas stay where they are if these rules allow it. New replicas are assigned by weighted rendezvous hashing
-among the nodes with spare capacity. As a result, a joining node receives its share and nothing else moves, a lost
-node's replicas are spread over all others, and a returning node mostly gets its former replicas.
+The algorithm is greedy. It starts from the previous placement, assigns missing replicas by weighted rendezvous hashing
+among the nodes with spare capacity, and then evens out the load. Typically, a joining node receives its share while the
+other replicas stay in place, a lost node's replicas are spread over the other nodes, and a returning node gets most of
+its former replicas back.
 """
 
 from collections import Counter, defaultdict
@@ -44,11 +45,14 @@ def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int =
 
 
 def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
-    """Return {Raft group number: IDs of the nodes that should store it}, moving as few replicas as possible.
+    """Return {Raft group number: IDs of the nodes that should store it}.
 
-    Each node gets a share of the replicas according to its weight. A group has at most one replica per node and
-    `zone_limit` per zone. If there are too few healthy nodes, a group keeps its failed or draining voters, because they
-    may return. The result is stable: once it is applied, another call returns the same assignment.
+    Each node gets a share of the replicas according to its weight. A group's replicas are on distinct nodes and are
+    spread across zones. If there are too few healthy nodes, a group keeps its failed or draining voters, because they
+    may return.
+
+    The algorithm is greedy: it prefers to leave replicas in place, but does not guarantee the fewest moves. Once the
+    result is applied, another call returns the same assignment.
     """
     usable = {node.id: node for node in cluster.usable()}
     count = min(cluster.replicas, len(usable))
@@ -116,7 +120,10 @@ def fair_shares(nodes: Collection[Node], groups: int, count: int, limit: int) ->
 
 
 def _divide_by_weight(total: float, weights: Mapping[T, float], capacity: Mapping[T, float]) -> dict[T, float]:
-    """Divide `total` by weight, and redistribute any share above its capacity. The total capacity must suffice."""
+    """Divide `total` among the keys of `weights` in proportion to their weights.
+
+    No key gets more than its `capacity`; the excess goes to the others. The capacities must add up to at least `total`.
+    """
     full: dict[T, float] = {}
     while True:
         remaining, total_weight = total - sum(full.values()), sum(weights[key] for key in weights if key not in full)
@@ -128,12 +135,12 @@ def _divide_by_weight(total: float, weights: Mapping[T, float], capacity: Mappin
 
 
 def _excess(load: int, share: float) -> int:
-    """Return how far `load` exceeds `share`, rounded up, or 0 if it does not."""
+    """Return by how many replicas a node's count (`load`) exceeds its fair `share`, rounded up, or 0 if it does not."""
     return max(0, ceil(load - share - 1e-6))
 
 
 def _ranks(nodes: Mapping[int, Node], groups: Iterable[int]) -> dict[int, dict[int, int]]:
-    """Return the rank of each node in each group's rendezvous hashing order."""
+    """Return {Raft group: {node ID: rank}} by rendezvous hashing. Rank 0 is the group's most preferred node."""
     order = Rendezvous({str(i): node.weight for i, node in nodes.items()})
     return {
         number: {int(name): rank for rank, name in enumerate(order.lookup_n(str(number), len(nodes)))}
