@@ -137,7 +137,4 @@ static inline bool is_disk_full(const server *s)
 
 void kvs_reset_stats(server *s); /* Resets the counters for CONFIG RESETSTAT. */
 
-/* Starts a thread with all signals blocked, so that the main thread handles them. Returns 0 or -errno. */
-int kvs_start_thread(pthread_t *thread, void *(*run)(void *), void *arg);
-
 #endif

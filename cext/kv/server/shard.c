@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <sys/random.h>
 
+#include "fc/base/thread.h"
 #include "kv/cluster/replica.h"
 #include "kv/scripting/scripting.h"
 #include "kv/server/commands/blocking.h"
@@ -34,7 +35,7 @@ static void release_keyspace(fc_keyspace *k)
     pthread_t thread;
     if (!k)
         return;
-    if (fc_keyspace_stats_of(k).keys > 1000 && kvs_start_thread(&thread, free_keyspace, k) == 0)
+    if (fc_keyspace_stats_of(k).keys > 1000 && fc_thread_start(&thread, free_keyspace, k) == 0)
         pthread_detach(thread);
     else
         fc_keyspace_free(k);

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "fc/base/cgroup.h"
+#include "fc/base/thread.h"
 #include "kv/server/data_dir.h"
 #include "kv/server/server.h"
 #include "snapshot.h"
@@ -89,7 +90,7 @@ static void load_in_parallel(load_queue *all)
     pthread_t threads[THREADS_MAX];
     uint32_t cpus = fc_available_cpus("").count, started = 0;
     while (started < THREADS_MAX && started + 1 < all->count && started + 1 < cpus &&
-           kvs_start_thread(&threads[started], load_next, all) == 0)
+           fc_thread_start(&threads[started], load_next, all) == 0)
         started++;
     load_next(all);
     while (started)

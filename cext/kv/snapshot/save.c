@@ -14,6 +14,7 @@
 #include <string.h>
 
 #include "fc/base/crc32c.h"
+#include "fc/base/thread.h"
 #include "kv/server/data_dir.h"
 #include "kv/server/server.h"
 #include "snapshot.h"
@@ -267,7 +268,7 @@ void kvs_snapshot_start(shard *sh)
     if (!w->error)
         serialize_block(w);
     if (!w->error)
-        w->error = kvs_start_thread(&w->thread, writer_main, w);
+        w->error = fc_thread_start(&w->thread, writer_main, w);
     if (w->error) {
         finish_writer(w);
         return;

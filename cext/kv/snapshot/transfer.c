@@ -3,10 +3,10 @@
  * replaces the shard's current one. */
 #include <errno.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "fc/base/thread.h"
 #include "kv/cluster/replica.h"
 #include "kv/server/data_dir.h"
 #include "kv/server/server.h"
@@ -72,16 +72,6 @@ static void free_receiver(snapshot_receiver *t)
         fc_file_close(t->file);
     fc_keyspace_free(t->keyspace);
     free(t);
-}
-
-int kvs_start_thread(pthread_t *thread, void *(*run)(void *), void *arg)
-{
-    sigset_t all, before;
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before);
-    int error = -pthread_create(thread, NULL, run, arg);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
-    return error;
 }
 
 int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
@@ -181,7 +171,7 @@ int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size
         return 0;
     t->job.done = on_loaded;
     t->keyspace = kvs_keyspace_new(sh->s);
-    t->loading = t->keyspace && kvs_start_thread(&t->thread, load, t) == 0;
+    t->loading = t->keyspace && fc_thread_start(&t->thread, load, t) == 0;
     return t->loading ? 0 : -ENOMEM;
 }
 
