@@ -342,6 +342,8 @@ static void test_level0_pick_includes_all_overlapping_tables(void)
     add(&s, 4, "xy", 10); /* A non-empty level cannot be skipped, even if its target size is 0. */
     SAME(picked(&s), "1 4>5 xy move");
     SAME(picked_range(&s, 0, "", ""), "4 0>4 ac ef bd gh dg ");
+    s.metas[4][0].bytes = 1; /* Level 0 now exceeds its limit by more than level 4 does, so it is compacted first. */
+    SAME(picked(&s), "1 0>4 ac ef bd gh dg ");
 }
 
 static void test_compaction_picks_table_with_lowest_overlap_ratio(void)
