@@ -69,7 +69,9 @@ class FixedResponse:
     location: tuple[Part, ...] = ()
 
 
+# Without no_gc, the cycle collector could empty `blocks` before __dealloc__ frees them.
 @cython.final
+@cython.no_gc
 cdef class _Policies:
     """Owns the memory of one route table, and builds the C structs for its transforms and policies."""
 
