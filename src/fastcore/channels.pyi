@@ -35,7 +35,10 @@ class Position(NamedTuple):
     slot: int
 
 class ChannelsError(Exception):
-    """The limit on channels or on reading processes was reached, or the shared memory has an incompatible layout."""
+    """An operation on the shared-memory channels failed.
+
+    Either there are too many channels, too many processes read from them, or the memory has an incompatible layout.
+    """
 
 def section_size(*, ring: int | None = None, channels: int | None = None) -> int:
     """Return the number of bytes of shared memory that a Channels object with these options needs.
@@ -77,7 +80,7 @@ class Channels:
         """
     @property
     def reader_count(self) -> int:
-        """The number of processes that currently read from the ring buffer."""
+        """The number of processes that currently read published messages from shared memory."""
     @property
     def frame_max(self) -> int:
         """The maximum message size in bytes, including the WebSocket frame header."""

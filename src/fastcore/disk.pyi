@@ -125,7 +125,10 @@ class SimDisk(Disk):
         """Simulate a power loss and restart. Any unsynced data may be lost, and open files then fail with EIO."""
     @property
     def power_off(self) -> bool:
-        """Whether the simulated disk has lost power. `crash_at` schedules a power loss, and `crash()` ends it."""
+        """Whether the simulated disk is off because of the power loss that the `crash_at` option scheduled.
+
+        The disk stays off until `crash()` is called, which simulates the restart.
+        """
     def flip(self, name: str, bit: int) -> None:
         """Simulate corruption by inverting bit number `bit` of the file `name`. The change survives `crash()`.
 

@@ -165,7 +165,10 @@ class Client:
     @property
     def fanout(self) -> Fanout: ...
     def send(self, data: Buffer, *, binary: bool = False) -> bool:
-        """Send a bytes-like message to this client. Returns False if it is closing or has exceeded its queue limit."""
+        """Send a bytes-like object to this client as one WebSocket message.
+
+        Returns False if the connection is closing, or if too much unsent data is queued for it.
+        """
     def subscribe(self, channel: str | Buffer) -> Position:
         """Subscribe to `channel` and return the channel's current Position.
 
@@ -190,7 +193,10 @@ class Client:
         `slot` identifies the channel. It is a field of the Position that `subscribe` returned.
         """
     def close(self, code: int = 1000, reason: str = "") -> None:
-        """Start the closing handshake; `session.closed` is called when it ends. `reason` is truncated to 123 bytes."""
+        """Start the WebSocket closing handshake with status `code`. `reason` is truncated to 123 bytes.
+
+        Once the connection has closed, the `closed` method of this client's session object is called.
+        """
     def pause(self) -> None:
         """Stop reading messages until `resume`, which applies back-pressure to the client."""
     def resume(self) -> None:
@@ -208,10 +214,10 @@ class Client:
         """
     @property
     def lagging(self) -> bool:
-        """Whether the client has yet to catch up on publications, usually because its socket was full."""
+        """Whether delivery of published messages to this client is behind, usually because it reads too slowly."""
     @property
     def unread(self) -> int:
         """The number of bytes in the client's output queue that the socket has not accepted yet."""
     @property
     def lag_bytes(self) -> int:
-        """The number of bytes published, on any channel, that this client has yet to catch up on. Normally 0."""
+        """How many bytes this client is behind in the message buffer that all channels share, or 0 if up to date."""

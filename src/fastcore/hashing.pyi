@@ -137,7 +137,7 @@ class Placement:
     def shares(self) -> dict[_Node, float]:
         """Return a dict that maps each node to the fraction of the key space that it owns."""
     def stats(self) -> PlacementStats:
-        """Return a PlacementStats with the table's size and the evenness of the key distribution."""
+        """Return a PlacementStats with the size of the lookup table and how evenly it spreads keys over the nodes."""
     def distribution(self, keys: Iterable[str | Buffer]) -> dict[_Node, int]:
         """Return a dict that maps each node to the number of `keys` that it owns.
 
@@ -214,14 +214,17 @@ class BoundedLoad:
     def placement(self) -> Placement: ...
     @property
     def factor(self) -> float:
-        """The maximum ratio of a node's load to its fair share."""
+        """How far a node's load may exceed its weighted share of the total load. For example, 1.25 allows 25% more."""
     @property
     def total(self) -> int:
         """The sum of the loads of all current nodes. A node's load is its number of unreleased `acquire` calls."""
     def lookup(self, key: str | Buffer) -> _Node:
         """Return the node that `acquire(key)` would choose, without changing its load."""
     def acquire(self, key: str | Buffer) -> _Node:
-        """Choose a node for `key`, increment its load and return it. Raises LookupError if there are no nodes."""
+        """Return the node that should handle `key`, and add 1 to that node's load until `release` is called.
+
+        Raises LookupError if there are no nodes.
+        """
     def release(self, node: _Node) -> None:
         """Report that one unit of work that `acquire` assigned to `node` has finished, decrementing the node's load.
 

@@ -55,7 +55,10 @@ class RemoteProtocolError(ProtocolError):
     """
 
 class LocalProtocolError(ProtocolError):
-    """The caller used the parser in a state that does not allow the call. `status` is 500."""
+    """The parser was misused, for example by calling `feed` while it is paused or after it has failed.
+
+    The `status` attribute, which is the HTTP status to respond with, is 500.
+    """
 
 @final
 class Headers:
@@ -250,7 +253,10 @@ class ResponseParser(_Parser):
         allow_missing_reason_space: bool = False,
     ) -> None: ...
     def expect(self, method: str) -> None:
-        """Register a sent request. Call this in request order, because the method affects the response's framing."""
+        """Tell the parser that a request with this method was sent. Call this once per request, in order.
+
+        The parser needs the method to find the end of the response. For example, a response to HEAD has no body.
+        """
     def parse_head(self, data: Buffer, request_method: str = "GET") -> Response | None:
         """Parse the status line and headers at the start of `data`. Returns a Response, or None if incomplete.
 

@@ -98,7 +98,7 @@ class JobIndex:
     ) -> None:
         """Change a job's queue, priority or due time in O(log n). None leaves an attribute unchanged.
 
-        The job keeps its original order relative to otherwise equal jobs.
+        Jobs with the same priority and due time stay in the order in which they were first added.
 
         Raises:
             KeyError: The job does not exist.

@@ -76,7 +76,7 @@ class Keyspace:
         Returns 0 if the key does not exist at `now`, in Unix milliseconds.
         """
     def sweep(self, now: int | None = None, *, seconds: float = 0.001) -> int:
-        """Free expired keys for at most about `seconds`, and return how many were freed.
+        """Free the memory of expired keys, and return how many were freed. Stops after about `seconds` of work.
 
         Args:
             now: The time in Unix milliseconds, by default that of the last command.

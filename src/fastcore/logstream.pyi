@@ -54,7 +54,7 @@ def reserve_capacity() -> None:
     """
 
 def use_json(enabled: bool) -> None:
-    """Select JSON or console text for the lines that C code writes, such as the report of dropped lines."""
+    """Make C code write its own log lines as JSON if `enabled` is true, and as plain text otherwise."""
 
 def drain() -> None:
     """Flush stdout and stderr, and wait until the buffered log lines are written. Call it before exec.

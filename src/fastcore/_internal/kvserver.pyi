@@ -352,7 +352,7 @@ class Replay:
         """Load the keys from a snapshot file, skipping damaged blocks. Raises OSError.
 
         Returns:
-            A dict. `applied` (log position), `keys` (key count) and `term` (Raft term) come from the file's header.
+            A dict. The file's header gives `applied` (count of applied writes), `keys` (count) and `term` (Raft term).
             `damaged_at` is the offset of the damage, and `lost_bytes` is 0 if there is none. With damage at offset 0,
             the header's values may be wrong.
         """

@@ -155,7 +155,7 @@ class TTLCache(Cache[_K, _V]):
     ) -> None: ...
     @property
     def ttl(self) -> Any:
-        """The default time to live, in the timer's unit."""
+        """The default time to live of an item, in seconds unless a custom `timer` uses another unit."""
     @property
     def timer(self) -> Timer:
         """The cache's timer. Call it for the current time, or use it in a `with` block to freeze the cache's time."""

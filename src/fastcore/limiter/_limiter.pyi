@@ -80,7 +80,10 @@ class Gcra:
             cost: The number of units to charge.
         """
     def peek(self, tat_ns: int, now_ns: int, cost: int = 1) -> RateLimitResult:
-        """Return a RateLimitResult that says whether `decide` would allow the request, without charging it."""
+        """Return a RateLimitResult that says whether `cost` units would be allowed, without using any quota.
+
+        `tat_ns` is the key's stored GCRA state (theoretical arrival time), and `now_ns` is the current time.
+        """
     def by_policy(self, allowed: bool, retry_after: float = 0.0) -> RateLimitResult:
         """Return a RateLimitResult for a request that could not be checked, for example because Redis is down.
 
@@ -190,7 +193,10 @@ class RateLimits:
     def parse(cls, text: str, **options: Any) -> Self:
         """Create limits from quotas such as "10/s; 1000/hour". `options` are passed to each RateLimiter."""
     def hit(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
-        """Charge `cost` units to `key` in all limits or in none. The returned results are truthy if allowed."""
+        """Charge `cost` units to `key` in every limit, or charge nothing if any limit rejects the request.
+
+        The returned RateLimitResults is truthy if the request was allowed.
+        """
     def peek(self, key: _Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
         """Return whether each limit would allow `cost` units for `key`, as RateLimitResults. No quota is used."""
     def test(self, key: _Key, cost: int = 1, now: float | None = None) -> bool:

@@ -103,7 +103,7 @@ class AdaptiveLimiter:
         """The number of requests in flight."""
     @property
     def baseline(self) -> float:
-        """The estimated latency without queueing, in seconds. It is 0.0 until the first window completes."""
+        """The estimated latency of a request without queueing, in seconds, or 0.0 until enough have been sampled."""
     @property
     def probing(self) -> bool:
         """Whether the limit is temporarily lowered to `minimum`, in order to measure the latency without load."""

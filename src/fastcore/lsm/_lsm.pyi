@@ -353,7 +353,7 @@ class Writer(Reader):
         durability: _Durability = "written",
         sync: bool = False,
     ) -> bool:
-        """Atomically set `key` to `value` if its current version is `version`, and return whether it was.
+        """Atomically set `key` to `value` if its current version is `version`. Return True on success.
 
         Args:
             version: A version from `get_entry`, or 0 or None to require that the key does not exist.
@@ -448,9 +448,9 @@ class Store(Writer):
     def drop_keyspace(self, name: str) -> None:
         """Permanently delete a keyspace and its data. Using its Keyspace objects afterwards raises KeyspaceError."""
     def hold(self) -> None:
-        """Defer log syncs until `release()`, so that several writes share one sync (group commit).
+        """Defer syncs of the write-ahead log until `release()`, so that several writes share one (group commit).
 
-        Calls can be nested. A caller that waits for durability does not have to wait for `release()`.
+        Calls can be nested. If a caller blocks until its write is durable, the log is synced despite the hold.
         """
     def release(self) -> None:
         """Undo one call of `hold()`, which defers write-ahead log syncs. Syncs resume once every hold is released."""

@@ -37,9 +37,9 @@ class JsonTransform:
         refuse_other_case: bool,
     ) -> Self: ...
     def apply(self, document: bytes) -> bytes:
-        """Return the compact text of the transformed UTF-8 `document`, without a byte order mark.
+        """Transform the UTF-8 JSON `document`, and return the result as compact JSON without a byte order mark.
 
         Raises:
-            TooLargeError: The operations add too much.
+            TooLargeError: The document would grow by more than `growth_max` allows.
             ValueError: The document is invalid, has a duplicate member name, or a value cannot be set in it.
         """
