@@ -26,7 +26,7 @@ class Schedule(Struct, kw_only=True, forbid_unknown_fields=True):
     job: Raw
     """The job to enqueue on each run. It must not set an id (`jid`) or a start time (`at`)."""
     cron: str | UnsetType = UNSET
-    """A five-field cron expression such as `30 2 * * *`, or an alias such as @hourly."""
+    """A five-field cron expression such as `30 2 * * *`."""
     tz: str = "UTC"
     """IANA time zone, such as Europe/Berlin."""
     every: int | UnsetType = UNSET

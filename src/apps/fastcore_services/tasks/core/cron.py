@@ -28,7 +28,7 @@ class Schedule(Struct, omit_defaults=True):
     job: Raw
     """The job to enqueue on each run. It must not set an id (`jid`) or a start time (`at`)."""
     cron: str = ""
-    """A five-field cron expression, or an alias such as @hourly."""
+    """A five-field cron expression."""
     tz: str = "UTC"
     every: Annotated[int, Meta(ge=1, le=366 * 86_400)] | None = None
     """Interval in seconds, aligned to the Unix epoch: 60 runs at the start of each minute."""
