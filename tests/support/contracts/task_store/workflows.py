@@ -353,6 +353,16 @@ class Workflows(Contract):
         harness.fail("dropped")
         assert harness.fetch_jid() == "complete"
 
+    def test_job_listed_twice_in_one_cancel_counts_once_in_its_batch(self, harness: StoreHarness) -> None:
+        harness.store.open_group(Group("g", harness.now, complete=job("complete", jid="complete")), harness.now)
+        for jid in "ab":
+            harness.push(jid, custom={"bid": "g"})
+        harness.store.commit_group("g", harness.now)
+        assert harness.store.cancel(["a", "a"], harness.now) == {"a": "cancelled"}
+        assert harness.fetch_jids() == ["b"]
+        harness.ack("b")
+        assert harness.fetch_jids() == ["complete"]
+
     def test_empty_batch_succeeds_on_commit(self, harness: StoreHarness) -> None:
         harness.store.open_group(Group("g", harness.now, success=job("success", jid="success")), harness.now)
         harness.store.commit_group("g", harness.now)

@@ -130,7 +130,7 @@ class EmbeddedStore(AdminMixin, PushMixin):
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
         txn, outcomes = self._begin(now), {}
         leases = []
-        for jid in jids:
+        for jid in dict.fromkeys(jids):
             lease = self._memory.leases.get(jid)
             job = None if lease is not None else self._memory.find(jid)
             if lease is not None:
