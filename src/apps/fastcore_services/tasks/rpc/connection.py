@@ -175,7 +175,7 @@ async def connect(endpoint: BrokerEndpoint, hello: Mapping[str, Any]) -> BrokerC
             else:
                 _, connection = await loop.create_connection(factory, address.host, address.port, ssl=address.tls)
     except (OSError, TimeoutError) as error:
-        raise ConnectionLostError(f"cannot connect to the broker at {address}: {error or 'timeout'}") from None
+        raise ConnectionLostError(f"cannot connect to the broker at {address}: {str(error) or 'timeout'}") from None
     try:
         await connection.handshake(hello, address.password)
     except CallError as rejection:
