@@ -147,11 +147,10 @@ class App:
             existing = self.tasks.get(task.name)
             if existing is not None and _function_key(existing.function) != _function_key(function):
                 raise ValueError(f"duplicate task name {task.name!r}; pass name= to one of the tasks")
-            is_periodic = cron is not None or every is not None
-            if tz != "UTC" and not is_periodic:
+            if tz != "UTC" and cron is None:
                 raise ValueError("tz requires cron: a time zone applies only to a task with a cron schedule")
             self.tasks[task.name] = task
-            if is_periodic:
+            if cron is not None or every is not None:
                 self._declared_schedules[task.name] = {"cron": cron, "every": every, "tz": tz}
             return task
 
@@ -361,7 +360,7 @@ class App:
             paused: Store the schedule without enqueuing jobs.
 
         Raises:
-            ValueError: The job has the option `id` or `expires`.
+            ValueError: The job has the option `id` or `expires`, or `tz` is given without `cron`.
             RejectedError: The broker rejected the schedule as invalid.
             UnavailableError: No broker responded in time.
         """
@@ -376,6 +375,8 @@ class App:
                 f"{name}: a scheduled job must not have an id, because a new job id is generated for each run of the "
                 "schedule"
             )
+        if tz != "UTC" and cron is None:
+            raise ValueError(f"{name}: tz requires cron, because intervals are aligned to the Unix epoch")
         fields = {"name": name, "cron": cron, "every": every, "tz": tz, "missed": missed, "paused": paused}
         template = from_json(to_json(draft.build()[0]), type=dict[str, Any])
         for step_fields in (template, *template.get("custom", {}).get("then", ())):

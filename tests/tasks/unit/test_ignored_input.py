@@ -105,6 +105,13 @@ def test_task_option_that_would_be_silently_ignored_raises_value_error(app: App,
         app.task(**options)(print)
 
 
+def test_interval_schedule_with_a_time_zone_is_rejected(app: App) -> None:
+    with pytest.raises(ValueError, match="tz requires cron"):
+        app.task(every=86_400, tz="Asia/Tokyo")(lambda: None)
+    with Broker(app), pytest.raises(ValueError, match="tz requires cron"):
+        app.schedule("s", app.task(name="t")(lambda: None), every=86_400, tz="Asia/Tokyo")
+
+
 def test_job_with_both_delay_and_run_time_or_schedule_with_a_fixed_job_id_is_rejected(app: App) -> None:
     task = app.task(name="t")(lambda: None)
     with app.eager():
