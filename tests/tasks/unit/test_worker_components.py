@@ -14,6 +14,7 @@ from fastcore.tasks._worker.file_watcher import FileWatcher
 from fastcore.tasks._worker.job_table import CAPACITY, END, FREE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore.tasks._worker.prefetch import WINDOW_SECONDS_MAX, WINDOW_SECONDS_MIN, Prefetch
 from fastcore.tasks._worker.settings import GroupConfig, Settings
+from fastcore.tasks._worker.supervisor import Supervisor
 from fastcore_services.cli.commands.worker import settings
 from fastcore_services.cli.main import main, parser
 from fastcore_services.common.runtime.exits import CommandError
@@ -202,3 +203,13 @@ def test_file_watcher_detects_only_project_python_files(tmp_path: Path, monkeypa
     assert files.has_changes() and not files.has_changes()
     (tmp_path / "package/a.py").unlink()
     assert files.has_changes()
+
+
+def test_sighup_during_shutdown_does_not_shorten_the_grace_period() -> None:
+    supervisor = Supervisor(read(), children_max=1)
+    with supervisor._selector:
+        supervisor._stop(60.0)
+        deadline = supervisor._kill_at
+        supervisor._signals.append(signal.SIGHUP)
+        supervisor._handle_signals()
+        assert supervisor._kill_at == deadline

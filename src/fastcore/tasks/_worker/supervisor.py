@@ -123,7 +123,8 @@ class Supervisor:
         while self._signals:
             number = self._signals.pop(0)
             if self._kill_at is not None:
-                self._stop(0.0)
+                if number != signal.SIGHUP:
+                    self._stop(0.0)
             elif number == signal.SIGHUP:
                 self.restart_children("SIGHUP")
             else:
