@@ -205,6 +205,15 @@ def test_file_watcher_detects_only_project_python_files(tmp_path: Path, monkeypa
     assert files.has_changes()
 
 
+def test_file_watcher_detects_file_deleted_during_a_scan(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "a.py").touch()
+    files, stale_listing = FileWatcher(), list(os.walk(tmp_path))
+    (tmp_path / "a.py").unlink()
+    monkeypatch.setattr(os, "walk", lambda _: stale_listing)
+    assert files.has_changes() and not files.has_changes()
+
+
 def test_sighup_during_shutdown_does_not_shorten_the_grace_period() -> None:
     supervisor = Supervisor(read(), children_max=1)
     with supervisor._selector:

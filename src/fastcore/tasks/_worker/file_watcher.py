@@ -1,5 +1,6 @@
 """Detects changes to Python files under the working directory, for `--reload`."""
 
+import contextlib
 import os
 from pathlib import Path
 
@@ -26,6 +27,7 @@ def _scan(root: Path) -> tuple[int, int]:
             continue
         for name in names:
             if name.endswith(".py"):
-                count += 1
-                latest = max(latest, Path(directory, name).stat(follow_symlinks=False).st_mtime_ns)
+                with contextlib.suppress(OSError):  # The file may have been deleted since it was listed.
+                    latest = max(latest, Path(directory, name).stat(follow_symlinks=False).st_mtime_ns)
+                    count += 1
     return latest, count
