@@ -2,8 +2,10 @@
 
 import os
 import signal
+import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,10 +13,12 @@ from fastcore.cpus import available_cpus
 from fastcore.tasks._worker.autoscaler import ScaleReply
 from fastcore.tasks._worker.crash_report import Tail, describe_exit
 from fastcore.tasks._worker.file_watcher import FileWatcher
+from fastcore.tasks._worker.heartbeat import Heartbeat, Report
 from fastcore.tasks._worker.job_table import CAPACITY, END, FREE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore.tasks._worker.prefetch import WINDOW_SECONDS_MAX, WINDOW_SECONDS_MIN, Prefetch
 from fastcore.tasks._worker.settings import GroupConfig, Settings
 from fastcore.tasks._worker.supervisor import Supervisor
+from fastcore.tasks.outcome import Released
 from fastcore_services.cli.commands.worker import settings
 from fastcore_services.cli.main import main, parser
 from fastcore_services.common.runtime.exits import CommandError
@@ -222,3 +226,16 @@ def test_sighup_during_shutdown_does_not_shorten_the_grace_period() -> None:
         supervisor._signals.append(signal.SIGHUP)
         supervisor._handle_signals()
         assert supervisor._kill_at == deadline
+
+
+def test_heartbeat_must_flush_until_every_report_with_jobs_is_delivered(monkeypatch: pytest.MonkeyPatch) -> None:
+    broker_responds = threading.Event()
+    client = Mock(beat=lambda rss_kb: ("", []), report=lambda *_: broker_responds.wait())
+    monkeypatch.setattr("fastcore.tasks._worker.heartbeat.Client", Mock(return_value=client))
+    heartbeat = Heartbeat([], "w", 1, 60.0, lambda: 0, lambda _: None)
+    heartbeat.report(Report(released=[Released("a", 1)]))
+    heartbeat.report(Report(last=True, has_jobs=False))
+    before_delivery = heartbeat.must_flush
+    broker_responds.set()
+    heartbeat.join()
+    assert before_delivery and not heartbeat.must_flush

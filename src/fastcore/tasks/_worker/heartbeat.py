@@ -81,10 +81,15 @@ class Heartbeat(threading.Thread):
         """The error message of the last failed heartbeat."""
         self.last_reply_at: float | None = None
         """Monotonic time of the last successful heartbeat."""
-        self.must_flush = False
-        """Whether the supervisor must wait for the latest report before exiting, even if the broker is unreachable."""
+        self._queued = self._sent = 0
+        """The numbers of queued and sent reports that have jobs. Each counter is written by only one thread."""
         self._started_at = time.monotonic()
         self.start()
+
+    @property
+    def must_flush(self) -> bool:
+        """Whether the supervisor must wait for a report before exiting, even if the broker is unreachable."""
+        return self._sent < self._queued
 
     def is_broker_reachable(self, now: float) -> bool:
         """Return whether the broker has responded recently. `now` is monotonic time."""
@@ -94,7 +99,7 @@ class Heartbeat(threading.Thread):
 
     def report(self, report: Report) -> None:
         """Queue a report. It is retried until the broker accepts it."""
-        self.must_flush = report.has_jobs
+        self._queued += report.has_jobs
         self._outbox.put(report)
 
     def extend_lease(self, jid: str, seconds: float) -> None:
@@ -114,9 +119,11 @@ class Heartbeat(threading.Thread):
                     message = self._outbox.get(timeout=max(0.0, next_beat - time.monotonic()))
             elif not self._send(message):
                 time.sleep(RETRY_DELAY)
-            elif isinstance(message, Report) and message.last:
-                return
             else:
+                if isinstance(message, Report):
+                    self._sent += message.has_jobs
+                    if message.last:
+                        return
                 message = None
 
     def _beat(self) -> None:
