@@ -1,5 +1,7 @@
 """Store contract: admin queries and actions."""
 
+import pytest
+
 from fastcore_services.tasks.core.reports import Done, Failed
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Filter, State
@@ -102,6 +104,11 @@ class Admin(Contract):
         assert harness.jids("ready", text="*<c>*") == ["c"]
         assert harness.jids("ready", text="<c>") == []
         assert harness.jids("dead") == []
+
+    def test_invalid_page_cursor_raises_value_error(self, harness: StoreHarness) -> None:
+        for after in ("5", "x", "[]", '["a"]', "[-9,1,1]", "[0,1]", '[0,"a",1]', "[0,{},1]"):
+            with pytest.raises(ValueError):
+                harness.store.jobs("dead", Filter(), harness.now, after)
 
     def test_pagination_returns_each_job_once_in_every_state(self, harness: StoreHarness) -> None:
         expected: dict[State, list[str]] = {"ready": [], "scheduled": [], "retries": [], "leased": [], "dead": []}

@@ -53,7 +53,7 @@ def page(
 ) -> Page:
     """Return a page of up to `limit` jobs that are in `state` and match `job_filter`.
 
-    `after` is the cursor from the previous page, or None for the first page.
+    `after` is the cursor from the previous page, or None for the first page. Raises ValueError if it is invalid.
     """
     jobs: list[Job] = []
     for scanned, (job, cursor) in enumerate(_scan(db, plan_scans(state, job_filter, lanes), now, after), 1):
@@ -70,13 +70,17 @@ def _scan(db: ConnectionPool, scans: list[IndexScan], now: int, after: str | Non
     A cursor holds a position in `scans` and the job's sort key. Jobs can be repeated or skipped if a new queue or
     priority changes `scans` between pages.
     """
-    number, *key = msgspec.json.decode(after) if after else [0]
+    number, *key = msgspec.json.decode(after, type=list[int | str]) if after else [0]
+    if not isinstance(number, int) or number < 0:
+        raise ValueError(f"cursor {after!r} must start with a non-negative integer")
     while number < len(scans):
         scan = scans[number]
         after_key: LiteralString = ""
         operator: LiteralString = "<" if scan.backwards else ">"
         order = scan.order.replace(", ", " DESC, ") + " DESC" if scan.backwards else scan.order
         if key:
+            if list(map(type, key)) != [str if column == "limited" else int for column in scan.order.split(", ")]:
+                raise ValueError(f"cursor {after!r} must match the sort key ({scan.order})")
             placeholders = ", ".join(f"%({name})s" for name in KEY[: len(key)])
             after_key = f" AND ({scan.order}) {operator} ({placeholders})"
         statement = "SELECT " + COLUMNS + ", " + scan.order + " FROM fastcore.jobs WHERE " + scan.where + after_key  # noqa: S608
