@@ -344,6 +344,14 @@ class Lifecycle(Contract):
         assert harness.counts() == {}
         assert harness.store.beat(harness.worker, harness.now) == []
 
+    def test_heartbeat_reports_cancelled_job_after_restart(self, harness: StoreHarness) -> None:
+        for jid in "ab":
+            harness.push(jid)
+        assert harness.fetch_jids() == ["a", "b"]
+        harness.store.cancel(["a"], harness.now)
+        harness.restart()
+        assert harness.store.beat(harness.worker, harness.now) == ["a"]
+
     def test_full_store_rejects_new_jobs(self, open_store: OpenStore) -> None:
         harness = StoreHarness(open_store, jobs_max=2)
         harness.push("a")

@@ -79,6 +79,8 @@ class MemoryState:
             self.add_lease(lease)
             worker = self.workers.recovered(lease.worker, self.rules.worker_timeout, now)
             worker.jobs.add(lease.jid)
+            if lease.cancelled:
+                worker.cancelled.add(lease.jid)
             if lease.limit:
                 limit = self.job(lease.jid).options.limit
                 if limit is not None:
