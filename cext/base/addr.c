@@ -93,7 +93,7 @@ bool fc_addr_parse(const char *p, size_t n, fc_addr *out)
             n = (size_t)(colon - p);
         }
     }
-    if (n == 0 || n >= sizeof text)
+    if (n == 0 || n >= sizeof text || memchr(p, 0, n))
         return false;
     memcpy(text, p, n);
     text[n] = 0;

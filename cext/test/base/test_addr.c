@@ -57,6 +57,8 @@ static void test_parse_accepts_valid_and_rejects_invalid_addresses(void)
     fc_addr a;
     for (size_t i = 0; i < FC_ARRAY_LEN(bad); i++)
         CHECK(!parse(bad[i], &a));
+    CHECK(!fc_addr_parse("10.0.0.1\0x", 10, &a));
+    CHECK(!fc_addr_parse("[::1\0x]:80", 10, &a));
 }
 
 static void test_converts_ipv4_ipv6_and_unix_sockaddr(void)
