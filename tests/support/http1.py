@@ -68,7 +68,8 @@ class Wire:
     def __init__(self, sock: socket.socket):
         self.sock = sock
         self.sock.settimeout(SECONDS)
-        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Do not coalesce separate sends.
+        if sock.family != socket.AF_UNIX:
+            self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Do not coalesce separate sends.
         self.received = bytearray()
         self._read_offset = 0
 

@@ -243,6 +243,6 @@ void exchange_decode_request_end(fc_exchange *ex)
 
 void exchange_decode_request_drained(fc_exchange *ex)
 {
-    if (pump_request(ex) == DECODE_NEEDS_INPUT)
+    if (ex->request_done || pump_request(ex) == DECODE_NEEDS_INPUT)
         fc_http_resume(ex->req);
 }

@@ -2,7 +2,9 @@
 
 import gzip
 import os
+import socket
 import subprocess
+import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -14,7 +16,7 @@ from tests.support.gateway.process import Gateway
 from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 
 TEXT = (b"All work and no play makes Jack a dull boy. " * 400)[:16_000]
 
@@ -257,3 +259,22 @@ def test_target_reset_during_decompression_gives_502_not_400(
             dying.read_head()
             dying.reset()
             assert wire.read_response().status == 502
+
+
+def test_final_chunk_is_sent_once_if_target_drains_after_request_ends(start_gateway: Callable[..., Gateway]) -> None:
+    """A Unix socket has a small, fixed buffer. For one of the sizes, the body's last block is the one that fills it."""
+    with tempfile.TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(f"{directory}/s")
+        listener.listen()
+        listener.settimeout(SECONDS)
+        settings = SETTINGS.format(address=f"unix:{directory}/s") + "  - {path: /ok, respond: fine}\n"
+        gateway = start_gateway("limits: {buffer_bytes: 4096}\n" + settings)
+        for size in range(8000, 400_000, 8000):
+            with gateway.connect() as wire:
+                wire.send(post("/", gzip.compress(bytes(size)), "Content-Encoding: gzip"))
+                with Wire(listener.accept()[0]) as slow:
+                    gateway.request(get("/ok"))  # Let the worker fill the socket before the target reads.
+                    assert slow.read_request().body == bytes(size)
+                    slow.send(build_response(b"ok", "Connection: close"))
+                    assert wire.read_response().status == 200
+                    assert slow.read_rest() == b""
