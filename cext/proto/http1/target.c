@@ -33,7 +33,7 @@ size_t fc_http1_authority_check(const char *p, size_t n, bool connect)
         struct in6_addr address;
         const char *close = memchr(p, ']', n);
         size_t len = close ? (size_t)(close - p) - 1 : n;
-        if (len >= sizeof text)
+        if (!close || len >= sizeof text)
             return 0;
         memcpy(text, p + 1, len);
         text[len] = 0;

@@ -1,6 +1,7 @@
 /* Parses each HTTP head at every split, before a guard page, with and without SIMD. */
 #include "fc/proto/http1.h"
 
+#include "proto/http1/rules.h"
 #include "test/support/check.h"
 #include "test/support/guard_page.h"
 
@@ -544,8 +545,16 @@ static void test_trailer_parser_checks_field_syntax_but_not_the_content_length_v
     expect_error(TRAILERS, 0, "@@ a: b\r\n\r\n", FC_HTTP1_BAD_FIELD_NAME);
 }
 
+static void test_unclosed_ipv6_authority_is_rejected_without_overread(void)
+{
+    guard g = guard_make(4);
+    CHECK(fc_http1_authority_check(guard_put(&g, "[::1", 4), 4, false) == 0);
+    guard_free(&g);
+}
+
 int main(void)
 {
+    test_unclosed_ipv6_authority_is_rejected_without_overread();
     page = guard_make(4096);
     test_known_header_and_method_names_map_to_ids();
     test_request_is_split_into_components();
