@@ -183,6 +183,8 @@ def test_jwk_set_binds_each_key_to_an_algorithm() -> None:
         ({"kty": "oct", "k": b64(SECRET).decode()}, "must not contain a secret key"),
         (jwk(private("RS256"), use="enc"), "not for signatures"),
         (jwk(private("RS256"), key_ops=["encrypt"]), "not for signatures"),
+        (jwk(private("RS256"), key_ops=None), "not for signatures"),
+        (jwk(private("RS256"), key_ops=7), "not for signatures"),
         (jwk(private("RS256"), alg="HS256"), "is not accepted"),
         (jwk(private("RS256"), alg="ES256"), "cannot choose a signature algorithm"),
         (jwk(private("RS256"), alg="RSA-OAEP"), "is not accepted"),

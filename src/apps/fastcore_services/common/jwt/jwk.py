@@ -177,7 +177,8 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
     kid, kty, alg = raw.get("kid"), raw.get("kty"), raw.get("alg")
     if not isinstance(kid, str | None) or len(kid or "") > KID_MAX:
         raise ValueError(f"kid must be a string of at most {KID_MAX} characters")
-    if raw.get("use", "sig") != "sig" or "verify" not in raw.get("key_ops", ["verify"]):
+    operations = raw.get("key_ops", ["verify"])
+    if raw.get("use", "sig") != "sig" or "verify" not in (operations if isinstance(operations, list) else [operations]):
         raise ValueError("the key is not for signatures, according to its `use` or `key_ops`")
     if alg is not None and alg not in allowed:
         raise ValueError(f"algorithm {alg!r} is not accepted: a key in a JWK Set must use one of {', '.join(allowed)}")
