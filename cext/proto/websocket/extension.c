@@ -151,6 +151,7 @@ static void accept_offer(fc_ws_handshake *h, const extension_params *m)
     h->deflate.client_no_context_takeover = own->client_no_context_takeover || m->has & CLIENT_NO_TAKEOVER;
     h->deflate.server_max_window_bits =
         m->has & SERVER_BITS ? min_bits(m->server_bits, own->server_max_window_bits) : own->server_max_window_bits;
+    h->server_bits_offered = (m->has & SERVER_BITS) != 0;
     h->client_bits_offered = (m->has & CLIENT_BITS) != 0;
     h->deflate.client_max_window_bits = FC_DEFLATE_BITS_MAX;
     if (m->has & CLIENT_BITS)
@@ -218,21 +219,21 @@ static size_t add_bits(char *out, size_t at, const char *text, unsigned bits)
     return at;
 }
 
-static size_t write_params(const fc_deflate_params *d, char *out)
+static size_t write_params(const fc_deflate_params *d, bool echo_server_bits, char *out)
 {
     size_t at = add(out, 0, NAME);
     if (d->server_no_context_takeover)
         at = add(out, at, "; server_no_context_takeover");
     if (d->client_no_context_takeover)
         at = add(out, at, "; client_no_context_takeover");
-    if (d->server_max_window_bits < FC_DEFLATE_BITS_MAX)
+    if (echo_server_bits || d->server_max_window_bits < FC_DEFLATE_BITS_MAX)
         at = add_bits(out, at, "; server_max_window_bits=", d->server_max_window_bits);
     return at;
 }
 
 size_t fc_ws_deflate_response(const fc_ws_handshake *h, char *out)
 {
-    size_t at = write_params(&h->deflate, out);
+    size_t at = write_params(&h->deflate, h->server_bits_offered, out);
     if (h->client_bits_offered && h->deflate.client_max_window_bits < FC_DEFLATE_BITS_MAX)
         at = add_bits(out, at, "; client_max_window_bits=", h->deflate.client_max_window_bits);
     return at;
@@ -240,7 +241,7 @@ size_t fc_ws_deflate_response(const fc_ws_handshake *h, char *out)
 
 size_t fc_ws_deflate_offer(const fc_ws_handshake_options *options, char *out)
 {
-    size_t at = write_params(options->deflate, out);
+    size_t at = write_params(options->deflate, false, out);
     if (options->deflate->client_max_window_bits < FC_DEFLATE_BITS_MAX)
         at = add_bits(out, at, "; client_max_window_bits=", options->deflate->client_max_window_bits);
     else if (options->any_client_bits)

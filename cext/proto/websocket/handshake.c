@@ -93,13 +93,13 @@ void fc_ws_handshake_field(fc_ws_handshake *h, const char *name, size_t name_len
         h->upgrade |= fc_http_list_has(p, n, "websocket", 9);
     } else if (named(name, name_len, "connection")) {
         h->connection |= fc_http_list_has(p, n, "upgrade", 7);
-    } else if (named(name, name_len, "sec-websocket-key")) {
+    } else if (!h->options->accept && named(name, name_len, "sec-websocket-key")) {
         count(&h->keys);
         h->key = (fc_slice){p, n};
     } else if (named(name, name_len, "sec-websocket-version")) {
         count(&h->versions);
         h->version = n == 2 && memcmp(p, "13", 2) == 0;
-    } else if (named(name, name_len, "sec-websocket-accept")) {
+    } else if (h->options->accept && named(name, name_len, "sec-websocket-accept")) {
         count(&h->accepts);
         h->key = (fc_slice){p, n};
     } else if (named(name, name_len, "sec-websocket-protocol")) {

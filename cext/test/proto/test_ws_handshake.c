@@ -58,6 +58,7 @@ static void test_server_accepts_first_valid_deflate_offer(void)
     offer("permessage-deflate", "permessage-deflate");
     offer("permessage-deflate; client_max_window_bits", "permessage-deflate");
     offer("permessage-deflate; client_max_window_bits=10", "permessage-deflate; client_max_window_bits=10");
+    offer("permessage-deflate; server_max_window_bits=15", "permessage-deflate; server_max_window_bits=15");
     offer(" permessage-deflate ;server_max_window_bits = 8", "permessage-deflate; server_max_window_bits=8");
     offer("permessage-deflate; server_max_window_bits=\"12\"", "permessage-deflate; server_max_window_bits=12");
     offer("permessage-deflate; server_max_window_bits=\"1\\2\"", "permessage-deflate; server_max_window_bits=12");
@@ -202,6 +203,8 @@ static void test_server_validates_upgrade_request(void)
     CHECK(validate_request(1, (pair){"Upgrade", "h2c"}, &h) == FC_WS_NO_UPGRADE);
     CHECK(validate_request(3, none, &h) == FC_WS_BAD_KEY);
     CHECK(validate_request(-1, (pair){"Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ=="}, &h) == FC_WS_BAD_KEY);
+    CHECK(validate_request(-1, (pair){"Sec-WebSocket-Accept", ACCEPT}, &h) == FC_WS_HANDSHAKE_OK);
+    CHECK(h.key.p == request[3].value);
     CHECK(validate_request(4, none, &h) == FC_WS_BAD_VERSION);
     CHECK(validate_request(4, (pair){"Sec-WebSocket-Version", "8"}, &h) == FC_WS_BAD_VERSION);
     CHECK(validate_request(4, (pair){"Sec-WebSocket-Version", "8, 13"}, &h) == FC_WS_BAD_VERSION);
@@ -229,6 +232,8 @@ static void test_client_validates_upgrade_response(void)
         fc_ws_handshake_error want;
     } cases[] = {
         {-1, {0}, FC_WS_HANDSHAKE_OK},
+        {-1, {"Sec-WebSocket-Key", "x"}, FC_WS_HANDSHAKE_OK},
+        {2, {"Sec-WebSocket-Key", ACCEPT}, FC_WS_BAD_ACCEPT},
         {0, {0}, FC_WS_NO_UPGRADE},
         {1, {0}, FC_WS_NO_UPGRADE},
         {2, {0}, FC_WS_BAD_ACCEPT},

@@ -61,6 +61,7 @@ typedef struct fc_ws_handshake {
     fc_slice key, protocol;
     fc_deflate_params deflate; /* Negotiated parameters; valid only if has_deflate is set. */
     bool has_deflate;
+    bool server_bits_offered; /* The response must include server_max_window_bits (RFC 7692 7.1.2.1). */
     bool client_bits_offered; /* The client offered client_max_window_bits, so the response may include it. */
     bool upgrade, connection, version;
     /* How often Sec-WebSocket-Key, -Accept, -Version and -Protocol occurred, each capped at 2. */
