@@ -11,7 +11,9 @@ from typing import Any
 
 import pytest
 import trustme
+from grpc_health.v1 import health_pb2
 
+from fastcore_services.gateway.upstreams.probe_http2 import _grpc_request
 from tests.support.gateway.http2_frames import (
     CANCEL,
     INTERNAL_ERROR,
@@ -337,6 +339,11 @@ def test_grpc_health_check_follows_serving_status(start_gateway: Callable[..., G
     eventually(lambda: healthy(gateway) == 1)
     reply[1] = "12"
     eventually(lambda: healthy(gateway) == 0)
+
+
+@pytest.mark.parametrize("service", ["é" * 63 + "a", "é" * 64, "€" * 100], ids=["127 bytes", "128 bytes", "300 bytes"])
+def test_grpc_health_request_encodes_long_service_name(service: str) -> None:
+    assert _grpc_request(service)[5:] == health_pb2.HealthCheckRequest(service=service).SerializeToString()
 
 
 # --- Over TLS ---------------------------------------------------------------------------------------------------------
