@@ -347,11 +347,13 @@ int fc_tls_add_certificate(fc_tls *tls, const char *chain, size_t chain_len, con
     SSL_CTX *ctx = tls->base;
     if (tls->has_certificate) {
         SSL_CTX **grown = realloc((void *)tls->more, (tls->more_len + 1) * sizeof(SSL_CTX *));
-        if (!grown || !(ctx = make_ctx(tls, why))) {
-            tls->more = grown ? grown : tls->more;
+        if (!grown) {
+            set_error(why, "out of memory");
             return -EINVAL;
         }
         tls->more = grown;
+        if (!(ctx = make_ctx(tls, why)))
+            return -EINVAL;
         tls->more[tls->more_len++] = ctx;
     }
     if (!use_chain(ctx, chain, chain_len, why) || !use_key(ctx, key, key_len, why))
