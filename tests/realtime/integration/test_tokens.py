@@ -77,6 +77,8 @@ BAD: dict[str, tuple[dict[str, Any], int]] = {
     "issued in the future": ({"iat": from_now(60)}, 3500),
     "wrong issuer": ({"iss": "https://elsewhere"}, 3500),
     "wrong audience": ({"aud": ["others"]}, 3500),
+    "aud is an object": ({"aud": {AUDIENCE: 1}}, 3500),
+    "aud is a nested list": ({"aud": [[AUDIENCE]]}, 3500),
     "sub is a number": ({"sub": 42}, 3500),
     "exp is not a number": ({"exp": "soon"}, 3500),
     "channels is not a list": ({"channels": "news"}, 3500),

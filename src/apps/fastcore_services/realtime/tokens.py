@@ -78,9 +78,8 @@ class TokenVerifier:
         if settings.issuer and claims.get("iss") not in settings.issuer:
             raise CredentialError("issuer")
         audience = claims.get("aud")
-        if settings.audience and not set(settings.audience) & set(
-            audience if isinstance(audience, list) else [audience]
-        ):
+        audiences = audience if isinstance(audience, list) else [audience]
+        if settings.audience and not any(name in settings.audience for name in audiences):
             raise CredentialError("audience")
         return claims
 
