@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import gevent
 import pytest
@@ -12,6 +13,7 @@ from fastcore.metrics import Metrics
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis import topics as module
+from fastcore_services.realtime.engine.redis.engine import RedisEngine
 from fastcore_services.realtime.engine.redis.scripts import RENEW
 from fastcore_services.realtime.engine.redis.topics import REPLAY_BYTES_MAX, REPLAY_MAX, Topics
 from fastcore_services.realtime.metrics import RealtimeMetrics
@@ -209,3 +211,11 @@ def test_history_metadata_of_an_idle_channel_does_not_expire_while_it_has_subscr
     _, (_, script, _, key, lifetime) = link.next()
     assert (script, key) == (RENEW.sha, KEY + b":meta")
     assert lifetime > 2 * module.RENEW_SECONDS * 1000
+
+
+def test_subscribe_raises_engine_error_if_channel_lock_times_out() -> None:
+    engine, client = RedisEngine.__new__(RedisEngine), MagicMock()
+    engine._topics = MagicMock()
+    client.subscribe.side_effect = TimeoutError("the lock is held")
+    with pytest.raises(EngineError, match="the lock is held"):
+        engine.subscribe(client, "news", MagicMock(), None, 0)

@@ -123,7 +123,7 @@ class RedisEngine:
         topic = self._topics.open(channel, options.history_ttl if is_numbered else 0)
         try:
             head = client.subscribe(topic.name)
-        except ChannelsError as error:
+        except (ChannelsError, TimeoutError) as error:
             raise EngineError(str(error)) from None
         position = Position(topic.offset, epoch_text(topic.epoch)) if is_numbered else Position()
         if since is None:
