@@ -77,6 +77,9 @@ class Engine:
     def start(self, on_control: Callable[[bytes], None], on_gap: object, on_orphan: object) -> None:
         self.broadcast = on_control
 
+    def worker_count(self) -> int:
+        return 1
+
     def stop(self) -> None: ...
 
 
@@ -267,3 +270,12 @@ def test_client_requesting_a_large_reply_is_disconnected_while_slow_clients_exha
     third._send("history", "a")
     third.settle()
     assert "history" in third.client.received[-1]
+
+
+def test_node_without_collab_ignores_collab_commands_and_replies_to_queries() -> None:
+    harness = Harness(may_block=False)
+    try:
+        harness.node.send_command("collab_refresh", user="ann", expire_at=0)
+        assert harness.node.query("collab_remove", room="notes") == [None]
+    finally:
+        harness.node.stop()

@@ -213,7 +213,9 @@ class Node:
             if (pending := self._queries.get(decoded["to"])) is not None:
                 pending.add_reply(decoded["answer"])
             return
-        result = self._handlers[decoded["order"]](decoded["details"])
+        # The sender may have features that this node lacks, such as `collab`. A query still needs a reply.
+        handler = self._handlers.get(decoded["order"])
+        result = handler(decoded["details"]) if handler else None
         if query_id := decoded.get("answer_to"):
             self.engine.broadcast(msgspec.json.encode({"answer": result, "to": query_id}))
 
