@@ -59,9 +59,7 @@ def _validate_header(name: str, value: str) -> tuple[str, str]:
     if name.lower() in FRAMING:
         raise ValueError(f"hooks must not set {name}, because the gateway manages framing headers")
     if any(c in value for c in "\r\n\0") or value != value.strip(" \t"):
-        raise ValueError(
-            f"invalid value {value!r} for header {name}: it must not contain CR, LF, NUL or surrounding whitespace"
-        )
+        raise ValueError(f"invalid value for header {name}: it must not contain CR, LF, NUL or surrounding whitespace")
     return name, value
 
 

@@ -133,7 +133,7 @@ def _target(str url):
     """Split an http URL into host, port, authority and request target. Raises ValueError if it is invalid."""
     parts = urlsplit(url)
     if parts.scheme != "http" or not parts.hostname:
-        raise ValueError(f"URL must have the form http://host:port/path, not {url!r}")
+        raise ValueError("URL must have the form http://host:port/path; other schemes, such as https, are unsupported")
     if parts.username is not None:
         raise ValueError("URL must not contain credentials; use an Authorization header")
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")

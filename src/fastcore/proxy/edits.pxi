@@ -101,7 +101,7 @@ cdef class _Policies:
 
     cdef fc_slice slice(self, str text):
         if any(c in "\r\n\0" for c in text):
-            raise ValueError(f"header text must not contain CR, LF or NUL: {text!r}")
+            raise ValueError("header text must not contain CR, LF or NUL")
         return self.bytes_of(text.encode())
 
     cdef int value(self, fc_value *out, object parts) except -1:

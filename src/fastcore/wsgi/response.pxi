@@ -70,11 +70,11 @@ cdef int field_kind(const uint8_t *p, Py_ssize_t n) noexcept:
 
 
 cdef int check_field(name, value) except -1:
-    """Validate a response header. The error omits an invalid string value, which may be a secret."""
+    """Validate a response header. The error omits an invalid value, which may be a secret."""
     if not isinstance(name, str):
         raise TypeError(f"header name must be a str, not {name!r}")
     if not isinstance(value, str):
-        raise TypeError(f"header value must be a str, not {value!r}")
+        raise TypeError(f"the value of header {name!r} must be a str, not {type(value).__name__}")
     if not PyUnicode_GET_LENGTH(name) or PyUnicode_KIND(name) != 1 \
             or not all_allowed(<uint8_t *>PyUnicode_DATA(name), PyUnicode_GET_LENGTH(name), 1):
         raise ValueError(f"Invalid HTTP header name: {name!r}")

@@ -203,6 +203,15 @@ def test_bench_rejects_a_non_http_url(capsys: pytest.CaptureFixture[str]) -> Non
     assert "http://host:port/path" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    "args", [["https://ann:hunter2@x/"], ["https://x/?key=hunter2"], ["http://x/", "-H", "Authorization hunter2"]]
+)
+def test_bench_usage_error_omits_the_value(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        raise SystemExit(main(["bench", *args]))
+    assert "hunter2" not in capsys.readouterr().err
+
+
 class TestProbe:
     def test_bind_probe_releases_the_addresses_that_it_checked(self) -> None:
         [port] = free_ports(1)

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from fastcore.hooks import Headers
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.http2_frames import Client, request
 from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
@@ -425,3 +426,9 @@ def test_invalid_hook_settings_are_rejected(route: str, message: str) -> None:
     )
     problems = [str(problem) for problem in load_settings("x.yaml", text=text, environ={}).problems]
     assert len(problems) == 1 and message in problems[0], problems
+
+
+def test_invalid_hook_header_error_omits_the_value() -> None:
+    with pytest.raises(ValueError, match="Authorization") as error:
+        Headers().add("Authorization", "hunter2\n")
+    assert "hunter2" not in str(error.value)

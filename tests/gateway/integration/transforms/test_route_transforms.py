@@ -7,6 +7,9 @@ from typing import Any
 
 import pytest
 
+from fastcore import proxy
+from fastcore.proxy.router import RouterBuilder
+from fastcore.reactor import Reactor
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Message, Wire
@@ -368,3 +371,11 @@ def test_invalid_transform_settings_are_rejected(route: str, message: str) -> No
 def test_admin_api_lists_static_response_routes(gateway: Gateway) -> None:
     routes: list[dict[str, Any]] = gateway.get("/routes")[1]
     assert next(route for route in routes if route.get("exact") == "/gone")["respond"]["status"] == 410
+
+
+def test_invalid_header_transform_error_omits_the_value() -> None:
+    edit = proxy.Edit("set", "Authorization", (proxy.Part("literal", "hunter2\n"),))
+    route = proxy.Route("r", None, fixed=proxy.FixedResponse(200), request_edits=(edit,))
+    with pytest.raises(ValueError, match="CR, LF or NUL") as error:
+        proxy.Proxy(Reactor()).set_routes(RouterBuilder().build(), [route])
+    assert "hunter2" not in str(error.value)

@@ -81,7 +81,7 @@ def header(text: str) -> tuple[str, str]:
     """Parse a 'Name: value' argument."""
     name, colon, value = text.partition(":")
     if not colon or not name.strip():
-        raise argparse.ArgumentTypeError(f"the header {text!r} must have the form 'Name: value'")
+        raise argparse.ArgumentTypeError("the header must have the form 'Name: value'")
     return name.strip(), value.strip()
 
 
