@@ -227,19 +227,28 @@ bool kvs_cross_shard_part_done(client *c, size_t from)
 
 static bool write_all(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
+    if (c->s->waiting_bytes > c->s->waiting_bytes_max) {
+        kvs_client_hold(c, HELD_RETRY);
+        return false;
+    }
     uint32_t seq = c->last_seq;
+    size_t from = c->s->out.n;
+    c->parts = 1; /* The loop counts as a part, so that a shard that fails immediately cannot complete the command. */
     for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
-        if (!sh->replica.is_leader ||
-            !kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write))
+        if (!sh->replica.is_leader)
             continue;
         c->parts++;
+        kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write);
+        if (c->last_seq == seq) { /* Not queued, because of backpressure or lack of memory. */
+            c->part_failed = true;
+            kvs_cross_shard_part_done(c, from);
+        }
         /* The per-shard commands share one reply sequence number, because the client gets a single reply. */
         c->last_seq = seq;
     }
-    if (!c->parts) {
-        PUT_OK(&c->s->out);
+    PUT_OK(&c->s->out);
+    if (kvs_cross_shard_part_done(c, from))
         return true;
-    }
     c->last_seq = seq + 1;
     kvs_client_hold(c, HELD_ORDER);
     return true;

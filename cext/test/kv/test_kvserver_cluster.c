@@ -10,6 +10,7 @@
 #include "fc/base/hash.h"
 #include "fc/kv/kvserver.h"
 #include "fc/storage/disk_sim.h"
+#include "kv/server/server.h"
 #include "test/support/check.h"
 
 #define NODES 3u
@@ -30,6 +31,7 @@ typedef struct node {
 
 static fc_loop *loop;
 static node nodes[NODES + 1];
+static uint8_t replicas = NODES;
 static uint64_t rng = 3;
 static unsigned written, acked[KEYS]; /* acked holds the last acknowledged value of each key. */
 
@@ -53,15 +55,15 @@ static void set_peer_addresses(void)
         }
 }
 
-/* Splits the slots evenly among the groups, and replicates every group on all nodes. */
+/* Splits the slots evenly among the groups, and replicates every group on the first `replicas` nodes. */
 static void assign_slots(fc_kvserver *s)
 {
     static const uint64_t members[NODES] = {1, 2, 3};
     fc_kv_placement placements[GROUPS];
     for (uint32_t i = 0; i < GROUPS; i++) {
         uint32_t first = i * 16384 / GROUPS, last = (i + 1) * 16384 / GROUPS - 1;
-        placements[i] = (fc_kv_placement){i + 1, (uint16_t)first, (uint16_t)last, {1, 2, 3}, NODES};
-        CHECK(fc_kvserver_open_group(s, i + 1, members, NODES) == 0);
+        placements[i] = (fc_kv_placement){i + 1, (uint16_t)first, (uint16_t)last, {1, 2, 3}, replicas};
+        CHECK(fc_kvserver_open_group(s, i + 1, members, replicas) == 0);
     }
     CHECK(fc_kvserver_set_placement(s, placements, GROUPS) == 0);
 }
@@ -165,6 +167,46 @@ static void wait_until_caught_up(uint64_t id)
     CHECK(caught_up);
 }
 
+/* Sends an inline command to node 1 until its reply starts with `expected`. Returns false after ten seconds. */
+static bool eventually_replies(const char *text, const char *expected)
+{
+    char reply[64];
+    for (uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S; fc_monotonic_ns() < until;)
+        if (request(1, text, strlen(text), reply) && !strncmp(reply, expected, strlen(expected)))
+            return true;
+    return false;
+}
+
+static void test_flushall_under_backpressure_waits_or_reports_skipped_shards(void)
+{
+    replicas = 1;
+    nodes[1].disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
+    start(1);
+    server *s = nodes[1].s;
+    s->waiting_bytes_max = 1 << 20;
+    /* The two keys are in different groups. */
+    CHECK(eventually_replies("SET a 1\r\n", "+OK") && eventually_replies("SET b 1\r\n", "+OK"));
+
+    s->waiting_bytes += s->waiting_bytes_max + 1;
+    int fd = socket(AF_INET, SOCK_STREAM, 0);
+    CHECK(connect(fd, (struct sockaddr *)&nodes[1].clients.at, sizeof nodes[1].clients.at) == 0);
+    CHECK(send(fd, "FLUSHALL\r\n", 10, MSG_NOSIGNAL) == 10);
+    while (!s->held_first)
+        fc_loop_run(loop, 1, FC_NS_PER_MS);
+    s->waiting_bytes -= s->waiting_bytes_max + 1;
+    char reply[64] = "";
+    while (recv(fd, reply, sizeof reply - 1, MSG_DONTWAIT) < 0)
+        fc_loop_run(loop, 1, FC_NS_PER_MS);
+    CHECK(!strcmp(reply, "+OK\r\n"));
+    CHECK(eventually_replies("DBSIZE\r\n", ":0"));
+    close(fd);
+
+    s->waiting_bytes_max = 2; /* The command for the first shard exceeds this limit. */
+    CHECK(eventually_replies("FLUSHALL\r\n", "-UNKNOWN"));
+    stop(1, false);
+    fc_disk_close(nodes[1].disk);
+}
+
 int main(void)
 {
     loop = fc_loop_new(256 << 20);
@@ -191,6 +233,7 @@ int main(void)
         stop(id, false);
     for (uint64_t id = 1; id <= NODES; id++)
         fc_disk_close(nodes[id].disk);
+    test_flushall_under_backpressure_waits_or_reports_skipped_shards();
     fc_loop_free(loop);
     return check_done("kvserver_cluster");
 }
