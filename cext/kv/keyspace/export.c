@@ -10,7 +10,7 @@
 #include "stream.h"
 #include "zset.h"
 
-#define COMMAND_BYTES (64u << 10) /* A new command starts once the current one reaches this size. */
+#define COMMAND_BYTES (64u << 10) /* A new command starts once the current one, less its key, reaches this size. */
 #define STRING_STEP (1u << 20)    /* Longer strings are split to stay within request size limits. */
 
 typedef struct writer {
@@ -48,7 +48,7 @@ static void end(writer *w)
 /* Starts a new command if the current one is full. Call it between items. */
 static void flush_if_full(writer *w)
 {
-    if (w->args.n < COMMAND_BYTES)
+    if (w->args.n < w->key.n + COMMAND_BYTES)
         return;
     end(w);
     begin(w, w->name);

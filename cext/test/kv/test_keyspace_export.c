@@ -97,6 +97,19 @@ static void copy_by_commands(calls *from, replay *to)
     free(piece.p);
 }
 
+static void test_collection_with_a_64_kib_key_is_exported_in_one_command(const char *name)
+{
+    static const char key[64 << 10];
+    fc_slice args[] = {{name, strlen(name)}, {key, sizeof key}, {"1", 1}, {"2", 1}, {"3", 1}, {"4", 1}};
+    calls from = calls_new(1), to = calls_new(2);
+    replay r = {.to = &to};
+    CHECK(run_words(&from, args, FC_ARRAY_LEN(args))[0] == ':');
+    fc_keyspace_export(from.k, on_command, &r);
+    CHECK(r.commands == 2); /* The first is DEL. */
+    calls_free(&from);
+    calls_free(&to);
+}
+
 int main(void)
 {
     calls from = calls_new(1), to = calls_new(2);
@@ -113,5 +126,9 @@ int main(void)
     }
     calls_free(&from);
     calls_free(&to);
+    test_collection_with_a_64_kib_key_is_exported_in_one_command("rpush");
+    test_collection_with_a_64_kib_key_is_exported_in_one_command("hset");
+    test_collection_with_a_64_kib_key_is_exported_in_one_command("sadd");
+    test_collection_with_a_64_kib_key_is_exported_in_one_command("zadd");
     return check_done("keyspace_export");
 }
