@@ -409,7 +409,8 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
         client_reply(c, args[2]);
     } else if ((arg_is(subcommand, "no-evict") || arg_is(subcommand, "no-touch")) && argc == 3 &&
                (arg_is(args[2], "on") || arg_is(args[2], "off"))) {
-        c->no_evict = arg_is(subcommand, "no-evict") && arg_is(args[2], "on");
+        if (arg_is(subcommand, "no-evict"))
+            c->no_evict = arg_is(args[2], "on");
         PUT_OK(out);
     } else if (arg_is(subcommand, "pause") && (argc == 3 || argc == 4)) {
         kvs_client_pause(c, args, argc);

@@ -305,3 +305,7 @@ def test_replies_to_inline_and_malformed_requests_match_redis(
     expected = exchange(redis_port, sent)
     assert exchange(kv_port, sent) == expected
     assert exchange(clustered, sent) == expected
+
+
+def test_client_no_touch_keeps_the_no_evict_flag(clustered: int) -> None:
+    assert b" flags=e " in exchange(clustered, b"CLIENT NO-EVICT on\r\nCLIENT NO-TOUCH off\r\nCLIENT INFO\r\n")
