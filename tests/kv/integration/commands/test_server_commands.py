@@ -309,3 +309,7 @@ def test_replies_to_inline_and_malformed_requests_match_redis(
 
 def test_client_no_touch_keeps_the_no_evict_flag(clustered: int) -> None:
     assert b" flags=e " in exchange(clustered, b"CLIENT NO-EVICT on\r\nCLIENT NO-TOUCH off\r\nCLIENT INFO\r\n")
+
+
+def test_hello_reports_cluster_mode_on_a_cluster_node(clustered: int) -> None:
+    assert b"mode\r\n$7\r\ncluster\r\n" in exchange(clustered, b"HELLO\r\n")
