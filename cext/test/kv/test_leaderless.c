@@ -499,6 +499,16 @@ static void test_nodes_keep_serving_after_corrupted_peer_messages(void)
     stop_cluster();
 }
 
+static void test_set_with_pxat_1_expires_the_key_on_all_replicas(void)
+{
+    start_cluster(2, 3);
+    CHECK(is(RUN(0, "SET", "R:a", "old"), "+OK\r\n"));
+    CHECK(is(RUN(0, "SET", "R:a", "new", "PXAT", "1"), "+OK\r\n"));
+    for (uint32_t i = 0; i < 3; i++)
+        CHECK(is(RUN(i, "GET", "R:a"), "$-1\r\n"));
+    stop_cluster();
+}
+
 int main(void)
 {
     choose_settings();
@@ -521,5 +531,6 @@ int main(void)
     test_crdt_kind_of_a_prefix_can_change_only_on_a_node_without_keys();
     test_read_error_names_the_setting_when_nodes_disagree_on_the_replica_count();
     test_nodes_keep_serving_after_corrupted_peer_messages();
+    test_set_with_pxat_1_expires_the_key_on_all_replicas();
     return check_done("leaderless");
 }
