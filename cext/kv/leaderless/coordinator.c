@@ -58,9 +58,9 @@ static command *command_new(leaderless *a, const fc_slice *args, uint32_t argc)
 
 static void hint_others(leaderless *a, const command *c)
 {
-    for (uint32_t i = 0; i < c->partition->replicas_count; i++)
-        if (!(c->acked >> i & 1) && c->partition->replicas[i] != a->options.id)
-            leaderless_add_hint(a, c->partition->replicas[i], c->partition, c->args[1], slice_of(&c->delta));
+    for (uint32_t i = 0; i < c->replicas_count; i++)
+        if (!(c->acked >> i & 1) && c->replicas[i] != a->options.id)
+            leaderless_add_hint(a, c->replicas[i], c->partition, c->args[1], slice_of(&c->delta));
 }
 
 void leaderless_command_end(leaderless *a, command *c)
@@ -104,7 +104,7 @@ static void fail_no_quorum(leaderless *a, command *c, uint32_t responses, uint32
     char message[160];
     snprintf(message, sizeof message,
              "CLUSTERDOWN Only %u of %u replicas of this key are reachable, but %u are required; nothing %s", responses,
-             c->partition->replicas_count, needed, c->def->flags & CMD_WRITE ? "was changed" : "was read");
+             c->replicas_count, needed, c->def->flags & CMD_WRITE ? "was changed" : "was read");
     leaderless_command_fail(a, c, message);
 }
 
@@ -121,10 +121,17 @@ static const char *store_error_message(int error)
 
 /* --- replica sets ------------------------------------------------------------------------------------------------- */
 
-static uint32_t bit_of(const partition *p, uint64_t id)
+static void begin_phase(command *c, phase next)
 {
-    for (uint32_t i = 0; i < p->replicas_count; i++)
-        if (p->replicas[i] == id)
+    c->phase = next;
+    c->replicas_count = c->partition->replicas_count;
+    memcpy(c->replicas, c->partition->replicas, c->replicas_count * sizeof *c->replicas);
+}
+
+static uint32_t bit_of(const command *c, uint64_t id)
+{
+    for (uint32_t i = 0; i < c->replicas_count; i++)
+        if (c->replicas[i] == id)
             return 1u << i;
     return 0;
 }
@@ -141,8 +148,9 @@ static uint32_t count(uint32_t bits) { return (uint32_t)__builtin_popcount(bits)
 
 static fc_quorum_status quorum_status(const command *c, bool writes)
 {
-    return fc_quorum_tally(c->partition->replicas_count, leaderless_quorum_of(c->partition, writes), count(c->acked),
-                           count(c->nacked));
+    const fc_quorum *q = &c->partition->keyspace->settings->quorum;
+    uint32_t n = c->replicas_count, needed = writes ? q->w : q->r;
+    return fc_quorum_tally(n, needed < n ? needed : n, count(c->acked), count(c->nacked));
 }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
@@ -162,7 +170,7 @@ static void check_write_quorum(leaderless *a, command *c)
     fc_quorum_status status = quorum_status(c, true);
     if (status == FC_QUORUM_REACHED && c->on_reply)
         leaderless_command_reply(a, c, (fc_slice){c->reply.p, c->reply.n});
-    if (count(c->acked | c->nacked) == c->partition->replicas_count)
+    if (count(c->acked | c->nacked) == c->replicas_count)
         leaderless_command_end(a, c);
 }
 
@@ -171,7 +179,7 @@ static void on_durable(leaderless *a, const wait *w)
     command *c = leaderless_find_command(a, w->id);
     if (!c)
         return;
-    c->acked |= bit_of(c->partition, a->options.id);
+    c->acked |= bit_of(c, a->options.id);
     check_write_quorum(a, c);
 }
 
@@ -183,12 +191,12 @@ static void write_value(leaderless *a, command *c)
         return;
     }
     uint32_t connected = reachable(a, c->partition);
-    c->phase = PHASE_WRITE;
+    begin_phase(c, PHASE_WRITE);
     c->acked = 0;
-    c->nacked = ~connected & (uint32_t)((1ull << c->partition->replicas_count) - 1);
-    for (uint32_t i = 0; i < c->partition->replicas_count; i++)
-        if (connected >> i & 1 && c->partition->replicas[i] != a->options.id)
-            leaderless_send_merge(a, c->partition->replicas[i], c->id, c->partition, c->args[1], slice_of(&c->delta));
+    c->nacked = ~connected & (uint32_t)((1ull << c->replicas_count) - 1);
+    for (uint32_t i = 0; i < c->replicas_count; i++)
+        if (connected >> i & 1 && c->replicas[i] != a->options.id)
+            leaderless_send_merge(a, c->replicas[i], c->id, c->partition, c->args[1], slice_of(&c->delta));
     leaderless_when_durable(a, (wait){.done = on_durable, .id = c->id});
 }
 
@@ -242,9 +250,9 @@ static void check_read_quorum(leaderless *a, command *c)
 static void read_value(leaderless *a, command *c)
 {
     partition *p = c->partition;
-    uint32_t me = bit_of(p, a->options.id), others = leaderless_quorum_of(p, false) > 1 ? reachable(a, p) & ~me : 0;
+    begin_phase(c, PHASE_READ);
+    uint32_t me = bit_of(c, a->options.id), others = leaderless_quorum_of(p, false) > 1 ? reachable(a, p) & ~me : 0;
     uint32_t i = (uint32_t)__builtin_ctz(me);
-    c->phase = PHASE_READ;
     fc_grow_init(&c->states[i], a->options.value_bytes);
     int error = others ? leaderless_get(a, p, c->args[1], &c->states[i]) : 0;
     if (error) {
@@ -354,9 +362,13 @@ void leaderless_on_read_response(leaderless *a, uint64_t from, fc_slice text)
     command *c = leaderless_find_command(a, leaderless_get_varint(&text));
     uint64_t valid = leaderless_get_varint(&text), horizon = leaderless_get_varint(&text);
     fc_slice state = leaderless_get_bytes(&text);
-    uint32_t bit = c && c->phase == PHASE_READ ? bit_of(c->partition, from) : 0;
+    uint32_t bit = c && c->phase == PHASE_READ ? bit_of(c, from) : 0;
     if (!bit || (c->acked | c->nacked) & bit || !fully_consumed(&text))
         return;
+    if (!c->partition->is_replica) { /* The partition has moved, and its local data may already be dropped. */
+        begin(a, c);
+        return;
+    }
     uint32_t i = (uint32_t)__builtin_ctz(bit);
     fc_grow_init(&c->states[i], a->options.value_bytes);
     if (valid && leaderless_validate_state(a, c->partition, state) && fc_grow_add(&c->states[i], state.p, state.n)) {
@@ -395,6 +407,6 @@ void leaderless_on_merge_ack(leaderless *a, uint64_t from, fc_slice text)
     command *c = leaderless_find_command(a, id);
     if (!c || c->phase != PHASE_WRITE)
         return;
-    c->acked |= bit_of(c->partition, from);
+    c->acked |= bit_of(c, from);
     check_write_quorum(a, c);
 }

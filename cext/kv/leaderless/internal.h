@@ -205,6 +205,10 @@ struct command {
     void *ctx;
     uint64_t tried;         /* Bitmask of the replicas that the command was forwarded to. */
     uint32_t acked, nacked; /* Bitmasks of the replicas that succeeded and failed in this phase. */
+    /* The partition's replicas at the start of this phase. `acked`, `nacked`, `states` and `horizons` use the indexes
+     * of this array, because a membership change can reorder the partition's own. */
+    uint64_t replicas[FC_QUORUM_REPLICAS];
+    uint32_t replicas_count;
     fc_grow states[FC_QUORUM_REPLICAS];
     uint64_t horizons[FC_QUORUM_REPLICAS];
     fc_grow delta;

@@ -7,10 +7,10 @@ int leaderless_read_repair(leaderless *a, command *c)
     uint64_t ids[FC_QUORUM_REPLICAS];
     uint32_t n = 0, stale;
     fc_grow merged;
-    for (uint32_t i = 0; i < c->partition->replicas_count; i++)
+    for (uint32_t i = 0; i < c->replicas_count; i++)
         if (c->acked >> i & 1) {
             responses[n] = (fc_crdt_side){slice_of(&c->states[i]), c->horizons[i]};
-            ids[n++] = c->partition->replicas[i];
+            ids[n++] = c->replicas[i];
         }
     if (n < 2)
         return 0;

@@ -509,6 +509,46 @@ static void test_set_with_pxat_1_expires_the_key_on_all_replicas(void)
     stop_cluster();
 }
 
+static void test_command_in_flight_reaches_its_quorum_when_replicas_are_reordered(void)
+{
+    const fc_slice set[] = {text_of("SET"), text_of("R:a"), text_of("x")};
+    for (phase during = PHASE_READ; during <= PHASE_WRITE; during++) {
+        start_cluster(2, 3);
+        const partition *p = leaderless_partition_of(&nodes[0].a->spaces[4], set[1]);
+        sim_node *first = &nodes[p->replicas[0] - 1];
+        leaderless *coordinator = nodes[p->replicas[1] - 1].a;
+        response reply = {0};
+        first->side = 1;
+        fc_leaderless_command(coordinator, set, 3, 2, on_reply, &reply);
+        while (coordinator->newest->phase != during)
+            run_for(1);
+        for (uint32_t i = 0; i < flight_len; i++)
+            flight[i].arrives_ms += 100;
+        run_for(50);
+        CHECK(coordinator->newest->acked == 1u << 1);
+        first->leaves = true; /* The third replica moves to the coordinator's index. */
+        update_nodes();
+        run_for(settings.timeout_ms);
+        CHECK(is(reply.text, "+OK\r\n"));
+        stop_cluster();
+    }
+}
+
+static void test_read_in_flight_is_forwarded_after_the_coordinator_drops_its_partition(void)
+{
+    const fc_slice get[] = {text_of("GET"), text_of("R:a")};
+    response reply = {0};
+    start_cluster(2, 3);
+    CHECK(is(RUN(0, "SET", "R:a", "x"), "+OK\r\n"));
+    fc_leaderless_command(nodes[0].a, get, 2, 2, on_reply, &reply);
+    nodes[0].leaves = true;
+    update_nodes();
+    leaderless_drop_partition(nodes[0].a, nodes[0].a->newest->partition);
+    run_for(settings.timeout_ms);
+    CHECK(is(reply.text, "$1\r\nx\r\n"));
+    stop_cluster();
+}
+
 int main(void)
 {
     choose_settings();
@@ -532,5 +572,7 @@ int main(void)
     test_read_error_names_the_setting_when_nodes_disagree_on_the_replica_count();
     test_nodes_keep_serving_after_corrupted_peer_messages();
     test_set_with_pxat_1_expires_the_key_on_all_replicas();
+    test_command_in_flight_reaches_its_quorum_when_replicas_are_reordered();
+    test_read_in_flight_is_forwarded_after_the_coordinator_drops_its_partition();
     return check_done("leaderless");
 }
