@@ -300,6 +300,8 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
     s->stats.refused += loop->stats.rejected - rejected;
 }
 
+int fc_kvserver_add_client(fc_kvserver *s, int fd) { return kvs_client_open(s, fd, &(fc_addr){0}, NULL); }
+
 int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
 {
     listener *l = calloc(1, sizeof *l);

@@ -188,6 +188,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     void fc_kvserver_use_one_heap()
     int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagnostic *trouble, fc_kvserver **out)
     int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
+    int fc_kvserver_add_client(fc_kvserver *s, int fd)
     int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
     int fc_kvserver_listen_peers(fc_kvserver *s, int fd)
     void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)

@@ -162,6 +162,8 @@ class Node:
         """Attach the node to `reactor`, which runs it from now on."""
     def listen(self, socket: _socket.socket, tls: ServerContext | None = None) -> None:
         """Accept clients on a listening socket until `drain`. `tls` is an optional `fastcore.tls.ServerContext`."""
+    def add_client(self, socket: _socket.socket) -> None:
+        """Take over a connected Unix socket, and serve it as a client without TLS."""
     def listen_peers(self, socket: _socket.socket) -> None:
         """Accept connections from other nodes on a listening socket until `stop`."""
     def set_cluster_id(self, cluster_id: str) -> None:

@@ -180,6 +180,7 @@ if sys.__stderr__ is None:  # The process started without stderr, so descriptor 
 
 
 @cython.final
+@cython.no_gc_clear  # __dealloc__ needs the disk and the reactor.
 cdef class Node:
     """A key-value node that loads the directory `path` and locks it until `stop`. It may be created in any thread.
 
@@ -330,6 +331,12 @@ cdef class Node:
         check(fc_kvserver_listen(self.s, socket.fileno(), &tls.slot.securer if tls is not None else NULL))
         self.sockets.append(socket)
         self.contexts.append(tls)
+
+    def add_client(self, socket):
+        """Take over a connected Unix socket, and serve it as a client without TLS."""
+        socket.setblocking(False)
+        check(fc_kvserver_add_client(self.started(), socket.fileno()))
+        socket.detach()
 
     def listen_peers(self, socket):
         """Accept connections from other nodes on a listening socket until `stop`."""

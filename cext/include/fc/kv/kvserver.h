@@ -176,6 +176,8 @@ void fc_kvserver_use_one_heap(void);
 int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagnostic *diagnostic, fc_kvserver **out);
 /* Attaches the server to an event loop. Later calls must come from that loop's thread. Returns 0 or -errno. */
 int fc_kvserver_start(fc_kvserver *s, fc_loop *loop);
+/* Serves the connected, non-blocking Unix socket `fd` without TLS. Returns 0 and takes ownership of it, or -errno. */
+int fc_kvserver_add_client(fc_kvserver *s, int fd);
 /* Accepts clients on the listening socket `fd`, which the caller still owns. `securer` enables TLS (fc/net/tls.h)
  * unless it is NULL. Returns 0 or -errno. */
 int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer);

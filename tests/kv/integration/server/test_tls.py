@@ -113,6 +113,17 @@ def test_mutual_tls_accepts_only_clients_with_a_certificate(kv: KvProcess, tmp_p
             rejected.ping()
 
 
+def test_admin_api_lists_slowlog_and_clients_when_clients_need_mutual_tls(tmp_path: Path) -> None:
+    token = "t" * 32
+    kv = KvProcess(tmp_path, f"tls: {issue(tmp_path, 'node')}\ncontrol_token: {token}\n")
+    kv.token = token
+    try:
+        assert isinstance(kv.get("/slowlog"), list)
+        assert kv.get("/clients") == []
+    finally:
+        kv.stop()
+
+
 def test_renewed_certificate_is_used_without_a_restart(kv: KvProcess, tmp_path: Path) -> None:
     context = ssl.create_default_context(cafile=str(tmp_path / "node-ca_file.pem"))
     issue(tmp_path, "client")

@@ -6,7 +6,7 @@ import gevent
 from gevent import socket
 
 from fastcore.resp import Reader, ReplyError, pack_many
-from fastcore_services.kv.config import Kv
+from fastcore_services.kv.control.state import ServiceState
 
 TIMEOUT = 5.0
 READ_BYTES = 65536
@@ -18,15 +18,19 @@ class LocalCommandError(Exception):
     """The local node did not respond, or returned an error."""
 
 
-def execute(settings: Kv, *command: str | int) -> Any:
+def execute(service: ServiceState, *command: str | int) -> Any:
     """Run a command on a new connection and return the reply, with strings decoded. Raises LocalCommandError."""
-    secret = settings.password.get_secret_value() if settings.password else None
+    if service.node is None or service.draining:
+        raise LocalCommandError("the node is starting or shutting down")
+    secret = service.settings.password.get_secret_value() if service.settings.password else None
     commands: list[tuple[str | int, ...]] = [("AUTH", secret)] if secret else []
     commands.append(("CLIENT", "SETNAME", NAME))
     reader = Reader(encoding="utf-8", errors="replace")
     reply: Any = False
     try:
-        with gevent.Timeout(TIMEOUT), _connect(settings) as node:
+        node, server_side = socket.socketpair()  # The `listen` addresses may require a TLS client certificate.
+        with gevent.Timeout(TIMEOUT), node, server_side:
+            service.node.add_client(server_side)
             node.sendall(pack_many([*commands, command]))
             for _ in (*commands, command):
                 while (reply := reader.gets()) is False:
@@ -38,15 +42,3 @@ def execute(settings: Kv, *command: str | int) -> Any:
     if isinstance(reply, ReplyError):
         raise LocalCommandError(str(reply))
     return reply
-
-
-def _connect(settings: Kv) -> "socket.socket":
-    address = settings.listen[0]
-    if address.path:
-        node = socket.socket(socket.AF_UNIX)
-        node.connect(address.path)
-        return node
-    host = address.host
-    if address.is_any:
-        host = "::1" if ":" in host else "127.0.0.1"
-    return socket.create_connection((host, address.port))

@@ -121,7 +121,7 @@ class NodeViews:
 
     def _execute(self, *command: str | int) -> Any:
         try:
-            return execute(self._service.settings, *command)
+            return execute(self._service, *command)
         except LocalCommandError as error:
             raise falcon.HTTPServiceUnavailable(description=str(error)) from None
 
