@@ -112,7 +112,7 @@ static int open_wal(server *s, fc_wal_report *recovery, fc_kv_diagnostic *diagno
 /* Replays the log entries after the snapshot at `position`. */
 static int replay(server *s, uint64_t position, fc_kv_diagnostic *diagnostic)
 {
-    fc_wal_reader *reader;
+    fc_wal_reader *reader = NULL;
     fc_wal_record record = {.pos = position};
     fc_wal_report r;
     fc_wal_get_report(s->wal, &r);
@@ -130,7 +130,7 @@ static int replay(server *s, uint64_t position, fc_kv_diagnostic *diagnostic)
         snprintf(diagnostic->text, sizeof diagnostic->text, "cannot apply the log entry at position %llu: %s",
                  (unsigned long long)record.pos,
                  error == -EILSEQ ? "it is malformed or has an unknown command" : fc_wal_strerror(error));
-    else
+    if (reader)
         fc_wal_reader_close(reader);
     s->standalone->committed = s->standalone->last_proposed = r.end;
     return error;

@@ -13,6 +13,7 @@
 #include "fc/base/hash.h"
 #include "fc/kv/kvserver.h"
 #include "fc/storage/disk_sim.h"
+#include "fc/storage/wal.h"
 #include "test/support/check.h"
 
 #define CLIENTS 4
@@ -254,6 +255,25 @@ static void test_freeing_a_large_allocation_is_fast_after_freeing_many_small_one
     CHECK(cpu_ns() - before < 5000000);
 }
 
+/* Relies on the leak check of the asan variant. */
+static void test_failed_log_replay_leaks_no_memory(void)
+{
+    fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
+    fc_wal_options options = FC_WAL_OPTIONS;
+    fc_wal *wal;
+    fc_wal_pos pos;
+    options.segment_bytes = settings.segment_bytes;
+    options.record_bytes_max = settings.request_bytes;
+    CHECK(fc_wal_open(disk, &options, &wal) == 0);
+    CHECK(fc_wal_append(wal, 99, &(fc_slice){"unknown type", 12}, 1, 0, &pos) == 0);
+    fc_wal_close(wal);
+    fc_kvserver *s;
+    fc_kv_diagnostic diagnostic;
+    CHECK(fc_kvserver_open(disk, &settings, &diagnostic, &s) == -EILSEQ);
+    CHECK(strstr(diagnostic.text, "cannot apply the log entry"));
+    fc_disk_close(disk);
+}
+
 int main(void)
 {
     const char *seeds = getenv("FASTCORE_SEEDS");
@@ -261,5 +281,6 @@ int main(void)
         test_acknowledged_writes_survive_power_loss(seed, 4);
     test_server_with_a_full_disk_accepts_deletes_and_later_recovers();
     test_freeing_a_large_allocation_is_fast_after_freeing_many_small_ones();
+    test_failed_log_replay_leaks_no_memory();
     return check_done("kvserver");
 }
