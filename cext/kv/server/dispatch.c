@@ -452,12 +452,18 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
     if (FC_UNLIKELY(s->refused_count) && c->authenticated && (reason = kvs_find_prefix_error(s, command, args, argc)))
         return reject(c, command, reason, args, argc);
     if (FC_UNLIKELY(s->leaderless != NULL) && c->authenticated && (c->protocol > 2 || !kvs_subscription_count(c)) &&
-        kvs_has_leaderless_key(s, command, args, argc) && !is_http_word(args[0]))
+        kvs_has_leaderless_key(s, command, args, argc) && !is_http_word(args[0])) {
+        /* SIBLINGS is the only read among the commands that exist only for leaderless keys. */
+        if (kvs_is_paused(s, command ? command->flags & FC_COMMAND_WRITES : !arg_is(args[0], "siblings"))) {
+            kvs_client_hold(c, HELD_RETRY);
+            return false;
+        }
         return s->wrong_cluster ? reject(c, command, WRONG_CLUSTER, args, argc) : kvs_leaderless_run(c, args, argc);
+    }
     if (FC_UNLIKELY(!command || !has_arity(command, argc) ||
                     (reason = check_admission(c, command, handler ? handler->flags : 0, args, argc))))
         return reject(c, command, reason, args, argc);
-    if (FC_UNLIKELY(s->paused_until_ms) && kvs_is_paused(s, command)) {
+    if (FC_UNLIKELY(s->paused_until_ms) && command->run && kvs_is_paused(s, command->flags & FC_COMMAND_WRITES)) {
         kvs_client_hold(c, HELD_RETRY);
         return false;
     }

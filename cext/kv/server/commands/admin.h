@@ -27,8 +27,8 @@ void kvs_put_arguments(fc_resp_out *out, fc_slice syntax);
 void kvs_put_categories(fc_resp_out *out);
 bool kvs_put_category(fc_resp_out *out, fc_slice name);
 
-/* Returns whether the command must wait because of CLIENT PAUSE. REQUIRES: s->paused_until_ms is nonzero. */
-bool kvs_is_paused(server *s, const fc_command *command);
+/* Returns whether a command on keys must wait because of CLIENT PAUSE. */
+bool kvs_is_paused(server *s, bool writes);
 void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc);
 void kvs_client_unpause(client *c);
 

@@ -3,11 +3,11 @@
 #include "admin.h"
 #include "kv/server/reply.h"
 
-bool kvs_is_paused(server *s, const fc_command *command)
+bool kvs_is_paused(server *s, bool writes)
 {
     if (fc_loop_now_ms(s->loop) >= s->paused_until_ms)
         s->paused_until_ms = 0;
-    return s->paused_until_ms && command->run && (s->paused_all || (command->flags & FC_COMMAND_WRITES));
+    return s->paused_until_ms && (s->paused_all || writes);
 }
 
 void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc)
@@ -22,7 +22,7 @@ void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc)
     } else {
         uint64_t until_ms = fc_loop_now_ms(s->loop) + (uint64_t)ms;
         /* Overlapping pauses use the later deadline and the stricter mode. */
-        if (kvs_is_paused(s, fc_command_find((fc_slice){"set", 3}))) {
+        if (kvs_is_paused(s, true)) {
             until_ms = until_ms > s->paused_until_ms ? until_ms : s->paused_until_ms;
             writes = writes && !s->paused_all;
         }

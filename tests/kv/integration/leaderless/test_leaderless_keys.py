@@ -67,6 +67,26 @@ def test_a_leaderless_key_is_not_written_to_the_raft_log(cluster: KvCluster, com
         client.execute_command(*command)
 
 
+@pytest.mark.parametrize(
+    ("mode", "command"),
+    [("WRITE", b"SET last:a 1"), ("WRITE", b'DELSEEN cart:a ""'), ("ALL", b"GET last:a"), ("ALL", b"SIBLINGS cart:a")],
+)
+def test_client_pause_delays_commands_on_leaderless_keys(tmp_path: Path, mode: str, command: bytes) -> None:
+    with ExitStack() as stack:
+        kv = KvProcess(tmp_path, SETTINGS)
+        stack.callback(kv.stop)
+        admin = stack.enter_context(kv.client(decode_responses=False))
+        sock = stack.enter_context(socket.create_connection(("127.0.0.1", kv.port), SECONDS))
+        admin.execute_command("CLIENT", "PAUSE", 600_000, mode)
+        sock.sendall(b"PING\r\n" + command + b"\r\n")
+        assert sock.recv(100) == b"+PONG\r\n"
+        assert "ping" in [client["cmd"] for client in admin.client_list()]  # The next command has not started.
+        if mode == "WRITE":
+            assert admin.get("last:a") is None and admin.execute_command("SIBLINGS", "cart:a") == [b""]
+        admin.client_unpause()
+        assert sock.recv(100)[0] in b"+:$*"
+
+
 def test_writes_on_both_sides_of_a_partition_are_merged(cluster: KvCluster) -> None:
     one, two, three = (node.client(protocol=2, decode_responses=False) for node in cluster.nodes.values())
     for node in cluster.nodes.values():
