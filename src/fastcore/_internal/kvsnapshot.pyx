@@ -64,6 +64,7 @@ cdef void on_command(void *owner, fc_slice key, uint32_t argc, fc_slice args) no
 
 
 @cython.final
+@cython.no_gc_clear  # __dealloc__ needs the disk.
 cdef class SnapshotReader:
     """Reads the snapshot file `path`. Its methods raise OSError, with EBADMSG if the file is damaged."""
 

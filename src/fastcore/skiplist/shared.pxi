@@ -17,6 +17,7 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 @cython.final
+@cython.no_gc_clear  # __dealloc__ needs the region to release the write lock.
 cdef class SharedSkipList:
     """A sorted mapping of keys to bytes in shared memory, with one writer process and any number of readers.
 

@@ -1,5 +1,6 @@
 """Multi-process tests for SharedSkipList, including killed writers and readers."""
 
+import gc
 import os
 import select
 import signal
@@ -184,3 +185,12 @@ def test_forked_child_does_not_inherit_write_lock(region: Region) -> None:
         assert shared["new", 1] == b"by the child"
         shared.become_writer()
         assert shared.pop(("new", 1)) == b"by the child"
+
+
+def test_writer_collected_in_reference_cycle_releases_write_lock(region: Region) -> None:
+    gc.collect()  # The next collection then clears objects in creation order, starting with the writer.
+    cycle: list[object] = [SharedSkipList(region, "list", SIZE, key=(str, int), writer=True)]
+    cycle.append(cycle)
+    del cycle
+    gc.collect()
+    SharedSkipList(region, "list", SIZE, key=(str, int), writer=True).close()

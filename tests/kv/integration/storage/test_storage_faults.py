@@ -1,5 +1,6 @@
 """A node whose data directory is incomplete or damaged, or whose disk is full."""
 
+import gc
 import re
 import shutil
 from collections.abc import Callable, Iterator
@@ -9,6 +10,7 @@ import pytest
 import redis
 
 from fastcore._internal.kvserver import Node
+from fastcore._internal.kvsnapshot import SnapshotReader
 from fastcore_services.cli.main import main
 from fastcore_services.common.runtime.exits import UNAVAILABLE
 from tests.support.kv.cluster import single_node_cluster
@@ -225,3 +227,21 @@ def test_node_with_a_full_disk_runs_scripts_that_only_delete(tmp_path: Path) -> 
                 assert client.mget("kept", "new", "alone", "queued") == ["1", None, None, None]
         finally:
             node.kill()
+
+
+def test_node_collected_in_reference_cycle_unlocks_its_directory(tmp_path: Path) -> None:
+    gc.collect()  # The next collection then clears objects in creation order, starting with the node.
+    cycle: list[object] = [Node(tmp_path, request_bytes=1 << 16, segment_bytes=1 << 20)]
+    cycle.append(cycle)
+    del cycle
+    gc.collect()
+    Node(tmp_path, request_bytes=1 << 16, segment_bytes=1 << 20)
+
+
+def test_snapshot_reader_collected_in_reference_cycle_does_not_crash(start: Start) -> None:
+    path = take_snapshot(start())
+    gc.collect()
+    cycle: list[object] = [SnapshotReader(path)]
+    cycle.append(cycle)
+    del cycle
+    gc.collect()
