@@ -207,7 +207,9 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
             if scheme is not None and scheme != this:
                 raise InvalidRequestError(400, "Contradictory scheme headers")
             scheme = this
-        if PyDict_SetDefault(env, key, value) is not <PyObject *>value:
+        size = len(env)
+        PyDict_SetDefault(env, key, value)
+        if len(env) == size:
             merge_repeated_header(env, key, value, kind)
     if scheme is not None:
         env["wsgi.url_scheme"] = scheme

@@ -179,6 +179,12 @@ def test_environ_has_joined_cookies_addresses_and_raw_uri(fastcore_server: Gunic
     assert "RAW_URI='/env'" in text
 
 
+@pytest.mark.parametrize("value", ["", "1", "12"])
+def test_environ_joins_identical_values_of_repeated_header(client: Client, value: str) -> None:
+    text = client.get("/env", f"X-Twice: {value}", f"X-Twice: {value}").decode("latin-1")
+    assert f"HTTP_X_TWICE='{value},{value}'" in text
+
+
 def test_unix_socket_environ_matches_gevent_worker(tmp_path: Path) -> None:
     raw_requests = [request("GET", "/env", f"X: {i}") for i in range(2)]
     raw_requests += [b"GET /env HTTP/1.1\r\nHost: named:99\r\n\r\n", b"GET /env HTTP/1.0\r\n\r\n"]
@@ -366,6 +372,12 @@ def test_body_shorter_than_content_length_closes_connection(fastcore_server: Gun
     with Client(fastcore_server.address) as other:
         other.get("/too_many")
     fastcore_server.wait_for(r"sent more than its Content-Length of 5")
+
+
+def test_non_string_header_error_omits_the_value(fastcore_server: Gunicorn, client: Client) -> None:
+    client.get("/bad_field?bytes")
+    fastcore_server.wait_for("TypeError: .* must be a str")
+    assert "b'a'" not in fastcore_server.log_text()
 
 
 def test_application_errors_are_logged_but_not_sent_to_client(fastcore_server: Gunicorn) -> None:
