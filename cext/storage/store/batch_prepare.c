@@ -42,12 +42,14 @@ static int extend_end(store_batch_usage *usage, fc_slice key)
     usage->end.p[key.n] = '\0';
     usage->end.n = key.n + 1;
     /* Appending a zero byte would exceed the maximum key length, so increment the key's last byte below 0xFF instead.
-     * Such a byte exists, because batches reject the all-0xFF key. */
+     * The reserved all-0xFF key occurs only as the end of a range deletion, and is already after all keys. */
     if (key.n == FC_KEY_MAX) {
-        usage->end.n = key.n;
-        while ((uint8_t)usage->end.p[usage->end.n - 1] == 0xFF)
-            usage->end.n--;
-        usage->end.p[usage->end.n - 1]++;
+        size_t n = key.n;
+        while (n && (uint8_t)usage->end.p[n - 1] == 0xFF)
+            n--;
+        if (n)
+            usage->end.p[n - 1]++;
+        usage->end.n = n ? n : key.n;
     }
     usage->bounded = true;
     return 0;

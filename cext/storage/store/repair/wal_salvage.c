@@ -84,9 +84,13 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
     bool range = item->type == FC_KEY_RANGE_DELETE;
     fc_slice end = item->value;
     int error = update_largest(k, item->key);
-    /* End an unbounded range deletion just after the largest key, by including that key's trailing zero byte. */
-    if (error == 0 && range && end.n == 0)
+    /* End an unbounded range deletion after the largest key, by including that key's trailing zero byte. A key of the
+     * maximum length cannot grow, so use the reserved all-0xFF key instead. */
+    if (error == 0 && range && end.n == 0) {
+        if (k->largest.n == FC_KEY_MAX)
+            memset(k->largest.p, 0xFF, FC_KEY_MAX);
         end = (fc_slice){k->largest.p, k->largest.n < FC_KEY_MAX ? k->largest.n + 1 : k->largest.n};
+    }
     for (int attempt = 0; error == 0 && attempt < 2; attempt++) {
         if (k->mem == NULL) {
             uint64_t limit = REPAIR_MEMTABLE_BYTES + 2 * (uint64_t)bytes;

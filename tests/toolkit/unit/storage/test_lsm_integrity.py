@@ -1,6 +1,7 @@
 """Tests for store verification and repair."""
 
 import random
+from pathlib import Path
 
 import gevent
 import pytest
@@ -133,3 +134,17 @@ def test_verify_does_not_block_gevent_hub(tmp_path):
         assert store.verify().ok
         assert len(ticks) > before
         ticking.kill()
+
+
+@pytest.mark.parametrize("filler", [b"k", b"\xff"])
+def test_repair_does_not_restore_a_range_deleted_key_of_maximum_length(tmp_path: Path, filler: bytes) -> None:
+    key = b"k".ljust(2**20, filler)
+    with Store(tmp_path, ballast=False) as store:
+        store.put(key, b"deleted")
+        store.delete_range(b"a", None)
+        store.put(b"z", b"kept")
+    for manifest in tmp_path.glob("MANIFEST*"):
+        manifest.unlink()
+    repair(tmp_path)
+    with Store(tmp_path, ballast=False) as store:
+        assert (store.get(key), store.get(b"z")) == (None, b"kept")

@@ -181,3 +181,12 @@ def test_closed_iterator_raises_closed_error(store: Store) -> None:
     for call in (lambda: next(iterator), iterator.prev):
         with pytest.raises(ClosedError):
             call()
+
+
+def test_unbounded_delete_range_works_after_a_deletion_that_ends_at_the_largest_possible_key(tmp_path: Path) -> None:
+    with Store(tmp_path, ballast=False) as store:
+        store.put(b"b", b"value")
+        store.delete_range(b"x", b"\xff" * 2**20)
+        store.flush()
+        store.delete_range(b"a", None)
+        assert store.get(b"b") is None
