@@ -59,7 +59,7 @@ cdef class Disk:
     cdef bint close_requested
     cdef object root
 
-    cdef fc_disk *handle(self) except NULL   # Raises ValueError if the disk is closed.
+    cdef fc_disk *handle(self) except NULL   # Return the C disk. Raises ValueError if it is closed.
     cdef void pin(self) noexcept
     cdef void unpin(self) noexcept
     # Open the file `name`. `mode` is an FC_FILE_* constant, or -1 to open the file with an exclusive lock.

@@ -34,7 +34,7 @@ Attributes:
 
 MODES = {"r": FC_FILE_READ, "w": FC_FILE_WRITE, "x": FC_FILE_CREATE}
 
-cdef enum:  # The operations of Disk.name_call.
+cdef enum:  # Selects the file system operation that Disk.name_call() performs on a path.
     RENAME, LINK, REMOVE, MAKE_DIR, SYNC_DIR
 
 

@@ -56,15 +56,16 @@ def make_directory(path: StrPath, mode: int = 0o700) -> None:
     Path(path).mkdir(mode, parents=True, exist_ok=True)
     directory, status = Path(path), Path(path).stat()
     while True:
-        # Sync each ancestor directory, because mkdir may have added an entry to it. That is impossible if this user
-        # cannot write to the directory, so skip those.
+        # Sync each ancestor directory, because mkdir may have created a subdirectory in it. Skip directories that this
+        # user cannot write to, since mkdir cannot have changed them.
         if os.access(directory, os.W_OK, effective_ids=True):
             sync(directory)
         directory, child = directory / "..", status
         try:
             status = directory.stat()
         except PermissionError:
-            # Stop at an ancestor directory that this user may not access. That can happen if `path` is relative.
+            # Stop at an ancestor that this user may not access. A relative `path` can have such an ancestor above the
+            # working directory.
             return
         # Stop at the root of the file system, whose parent is itself or on another device.
         if status.st_dev != child.st_dev or status.st_ino == child.st_ino:

@@ -112,7 +112,7 @@ cdef extern from "fc/proto/chunked.h" nogil:
 
 @cython.final
 cdef class Headers:
-    # The raw bytes that were parsed. `fields` stores each header's name and value as offsets into them.
+    # The raw header bytes. The `fields` array below locates each header's name and value by offsets into these bytes.
     cdef bytes buffer
     cdef const char *text
     cdef fc_http1_field *fields

@@ -119,7 +119,7 @@ cdef class Parser:
 
     cdef fc_http1_limits limits
     cdef uint32_t trailer_bytes_max
-    cdef fc_http1_head head         # Scratch space for the most recent parse.
+    cdef fc_http1_head head         # Reusable struct that receives the C parser's results.
     cdef State state
     cdef State next_state                # State to enter after the current message.
     cdef uint64_t remaining              # Remaining bytes of a Content-Length body.

@@ -52,6 +52,6 @@ cdef extern from "fc/kv/keyspace.h" nogil:
 cdef class Keyspace:
     cdef fc_keyspace *k
     cdef fc_resp_out out
-    cdef uint64_t now_ms  # Time of the last command.
+    cdef uint64_t now_ms  # Unix time in milliseconds at which the last command ran.
     cdef bint snapshot_active
     cdef tuple next_chunk(self, size_t chunk_bytes)

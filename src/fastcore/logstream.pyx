@@ -81,13 +81,13 @@ COUNTER_VARIABLE = "FASTCORE_LOG_DROP_COUNTER"
 # the same effect as calling `install(helper=True)` in the child.
 HELPER_VARIABLE = "FASTCORE_LOG_HELPER"
 RESERVE_CAPACITY_VARIABLE = "FASTCORE_LOG_RESERVE_CAPACITY"
-SYSLOG_WAIT_SECONDS = 0.02  # The longest wait for a syslog server.
+SYSLOG_WAIT_SECONDS = 0.02  # Maximum time that a log call blocks while the syslog socket is full.
 SYSLOG_WAIT_SHARE = 0.1  # The maximum fraction of wall-clock time that may be spent waiting for a syslog server.
 
 cdef uint64_t *dropped = NULL  # The number of dropped log lines, in shared memory. NULL until `install` is called.
 cdef bint is_reserving_capacity = False
-cdef object open_blocking = None  # The original FileHandler._open.
-cdef object original_exit = None  # The original os._exit.
+cdef object open_blocking = None  # The logging.FileHandler._open method from before `install` replaced it.
+cdef object original_exit = None  # The os._exit function from before `install` replaced it.
 
 
 def install(*, bint helper=False, bint supervised=False, burst_wait=None):
@@ -127,8 +127,8 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
                 replaced[id(original)] = stream = wrap(original, False)
                 if supervised:
                     stream.buffer._only_output = identify(1)
-                    # In this mode, writes to stderr go directly to the descriptor. Enable line buffering so that a line
-                    # is not split across several writes.
+                    # With `supervised`, stderr may bypass the non-blocking log buffer and write directly to its
+                    # descriptor. Enable line buffering so that a line is not split across several writes.
                     if name == "stderr":
                         stream.reconfigure(line_buffering=True, write_through=original.write_through)
                 setattr(sys, f"__{name}__", stream)
@@ -142,9 +142,9 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
             elif isinstance(handler, logging.FileHandler) and type(stream) is io.TextIOWrapper and not stream.closed:
                 handler.stream = wrap(stream, True)
     fc_logstream_catch_abort()
-    # The C code opens its own descriptor for an output on the first write. Trigger that now with an empty write,
-    # because the process may later run out of descriptors or drop privileges. Skip stdout or stderr if it was closed at
-    # startup, because an unrelated file may have reused its descriptor number.
+    # The C log writer opens its own descriptors for stdout and stderr on the first write. Force that now with empty
+    # writes, before the process can run out of descriptors or drop privileges. Skip a stream that was closed at
+    # startup, because descriptor 1 or 2 may then belong to an unrelated file.
     if sys.__stdout__ is not None:
         fc_logstream_write(1, "", 0)
     if sys.__stderr__ is not None and not supervised:
@@ -286,7 +286,9 @@ class LineWriter(io.BufferedIOBase):
             self._drain()
             return self.raw.seek(offset, whence)
         if dropped is NULL or fc_logstream_is_idle(self._fd):
-            self._size = 0  # Nothing is buffered, so use the file's real size. Log rotation may have truncated it.
+            # No lines are buffered, so forget the tracked size and rely on fstat below. The tracked size is too large
+            # if log rotation has truncated the file.
+            self._size = 0
         self._size = max(self._size, os.fstat(self._fd).st_size)
         return self._size
 

@@ -233,8 +233,8 @@ cdef class Node:
     cdef fc_kv_rule *rules
     cdef list prefixes        # Keeps alive the strings that `rules` points to.
     cdef bint stopped
-    cdef object on_message    # The callback for peer messages, or None.
-    cdef object changed       # The callback for metadata changes, or None.
+    cdef object on_message    # The callback for messages from other cluster nodes, or None.
+    cdef object changed       # The callback for changes to the cluster metadata, or None.
 
     cdef fc_kvserver *use(self) except NULL
     cdef fc_kvserver *started(self) except NULL

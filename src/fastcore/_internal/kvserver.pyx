@@ -180,7 +180,7 @@ if sys.__stderr__ is None:  # The process started without stderr, so descriptor 
 
 
 @cython.final
-@cython.no_gc_clear  # __dealloc__ needs the disk and the reactor.
+@cython.no_gc_clear  # __dealloc__ uses self.disk and self.reactor, so the garbage collector must not clear them first.
 cdef class Node:
     """A key-value node that loads the directory `path` and locks it until `stop`. It may be created in any thread.
 
@@ -668,8 +668,8 @@ cdef class Node:
         cdef fc_wal_report r
         cdef int i
         fc_kvserver_log_report(self.use(), &r)
-        # Report each bucket as 17/16 of its lower bound, converted from microseconds to seconds. That value always lies
-        # inside the bucket, whereas the bound itself could be counted in the bucket below.
+        # Represent each histogram bucket by a duration just above its lower bound (17/16 of it), in seconds. If the
+        # caller recorded the exact bound in another histogram, it could be counted one bucket too low.
         return {fc_hist_floor(FC_WAL_SYNC_US, i) * 17 / 16e6: r.sync_us[FC_HIST_FIRST + i]
                 for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if r.sync_us[FC_HIST_FIRST + i] > 0}
 

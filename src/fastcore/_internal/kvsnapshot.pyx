@@ -42,7 +42,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     void fc_kv_snapshot_close(fc_kv_snapshot *c)
 
 
-ctypedef struct Part:  # The commands for one node.
+ctypedef struct Part:  # The commands that recreate the snapshot's keys on one destination node.
     fc_grow requests
     uint64_t count
 
@@ -64,7 +64,7 @@ cdef void on_command(void *owner, fc_slice key, uint32_t argc, fc_slice args) no
 
 
 @cython.final
-@cython.no_gc_clear  # __dealloc__ needs the disk.
+@cython.no_gc_clear  # __dealloc__ calls self.disk.unpin(), so the garbage collector must not clear self.disk first.
 cdef class SnapshotReader:
     """Reads the snapshot file `path`. Its methods raise OSError, with EBADMSG if the file is damaged."""
 

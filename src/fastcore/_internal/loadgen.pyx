@@ -114,7 +114,7 @@ cdef extern from "fc/loadgen/loadgen.h" nogil:
     fc_load_status fc_load_status_now(const fc_load *load)
 
 
-SLICE = 0.1  # Seconds between checks for signals and progress reports.
+SLICE = 0.1  # Seconds that the load test runs in C before it pauses to handle signals and report progress.
 QUANTILES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p99.9": 0.999}
 FAILURES = {
     "connect": FC_LOAD_CONNECT,
@@ -241,7 +241,8 @@ cdef class Generator:
         o.connect_timeout_ns = _ns("connect_timeout", connect_timeout)
         allow_descriptors(connections)
         try:
-            # Try each address of the host. The test uses the first one that accepts.
+            # The host may resolve to several addresses. Find the first that accepts a connection, and use it for the
+            # whole load test.
             probe = socket.create_connection((host, port), connect_timeout)
         except OSError as error:
             raise UnreachableError(f"cannot reach {host}:{port}: {error.strerror or error}") from None

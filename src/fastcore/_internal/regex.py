@@ -48,8 +48,8 @@ CATEGORIES = {
     sre.CATEGORY_NOT_WORD: ALL - WORDS,
 }
 
-# Unsupported regex features, each with the start of its error message and the group of TOKEN that matches its syntax.
-# CPython's parse tree has no offsets, so the error position is found by scanning the pattern with TOKEN.
+# Maps the opcode of each unsupported regex feature to (start of the error message, name of a capture group in the TOKEN
+# regex below). The group finds the feature's position in the pattern, which CPython's parser does not report.
 UNSUPPORTED = {
     sre.GROUPREF: ("backreferences are", "ref"),
     sre.GROUPREF_EXISTS: ("conditional groups are", "cond"),

@@ -92,7 +92,7 @@ cdef extern from "fc/loadgen/respload.h" nogil:
     fc_respload_status fc_respload_status_now(const fc_respload *load)
 
 
-SLICE = 0.1  # Seconds between checks for signals and progress reports.
+SLICE = 0.1  # Seconds that the load test runs in C before it pauses to handle signals and report progress.
 _WAITING = object()
 QUANTILES = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999}
 

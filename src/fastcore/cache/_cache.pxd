@@ -16,17 +16,19 @@ cdef struct Entry:  # Sized and aligned to 64 bytes, so that an item occupies on
     PyObject *value  # Owned reference.
     # The time at which the item expires, as measured by the cache's timer. An LRUCache does not use it.
     double at
-    uint32_t older, newer  # Links of the LRU list. `newer` also links free and removed entries.
-    uint32_t before, after  # Links of the insertion-order list.
+    # Indexes of the previous and next entry in least-recently-used order. Once the entry has left the cache, `newer`
+    # points to the next entry that awaits cleanup, or to the next entry of the free list.
+    uint32_t older, newer
+    uint32_t before, after  # Indexes of the previous and next entry in insertion order.
     uint32_t sooner, later  # Indexes of the previous and next entry in the list that is sorted by expiry time.
-    # This entry's position in the expiry min-heap (`Table.heap`) plus 1, or 0 if it is in the sorted expiry list
-    # instead.
+    # A TTLCache tracks each entry's expiry in either a sorted list or a min-heap (`Table.heap`). This is the entry's
+    # 1-based position in the heap, or 0 if the entry is in the list.
     uint32_t heap_index
 
 
 cdef struct Cursor:  # The range of entries that an active iterator has yet to visit.
-    uint32_t at  # Next entry to visit, or 0 when exhausted.
-    uint32_t last  # Last entry to visit.
+    uint32_t at  # Index of the iterator's next entry, or 0 if the iterator is exhausted.
+    uint32_t last  # Index of the last entry that the iterator will visit.
     Cursor *next
     # Address of the pointer that leads to this cursor in the table's linked list of cursors, which allows unlinking in
     # O(1). NULL if the cursor is not in the list.
@@ -43,18 +45,18 @@ cdef struct Table:
     Entry *entries
     void *block
     double *sizes  # Item sizes by entry index. Allocated only if the cache has a `getsizeof` function.
-    # Min-heap of entry indexes by expiry time, for items that have their own TTL or expire before an item stored
-    # earlier.
+    # Min-heap of entry indexes, ordered by expiry time. Most items expire in the order in which they were stored and
+    # are tracked in a linked list instead. The heap holds the exceptions, such as items with their own TTL.
     uint32_t *heap
     Cursor *cursors
     # Incremented on insertion and removal, so that a lookup can detect that a key's `__eq__` modified the table.
     uint64_t version
-    # The number of items that fit in `maxsize` if each has size 1. Used to avoid allocating too many entries.
+    # `maxsize` rounded down to an integer. Without a `getsizeof` function, this is the maximum number of items.
     uint64_t limit
     double current  # Total size of all items.
     uint32_t mask, shift
     uint32_t capacity  # Number of allocated entries.
-    uint32_t filled  # Number of entries that have ever been used.
+    uint32_t filled  # High-water mark of `entries`: the entries from this index on have never been used.
     uint32_t free  # Head of the free list, or 0.
     uint32_t used
     uint32_t heap_used, heap_capacity
@@ -66,8 +68,8 @@ cdef struct Table:
 
 cdef class Timer:
     cdef object timer  # The wrapped timer function.
-    # The timer's first reading. Readings that a double cannot hold exactly, such as datetimes, are stored as offsets
-    # from it. None if the timer's readings are stored directly.
+    # The first value that the timer function returned, if its values do not fit exactly in a double (datetimes, for
+    # example). The cache then stores all times as offsets from this value. Otherwise None.
     cdef object origin
     cdef object frozen_value
     cdef double frozen
@@ -84,11 +86,13 @@ cdef class Cache:
     cdef object bound  # The original `maxsize` argument.
     cdef double maximum
     cdef int overrides  # Bit mask of the methods that a Python subclass overrides.
-    cdef bint fractional  # Whether any item had a non-integer size.
+    cdef bint fractional  # True if `getsizeof` has returned a non-integer, so `currsize` must be a float.
     cdef object on_evict
     cdef Timer clock  # The time source for expiry. None in an LRUCache.
     cdef object lifetime  # The original `ttl` argument.
-    cdef double default_ttl  # Default TTL in timer units, or NaN before first use.
+    # The constructor's `ttl` converted to a double. It is NaN until first needed, because the conversion depends on the
+    # type of value that the timer function returns.
+    cdef double default_ttl
     cdef SingleFlight flights
     cdef uint64_t hits, misses, insertions, evictions, expirations
     cdef dict __dict__

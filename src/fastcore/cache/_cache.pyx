@@ -153,7 +153,8 @@ cdef class TTLCache(Cache):
         return found
 
 
-# Garbage collector support. Cython does not know about the references in the entry array.
+# Extend the tp_traverse and tp_clear functions that Cython generates. They skip the cached keys and values, which are
+# stored in a C array, so the garbage collector could not otherwise free reference cycles through a cache.
 
 cdef extern from "Python.h":
     ctypedef int (*visitproc)(PyObject *, void *) noexcept

@@ -9,7 +9,7 @@ cdef enum:                    # Flags for the methods that a Python subclass ove
     POPITEM = 32
     EXPIRE = 64
 
-# A no-op context manager. An LRUCache has no timer, so it uses this where a TTLCache freezes its timer.
+# A context manager that does nothing. `frozen_time()` returns it for an LRUCache, which has no clock to stop.
 cdef object NULL_CONTEXT = nullcontext()
 
 cdef dict OVERRIDABLE = {
@@ -80,7 +80,7 @@ cdef class Cache:
         self.t.sized = sized
         self.t.limit = <uint64_t>floor(maximum) if maximum < <double>ENTRIES_MAX else ENTRIES_MAX
 
-    # Lookup
+    # Methods that look up items
 
     cdef PyObject *lookup(self, object key) except? NULL:
         return lookup(self, key)
@@ -131,7 +131,7 @@ cdef class Cache:
     def __contains__(self, key):
         return seek(self, key) != 0
 
-    # Insertion
+    # Methods that insert and remove items
 
     cdef int measure(self, object value, double *size) except -1:
         """Store `getsizeof(value)` in `size`. Return 1 if the value fits in the cache, or 0 if it exceeds maxsize."""
@@ -411,7 +411,7 @@ cdef class Cache:
             raise failure
         return 0
 
-    # Other mapping methods
+    # Size, iteration, comparison and statistics
 
     cdef object frozen_time(self):
         """Return a context manager that freezes the timer, so that overridden methods all see the same time."""

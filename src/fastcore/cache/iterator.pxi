@@ -1,4 +1,4 @@
-# Iteration over keys.
+# The iterator over the keys of an LRUCache or TTLCache.
 
 
 @cython.final

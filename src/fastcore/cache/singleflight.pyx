@@ -143,9 +143,9 @@ cdef class SingleFlight:
         cdef Flight new_flight = Flight(), flight = None
         while True:
             flight = self.in_flight.setdefault(key, new_flight)
-            # Stop if the registered computation is the new one, or is still running in this process. Any other is stale
-            # and is replaced below. A stale computation was inherited through fork, or was left behind because the
-            # key's `__eq__` raised during its removal.
+            # Use the computation that was just registered, or join one that is still running in this process. Otherwise
+            # replace the dict entry, because it would never wake a waiter: it was either inherited through fork, or has
+            # finished but could not be removed because the key's `__eq__` raised.
             if flight is new_flight or (flight.state == RUNNING and flight.process == new_flight.process):
                 break
             self.in_flight[key] = new_flight

@@ -1,8 +1,8 @@
 # The lookup and insertion primitives used by all mapping methods.
 
 cdef enum:                    # Bit flags for the `flags` argument of store().
-    KEEP = 1                  # Do not replace an unexpired item.
-    LENIENT = 2               # Ignore an oversized value instead of raising.
+    KEEP = 1                  # If the key already has an unexpired value, keep that value.
+    LENIENT = 2               # Skip a value that is larger than `maxsize` instead of raising ValueError.
 
 cdef enum:
     # Maximum number of expired items that one insertion removes. It is above 1 so that expired items are removed faster
@@ -14,8 +14,8 @@ cdef enum:
 cdef inline int64_t seek(Cache self, object key) except -1:
     """Return the entry index for `key`, or 0 if it is missing or expired."""
     cdef double now = 0
-    # Read a user-supplied timer before the lookup, because its Python code could modify the cache and invalidate the
-    # entry index. The built-in clock has no side effects, so it is read after the lookup, and only on a hit.
+    # `late` means that the time is read after the lookup, which saves reading it on a miss. That is safe only with the
+    # built-in clock. A user-supplied timer runs Python code, which could remove the entry that was just found.
     cdef bint late = self.t.timed and self.clock.native
     cdef Py_hash_t hash
     cdef int64_t i

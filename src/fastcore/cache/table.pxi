@@ -2,7 +2,7 @@
 # entry indexes. It has the following invariants.
 #
 # 1. Between calls, each entry is either free (NULL key, in the free list), live (in the index, the LRU list, the
-# insertion list and, in a TTLCache, the expiry list or heap), or in a Chain held by a caller up the stack.
+# insertion list and, in a TTLCache, the expiry list or heap), or removed but still holding its key and value.
 #
 # 2. Entry 0 is the sentinel of all lists. Entry indexes stay valid when the arrays grow.
 #
@@ -85,7 +85,8 @@ cdef enum:
     # because their index would otherwise exceed the CPU's L2 cache.
     SPARSE_MAX = 4096
     SLOTS_MIN_BITS = 4
-    RETRIES_MAX = 1000         # Maximum lookup restarts caused by an `==` that modifies the cache.
+    # A lookup restarts if a key's `__eq__` modifies the cache. After this many restarts, it raises RuntimeError.
+    RETRIES_MAX = 1000
 
 cdef uint64_t ENTRIES_MAX = (<uint64_t>1 << 30) - 8   # Entry and slot indexes must fit in 32 bits.
 
@@ -432,8 +433,9 @@ cdef int grow(Table *t) except -1:
     cdef uint64_t capacity = max(2 * <uint64_t>t.capacity, <uint64_t>CAPACITY_MIN)
     cdef void *moved
     cdef Entry *entries
-    # Limit the array to `maxsize` entries plus the sentinel and one spare, which holds a new item until the evicted
-    # item is released. If the array already has that size and is full, let it double.
+    # A full cache normally needs `maxsize` + 2 entries: one extra for the list sentinel, and one to hold a new item
+    # until the evicted item is released. Stop at that size to save memory. Skip this cap if the array has already
+    # reached it and still needs to grow, for example because `getsizeof` returns sizes below 1.
     if t.limit + FIRST + 1 > t.capacity:
         capacity = min(capacity, t.limit + FIRST + 1)
     if capacity > ENTRIES_MAX:

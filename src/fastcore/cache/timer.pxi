@@ -1,12 +1,12 @@
-# Conversion of timer readings to doubles.
+# The Timer class, which wraps a TTLCache's timer function and converts the times that it returns to C doubles.
 
 cdef object MICROSECOND = timedelta(microseconds=1)
 cdef object SYSTEM_MONOTONIC = time.monotonic
 cdef enum:
     EXACT_BITS = 53   # Integers up to 2**53 are exact as doubles.
 
-# Seconds by which CLOCK_MONOTONIC_COARSE is assumed to lag the precise clock at most. It normally lags by up to one
-# kernel tick, and by one or two more on a busy machine.
+# Safety margin, in seconds, for expiry checks that use the fast CLOCK_MONOTONIC_COARSE. That clock runs up to one
+# kernel tick behind the precise clock, or up to three ticks on a busy machine.
 cdef double COARSE_LAG = 4 * coarse_tick()
 
 
@@ -17,8 +17,9 @@ cdef class Timer:
     Blocks may be nested. Other attributes are delegated to the wrapped function.
     """
 
-    # The cache stores times as doubles. Timer readings that a double cannot hold exactly are stored as offsets from the
-    # first reading: large ints (nanoseconds since 1970) in their own unit, and datetimes in microseconds.
+    # The cache stores times as doubles, but a timer function may return datetimes, or ints that are too large for a
+    # double to hold exactly. Such a time is stored as the time elapsed since the function's first call: in microseconds
+    # for datetimes, and in the timer's own unit for ints.
 
     def __init__(self, timer):
         self.timer = timer

@@ -1,4 +1,5 @@
-# Cython API: call `limiter.fingerprint_of(key)` once per key, and `limiter.check(...)` for each request.
+# Declarations that let other Cython modules use a RateLimiter. Hash a key with `limiter.fingerprint_of(key)`, then pass
+# the hash to `limiter.check(...)` for each request.
 cimport cython
 from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
@@ -82,17 +83,19 @@ cdef class RateLimiter:
     cdef fc_limiter table
     # Rate and burst parameters for calls that use the monotonic clock, which never steps back.
     cdef fc_gcra monotonic_gcra
-    cdef fc_gcra explicit_gcra  # Rate and burst parameters for calls that pass their own `now`, which may step back.
+    # Rate and burst parameters for calls that pass the current time as `now`. Unlike the monotonic clock, such times
+    # may go backwards between calls.
+    cdef fc_gcra explicit_gcra
     cdef fc_hash_key keys[4]  # Random hash seeds, one for each type of rate limit key: str, bytes, int, tuple.
     cdef char *base
     cdef uint64_t size
-    cdef Region region  # None if the table is in private memory.
+    cdef Region region  # The shared memory that holds the limiter's state, or None for a process-local limiter.
     cdef readonly object quota
     cdef readonly str name
 
     # Return the key's nonzero 64-bit hash. Raises TypeError for an unsupported key type.
     cdef uint64_t fingerprint_of(self, object key) except 0
-    # Charge `cost` units to the key whose hash is `key`, and store the decision in `result`. Pass 2**64 - 1 as `now_ns`
-    # to use the monotonic clock. Returns False if there was no space to track the key; the constructor's
-    # `on_table_full` option then decides.
+    # Check a request of `cost` units against the rate limit of the key whose hash is `key`, and store the decision in
+    # `result`. Pass 2**64 - 1 as `now_ns` to use the monotonic clock. Returns False if the table had no space for the
+    # key; the request is then allowed or denied according to the `on_table_full` option.
     cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *result) noexcept nogil

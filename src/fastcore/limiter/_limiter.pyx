@@ -21,7 +21,8 @@ cdef extern from "<sys/mman.h>" nogil:
     void *mmap(void *address, size_t length, int protection, int flags, int fd, long offset)
     int munmap(void *address, size_t length)
 
-# Default number of active keys per table. It reserves 2 MB of address space; untouched pages use no memory.
+# Default number of keys that a rate limiter can track at once. A table of this size reserves 2 MB of address space, but
+# its pages use memory only once they are touched.
 CAPACITY = 65536
 
 cdef enum:

@@ -45,12 +45,13 @@ cdef extern from "fc/base/adaptive.h" nogil:
 
 @cython.final
 cdef class ConcurrencyLimiter:
-    # Handle of the permit table in shared memory. For a process-local limiter, only its `permits` field is set.
+    # Handle of the permit table in shared memory. A limiter that is not shared between processes has no table, and uses
+    # this struct only to store `max_permits`.
     cdef fc_concurrency shared
     cdef Region region
     cdef uint32_t maximum
     cdef uint32_t pid  # The process that owns the held permits.
-    cdef uint32_t count  # Number of permits held.
+    cdef uint32_t count  # Number of permits acquired through this object and not yet released.
     # Indexes of this object's permits in the shared memory table, or NULL for a process-local limiter.
     cdef uint32_t *held_permits
     cdef uint32_t hint

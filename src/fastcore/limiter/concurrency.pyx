@@ -43,7 +43,8 @@ cdef uint64_t ns_of(object seconds, str what) except? 0:
 
 
 @cython.final
-@cython.no_gc_clear  # __dealloc__ needs the region to release the held permits.
+# __dealloc__ releases permits in shared memory, so the garbage collector must not clear self.region first.
+@cython.no_gc_clear
 cdef class ConcurrencyLimiter:
     """A non-blocking semaphore that allows at most `limit` concurrent operations.
 

@@ -86,7 +86,9 @@ return reply
 _SHA = hashlib.sha1(_SCRIPT.encode(), usedforsecurity=False).hexdigest()
 
 _NS = 1_000_000_000
-_MAX_CLOCK_STEP_S = 60  # Largest backward step of the clock that is tolerated. Must match FC_GCRA_BACK_NS.
+# The limiter tolerates a clock that jumps back by up to this many seconds. The C limiter's FC_GCRA_BACK_NS must be the
+# same duration.
+_MAX_CLOCK_STEP_S = 60
 # Extra TTL for Redis keys when the caller passes its own `now`, as tests do. Redis expires keys by its own clock, so it
 # could otherwise delete state that is still current by the caller's clock.
 _EXPLICIT_TIME_TTL_S = 3600

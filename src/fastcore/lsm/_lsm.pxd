@@ -1,5 +1,5 @@
-# Cython API of the store. `store.core.use()` returns the C handle (fc/storage/store.h), and `store.scheduler` provides
-# blocking operations for threads and greenlets.
+# Declarations that let other Cython modules use the LSM store. `store.core.use()` returns the pointer that the C
+# functions of fc/storage/store.h take. `store.scheduler` lets a thread or greenlet wait for the store's disk I/O.
 from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -177,7 +177,7 @@ cdef enum Durability:
     FLUSHED
 
 
-# Reference-counted owner of the C store.
+# Owns the C store (fc_store), and frees it once no Python object, such as a Store or an iterator, uses it.
 cdef class Core:
     cdef fc_store *s
     cdef fc_pool *pool
@@ -235,8 +235,8 @@ cdef class Job:
     cdef Work work
     cdef HubNotifier notifier
     cdef object keepalive        # Keeps the memory that `work` points to alive.
-    # If the greenlet that waited for this job was killed, the iterator or write batch that the job still uses. The job
-    # marks it as available again on completion. Otherwise None.
+    # Normally None. If a greenlet is killed while it waits for this I/O job, this field holds the iterator or write
+    # batch that the job is using, so that the job can clear that object's `busy` flag when it completes.
     cdef Exclusive resource
     cdef list waiters            # gevent Waiter objects.
     cdef bint done
@@ -251,7 +251,7 @@ cdef class HubNotifier:
     cdef fc_pool_completion_queue c
     cdef object hub              # Weak reference to the gevent hub.
     cdef object io
-    cdef set jobs                # Jobs in progress.
+    cdef set jobs                # Jobs submitted to the I/O thread pool that have not completed yet.
     # The pool job that waits until the store accepts writes again. All greenlets blocked by a write stall share it.
     cdef Job stall_job
 
@@ -259,11 +259,12 @@ cdef class HubNotifier:
     cdef int wait(self, object hub, Job job) except -1
 
 
-# Blocking operations for threads and greenlets, shared by all readers and writers of a store.
+# Suspends the calling thread or greenlet while it waits for disk I/O or for the store to accept writes again. All
+# readers and writers of a store share one Scheduler.
 cdef class Scheduler:
     cdef Core core
     cdef Log log
-    # The last used entry of `notifiers`, cached to avoid a dictionary lookup on each wait.
+    # The most recently used value of the `notifiers` dictionary below, cached to avoid a lookup on each wait.
     cdef HubNotifier notifier
     # A WeakKeyDictionary that maps each gevent hub to the HubNotifier that wakes its greenlets.
     cdef object notifiers
@@ -337,10 +338,12 @@ cdef class Iterator(Exclusive):
     cdef fc_view *view
     cdef bytes lower, upper
     cdef bint reverse, include_key, include_value
-    cdef Py_ssize_t remaining         # Entries remaining until the limit, or -1 for no limit.
+    # Number of leading bytes to remove from each returned key: the length of the reader's key prefix, if it has one.
+    cdef Py_ssize_t remaining
     cdef size_t strip            # Length of the prefix to strip from keys.
-    # The prefetched entries, in ascending key order. The iterator's position is between items[at - 1] and items[at]. If
-    # the list is empty, `anchor` gives the position: the start or end of the range, or the key `target`.
+    # The prefetched entries, in ascending key order. The iterator stands between items[at - 1] and items[at]. While the
+    # list is empty, the `anchor` field records whether the iterator is at the start of its range, at the end, or at the
+    # key passed to seek().
     cdef list items
     cdef Py_ssize_t at
     cdef int anchor

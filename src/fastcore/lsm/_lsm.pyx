@@ -1,6 +1,6 @@
 # cython: binding=False, embedsignature=True, embedsignature.format=clinic
-# binding=False compiles plain C methods, as in fastcore.cache. Their lower call overhead saves a third of the time of
-# an in-memory get().
+# With binding=False, Cython compiles methods as plain C methods, which are cheaper to call than its own function
+# objects. This saves a third of the time of a get() that is served from memory.
 
 """The implementation of `fastcore.lsm`. Import these names from that package."""
 

@@ -1,7 +1,8 @@
 # Atomic write batches.
 
 @cython.final
-@cython.no_gc_clear   # The batch owns C memory that the store may still be using.
+# The garbage collector must not clear the batch's references while the store may still be writing the batch.
+@cython.no_gc_clear
 cdef class WriteBatch(Exclusive):
     """A group of writes that are applied atomically. Create one with `write_batch()`.
 

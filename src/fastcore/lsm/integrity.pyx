@@ -133,7 +133,7 @@ Attributes:
 
 cdef dict PROBLEMS = {FC_PROBLEM_DAMAGE: "damage", FC_PROBLEM_MISSING: "missing", FC_PROBLEM_LEFTOVER: "leftover"}
 
-# How long to work without the GIL before checking for signals and calling `progress`.
+# Nanoseconds that the integrity check runs without the GIL before it pauses to handle signals and report progress.
 cdef uint64_t TIME_SLICE_NS = 50_000_000
 
 
@@ -170,7 +170,7 @@ cdef object key_of(fc_slice s, bint known):
 cdef class Check:
     cdef fc_store_check *c
     cdef Disk disk
-    cdef Core core   # Set only when checking an open store.
+    cdef Core core   # The open store being checked, or None if the files of a closed store are being checked.
 
     def __dealloc__(self):
         if self.c != NULL:

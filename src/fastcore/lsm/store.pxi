@@ -12,8 +12,9 @@ CODEC_NAMES = ", ".join(repr(name) for name in CODECS)
 KEYSPACE_OPTIONS = ("memtable_bytes", "memtables_max", "table_bytes", "level0_tables", "level_bytes", "level_factor",
                     "block_bytes", "restart_interval", "filter_bits", "compression")
 
-# A checkpoint is staged inside the store's directory, where tables can be hard-linked, and then moved to its target.
-# Opening the store removes staging directories left by a crash.
+# Name prefix of the temporary directory in which a checkpoint is built before it is moved to its destination. It is
+# inside the store's directory, so that table files can be hard-linked. If a crash leaves such a directory behind, it is
+# removed when the store is next opened.
 STAGING_PREFIX = "checkpoint.leaving-"
 staging_ids = itertools.count()
 
@@ -346,7 +347,7 @@ cdef class Store(Writer):
         if core.generation != generation:
             return
         if self.owns_disk:
-            # This only marks the Disk for closing. It stays usable until `stop` below has shut the store down.
+            # Closing the disk before the store is safe: the close is deferred until `stop` below releases the disk.
             core.disk.close()
         error = run_blocking(core.threaded, lambda: stop(core))
         # Drop the objects that wake greenlets after disk I/O. Each closes its eventfd when it is deallocated, which
@@ -367,7 +368,8 @@ cdef class Store(Writer):
         return f"<fastcore.lsm.Store {'closed' if self.closed else self.core.display_path}>"
 
 
-# The following functions block on disk I/O and may run in gevent's thread pool. They return errors instead of raising.
+# The following functions block on disk I/O, so they may be run in gevent's thread pool. They return errors for the
+# calling thread to raise.
 
 cdef int open_and_clean_up(Core core, fc_disk *d, fc_store_options *options, fc_damage *damage):
     cdef int error = core.open(d, options, damage)

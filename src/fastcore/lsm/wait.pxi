@@ -1,4 +1,5 @@
-# The C store handle, and how threads and greenlets wait for disk reads, write stalls and durability.
+# Defines Core, which owns the C store, and the classes that suspend a thread or greenlet until a disk read finishes,
+# the store accepts writes again, or a write is synced to disk.
 
 cdef extern from "<pthread.h>" nogil:
     int pthread_atfork(void (*prepare)() noexcept, void (*parent)() noexcept, void (*child)() noexcept)
@@ -33,8 +34,8 @@ cdef enum:
     # later delays. Event loops typically oversleep by 1 ms.
     CREDIT_NS = 2000000
 
-# The number of forks between the process that loaded this module and the current one. Objects record it on creation, so
-# that they can detect being used in a forked child.
+# A counter that is incremented in the child process after each fork. An object saves the value when it is created; a
+# different value later means that the object was inherited from a parent process.
 cdef uint32_t generation = 0
 
 
@@ -50,7 +51,8 @@ cdef uint64_t read_clock(void *ctx) noexcept nogil:
     return word_load(<const uint64_t *>ctx)
 
 
-# These classes use no_gc_clear because __dealloc__ needs the store even when a reference cycle is collected.
+# Several classes below use no_gc_clear. Their __dealloc__ methods use objects that they reference, and the garbage
+# collector could otherwise clear those references first to break a cycle.
 
 @cython.final
 @cython.no_gc_clear
@@ -118,7 +120,8 @@ cdef class Core:
     def __dealloc__(self):
         fc_batch_free(&self.scratch)
         if self.s == NULL or self.generation != generation:
-            # Do not close the store in a forked child, which has no threads to join and may have inherited a held lock.
+            # Skip closing if the store was never opened or this is a forked child. In a child, closing could hang: the
+            # store's threads do not exist there, and one of them may have held a lock during the fork.
             return
         with nogil:
             fc_pool_close(self.pool)
@@ -199,8 +202,8 @@ cdef class Job:
     def __dealloc__(self):
         cdef size_t i
         if self.generation != generation:
-            # Free nothing in a forked child, because a thread of the parent may have been running the job during the
-            # fork.
+            # In a forked child, leak the job's buffers. An I/O thread may have been modifying them at the moment of the
+            # fork, so they are not safe to free.
             return
         if self.work.lookups != NULL:
             for i in range(self.work.n):
@@ -264,7 +267,7 @@ cdef class HubNotifier:
                 if job is self.stall_job:
                     self.stall_job = None
             self.jobs.difference_update(done)
-        else:   # Jobs never complete in a forked child, so wake all waiters to raise ForkedError.
+        else:   # A forked child has no I/O threads to finish the jobs. Wake the waiters, which raise ForkedError.
             done.extend(self.jobs)
             self.jobs.clear()
         if not self.jobs:

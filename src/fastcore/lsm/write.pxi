@@ -98,8 +98,8 @@ cdef class Writer(Reader):
                 else:
                     with nogil:
                         error = fc_store_write(s, b, flags | FC_WRITE_MEMORY_ONLY, result)
-                # Checking a key's expected version (`WriteBatch.expect`) needs a disk read, so retry in a job that may
-                # block.
+                # The batch is conditional on a key's version (`WriteBatch.expect`), and that version is not in memory.
+                # Retry the write as an I/O job, which is allowed to read from disk.
                 if error == FC_EWOULDREAD:
                     job = Job.__new__(Job)
                     job.keepalive = batch

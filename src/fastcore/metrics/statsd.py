@@ -23,8 +23,8 @@ from fastcore.metrics import Family, HistogramValue, Metrics
 __all__ = ["Flusher", "Line", "lines"]
 
 QUANTILES = (0.5, 0.95, 0.99)
-NAME_MAX = 200  # Longer names are truncated to this many bytes.
-LINES_MAX = 10_000  # Maximum lines per flush.
+NAME_MAX = 200  # StatsD metric names are truncated to this many bytes.
+LINES_MAX = 10_000  # Default limit on the number of StatsD lines sent per reporting interval.
 
 _invalid_char = re.compile(r"[^a-zA-Z0-9_-]")
 

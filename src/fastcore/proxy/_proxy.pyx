@@ -93,8 +93,9 @@ BALANCE = {
 
 RETRY_ON = {"reset": FC_RETRY_RESET, "timeout": FC_RETRY_TIMEOUT}
 
-# Capacity of the shared health table (1 MB). Each upstream and endpoint takes one entry, including those of old workers
-# during a reload. When the table is full, each worker tracks further entries locally.
+# Number of entries in the 1 MB table through which workers share health state. Each upstream and each endpoint needs
+# one entry, and during a reload the old configuration's entries count too. If the table is full, each worker tracks the
+# health of the remaining upstreams and endpoints on its own.
 cdef uint32_t HEALTH_CELLS = 8192
 HEALTH_SECTION = "gateway.health"
 
@@ -106,7 +107,7 @@ HASH_ON = {
     "query": FC_HASH_QUERY,
 }
 
-# The engine's counters as (metric name without prefix, help text), in the order of fc_proxy_cell.
+# The proxy's counter metrics, as (name without prefix, help text). The order must match the C enum fc_proxy_cell.
 CELLS = (
     ("received_bytes", "Request body bytes received from clients"),
     ("sent_bytes", "Bytes queued for clients"),
@@ -322,7 +323,8 @@ include "table.pxi"
 
 
 @cython.final
-@cython.no_gc_clear  # The reactor must outlive this object, even when a reference cycle is collected.
+# __dealloc__ stops the proxy, which uses the event loop, so the garbage collector must not clear self.reactor first.
+@cython.no_gc_clear
 cdef class Proxy:
     """A reverse proxy that runs on a reactor in the current process.
 
@@ -351,7 +353,8 @@ cdef class Proxy:
     cdef fc_health_table health
     cdef readonly Authenticator authenticator
     cdef list contexts  # The listeners' TLS contexts, kept alive for the C server.
-    cdef dict cells     # Maps a route name to the indexes of its metrics in shared memory.
+    # Maps each route name to the positions of the route's metrics in the shared-memory array of metric values.
+    cdef dict cells
     cdef list retired   # Replaced route tables whose last request has ended. `sweep` frees them.
     cdef readonly SharedCache cache
     cdef readonly SpanQueue spans
@@ -417,7 +420,8 @@ cdef class Proxy:
                 raise MemoryError
         finally:
             PyMem_Free(nets)
-        # The hash key is fixed so that consistent hashing selects the same endpoint in every worker.
+        # Seed the hash function with a constant, so that every worker's consistent hashing sends a given request to the
+        # same endpoint.
         self.handle.hash_key.k0 = 0x6761746577617920
         self.handle.hash_key.k1 = 0x616666696e697479
         self.reactor = reactor
@@ -433,8 +437,8 @@ cdef class Proxy:
         fc_proxy_stop(self.handle)
         fc_logfile_close(self.handle.log)
         self.handle.log = NULL
-        # Free the C proxy only if no connection or stream remains. Connections that were just closed still access it
-        # during the next loop iteration, so in that case it is leaked.
+        # Free the C proxy only if it has no connections or streams. Otherwise leak it deliberately, because connections
+        # that are still closing will access it in the next event loop iteration.
         if self.handle.server.stats.open == 0 and self.handle.server.stats.streams == 0:
             fc_proxy_close(self.handle)
             free(self.handle)

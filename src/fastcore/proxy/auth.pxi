@@ -1,4 +1,5 @@
-# Authentication support in the proxy: cache lookups, and a queue of credentials for Python code to verify.
+# The proxy's side of authentication. It looks up cached verification results, and queues credentials that have none for
+# Python code to verify.
 
 # The possible results of authenticating a request, in the order of the C enum fc_auth_reason. They are also the values
 # of the `reason` label in metrics.
