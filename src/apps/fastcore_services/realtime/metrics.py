@@ -167,7 +167,7 @@ class RealtimeMetrics:
         for gauge, value in zip(self._shared_gauges, values, strict=True):
             gauge.set(value if is_reporter else 0)
         for counter, total in zip(self._shared_counters, (written, stats.evictions), strict=True):
-            # `total` is cumulative, and another worker may already have reported part of it. Add only the difference.
+            # Raise the counter to `total`. Its current value includes what any worker has reported before.
             counter.inc(max(0, total - counter.value) if is_reporter else 0)
 
 

@@ -125,7 +125,8 @@ class RealtimeService:
         """Return whether all requests and connections have finished after `drain`."""
         if not self._requests_finished.is_set() or self.fanout.stats()["clients"]:
             return False
-        # A Yjs editor that has disconnected stays in its room until its queued document updates have been stored.
+        # Also wait until all Yjs editors have left their rooms. A disconnected editor leaves only after its edits have
+        # been stored.
         return self.rooms is None or not self.rooms.editors()
 
     def stop(self) -> None:

@@ -14,8 +14,8 @@ from fastcore_services.common.runtime.shared_region import size_region
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 
-# Each webhook call needs a socket, so at most WEBHOOK_SHARES * descriptor_share() calls run at once.
-# `descriptor_share()` is a small fraction of the open file limit.
+# Limits concurrent webhook calls, which need one socket each. The unit is `descriptor_share()`, a small fraction of the
+# process's open file limit.
 WEBHOOK_SHARES = 2
 RESTART_ONLY = [f"memory.{name}" for name in Memory.model_fields]
 

@@ -66,7 +66,8 @@ def rebuild(sources: Sequence[Diagnosis], staged: Path, keep_horizons: bool = Tr
     with contextlib.ExitStack() as stack:
         replicas = []
         for number, source in enumerate(sources):
-            # Not durable: this temporary copy needs no fsync. It is made because opening a store modifies it.
+            # Work on a copy, because opening a store modifies its files.
+            # Not durable: the copy is deleted after the merge, so it needs no fsync.
             copy = shutil.copytree(source.path / LEADERLESS, staged / f"source-{number}")
             stack.callback(shutil.rmtree, copy)
             if source.leaderless_damaged:
@@ -113,9 +114,8 @@ def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -
                 target.put(stored_keys[key], state, durability="memory")
                 if not crdt_is_permanent(state):
                     target.put(bytes([partition | EXPIRY_INDEX_FLAG]) + stored_keys[key][1:], b"", durability="memory")
-        # Write the partition's record with its tombstone horizon (the time up to which deletion markers were purged),
-        # but with no anti-entropy progress. This makes the node synchronize the partition with its peers before serving
-        # it.
+        # Save `horizon`, the time up to which this partition's tombstones were purged. The zero byte records that the
+        # partition has not been synchronized with any replica, so the node synchronizes it before serving it.
         merged.put(record_key, _encode_varint(horizon) + b"\0")
 
 

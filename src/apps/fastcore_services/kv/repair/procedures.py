@@ -388,8 +388,8 @@ def _replace(diagnosis: Diagnosis) -> Plan:
     ]
     if diagnosis.has_leaderless:
         description.append("Its leaderless keys are kept, and merged with those of the cluster that it joins.")
-    # Keep the leaderless keys, but reset the time up to which their tombstones were purged. A key that is older than
-    # that time and missing here counts as deleted, which could erase keys in the cluster that this node joins.
+    # Keep the leaderless keys, but forget when their tombstones were last purged (`keep_horizons=False`). Otherwise,
+    # when this node joins a cluster, any older key that it lacks would look deleted and be erased from the other nodes.
     sources = [diagnosis] * diagnosis.has_leaderless
     return Plan(
         description,

@@ -205,15 +205,15 @@ def _decode(payload: bytes) -> Iterator[list[bytes]]:
 
     with contextlib.suppress(IndexError):
         while offset < len(payload):
-            # An argument count of exactly FLAG_BIT marks a record with two 8-byte memory limits instead of a command.
-            # Skip it.
+            # The special argument count FLAG_BIT means that this record holds memory limit settings (16 bytes), not a
+            # command. Skip it.
             if (count := read_number()) == FLAG_BIT:
                 offset += 16
             elif count:
                 yield [read_string() for _ in range(count & ~FLAG_BIT)]
             else:
-                # An argument count of 0 marks a transaction header. Skip its watched keys, their 8-byte versions, and
-                # its command count.
+                # An argument count of 0 marks the header of a MULTI/EXEC transaction, which is skipped. The header
+                # lists the WATCHed keys, each with an 8-byte version, and then the number of commands.
                 for _ in range(read_number()):
                     read_string(padding=8)
                 read_number()

@@ -22,8 +22,8 @@ from fastcore_services.realtime.collab.structs import GC, ID, Header, read_heade
 from fastcore_services.realtime.collab.update import Run, Update, encode_update, parse_update
 from fastcore_services.realtime.collab.values import check_depth
 
-# The container (map, array or text) that holds a Yjs struct is stored as an integer. These two values stand for a
-# top-level container and a garbage-collected one. A nested container is stored as `History.serial << 32 | clock`.
+# Special IDs for the parent (the enclosing map, array or text) of a Yjs struct: _ROOT for a top-level parent, and
+# _COLLECTED for a garbage-collected one. Any other parent's ID encodes the client and clock that created it.
 _ROOT, _COLLECTED = 0, 1
 
 _Values = TypeVar("_Values", bound=Sequence[object])
@@ -168,8 +168,8 @@ class Document:
         """
         runs = list(own)
         ready = list(range(len(runs)))  # A heap of indexes into `runs`.
-        # The runs that depend on missing content, keyed by the ID of the client that wrote that content. Each value is
-        # a heap of (where the run stopped, its index in `runs`).
+        # A run is a sequence of consecutive Yjs structs from one client. This maps a client ID to the runs that are
+        # waiting for content from that client, as a heap of (missing dependency, index in `runs`).
         blocked: dict[int, list[tuple[_Blocked, int]]] = {}
         while ready:
             checkpoint()
@@ -181,8 +181,8 @@ class Document:
             except MalformedError:
                 if index < len(own):
                     raise
-                # The malformed data came from an earlier, postponed update, so do not reject the incoming update for
-                # it. The rest of the postponed update is dropped.
+                # The incoming update is not at fault: the malformed data belongs to an earlier update that was waiting
+                # for its dependencies. Drop the rest of that earlier update and continue.
             clock = self.clock(client)
             while (waiting := blocked.get(client)) and waiting[0][0].awaited[1] < clock:
                 heappush(ready, heappop(waiting)[1])
@@ -208,9 +208,9 @@ class Document:
         clock = self.clock(client)
         if clock < run.start:
             return _Blocked((client, run.start - 1), run.start)
-        # `run` overlaps content that the document already has, so the loop below may skip its first struct. Check that
-        # struct's dependencies here. Without this check, a run that was stored as pending could be applied when the
-        # document is reloaded, and the result would differ from the original.
+        # The document already has the beginning of `run`, so the loop below may skip the first struct. Wait for that
+        # struct's dependencies anyway. Otherwise an update that was postponed when it arrived could be applied when the
+        # document is reloaded from the database, which would change the document.
         if run.start < clock < run.end and (awaited := self._find_missing(read_header(Reader(run.struct(0))))):
             return _Blocked(awaited, run.start)
         for index in range(run.find(clock), len(run.clocks) - 1):

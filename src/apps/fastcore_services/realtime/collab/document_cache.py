@@ -39,14 +39,14 @@ T = TypeVar("T")
 # `collab.memory`.
 DOCUMENT_BYTES, ITEM_BYTES = 4096, 256
 PENDING_MAX = 10_000  # Maximum number of updates per document that may wait for missing dependencies.
-# An update that only deletes content may exceed the document size limit by this factor. Deletions take space until the
-# next compaction, so a full document could otherwise never shrink.
+# A document may grow to this multiple of its size limit through updates that only delete content. Deletions take extra
+# space until the next compaction, so users could otherwise not delete anything from a full document.
 DELETION_HEADROOM = 2
 # A document is compacted once its update log reaches 1/8 of its snapshot's size. Compaction time grows with the
 # snapshot, so shorter logs are not worth it.
 SNAPSHOT_TO_LOG_RATIO = 8
-# Concurrency limits for parsing, as {size in bytes: number of rooms}. For example, only 2 rooms at a time may parse
-# more than 1 MiB.
+# Maps an input size in bytes to the number of documents that may parse a larger input at the same time. This bounds the
+# memory used for parsing. For example, only 2 documents at a time may parse more than 1 MiB.
 PERMITS = {1 << 20: 2, 64 << 10: 4, 2 << 10: 32}
 
 
@@ -293,8 +293,8 @@ class DocumentCache:
         permit = next((permit for above, permit in self._permits.items() if size > above), Semaphore())
         must_wait = permit.locked()
         if must_wait:
-            # Free the updates just read, and read them again once the semaphore is acquired. Any number of rooms can be
-            # waiting here, so their memory use would otherwise be unbounded.
+            # Free the updates while this room waits for other rooms to finish parsing, and read them again afterwards.
+            # Any number of rooms can wait here, so keeping the updates could exhaust memory.
             del changes
         with permit:
             self._load(entry, self._call(self._store.read, entry.name, entry.version) if must_wait else changes)
@@ -338,8 +338,8 @@ class DocumentCache:
                 if idle is entry:
                     break
                 self._bytes -= self._entries.pop(idle.name).charged_bytes
-            # No idle document is left to evict. If the other rooms alone exceed the memory limit, unload this room's
-            # document; it is reloaded on its next use.
+            # If the documents in use by other rooms still exceed the memory limit, free this room's document too. It is
+            # reloaded from the database on its next use.
             if self._bytes - entry.charged_bytes > self._settings.memory and not entry.lock.locked():
                 entry.reset(Document(), None)
                 self._charge(entry)

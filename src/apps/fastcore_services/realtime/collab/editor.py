@@ -163,7 +163,7 @@ class Editor:
         if message.kind == SYNC and message.step != STEP1:
             self._write(message.body)
         elif self.client.closing:
-            return  # The connection is closing, so skip all messages other than document updates.
+            return  # On a closing connection, only document updates (handled above) matter, so that no edit is lost.
         elif message.kind == SYNC:
             self._send_diff(message.body)
         elif message.kind == AWARENESS:

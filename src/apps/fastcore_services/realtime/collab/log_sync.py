@@ -19,7 +19,9 @@ from fastcore_services.common.runtime.threads import in_thread_of
 
 log = logging.getLogger("fastcore.realtime")
 
-DELAY_SECONDS = 0.5  # Updates must be durable within one second. This delay leaves half of that for the sync itself.
+# Delay between storing a document update and starting the fsync. Updates must be on disk within one second, so this
+# leaves half a second for the fsync itself.
+DELAY_SECONDS = 0.5
 
 
 class SyncFailedError(Exception):

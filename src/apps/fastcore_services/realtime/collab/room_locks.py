@@ -23,7 +23,7 @@ class RoomLocks:
     """
 
     def __init__(self, directory: str):
-        # Not durable: a lock file needs no fsync.
+        # Not durable: this file holds no data and is recreated if a crash loses it, so it needs no fsync.
         self._file = os.open(Path(directory) / FILE, os.O_RDWR | os.O_CREAT, 0o600)
 
     def close(self) -> None:
@@ -37,9 +37,9 @@ class RoomLocks:
         turnstile = 2 * int.from_bytes(hashlib.blake2b(room.encode(), digest_size=7).digest())
         deadline = time.monotonic() + TIMEOUT_SECONDS
         try:
-            # Each room has two locks, on adjacent bytes. The second protects the room. A worker holds the first (the
-            # turnstile) while it waits for the second, so that the current owner cannot starve it by unlocking and
-            # immediately locking again.
+            # Lock two bytes of the lock file in order: first the room's turnstile, then the byte that protects the
+            # room. A waiting worker holds the turnstile, so the room's current owner cannot starve it by unlocking the
+            # room and immediately locking it again.
             for offset in (turnstile, turnstile + 1):
                 while not self._try_lock(offset):
                     if time.monotonic() > deadline:

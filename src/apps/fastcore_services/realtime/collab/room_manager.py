@@ -28,8 +28,8 @@ MAINTENANCE_RUNS_PER_HOUR = 720
 HEADER_BYTES = 16  # Upper bound for the header that precedes the update in a sync message.
 # Extra output buffer space per editor, for the awareness states and state vector that are sent before the document.
 INITIAL_SYNC_BYTES = 2 << 20
-# A worker's limit for buffered input, as a multiple of `limits.document`. It applies separately to partially received
-# messages and to queued messages.
+# A worker process may buffer this many times the maximum document size (`limits.document`) in partially received
+# messages, and the same amount again in complete messages that wait to be processed.
 INPUT_DOCUMENTS = 32
 # Internal channel on which a worker requests a room's awareness states from the other workers.
 AWARENESS_QUERY_CHANNEL = "\0collab"

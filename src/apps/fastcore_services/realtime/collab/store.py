@@ -137,7 +137,7 @@ class Store:
     def close(self) -> None:
         try:
             with self._writing():
-                # The transaction is empty on purpose: on entry, `_writing` saves the marks queued by `mark_relayed`.
+                # Entering `_writing` is enough: it records in the database which updates have been sent to editors.
                 pass
         finally:
             self._db.close()

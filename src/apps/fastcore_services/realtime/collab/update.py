@@ -133,7 +133,8 @@ def parse_state_vector(data: bytes) -> dict[int, int]:
     """Parse a Yjs state vector into {client ID: next expected clock}. Raises MalformedError if it is invalid."""
     reader = Reader(data)
     clocks = {}
-    # Allow twice the usual number of client IDs, because an editor may have changes from clients unknown to the server.
+    # A document has at most CLIENTS_MAX client IDs. Allow twice as many here, because the editor may also have changes
+    # from clients that the server has not seen.
     for _ in range(reader.count(2 * CLIENTS_MAX, "clients")):
         checkpoint()
         client = reader.number()

@@ -110,7 +110,7 @@ class ClientViews:
         if not replies:
             raise falcon.HTTPNotFound(description=f"client {client!r} is not connected")
         for subscription in replies[0]["subscriptions"]:
-            # Workers call this field `given` in their replies; the HTTP API calls it `server_side`.
+            # Rename the internal field `given` to its public name, `server_side`.
             subscription["server_side"] = subscription.pop("given")
         resp.media = replies[0]
 

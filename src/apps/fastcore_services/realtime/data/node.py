@@ -213,7 +213,8 @@ class Node:
             if (pending := self._queries.get(decoded["to"])) is not None:
                 pending.add_reply(decoded["answer"])
             return
-        # The sender may have features that this node lacks, such as `collab`. A query still needs a reply.
+        # There is no handler if the command belongs to a feature that is disabled here, such as `collab`. Reply with
+        # None in that case, so that the sender does not wait until its timeout.
         handler = self._handlers.get(decoded["order"])
         result = handler(decoded["details"]) if handler else None
         if query_id := decoded.get("answer_to"):

@@ -36,8 +36,8 @@ log = logging.getLogger("fastcore.realtime")
 GRACE_SECONDS = 25  # Time that a client has to refresh an expired token.
 UNREAD_BYTES = 256 << 10  # A client's commands are paused while it has more than this many bytes of unread replies.
 POLL_SECONDS = 0.02  # Interval for checking whether a paused client has read its replies.
-# Replies above this size are subject to WORKER_UNREAD_BYTES. The value matches Centrifugo's limit on a client's output
-# queue.
+# A reply above this size counts as large, and is refused while the worker's unread replies exceed WORKER_UNREAD_BYTES.
+# The value matches Centrifugo's limit on a client's output queue.
 LARGE_REPLY_BYTES = 1 << 20
 # Once a worker's clients have this many unread reply bytes in total, a client that requests another large reply is
 # disconnected.
@@ -306,8 +306,8 @@ class Session:
         for subscription in self.subscriptions.values():
             if subscription.slot == slot and subscription.is_positioned:
                 self.client.unsubscribe(slot)
-        # Queue the resubscription even if the loop found no subscription to this channel, because a `subscribe` command
-        # for the channel may still be in progress.
+        # Queue this call even if the client is not subscribed to the channel yet. A `subscribe` command may be in
+        # progress, and that subscription may have missed the publications too.
         self.submit(self._resubscribe_after_gap, slot)
 
     def _resubscribe_after_gap(self, slot: int) -> None:
@@ -338,7 +338,8 @@ class Session:
             if subscription.options.slow == "recover":
                 self._force_resubscribe(subscription)
             else:
-                self.client.unsubscribe(subscription.slot)  # Stop delivery until `skip_to_latest` has run.
+                # Stop sending the channel's backlog. `skip_to_latest` resumes delivery at the newest message.
+                self.client.unsubscribe(subscription.slot)
                 self.submit(subscription_handlers.skip_to_latest, self, subscription)
 
     def expire(self, now: float) -> None:

@@ -31,7 +31,8 @@ class Columns(Struct):
     """The 95th percentiles, in seconds, of the time that jobs spent queued (`wait`) and running (`service`)."""
 
 
-# In the chart of all queues, the first this many fields of `Columns` are summed. The others show the maximum.
+# Number of leading `Columns` fields that are summed when all queues are combined into one chart. For the remaining
+# fields, the chart shows the maximum across queues.
 SUMMED_COLUMNS = 6
 
 

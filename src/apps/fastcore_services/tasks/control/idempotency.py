@@ -142,7 +142,8 @@ def identify_job(req: falcon.Request, text: bytes, index: int, prefix: str = "")
         seed, ttl = req.context.idempotency
         digest = hashlib.sha256(f"{seed} {index}".encode()).hexdigest()
         custom = bytes(members.get("custom", b"null"))
-        # If `custom` is neither null nor an object, `read_job` rejects the job later.
+        # Add a token to the job's `custom` options, by which the store recognizes a retry of this request. An invalid
+        # `custom` value is left unchanged, so that `read_job` rejects it later.
         if custom == b"null" or custom.startswith(b"{"):
             own = {} if custom == b"null" else _members(custom)
             members["custom"] = {"enqueue_token": digest[24:48], "enqueue_token_ttl": ttl, **own}

@@ -12,7 +12,8 @@ from fastcore_services.tasks.data.faktory_commands import QueueLimit
 from fastcore_services.tasks.metrics import workers_per_queue
 from fastcore_services.tasks.store.interface import Filter, JobStore, State
 
-# When a queue is deleted, this many ready and this many scheduled jobs are deleted each time the store is locked.
+# Number of jobs per state (ready or scheduled) to delete in one step when a queue is deleted. It is small because each
+# step locks the store.
 CHUNK_SIZE = 50
 WAITING_STATES: tuple[State, ...] = ("ready", "scheduled")
 

@@ -77,8 +77,8 @@ def step_ids(steps: Sequence[Raw | bytes]) -> list[str]:
     remaining = [_read_step(step) for step in steps]
     while remaining:
         jids += [step.jid for step in remaining if step.jid]
-        # A job in a chain can list follow-up jobs of its own in `custom.then`. Only the last job's list takes effect,
-        # because `next_step` replaces the list of each earlier job with the rest of the chain.
+        # Continue with the follow-up jobs (`custom.then`) of the last job. Follow-ups listed by earlier jobs never run,
+        # because `next_step` overwrites them with the rest of the chain.
         custom = remaining[-1].custom
         remaining = (custom and custom.then) or []
     return jids

@@ -117,7 +117,7 @@ def earliest_run(schedules: Iterable[Schedule]) -> int | None:
     return min((tick for tick in ticks if tick is not None), default=None)
 
 
-# Finding a cron expression's next run takes 0.3 ms, and all schedules are checked whenever one of them is due.
+# Cache the results: computing a next run time takes 0.3 ms, and is repeated for all schedules whenever one is due.
 @lru_cache(maxsize=10_000)
 def _tick(cron: str, tz: str, after: int) -> int | None:
     try:

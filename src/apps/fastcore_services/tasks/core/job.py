@@ -295,8 +295,8 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
     for number, then in enumerate(custom.then or ()):
         try:
             build_job(next_step([then], b"null"), job.run_at)
-            # The result is unused. The broker reads the chain's job ids later, so check now that it can. `build_job`
-            # does not guarantee this, because it validates only the last value of a duplicated JSON key.
+            # Call `step_ids` only for validation, so that it cannot fail after the job has been accepted. Unlike
+            # `build_job`, it rejects an invalid value even if a later duplicate of the JSON key overrides it.
             step_ids([then])
         except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
             raise InvalidJobError(f"{error} - in `$.custom.then[{number}]`") from None

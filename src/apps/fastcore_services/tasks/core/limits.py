@@ -55,7 +55,8 @@ def start(limit: Limit, usage: Usage, now: int) -> None:
         return
     window = _window(limit)
     last, n = usage.starts[-1] if usage.starts else (0, 0)
-    now = max(now, last)  # Keep the start times in order, even if this broker's clock is behind another broker's.
+    # Keep `usage.starts` sorted by time. Its last entry may come from another broker whose clock is ahead.
+    now = max(now, last)
     slice = 1 if limit.rate <= SLICES else math.ceil(window / SLICES)
     usage.starts = [entry for entry in usage.starts if entry[0] > now - window]
     if usage.starts and last // slice == now // slice:

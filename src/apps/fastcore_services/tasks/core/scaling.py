@@ -15,23 +15,22 @@ FAST_MS, SLOW_MS = 10_000, 60_000
 
 The lower average is used, so that a short burst of jobs is not mistaken for sustained load.
 """
-SERVICE_WINDOW_JOBS = 50  # Number of jobs over which the service time is averaged.
+SERVICE_WINDOW_JOBS = 50  # Approximate number of recent jobs in the moving average of job run time.
 # If no job finishes for this long, the estimate of job run time also includes the jobs that are still running.
 STALL_MS = 1_000
 # Plan to start all queued jobs within this fraction of the target wait time. The rest allows new workers to boot.
 DEADLINE_FRACTION = 0.7
-# Aim for jobs to wait this fraction of the target wait time, not zero, so that workers always have a next job.
+# The autoscaler keeps a small backlog, so that a worker that finishes a job finds another one. It aims for jobs to wait
+# this fraction of the target wait time.
 STANDING_BACKLOG_FRACTION = 0.2
 # Plan at least this many seconds to clear a backlog. Scaling faster than workers can start would make the number of
 # workers oscillate.
 DRAIN_SECONDS = 5.0
-# Factor in the formula: spare concurrency = factor * job run time / target wait time.
-#
-# The chance that a job misses the target is about exp(-factor), so 3 gives 5%.
+# Sets how many idle job slots to keep for random bursts of jobs: this factor * job run time / target wait time. The
+# chance that a job then waits longer than the target is about exp(-factor), so 3 gives 5%.
 HEADROOM_LATE = 3.0
-# Factor in the formula: spare concurrency = factor * sqrt(mean number of running jobs).
-#
-# With 1.75, only 5% of jobs have to wait at all (Halfin and Whitt's square-root staffing rule).
+# Caps the idle job slots kept for bursts at this factor * sqrt(mean number of running jobs). With 1.75, only 5% of jobs
+# have to wait at all (Halfin and Whitt's square-root staffing rule).
 HEADROOM_QUEUED = 1.75
 # Tolerance for rounding up the number of workers: a demand for 2.05 workers gives 2, but 2.2 gives 3.
 WORKER_TOLERANCE = 0.1

@@ -22,7 +22,8 @@ def format_time(ms: int) -> str:
     return f"{_format_second(seconds)}.{rest:03d}Z"
 
 
-@functools.lru_cache(maxsize=256)  # Nearly all timestamps of active jobs fall within the same few seconds.
+# A small cache is enough, because most timestamps of active jobs fall within the same few seconds.
+@functools.lru_cache(maxsize=256)
 def _format_second(seconds: int) -> str:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
 

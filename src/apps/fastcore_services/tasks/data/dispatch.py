@@ -22,7 +22,7 @@ log = logging.getLogger("fastcore.tasks")
 BEAT_TIMEOUT_MIN = 3.0
 BEAT_TIMEOUT_MAX = TIME_MAX // 1000
 HANDLERS = {**faktory_commands.HANDLERS, **extension_commands.HANDLERS}
-# Handlers that execute many requests for one command in a single store call. They run in the order listed.
+# Handlers that combine many requests of the same type, such as PUSH, into one store call. They run in this order.
 BATCH_HANDLERS = {b"PUSH": batching.push, b"ACK": batching.ack, b"FETCH": batching.fetch}
 INTERNAL_ERROR = protocol.error("internal error; see the broker's log")
 
@@ -71,7 +71,7 @@ class Dispatcher:
         command, _, rest = request.partition(b" ")
         self.command_count += 1
         if request == protocol.TOO_LONG:
-            # Unauthenticated connections are closed after their reply, so clearing this flag disconnects the client.
+            # Disconnect the client: the broker closes an unauthenticated connection once it has sent the reply.
             client.authenticated = False
             raise BadRequestError(f"a request must have at most {self.server.line_bytes} bytes (limits.line_bytes)")
         if not client.authenticated:

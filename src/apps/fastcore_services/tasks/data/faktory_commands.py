@@ -166,7 +166,8 @@ def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
             store.signal_worker(worker.wid, "quiet")
         cancelled = store.beat(worker, now, request.rss_kb if type(request.rss_kb) is int else 0)
     except StoreUnavailableError:
-        # Report the outage only to fastcore's SDK, which can switch brokers. A Faktory client might exit.
+        # Report the store outage only to fastcore's SDK, which can switch to another broker. Other Faktory clients get
+        # a normal reply, because a failed heartbeat might make them exit.
         if client.supports_extensions:
             raise
     reply: dict[str, Any] = {"state": worker.state} if worker.state else {}
@@ -260,7 +261,7 @@ def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
 
 def end(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
     """Handle END: close the connection."""
-    # Unauthenticated connections are closed after their reply, so clearing this flag disconnects the client.
+    # Disconnect the client: the broker closes an unauthenticated connection once it has sent the reply.
     client.authenticated = False
     return OK
 

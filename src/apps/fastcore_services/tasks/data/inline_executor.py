@@ -110,8 +110,8 @@ class InlineExecutor:
             at = self._next_tick()
             times.append(None if at is None else at / 1000)
             due = self._store.next_due(self._waiters.queues(), now) if self._waiters else None
-            # Ignore jobs that were already due at the last check. They could not be fetched, so waking for them would
-            # busy-loop.
+            # Wake up when the next job becomes due. If it was already due in the previous iteration and no worker could
+            # fetch it, set no timer, because the timer would fire at once and cause a busy loop.
             if due is not None and due > self._checked_at:
                 times.append(due / 1000)
         nearest = min((time for time in times if time is not None), default=None)
@@ -144,8 +144,8 @@ class InlineExecutor:
         # If a full disk prevents recording the disconnect, the worker is removed later, when its heartbeat times out.
         with contextlib.suppress(RejectedError):
             self._store.disconnect(worker, now)
-        # The worker may not have received the jobs in the last reply, so make their leases expire early. This is
-        # unnecessary if the worker numbers its connections (`epoch`), because it then lists its jobs on reconnecting.
+        # The last reply may have been lost with the connection, so shorten the leases of its jobs to requeue them
+        # sooner. Workers that send an `epoch` do not need this: they report which jobs they have when they reconnect.
         if not client.epoch:
             for jid in leases_in(client.last_reply):
                 self._store.mark_unconfirmed(worker, jid, now)
@@ -215,8 +215,7 @@ class InlineExecutor:
 
     def _execute_batch(self, command: bytes, requests: list[tuple[ClientConnection, bytes]], now: int) -> None:
         replies: list[Reply] | None = None
-        # Serve the FETCH requests that are already waiting before these new ones, so that workers get jobs in arrival
-        # order.
+        # Serve the FETCH requests that are already waiting first, so that new requests cannot take their jobs.
         if command == FETCH and self._waiters:
             self._serve_waiters(now)
         if not self.failed:

@@ -35,7 +35,7 @@ class ReconnectingConnection:
         """
         try:
             return await (await self.ensure_open()).request(command, argument)
-        except ConnectionLostError:  # The connection may have gone stale while it was idle.
+        except ConnectionLostError:  # The connection may have broken while idle, so retry below on a new one.
             pass
         try:
             return await (await self.ensure_open()).request(command, argument)

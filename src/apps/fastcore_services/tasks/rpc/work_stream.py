@@ -108,8 +108,8 @@ class WorkStream:
                 await self._command_connection.request("BYE")
                 raise CallError(pb.REASON_UNAVAILABLE, "the server is shutting down; reconnect")
             await self._inbox.all_done()
-            # Check that the client is still alive before reporting a clean exit (BYE) to the broker. A crash ends the
-            # request stream just as a clean close does, but makes this write raise.
+            # The request stream ends in the same way whether the client closed it or crashed. Send a response to tell
+            # the two apart: after a crash the write raises, so no clean exit (BYE) is reported to the broker.
             await self._respond(confirmed=self._confirmed)
             await self._command_connection.request_with_retry("BYE")
         finally:

@@ -44,8 +44,8 @@ def make_receipt(options: Custom, succeeded: bool, now: int) -> Receipt | None:
     keep_for = max(blocks_for, options.enqueue_token_ttl if options.enqueue_token else 0)
     if not keep_for:
         return None
-    # If the job id may be reused immediately, store 0 instead of `now` as the end of the blocking period. A broker with
-    # a slow clock would see `now` as a future time, and would reject the id.
+    # The second field is the time until which the job id cannot be reused. Use 0, not `now`, to allow reuse at once: a
+    # broker whose clock is behind would see `now` as a future time and reject the id.
     return Receipt(options.enqueue_token or "", now + blocks_for * 1000 if blocks_for else 0, now + keep_for * 1000)
 
 

@@ -17,7 +17,8 @@ from fastcore_services.realtime.engine.embedded.presence_counts import PresenceC
 
 CONTROL_CHANNEL = "\x00workers"  # The NUL prefix makes this channel inaccessible to clients.
 HISTORY_SHARDS = 8
-ENTRY_OVERHEAD = 64  # Bytes reserved for a publication's history key and the digits of its offset.
+# Bytes that a history entry needs in addition to the message, for its cache key and its sequence number (offset).
+ENTRY_OVERHEAD = 64
 
 
 def open_history(region: Region, capacity: int) -> SharedCache:

@@ -5,7 +5,9 @@ from collections.abc import Iterator
 from fastcore.shm import Region
 from fastcore.skiplist import SharedSkipList
 
-TABLES_MAX = 64  # Equal to the maximum number of processes that can read the ring buffer (fc/shm/channels.h).
+# Maximum number of presence tables. Each worker process owns one, and the shared-memory channels support at most 64
+# processes (fc/shm/channels.h).
+TABLES_MAX = 64
 
 
 class Presence:

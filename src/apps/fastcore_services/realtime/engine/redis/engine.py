@@ -22,7 +22,8 @@ from fastcore_services.realtime.metrics import RealtimeMetrics
 log = logging.getLogger("fastcore.realtime")
 
 CONTROL_CHANNEL = "\x00workers"  # The NUL prefix makes this channel inaccessible to clients.
-CONTROL_QUEUE_MAX = 10_000  # Maximum number of queued control messages.
+# Maximum number of control messages, which workers send to each other, that may wait to be handled.
+CONTROL_QUEUE_MAX = 10_000
 HEADER_BYTES = 40  # Space reserved for a frame header and the digits of an offset.
 PAGE_BYTES = 256 << 10  # History is read from Redis in pages of about this many bytes.
 

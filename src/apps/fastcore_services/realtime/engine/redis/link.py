@@ -37,7 +37,8 @@ FRAMES_PER_YIELD = 128  # Number of frames to read before yielding to other gree
 COMMANDS_PER_WRITE = 512  # Maximum number of commands per write.
 READS_MAX = 8  # Maximum concurrent reads of history or presence per connection.
 LONG_READS_MAX = 2  # Maximum concurrent history reads that span several pages.
-# How long a history read of several pages may wait for one of the LONG_READS_MAX slots. Clients time out after 5 s.
+# How long a multi-page history read may wait to start while LONG_READS_MAX others are running. It is shorter than the
+# clients' request timeout of 5 s.
 LONG_READ_WAIT_SECONDS = 4.0
 
 ReplyCallback = Callable[[Any], object]

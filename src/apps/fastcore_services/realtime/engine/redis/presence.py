@@ -23,7 +23,7 @@ log = logging.getLogger("fastcore.realtime")
 TTL_SECONDS = 60
 RENEW_SECONDS = 25.0
 PIPELINE_DEPTH = 256  # Number of commands to pipeline before waiting for their replies.
-CLIENTS_PER_COMMAND = 1000  # Maximum number of clients in one command.
+CLIENTS_PER_COMMAND = 1000  # Maximum number of clients whose presence is updated by one Redis command.
 
 
 class SharedPresence:

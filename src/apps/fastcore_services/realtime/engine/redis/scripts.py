@@ -88,13 +88,21 @@ def _script(text: str) -> Script:
     return Script(text, hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest())
 
 
-# Publishes a message and appends it to the channel's history. KEYS are the metadata hash, the history stream and the
-# idempotency key. ARGV: (1) PUBLISH or SPUBLISH; (2) the channel; (3, 4) the message text before and after its offset;
-# (5, 6) how many leading and trailing bytes the history omits; (7) the history size, or 0 for a message without an
-# offset; (8) the history TTL in milliseconds; (9) the batching delay; (10) the epoch to start if there is none; (11)
-# the version as 20 digits (too large for a Lua number), or ''; (12) the version's epoch; (13) the idempotency key's TTL
-# in seconds, or 0 for no key; (14) 1 to detect that Redis lost writes. Returns the offset and epoch, or '0 ' for a
-# message without an offset.
+# Publishes a message and appends it to the channel's history. Returns 'OFFSET EPOCH', the message's sequence number and
+# the ID of the history, or '0 ' if the message is not kept in the history.
+#
+# KEYS: the metadata hash, the history stream and the idempotency key.
+# ARGV:
+#   command, channel: PUBLISH or SPUBLISH, and the Pub/Sub channel.
+#   before, after: The two parts of the message, between which the script inserts the offset.
+#   head, tail: Number of leading and trailing bytes to strip from the copy stored in the history.
+#   size, ttl: The history's maximum length (0 for no history) and its TTL in milliseconds.
+#   delay: Milliseconds for which delivery may be delayed to batch messages.
+#   new_epoch: The epoch to use if the channel has no valid one.
+#   version, version_epoch: The publisher's version number as 20 digits (or ''), and the series it belongs to.
+#     The message is dropped unless its version is higher than the previous one in the same series.
+#   key_ttl: The idempotency key's TTL in seconds, or 0 if there is no key.
+#   detects_rollbacks: 1 to start a new epoch after a Redis restart or failover.
 PUBLISH = _script(
     _EPOCHS
     + """
@@ -128,10 +136,16 @@ return position
 """
 )
 
-# Reads a page of a channel's history. KEYS are the metadata hash and the history stream. ARGV: (1) the epoch to start
-# if there is none, or '' not to start one; (2) the history TTL in milliseconds; (3) XRANGE or XREVRANGE; (4, 5) the
-# range; (6) the maximum number of publications; (7) the byte limit; (8) 1 to detect that Redis lost writes. Returns the
-# channel's offset and epoch, the publications, and the last publication's offset.
+# Reads a page of a channel's history. Returns the channel's latest offset, its epoch (the ID of the history), the
+# publications, and the offset of the last publication returned.
+#
+# KEYS: the metadata hash and the history stream.
+# ARGV:
+#   new_epoch: The epoch to use if the channel has no valid one, or '' to return an empty result in that case.
+#   ttl: The history's TTL in milliseconds.
+#   command, first, last: XRANGE or XREVRANGE, and the range of offsets to read.
+#   limit, max_bytes: Reading stops once this many publications or bytes have been read.
+#   detects_rollbacks: 1 to start a new epoch after a Redis restart or failover.
 READ = _script(
     _EPOCHS
     + """
@@ -160,7 +174,8 @@ RENEW = _script("""
 if redis.call('PTTL', KEYS[1]) < tonumber(ARGV[1]) then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
 """)
 
-# Lua helpers for the presence scripts, whose KEYS are the channel's `present`, `until` and `users` keys.
+# Lua helpers for the scripts that track which clients are in a channel. KEYS[1] maps client IDs to their ClientInfo,
+# KEYS[2] sorts the IDs by expiry time, and KEYS[3] counts the clients of each user.
 _PRESENCE = f"""
 local function count_user(info, step)
   local user = string.sub(info, 1, string.find(info, '{CLIENT_FIELD.decode()}', 1, true) or 0)

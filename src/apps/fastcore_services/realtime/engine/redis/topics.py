@@ -33,7 +33,7 @@ log = logging.getLogger("fastcore.realtime")
 RETRY_SECONDS = 1.0  # Interval between attempts to restore lost subscriptions.
 # Interval between checks for unused Redis subscriptions. One that has no clients in two consecutive checks is dropped.
 SWEEP_SECONDS = 15.0
-# After at least this many new Redis subscriptions, check for unused ones early, so that they cannot accumulate.
+# Minimum number of new Redis subscriptions that triggers the cleanup of unused ones before its regular interval.
 OPENED_MAX = 4096
 RENEW_SECONDS = 600.0  # Minimum interval between TTL renewals for the Redis metadata of a channel without publications.
 # Number of channels to resubscribe at a time after a reconnect. It is small because the missed publications of all of
@@ -45,8 +45,8 @@ REPLAY_MAX = 300
 REPLAY_BYTES_MAX = 1 << 20
 OFFSET_MAX = 1 << 62
 
-# The errors that writing to the ring buffer can raise: ChannelsError if the channel table is full, TimeoutError if its
-# lock is busy, and ValueError if the message is too long.
+# Errors from publishing to the shared-memory ring buffer that delivers messages to local clients: too many channels
+# (ChannelsError), a lock timeout (TimeoutError), or an oversized message (ValueError).
 RING_ERRORS = (ChannelsError, TimeoutError, ValueError)
 
 
@@ -263,8 +263,8 @@ class Topics:
         if isinstance(reply, Exception):
             self._mark_lost(topic, reply)
         elif topic.is_confirmed:
-            # Schedule an early TTL renewal for the channel's metadata in Redis, because new metadata expires after a
-            # minute.
+            # Reading the channel's position may have created its metadata key in Redis with a TTL of only one minute,
+            # so renew that TTL soon.
             topic.renew_at = time.monotonic() + SWEEP_SECONDS
             offset, epoch, missed = int(reply[0]), int(reply[1], 16), reply[2]
             if epoch == topic.epoch and len(missed) == offset - since:

@@ -91,8 +91,8 @@ class MemoryState:
             if lease.unconfirmed or (not clean_shutdown and lease.claimed > newest - UNCONFIRMED_MS):
                 self.mark_unconfirmed(lease, now)
         if clean_shutdown:
-            # Delete the clean-shutdown marker, so that the next startup can detect a crash. Failing on a full disk is
-            # harmless: crash detection only matters for new leases, and those cannot be written either.
+            # Delete the clean-shutdown marker, so that the next startup can detect a crash and recheck recent leases.
+            # Ignore the error if the disk is full, because no new leases can be written then either.
             with contextlib.suppress(RejectedError):
                 db.delete(db.meta, CLOSED)
         leases, add = self.leases, self.waiting.add
@@ -167,7 +167,8 @@ class MemoryState:
     def _set_unconfirmed(self, lease: Lease, unconfirmed: bool) -> None:
         if lease.unconfirmed != unconfirmed:
             lease.unconfirmed = unconfirmed
-            # Ignore a full disk: the on-disk copy of `unconfirmed` is only read after a restart.
+            # Ignore the error if the disk is full. The running broker uses the lease in memory, and reads the stored
+            # copy only after a restart.
             with contextlib.suppress(RejectedError):
                 self.db.put(self.db.leases, lease.jid.encode(), encode(lease))
 

@@ -167,8 +167,8 @@ class EmbeddedStore(AdminMixin, PushMixin):
 
     def hello(self, wid: str, hello: dict[str, Any], now: int, timeout: int | None = None) -> Worker:
         worker = self.workers.hello(wid, hello, timeout or self._memory.rules.worker_timeout, now)
-        # Cancel the early expiry of leases whose jobs may not have reached this worker. It is unnecessary for
-        # fastcore's own workers, which list their jobs on connecting, so that lost ones are requeued at once.
+        # Leases are shortened when it is uncertain whether their jobs reached the worker. Restore their full duration
+        # for a fastcore SDK worker: it reports which jobs it has when it connects, and the others are then requeued.
         if "fastcore" in hello:
             for jid in worker.jobs:
                 self._memory.confirm(self._memory.leases[jid])
@@ -369,7 +369,8 @@ class EmbeddedStore(AdminMixin, PushMixin):
                 self._remove_worker(worker, now)
         txn = self._begin(now)
         for expired in self._memory.lease_expiries.claim(SINGLE_QUEUE, now, CHUNK_SIZE):
-            # `claim` removed the lease from the expiry index. Add it back, in case the commit below fails.
+            # `claim` pops the lease from the expiry index. Put it back, so that the next tick finds it again if the
+            # commit below fails. A successful commit removes it.
             self._memory.lease_expiries.add(expired.id, SINGLE_QUEUE, 0, expired.run_at)
             lease = self._memory.leases[str(expired.id)]
             if lease.unconfirmed:

@@ -279,8 +279,8 @@ class Transaction:
             seconds = (receipt.until - self._now) / 1000
             self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._memory.db.receipts)
             self._memory.receipts.add(receipt.until, self._now)
-        # Count the job as ended in its batch. A successful job with a follow-up job (`then`) is not counted, because
-        # the follow-up replaces it in the batch.
+        # If the job belongs to a batch, update the batch's count of ended jobs. A chain of jobs (`then`) counts as one
+        # member of the batch, so it ends only when its last job succeeds or one of its jobs does not.
         if state != "success" or not options.then:
             self._count_in_batch(options, ended=1, done=int(state == "success"))
             self._save_result(job, options, result)
@@ -372,8 +372,9 @@ class Transaction:
             memory.db.write(self._batch, urgent=not self._pushed or bool(self._ended_leases))
         for lease in self._ended_leases.values():
             memory.remove_lease(lease, now)
-        # The order matters. Removing a runnable job frees capacity in its limit, which makes the index load a blocked
-        # job from disk. Remove the blocked jobs first, so that the index never loads one that was just deleted.
+        # Remove jobs that are blocked by a rate or concurrency limit before jobs that are ready to run. Removing a
+        # ready job can unblock another job and load it from disk, which would fail if this transaction had deleted that
+        # job.
         for job in sorted(self._removed, key=lambda job: job.jid in memory.waiting.ready):
             memory.waiting.discard(job, now)
         for job in self._added.values():

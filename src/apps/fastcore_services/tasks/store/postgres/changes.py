@@ -97,10 +97,10 @@ class Change(Struct):
         As with read-write locks, two changes conflict if both use a row and at least one needs it exclusively.
         Conflicting changes are not merged into one transaction.
         """
-        # This runs for every request and most of the lists are empty, so plain loops are cheaper than generators.
+        # This method runs for every request. It uses plain loops, which are faster than generators on empty lists.
         own = {"term"} if self.terms else set()
-        # New jobs count as exclusive too. The database reports a rejected insert only by job id, so two inserts with
-        # the same id must not share a statement.
+        # Reserve the id of every job that is ended, moved or inserted. Two inserts with the same id must not be merged,
+        # because the database reports a duplicate only by id, which would not show which insert failed.
         for jobs in (self.ends, self.moves, self.pushes):
             for job in jobs:
                 own.add(job.jid)

@@ -118,8 +118,9 @@ class Claims:
         return claimed
 
     def _mark_uncertain(self, delivered: set[int]) -> None:
-        # The query may have leased jobs that no worker will receive. Remember it, so that `clean_up` requeues them.
-        # Dropping entries above the cap is safe: it takes a long outage to reach, during which nothing is leased.
+        # A query's result was lost, so the database may have leased jobs that no worker will receive. Record the
+        # fetch's sequence number, which `clean_up` uses to find and requeue those jobs. UNCERTAIN_MAX bounds memory use
+        # during a long database outage, when every fetch fails.
         if len(self._uncertain) < UNCERTAIN_MAX:
             self._uncertain[self._number] = UncertainClaim(delivered)
 
@@ -240,8 +241,8 @@ class Claims:
         lanes = [lane for lane in self._claimed_from if lane.claimed >= FLOOR_UPDATE_JOBS]
         self._claimed_from.clear()
         if lanes:
-            # Advancing the start position of index scans is only an optimization. If it fails, a later fetch retries
-            # it.
+            # Record how far each queue has been consumed, so that later index scans can start from there. This only
+            # saves time, so a failure is ignored and a later fetch tries again.
             with contextlib.suppress(StoreUnavailableError):
                 ids, times = [lane.id for lane in lanes], [lane.claimed_until for lane in lanes]
                 self._db.run("SELECT fastcore.raise_floors(%s, %s)", (ids, times))

@@ -79,7 +79,8 @@ class Committer:
                 callbacks |= {f"id {jid}" for jid in callbacks}
                 if len(groups) + len(callbacks & conflict.names) < len(conflict.names):
                     raise
-                # This transaction may complete these job batches, so retry it with their callback jobs included.
+                # The transaction may end the last job of each batch in `groups`. A batch's callback job must be
+                # enqueued in the transaction that completes the batch, so add the callbacks on the next attempt.
                 finishing |= groups
         self._after_commit(extended, outcome)
         return outcome

@@ -10,7 +10,7 @@ from fastcore_services.tasks.store.postgres.job_counts import TIME_FRACTION_MAX
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import JobLookup, JobRow
 
-PRUNE_MAX = 10_000  # Maximum number of rows deleted per table and statement.
+PRUNE_MAX = 10_000  # Maximum number of expired records that one cleanup statement deletes.
 
 
 class JobIds:

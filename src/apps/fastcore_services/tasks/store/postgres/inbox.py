@@ -48,8 +48,8 @@ class Inbox:
 
         Only the leader broker may call this.
         """
-        # Check with a cheap query whether the `inbox` table has new jobs. It usually has none, and the full query takes
-        # several times as long to plan.
+        # The `inbox` table is usually empty, so check for new jobs with a cheap query first. PostgreSQL takes several
+        # times as long to plan the query below, which reads the jobs.
         if not self._db.run("SELECT 1 FROM fastcore.come_in(1)"):
             return False
         rows = self._db.run(
@@ -151,7 +151,7 @@ def _unreadable(jid: str | None, text: str, error: str, now: int) -> Job:
             kept["custom"] = {
                 name: raw for name, raw in _members(members["custom"]).items() if name in _ARGUMENT_OPTIONS
             }
-        # Try to keep the queue name too, unless it is missing or invalid.
+        # Store the dead job under its original queue name. If that is missing or invalid, use the default queue.
         with contextlib.suppress(InvalidJobError, KeyError):
             return _mark_dead(read_job(_encode({**kept, "queue": members["queue"]}), now), error, now)
         return _mark_dead(read_job(_encode(kept), now), error, now)

@@ -105,7 +105,8 @@ class Lanes:
         """
         lane = self._find(queue, priority)
         if lane is None:
-            with self._create_lock:  # The lock keeps concurrent callers from creating the same lane twice.
+            # Search again under the lock, because another caller may have just added this queue and priority.
+            with self._create_lock:
                 lane = self._find(queue, priority) or self._create(queue, priority, beyond_limit)
         return lane
 

@@ -18,7 +18,8 @@ from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 # Number of jobs updated per transaction. It is small to bound memory use, because a job can be a megabyte.
 BATCH_JOBS = 200
-# Maximum number of leases per maintenance pass, so that the leader broker has time to renew its own heartbeat.
+# Maximum number of job leases that one maintenance step processes. The limit keeps the step short, so that the leader
+# broker does not miss its own heartbeat.
 PASS_JOBS = 5000
 AUDIT_MS = RESERVE_RANGE[0] * 1000 // 3
 """Milliseconds between scans for leases that need an expiry timer, and the age at which a lease gets one.
@@ -130,7 +131,8 @@ class Leases:
         abandoned = {jid: token for jid, token, has_session in rows if not has_session}
         for batch in _batches({jid: token for jid, token, has_session in rows if has_session}):
             current = self._current(batch)
-            # TAKEN is the brief state between dequeuing a job and sending it. An old job in that state was never sent.
+            # A job is normally TAKEN only briefly, between leaving its queue and being sent to a worker. These jobs
+            # left their queues at least AUDIT_MS ago, so any that are still TAKEN were never sent and must be requeued.
             abandoned |= {row.job.jid: row.token for row in current if row.state == TAKEN}
             self.set_timers([(row, row.reserved_until) for row in current if row.is_leased], replace=False)
         self._end(abandoned, now, _lose, self._metrics.lost)

@@ -79,7 +79,8 @@ class Limits:
         missing = own.keys() - limit_states.keys()
         if not missing:
             return limit_states
-        # Periodic cleanup deletes the rows of idle limits, so recreate each missing row from the job's own options.
+        # Periodic cleanup deletes unused rate and concurrency limits from the `limits` table. Each job carries the
+        # definition of its limit, so insert the missing rows again from those definitions.
         for name in missing:
             self._db.run(
                 "INSERT INTO fastcore.limits (name, rule) VALUES (%s, %s) ON CONFLICT DO NOTHING",
@@ -124,8 +125,8 @@ class Limits:
         lanes = [(lane.id, now) for queue in queues for lane in self._lanes.of_queue(queue)]
         for limit_state in self.load(name for name in names if name.startswith("key:")).values():
             available_at = limit_state.next_available_at(now) if limit_state.has_parked else None
-            # Requeue the jobs that this limit blocks, with `available_at` as their due time. Skip this if no job is
-            # blocked, or if capacity only returns when a running job ends.
+            # Jobs are waiting for this rate or concurrency limit, which next allows a job to start at `available_at`.
+            # Return as many as it will allow to their queues, scheduled for that time.
             if available_at is not None:
                 available = min(max(1, limit_state.available(available_at)), UNPARK_MAX)
                 rows = self._db.run("SELECT fastcore.let_in(%s, %s, %s)", (limit_state.name, available, available_at))

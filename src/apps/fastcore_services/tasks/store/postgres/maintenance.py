@@ -111,5 +111,6 @@ class Maintenance:
         txn = self._committer.begin(now)
         for row in map(decode_row, rows):
             txn.drop(row, "dead")
-        self._committer.try_commit(txn)  # If one of the jobs was just requeued, the next purge tries again.
+        # The commit fails if one of these dead jobs was requeued meanwhile. The next purge then deletes the others.
+        self._committer.try_commit(txn)
         return len(rows) == CHUNK_SIZE

@@ -58,8 +58,8 @@ class Membership:
         """Measure how far the database's clock is ahead of this host's, and adjust the stored offset (`ahead`)."""
         boot_time, before = _boot_time(), now_ms()
         [(db_time,)] = self._db.run("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")
-        # The database read its clock at some point during the query, so its offset from the local clock lies in this
-        # range. Using a range keeps a slow query from being mistaken for a clock change.
+        # The offset between the database's clock and the local clock lies in this range, because the database read its
+        # clock at some point during the query. A single estimate would make a slow query look like a clock change.
         minimum, maximum = db_time - now_ms(), db_time - before
         if not minimum - CLOCK_TOLERANCE_MS <= self._skew <= maximum + CLOCK_TOLERANCE_MS:
             # Extend the worker sessions, because their expiry times may be based on the outdated clock offset.

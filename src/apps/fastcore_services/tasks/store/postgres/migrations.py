@@ -9,7 +9,7 @@ from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
 SERVER_MIN = 140_000  # The oldest supported server version, PostgreSQL 14.
-LOCK = 0x66632D74  # An arbitrary advisory lock key.
+LOCK = 0x66632D74  # Key of the PostgreSQL advisory lock that serializes migrations. The value is arbitrary.
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -31,8 +31,8 @@ def migrate(db: ConnectionPool) -> int:
         with db.connect() as connection:
             _check_server(connection)
             with connection.transaction():
-                # A transaction-level lock works through a connection pooler. Other brokers wait for it, and then find
-                # the schema up to date.
+                # Let only one broker migrate the schema at a time. The lock is scoped to the transaction, because
+                # session locks do not work through a connection pooler such as PgBouncer.
                 connection.execute("SELECT pg_advisory_xact_lock(%s, hashtext(%s))", (LOCK, db.schema))
                 version = _version(connection, db)
                 if version > len(known):

@@ -77,7 +77,7 @@ class Schedules:
                 txn.admit_or_dead_letter(build_job(schedule.job_at(tick), now))
             txn.change.terms.append(self._membership.condition())
             txn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": ticks[-1]})
-            # The commit fails if this broker has lost its leadership or the schedule has changed. The reload below
-            # then leaves the runs for a later attempt.
+            # The commit fails if this broker is no longer the leader or the schedule has changed. Ignore that: runs
+            # that are still due are enqueued the next time that the leader calls this method.
             self._committer.try_commit(txn)
         self.refresh()

@@ -298,8 +298,8 @@ class Transaction:
         self.ended += abandoned
         if (receipt := duplicates.make_receipt(options, state == "success", self.now)) is not None:
             self.change.receipts.append({"jid": job.jid, **msgspec.structs.asdict(receipt)})
-        # Count the job as ended in its batch. A successful job with a follow-up job (`then`) is not counted, because
-        # the follow-up replaces it in the batch.
+        # If the job belongs to a batch, update the batch's count of ended jobs. A chain of jobs (`then`) counts as one
+        # member of the batch, so it ends only when its last job succeeds or one of its jobs does not.
         if state != "success" or not options.then:
             self._count_in_batch(_batch_position(row), options, result, ended=1, done=int(state == "success"))
         if seconds := options.track_seconds:
@@ -329,8 +329,8 @@ class Transaction:
             self.change.counts.append({"bid": bid, "ended": ended, "done": done})
             if ended > done:
                 self.ended.append(bid)
-            # Save the job's result for the batch's callback. Position 0 marks a job that was never stored, and so has
-            # no result.
+            # Save the job's result, which is passed to the callback job that runs when the batch completes. `position`
+            # is 0 if the job was never stored, in which case there is no result.
             if position:
                 self.change.results.append({"bid": bid, "member": position, "result": (result or b"null").decode()})
 

@@ -99,8 +99,8 @@ class Wakeups:
         if len(text.encode()) <= BYTES_MAX:
             self._db.run("SELECT fastcore.tell(%s, %s)", (self._channel, text))
         elif len(notification.ended) > 1:
-            # Split the oversized payload instead of truncating it, because polling cannot discover which jobs have
-            # ended.
+            # The list of ended jobs is too long for one NOTIFY, so send it in two halves. It must not be truncated,
+            # because the other brokers' polling does not detect ended jobs.
             half = len(notification.ended) // 2
             self._send(Notification(notification.broker, notification.lanes, notification.ended[:half]))
             self._send(Notification(notification.broker, ended=notification.ended[half:]))
@@ -128,7 +128,7 @@ class Wakeups:
                     return
                 connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(self._channel)))
                 self.listens = True
-                # Check again: if `close` ran before `listens` was set, it did not wake this listener.
+                # `close` wakes this thread only if `listens` is set, so check whether it was called before that.
                 if self._closing.is_set():
                     return
                 # Notifications may have been missed while disconnected. Deliver one that is marked as incomplete, which
