@@ -47,7 +47,7 @@ cdef class Server:
     cdef readonly Reactor reactor
     cdef readonly object socket
     cdef object factory, drained_callback
-    cdef Context tls          # None for plaintext.
+    cdef Context tls          # The TLS context for accepted connections, or None if the server does not use TLS.
     cdef set connections
     cdef bytes rejection      # The bytes sent to a client that is rejected because of a connection limit, or None.
     cdef uint32_t high, low

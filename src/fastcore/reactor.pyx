@@ -483,8 +483,8 @@ cdef class Server:
         if rc < 0:
             raise OSError(-rc, f"cannot watch the listening socket: {os.strerror(-rc)}")
         self.accepting = True
-        # Keep the server alive while the C event loop points to it. stop_accepting schedules the release of this
-        # reference.
+        # Take a reference so that the server is not freed while the C event loop points to it. The reference is
+        # released shortly after `stop_accepting` is called.
         Py_INCREF(self)
 
     def __len__(self):

@@ -40,10 +40,10 @@ cdef class Region:
     cdef fc_region r
     cdef Py_ssize_t pins
 
-    # Return the address of the section `name`, creating the section if necessary. Call unpin() when the address is no
-    # longer needed. Until then, close() refuses to unmap the region.
+    # Return the address of the section (a named block of this shared memory region) called `name`, creating it if
+    # necessary. Call unpin() when the address is no longer needed. Until then, close() refuses to unmap the region.
     cdef char *address(self, str name, uint64_t size, uint64_t align) except NULL
-    # Return the section's size, or 0 if it does not exist.
+    # Return the size in bytes of the shared memory section called `name`, or 0 if there is no such section.
     cdef uint64_t find(self, str name) except? 0
     cdef void pin(self) noexcept
     cdef void unpin(self) noexcept

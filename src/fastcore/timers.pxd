@@ -51,7 +51,9 @@ cdef class TimerWheel:
     cdef _WheelLink link
     cdef readonly object tick
     cdef readonly Py_ssize_t max_timers
-    cdef bint int_tick  # Whether `tick` is an int, so that int times can be divided exactly.
+    # Whether the wheel's resolution (`tick`) is an int. If so, int times are converted to ticks with exact integer
+    # division.
+    cdef bint int_tick
     cdef double seconds  # The wheel's resolution (`tick`), converted to a C double.
 
     cdef int64_t ticks(self, object when, bint up, str what) except? -1

@@ -111,7 +111,8 @@ cdef class Core:
     cdef str display_path
     # The cached exception that `Log.error` returns after the log has failed permanently, or None.
     cdef object failure
-    cdef object owner            # The store that owns and closes this log, or None.
+    # The LSM store that this write-ahead log belongs to and is closed by, or None for a standalone log.
+    cdef object owner
 
     cdef fc_wal *use(self) except NULL
     cdef object exception(self, int error)
@@ -158,8 +159,10 @@ cdef class Log:
 cdef class Records:
     cdef Log log
     cdef fc_wal_reader *reader
-    cdef object batch            # Prefetched records, in reverse order.
-    cdef object error            # Exception to raise once `batch` is exhausted.
+    # Log records that were read ahead. They are stored in reverse order, so that pop() returns the next one.
+    cdef object batch
+    # An exception from reading ahead. It is raised after the records in `batch` have been returned.
+    cdef object error
     cdef bint busy, finished
 
     cdef int open(self, fc_wal_pos pos)

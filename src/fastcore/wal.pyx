@@ -136,7 +136,8 @@ cdef void count_fork() noexcept nogil:
 pthread_atfork(NULL, NULL, count_fork)
 
 
-# These classes use no_gc_clear because __dealloc__ needs the disk or log even when a reference cycle is collected.
+# Core, HubNotifier and Log use no_gc_clear so that the garbage collector does not reset their attributes to None when
+# it breaks a reference cycle. Their cleanup code still needs those attributes.
 
 @cython.final
 @cython.no_gc_clear
@@ -298,8 +299,8 @@ cdef class HubNotifier:
         """Wake the greenlets whose log records are now on disk. gevent calls this when the eventfd is readable."""
         cdef uint64_t count
         cdef Waiter waiter
-        # Waiters up to position `reached` are woken. It starts at the maximum value and stays there in a forked child,
-        # so that all waiters in the child wake up and raise ForkedError.
+        # Greenlets that wait for a log position up to `reached` are woken. In a forked child, `reached` keeps this
+        # initial value, the highest possible position, so that all of them wake up and raise ForkedError.
         cdef fc_wal_pos reached = FC_WAL_NOTHING
         hub = self.hub()
         if self.core.generation == generation:
@@ -650,7 +651,8 @@ cdef class Log:
         if core.generation != generation:
             return
         if self.owns_disk:
-            # This only marks the Disk for closing. It stays usable until `stop` below has shut the log down.
+            # It is safe to close the Disk object before the log: the close is deferred, so `stop` below can still use
+            # it.
             core.disk.close()
         error = run_blocking(core.threaded, lambda: stop(core))
         # Drop the gevent notifiers, so that each one closes its eventfd once its last waiting greenlet returns.

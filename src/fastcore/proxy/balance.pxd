@@ -35,6 +35,6 @@ cdef extern from "fc/proxy/balance.h" nogil:
 
 
 cdef class Balancer:
-    cdef fc_balancer *balancer  # Owned by this object.
+    cdef fc_balancer *balancer  # The C load balancer, which is freed together with this object.
     cdef uint32_t length
     cdef int check(self, object target) except -1

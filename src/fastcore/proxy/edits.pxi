@@ -76,7 +76,7 @@ cdef class _Policies:
     """Owns the memory of one route table, and builds the C structs for its transforms and policies."""
 
     cdef list references
-    cdef list blocks  # Addresses of the allocations, as integers.
+    cdef list blocks  # Addresses, as integers, of the C memory blocks that __dealloc__ must free.
     cdef dict providers  # Maps each Credential to the address of its fc_auth_provider, which routes share.
 
     def __cinit__(self):

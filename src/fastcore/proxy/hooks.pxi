@@ -46,7 +46,8 @@ cdef class HookCall:
     """
 
     cdef fc_hook_call *call
-    cdef Hooks hooks  # Keeps the queue alive.
+    # The queue that this hook call came from. This reference keeps it from being freed before the call completes.
+    cdef Hooks hooks
 
     def __dealloc__(self):
         if self.call is not NULL:

@@ -1,4 +1,4 @@
-# C-level interface of the proxy's limits. `Limits.for_route` returns the struct that a C route points to.
+# C-level interface of the proxy's rate and concurrency limits, for other Cython modules.
 cimport cython
 from cpython.ref cimport PyObject
 from libc.stddef cimport size_t
@@ -174,5 +174,6 @@ cdef class Limits:
     cdef fc_slice slice(self, str text)
     cdef int _fill(self, fc_limit *limit, object spec) except -1
     cdef int _count(self, fc_limit *limit, str name, Metrics metrics, str prefix) except -1
-    # Returns NULL if `names` is empty, and raises KeyError for an unknown name. This object owns the result.
+    # Return the C struct through which a route applies the limits called `names`, or NULL if `names` is empty. This
+    # object owns the struct. Raises KeyError for an unknown name.
     cdef const fc_route_limits *for_route(self, tuple names) except? NULL

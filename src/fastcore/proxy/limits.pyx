@@ -55,8 +55,8 @@ CAPACITY = 65536
 CAPACITY_MAX = 524288  # A table of this many keys takes 16 MB of the 64 MB shared memory region.
 CONCURRENT_MAX = FC_INFLIGHT_WAYS
 LIMITS_MAX = FC_LIMITS_MAX
-# Maximum rate of a distributed limit, in units per second. The time per unit is kept in whole nanoseconds, so higher
-# rates would be inaccurate.
+# Maximum rate of a distributed rate limit, in tokens per second. The interval between tokens is stored in whole
+# nanoseconds, so higher rates would be inaccurate.
 SHARED_RATE_MAX = 1_000_000
 PARTS_MAX = FC_LIMIT_PARTS_MAX
 
@@ -275,7 +275,8 @@ cdef class Batch:
 
     cdef fc_quota_wait *waits
     cdef readonly list requests
-    cdef QuotaQueue queue  # Keeps the queue alive.
+    # The queue that these requests came from. This reference keeps it from being freed before they resume.
+    cdef QuotaQueue queue
 
     def __dealloc__(self):
         self.done()
@@ -535,7 +536,7 @@ cdef class Limits:
                 f"{spec.name}: the rate limit is out of range; its period, and the time needed to refill its full "
                 "burst, must each be at most 146 years"
             )
-        # Disable the handling of backward clock steps, because the monotonic clock has none.
+        # Turn off the rate limiter's check for a clock that jumped backwards, because it uses the monotonic clock here.
         limit.quota.back_ns = <uint64_t>-1
         limit.cost = spec.cost
         limit.table = &self.held.rates[1 if limit.reject_when_full else 0]

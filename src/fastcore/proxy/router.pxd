@@ -144,7 +144,8 @@ cdef extern from "fc/proxy/router.h" nogil:
 
 
 cdef class Router:
-    # This object owns one reference. Code that keeps the pointer must take its own with fc_router_ref.
+    # The reference-counted C route table. Code that keeps this pointer must call fc_router_ref, because the Router
+    # releases its own reference when it is freed.
     cdef fc_router *table
     cdef fc_router_scratch *scratch
 

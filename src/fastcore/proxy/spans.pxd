@@ -1,4 +1,4 @@
-# C-level interface of the span queue, which the proxy writes to.
+# C-level interface of the shared memory queue in which the proxy records tracing spans.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.shm cimport Region

@@ -17,7 +17,8 @@ from fastcore.shm import RegionError
 __all__ = ["Span", "SpanQueue"]
 
 SECTION = "gateway.spans"
-# Capacity of the span queue. It takes 5 MB and holds one second of spans at 8,000 sampled requests per second.
+# Capacity of the queue of tracing spans. It takes 5 MB and holds one second of spans at 8,000 traced requests per
+# second.
 SLOTS = 8192
 
 

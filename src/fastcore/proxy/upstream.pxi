@@ -58,7 +58,7 @@ cdef class Upstream:
     cdef readonly str balance
     cdef uint32_t duration_cell  # Index of the latency histogram in the metrics table; 0 until it is registered.
     cdef Reactor reactor
-    cdef Region region  # Keeps the shared memory with the endpoints' health state mapped.
+    cdef Region region  # The shared memory that holds the endpoints' health state. This reference keeps it mapped.
     cdef readonly Context tls
 
     def __dealloc__(self):

@@ -1,7 +1,8 @@
-# Builds Python objects from parser tokens.
+# Builds Python objects from the tokens of the RESP parser.
 #
-# Values are raw pointers to owned references, which avoids redundant reference counting. These functions never raise:
-# the first exception is stored in reader.error until the reply is complete, so that the parser stays in sync.
+# The functions pass objects as raw PyObject pointers that own a reference, which avoids redundant reference counting.
+# They never raise. Instead, the first exception is stored in reader.error and the rest of the reply is still consumed,
+# so that the next reply is parsed from the correct position.
 
 
 cdef inline int take_token(Reader reader, fc_resp_token *t) noexcept:

@@ -155,7 +155,8 @@ cdef class Encoding:
         return self.check_count(n, written)
 
     cdef int check_count(self, Py_ssize_t announced, Py_ssize_t written) except -1:
-        # The element count is already in the output. If it is wrong, the client would misparse all later replies.
+        # The collection's length was written before its elements. If a different number of elements followed, the
+        # client would misparse this reply and all later ones.
         if announced != written:
             raise RuntimeError("a list, set or dict changed its size while it was encoded")
         return 0

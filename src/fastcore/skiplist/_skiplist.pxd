@@ -68,9 +68,9 @@ cdef class KeyCodec:
     cdef bint declared  # Whether the key type was passed to the constructor, rather than inferred from the first key.
     cdef bint shape_declared
     cdef list shape  # The element types of tuple keys.
-    cdef char[8] word  # Storage for an encoded number.
-    cdef fc_grow buffer  # Storage for an encoded tuple.
-    cdef bytes held  # Storage for an encoded str that contains surrogates.
+    cdef char[8] word  # Holds the bytes that `encode` produces for an int or float key.
+    cdef fc_grow buffer  # Holds the bytes that `encode` produces for a tuple key.
+    cdef bytes held  # Holds the bytes that `encode` produces for a str key that contains Unicode surrogates.
 
     # Point `out` at the encoded bytes of `key`. They are valid until the next call, as long as `key` is alive. If
     # `infer_type` is true and the list has no key type yet, the type of `key` becomes its key type.
@@ -94,7 +94,7 @@ cdef class SkipList:
 
     # Return a borrowed reference to the value, or NULL if it is missing. Raises TypeError for a wrong key type.
     cdef PyObject *find(self, object key) except? NULL
-    # Return 1 if the key was inserted, or 0 if its value was replaced.
+    # Set `key` to `value`. Return 1 if the key is new, or 0 if its old value was replaced.
     cdef int store(self, object key, object value) except -1
     # Remove `key` and return its value, or the `missing` sentinel.
     cdef object take(self, object key)

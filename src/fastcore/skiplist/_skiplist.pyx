@@ -390,7 +390,7 @@ cdef class _Iterator:
     # The key from which iteration resumes: the last key returned or, before the first item, the start of the range. If
     # the range has no start, it is initially the `missing` sentinel.
     cdef object last
-    cdef bytes stop    # The encoded end of the range, or None.
+    cdef bytes stop    # The key at which iteration ends, encoded as bytes, or None if there is no such bound.
     cdef bint started, inclusive, begin_inclusive, reverse
     cdef int yield_kind
 

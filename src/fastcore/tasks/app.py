@@ -50,8 +50,8 @@ class App:
         timeout: Seconds that a request is retried before it raises UnavailableError.
         tls: Context that verifies the broker's certificate. By default, the system's CAs are trusted.
         codecs: Additional codecs by name, for the task option `codec`.
-        schema: The broker's `store_schema`, used by `Task.enqueue_with`. Defaults to FASTCORE_TASKS_STORE_SCHEMA. If
-            neither is set, the App requests it from the broker once.
+        schema: The PostgreSQL schema that holds the broker's tables, for `Task.enqueue_with`. Defaults to
+            FASTCORE_TASKS_STORE_SCHEMA. If neither is set, the App requests it from the broker once.
     """
 
     def __init__(
@@ -91,7 +91,9 @@ class App:
         """
         module, _, name = target.partition(":")
         if (cwd := str(Path.cwd())) not in sys.path:
-            sys.path.insert(0, cwd)  # Unlike `python -m`, a console script does not add this directory.
+            # Let the module be imported from the working directory. `python -m` adds that directory to sys.path, but an
+            # installed command such as `fastcore` does not.
+            sys.path.insert(0, cwd)
         found = getattr(importlib.import_module(module), name or "app", None)
         if not isinstance(found, App):
             raise ValueError(
@@ -262,8 +264,8 @@ class App:
         Returns one bool per job: True if it was created, or False if a job with its id was already enqueued.
         """
         with self._middleware_context(jobs):
-            # Send only the first job with each job id, because the broker's reply is keyed by id and could not tell
-            # them apart.
+            # If several jobs have the same job id, send only the first. The broker reports errors by job id, so its
+            # reply would not show which of those jobs an error belongs to.
             repeated = _find_repeated(jobs)
             replies = self.broker.push_many([job for job in jobs if id(job) not in repeated] if repeated else jobs)
         if not replies and not repeated:
@@ -424,7 +426,7 @@ class App:
 
         Args:
             run: If false, record the jobs without running them.
-            raises: If true, `enqueue` raises the task's exception. If false, the job becomes dead without retries.
+            raises: If true, `enqueue` raises the task's exception. If false, the job is marked as permanently failed.
         """
         eager = EagerBroker(self, run, raises)
         with self.using(eager):
@@ -452,7 +454,7 @@ def _has_random_id(job: Job) -> bool:
 
 
 def _find_repeated(jobs: Sequence[Job]) -> set[int]:
-    """Return `id(job)` for each job that repeats the job ID of an earlier item in `jobs`."""
+    """Find the jobs whose job id already occurs earlier in `jobs`, and return their Python object identities."""
     first: dict[str, Job] = {}
     return {id(job) for job in jobs if "enqueue_token" in job.custom and first.setdefault(job.jid, job) is not job}
 

@@ -16,7 +16,7 @@ from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.commands import WAIT_SECONDS, Commands, JobStatus, from_json
 from fastcore.tasks.errors import RejectedError, UnavailableError
 
-# Maximum seconds that each blocking command may wait in the broker.
+# For each long-polling command, the maximum seconds for which the broker may delay its reply.
 BLOCKING_SECONDS = {"FETCHB": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS}
 # Fetch commands are not retried after a lost reply. The broker may already have reserved jobs for this worker, and a
 # silent retry would hide from the caller that those jobs were never received.
@@ -82,7 +82,7 @@ class Client(Commands):
             except ConnectionLostError as lost:
                 reason = str(lost)
             except UnavailableError:
-                # The broker's TLS certificate is invalid. Try each other broker once, and then give up.
+                # This broker's TLS certificate is invalid. Try the remaining brokers once each, and then give up.
                 self._fail_over(connection)
                 if (failures := failures + 1) >= len(self.addresses):
                     raise

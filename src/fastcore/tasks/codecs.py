@@ -19,7 +19,10 @@ from fastcore.tasks._internal.values import ValuePathError, to_json
 
 EXTENSION_TYPE = 1
 CODEC_TAG = "codec"
-"""The type name that marks a task result as encoded by a codec: {"$fastcore": "codec", "value": [name, Base64]}."""
+"""The type name that marks a task result as serialized by a codec instead of as JSON.
+
+Such a result is stored as {"$fastcore": "codec", "value": [codec name, Base64 text]}.
+"""
 JSON_INTEGERS = range(-(10**300), 10**300)  # The broker refuses numbers beyond the range of a double.
 MSGPACK_INTEGERS = range(-(2**63), 2**64)
 
@@ -50,10 +53,10 @@ def _explain(error: Exception) -> str:
 
 
 class Encoder:
-    """Serializes one job's arguments or one result.
+    """Prepares one job's arguments, or one result, for sending to the broker.
 
-    An object that the format cannot represent, such as a set, is replaced by a type tag, which holds its type name and
-    state.
+    `encode` replaces Python objects such as sets with simple values that record their type and contents. If the task
+    uses a codec instead of JSON, `pack` then turns those values into a string.
     """
 
     def __init__(self, types: TypeRegistry, codec: Codec | None = None):
@@ -62,10 +65,10 @@ class Encoder:
         self._has_secrets = False
 
     def encode(self, value: Any) -> Any:
-        """Return `value` in a form that JSON or the codec can represent.
+        """Replace each object in `value` that JSON or the codec cannot represent, and return the result.
 
-        An object that the format lacks, such as a set, is replaced by its type name and state. Raises ValuePathError if
-        a part of `value` cannot be serialized.
+        For example, in JSON the set {1} becomes the dict {"$fastcore": "set", "value": [1]}. The result is still a
+        Python value, not bytes or text. Raises ValuePathError if a part of `value` is not supported.
         """
         try:
             return value if is_plain(value) else self._encode(value, 0)
@@ -73,7 +76,11 @@ class Encoder:
             raise ValuePathError("the value is nested too deeply to serialize") from None
 
     def pack(self, encoded: Any) -> str:
-        """Serialize the output of `encode` with the codec, and return it as Base64 text."""
+        """Convert a value to bytes with the codec, and return them as Base64 text that can be embedded in JSON.
+
+        `encoded` must come from `encode`, which replaces the objects that the codec cannot handle, such as sets. If it
+        contains secrets, the text gets a prefix that makes the web UI and the HTTP API mask it.
+        """
         assert self._codec is not None
         text = b64encode(self._codec.encode(encoded)).decode()
         return SECRET_PREFIX + text if self._has_secrets else text
@@ -131,8 +138,8 @@ class Encoder:
             except ValuePathError as error:
                 raise error.inside(key) from None
         if not is_object and all(type(key) is str and key != TAG for key, _ in pairs):
-            # All keys are plain strings after encoding, which converts str subclasses. The dict can therefore be sent
-            # as a JSON object, unless the conversion made two keys equal.
+            # Keys that were instances of str subclasses have now become plain strings. Send the dict as a JSON object
+            # after all, unless two of its keys have become equal.
             is_object = len(dict(pairs)) == len(pairs)
         return dict(pairs) if is_object else self._tag("dict", pairs)
 
@@ -146,7 +153,8 @@ class Encoder:
             try:
                 text = to_json(Encoder(self._types)._encode(state, depth + 1))
             except ValuePathError as error:
-                # Drop the location from the error, because it would reveal dictionary keys inside the secret value.
+                # Raise the error without the path to the invalid item, which would reveal dictionary keys inside the
+                # secret value.
                 raise ValuePathError(error.reason) from None
             return self._tag(converter.name, SECRET_PREFIX + b64encode(text).decode())
         state = self._encode(state, depth + 1)
@@ -163,7 +171,7 @@ class Encoder:
 
 
 class Decoder:
-    """Rebuilds Python objects from the type-tagged values that `Encoder` produces.
+    """Restores the original Python objects in job arguments or a result that `Encoder` prepared for sending.
 
     The callable `find_codec` must return the codec with a given name, or raise ValueError.
     """
@@ -187,9 +195,10 @@ class Decoder:
             raise ValuePathError("the value is nested too deeply to deserialize") from None
 
     def unpack(self, codec: str, text: str) -> Any:
-        """Deserialize Base64 `text` with the named codec, reversing `Encoder.pack`.
+        """Convert Base64 `text` to bytes, and parse them with the codec called `codec`. This reverses `Encoder.pack`.
 
-        Pass the result to `decode` to rebuild the original Python objects.
+        In the result, objects such as sets are still represented by their type name and contents. `decode` restores
+        them.
         """
         return self._find_codec(codec).decode(_read_base64(text))
 

@@ -19,7 +19,8 @@ from fastcore.tasks.received_job import ReceivedJob
 from_json = msgspec.json.decode
 
 FRAME_JOBS = 1000  # Maximum number of jobs in one bulk enqueue request (the PUSHB command).
-FRAME_BYTES = 900_000  # Keeps a request below the broker's line length limit.
+# A bulk enqueue request larger than this is split, to stay below the broker's request size limit.
+FRAME_BYTES = 900_000
 
 # Maximum time for which the broker holds a request that waits for a job to end (the TRACK WAIT command).
 WAIT_SECONDS = 2.0
@@ -97,8 +98,8 @@ class Commands:
     def cancel(self, *jids: str) -> dict[str, str]:
         """Cancel jobs, and return the outcome by job id.
 
-        The outcome is "cancelled" if the job was waiting, "unknown" if it is missing or dead, or "told" if it is
-        running and its worker will be notified.
+        The outcome is "cancelled" if the job was waiting, "unknown" if it does not exist or has failed permanently, or
+        "told" if it is running and its worker will be notified.
         """
         return _ERRORS.decode(self.call("CANCEL", to_json(jids)) or b"{}")
 
@@ -147,7 +148,7 @@ class Commands:
         self.call("TRACK", b"SET " + to_json({"jid": jid, "percent": percent, "desc": desc}))
 
     def new_batch(self, description: str, callbacks: Mapping[str, Job]) -> str:
-        """Create a batch of jobs and return its id.
+        """Create a batch, a group of jobs whose completion the broker tracks, and return its id.
 
         `callbacks` may have a "success" job, which runs once all jobs have succeeded, and a "complete" job, which runs
         once all have ended with any outcome.
@@ -173,7 +174,7 @@ class Commands:
         self.call("CRON", b"REMOVE " + name.encode())
 
     def schedules(self) -> list[dict[str, Any]]:
-        """Return all schedules."""
+        """Return all schedules on which the broker enqueues periodic jobs."""
         return from_json(self.call("CRON", b"LIST") or b"[]", type=list[dict[str, Any]])
 
 

@@ -11,7 +11,7 @@ from fastcore.tasks.received_job import ReceivedJob
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
 
-RESERVE_SECONDS = 1800  # Default job timeout.
+RESERVE_SECONDS = 1800  # Seconds that a job may run if it does not set the `timeout` option.
 PROGRESS_SECONDS = 0.5  # Minimum interval between progress updates, so that tasks can report in a tight loop.
 PROGRESS_BACKOFF_SECONDS = 30.0  # How long progress updates are suspended after one has failed.
 
@@ -19,8 +19,8 @@ PROGRESS_BACKOFF_SECONDS = 30.0  # How long progress updates are suspended after
 class Retry(Exception):
     """Raise in a task to fail the job and retry it after `in_` seconds, overriding its backoff policy.
 
-    This uses up one retry; with none left, the job becomes dead. `raise Retry(in_=30) from error` records `error` as
-    the failure.
+    This uses up one retry; with none left, the job fails permanently. `raise Retry(in_=30) from error` records `error`
+    as the failure.
     """
 
     def __init__(self, reason: str = "", *, in_: float = 0.0):
@@ -29,7 +29,7 @@ class Retry(Exception):
 
 
 class Discard(Exception):
-    """Raise in a task to fail the job permanently. It becomes dead without further retries."""
+    """Raise in a task to fail the job permanently, without further retries."""
 
 
 class Snooze(Exception):
@@ -108,14 +108,15 @@ class Context:
             self._next_progress = app.timer() + PROGRESS_BACKOFF_SECONDS
 
     def __enter__(self) -> "Context":
-        """Make this the current context."""
+        """Make `current()` return this context until the `with` block ends."""
         active_contexts[self.job.jid] = self
         self._reset_token = _running.set(self)
         return self
 
     def __exit__(self, *_: object) -> None:
         _running.reset(self._reset_token)
-        # Remove only this attempt's entry: after a lease expires, a newer attempt may be running here too.
+        # If this attempt outlived its lease, the broker may have given the same job to this process again. Do not
+        # remove the context of that newer attempt.
         if active_contexts.get(self.job.jid) is self:
             del active_contexts[self.job.jid]
 

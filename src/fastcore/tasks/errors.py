@@ -67,7 +67,7 @@ class BulkEnqueueError(RejectedError):
 
 
 class JobFailedError(TasksError):
-    """A job has no result because it is dead, cancelled or unknown.
+    """A job has no result because it failed permanently, was cancelled, or is unknown to the broker.
 
     Attributes:
         state: "dead", "cancelled" or "unknown".

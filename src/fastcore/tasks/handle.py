@@ -64,10 +64,10 @@ class Handle(Generic[R]):
             timeout: Maximum seconds to wait. None waits indefinitely.
 
         Raises:
-            JobFailedError: The job is dead, cancelled or unknown.
+            JobFailedError: The job failed permanently, was cancelled, or is unknown to the broker.
             TimeoutError: The job did not end within `timeout`.
             UnavailableError: No broker responded within the App's timeout.
-            ValueError: The task does not have the `track` option.
+            ValueError: The task does not store its results, because its `track` option is off.
         """
         return self._get(self._deadline(timeout))
 

@@ -39,8 +39,8 @@ def new_jid() -> str:
 def new_enqueue_token(timeout: float) -> dict[str, Any]:
     """Return job metadata fields that hold a random idempotency token and its lifetime in seconds.
 
-    The token lets the broker recognize a resent enqueue request. It outlives `timeout`, the seconds for which the
-    client retries (counted up to one day), by one minute.
+    The token lets the broker recognize a resent enqueue request. `timeout` is the number of seconds for which the
+    client may resend it. The lifetime is `timeout`, capped at one day, plus one minute.
     """
     return {"enqueue_token": new_jid(), "enqueue_token_ttl": 60 + math.ceil(min(timeout, 86_400))}
 

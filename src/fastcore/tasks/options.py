@@ -66,15 +66,17 @@ class Options(Struct, frozen=True, kw_only=True):
     timeout: float | None = None
     """Maximum run time in seconds, up to one day. The default is 1800."""
     expires: float | datetime | None = None
-    """When the job expires if it has not started: a datetime, or seconds after it is due."""
+    """The deadline for starting the job: a datetime, or a number of seconds after its scheduled start time."""
     unique_for: float | None = None
     """Seconds during which enqueuing an equivalent job raises NotUniqueError.
 
     Two jobs of a task are equivalent if they have the same `unique_key` or, without that option, the same arguments.
     """
     unique_until: Literal["success", "start", "end"] = "success"
-    """When the uniqueness lock is released: when the job succeeds or is removed ("success"), when it starts ("start"),
-    or only after `unique_for` ("end").
+    """When an equivalent job may be enqueued again, if `unique_for` is set.
+
+    "success" allows it once this job has succeeded or was removed, "start" once this job has started, and "end" only
+    after the full `unique_for` period.
     """
     unique_key: Key | None = None
     rate: float | str | None = None
@@ -127,9 +129,10 @@ class Options(Struct, frozen=True, kw_only=True):
 
     @property
     def wire_track(self) -> int:
-        """The `track` option in the broker's encoding: 0 (off), 1 (default retention) or a retention in seconds.
+        """How long the broker keeps the job's result (the `track` option), as the number that is sent to the broker.
 
-        Because 1 has a special meaning, a retention of one second or less is sent as 2.
+        0 means not at all, 1 means the default duration, and higher values are seconds. Because 1 is reserved, a
+        duration of one second or less is sent as 2.
         """
         return int(self.track) if self.track is True or not self.track else max(2, math.ceil(self.track))
 

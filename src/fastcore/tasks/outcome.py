@@ -1,4 +1,4 @@
-"""Job outcomes, in the format of the REPORT command."""
+"""The outcomes that a worker reports to the broker for its jobs: succeeded, failed or returned to the queue."""
 
 from msgspec import Raw, Struct
 
@@ -8,9 +8,9 @@ class Done(Struct, omit_defaults=True):
 
     jid: str
     token: int | None = None
-    """The lease's fencing token."""
+    """The fencing token that the worker received with the job. It tells the broker which attempt is being reported."""
     result: Raw | None = None
-    """The result as JSON, or None if the job is neither tracked nor part of a workflow."""
+    """The task's return value as JSON. None if the job does not store its result and is not part of a workflow."""
     ran: float | None = None
     """Run time in seconds."""
 

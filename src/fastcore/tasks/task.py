@@ -47,7 +47,8 @@ class Task(Generic[P, R]):
             self.app.codec(job_options.codec)
         self._custom = job_options.static_custom(self.name)
         self._varies = job_options.varies or job_options.codec is not None
-        # Send retry=0 as -1. In the Faktory protocol, 0 deletes a failed job instead of moving it to the dead set.
+        # In the Faktory protocol, both 0 and -1 disable retries, but 0 deletes a failed job, whereas -1 keeps it for
+        # inspection. Send -1 so that the job is kept.
         self._retry = -1 if job_options.retry == 0 else job_options.retry
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Any:

@@ -109,7 +109,8 @@ class EagerBroker(Commands):
         try:
             outcome = self._execute(job)
         except BaseException:
-            # Forget the job, so that the caller, which receives the task's exception, can enqueue the same id again.
+            # The task's exception propagates out of `enqueue`. Delete the job's status, so that a second `enqueue` with
+            # the same job id is not treated as a duplicate.
             del self._tracks[job.jid]
             raise
         bid = job.custom.get("bid", "")

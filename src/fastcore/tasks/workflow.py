@@ -32,7 +32,7 @@ class Draft(Generic[R]):
 
     @property
     def steps(self) -> "list[Draft[Any]]":
-        """This call and the calls chained after it."""
+        """The task calls of this chain, in the order in which they run. A single call is a chain with one step."""
         return [self, *self.then]
 
     def enqueue(self, *, in_: float | None = None, at: datetime | None = None) -> Handle[R]:

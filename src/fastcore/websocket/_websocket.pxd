@@ -135,12 +135,14 @@ cdef class FrameParser:
     # The first bytes of a UTF-8 character that was split between two received parts of a text message.
     cdef bytes carry
 
-    # Parse p[0..n) without modifying it and return the events.
+    # Parse the received bytes p[0..n) without modifying them. Return a list of event objects for the messages and
+    # control frames that were parsed.
     cdef list feed_bytes(self, const char *p, size_t n)
     # Parse p[0..n), unmasking payloads in place, and call on_message or on_control for each event. Returns 0.
     cdef int feed_in_place(self, char *p, size_t n) except -1
-    # Hooks for subclasses. p[0..n) is valid only during the call. A message's opcode is FC_WS_TEXT or FC_WS_BINARY, and
-    # it arrives in parts if `assemble` is false. `code` is the status code of a Close frame.
+    # Subclasses override these methods to receive messages and control frames. The payload p[0..n) is valid only during
+    # the call. If `assemble` is false, a message may arrive in several calls, and `first` and `last` mark its first and
+    # last part. A message's opcode is FC_WS_TEXT or FC_WS_BINARY. `code` is the status code of a Close frame.
     cdef int on_message(self, int opcode, bint first, bint last, const char *p, size_t n) except -1
     cdef int on_control(self, int opcode, int code, const char *p, size_t n) except -1
 

@@ -40,7 +40,8 @@ if TYPE_CHECKING:
 __all__ = ["FastcoreWorker", "Service"]
 
 REGION_FD = "FASTCORE_REGION_FD"
-# Environment variable for the size of the shared region. Untouched pages use no memory.
+# Environment variable for the size in bytes of the memory that all workers share. Its pages use physical memory only
+# once they are accessed.
 REGION_BYTES = "FASTCORE_REGION_BYTES"
 # Environment variable for the maximum number of processes that record metrics. It must be at least twice the worker
 # count, because old and new workers overlap during a reload.
@@ -49,8 +50,11 @@ REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
 # or stops reading the response. 0 disables a timeout.
 BODY_TIMEOUT = "FASTCORE_BODY_TIMEOUT"
 WRITE_TIMEOUT = "FASTCORE_WRITE_TIMEOUT"
-CLIENT_TIMEOUT_SECONDS = 60.0  # Same as nginx's client_body_timeout and send_timeout.
-SERVICE_POLL = 0.02  # Seconds between calls of Service.drained().
+# Default timeout for a client that stops sending its request body or stops reading the response. nginx uses the same
+# default for client_body_timeout and send_timeout.
+CLIENT_TIMEOUT_SECONDS = 60.0
+# Seconds between a stopping worker's checks of whether its service has finished its remaining work.
+SERVICE_POLL = 0.02
 # During a reload, the seconds between an old worker's checks of whether a new worker is accepting connections.
 SUCCESSOR_POLL = 0.02
 
@@ -138,8 +142,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     def __init__(self, age: int, ppid: int, sockets: Any, app: Any, timeout: float, cfg: Config, log: Any) -> None:
         super().__init__(age, ppid, sockets, app, timeout, cfg, log)
-        # Detect configuration reloads here, because gunicorn calls this constructor in the master before each fork and
-        # passes it the current configuration.
+        # If gunicorn has just started or reloaded its configuration, record that a new set of workers is starting. The
+        # check is here because the master calls this constructor with the current configuration before each fork.
         _begin_generation(cfg)
         self.generation = FastcoreWorker.handoff.current()
         self.prepare()
@@ -457,7 +461,9 @@ def _restrict_to_owner(listener: socket.socket, log: Any) -> None:
         return
     listener.setblocking(False)
     with contextlib.suppress(OSError):
-        while True:  # Close the connections in the backlog, because any user may have opened them before the chmod.
+        # Close the connections that are already waiting to be accepted. Other users could have opened them before the
+        # socket's permissions were restricted.
+        while True:
             listener.accept()[0].close()
 
 

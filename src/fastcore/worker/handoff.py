@@ -12,7 +12,9 @@ from fastcore.shm import Region
 
 __all__ = ["Handoff"]
 
-CURRENT, SERVING, MASTER = range(3)  # Indexes of the three 32-bit fields in the shared memory section.
+# Indexes of three 32-bit values in shared memory: the number of the newest set of workers, the number of the newest set
+# that accepts connections, and the process ID of the gunicorn master.
+CURRENT, SERVING, MASTER = range(3)
 
 
 class Handoff:

@@ -77,7 +77,7 @@ def _parse_url(url: str, tls: ssl.SSLContext | None) -> Address:
     try:
         parts = urlsplit(url)
         port = parts.port or PORT
-    except ValueError:  # The original error message may contain part of the password.
+    except ValueError:  # Replace urllib's error, because its message may quote part of the password.
         raise ValueError(f"the host or port of the broker's URL is invalid: {_masked(url)}") from None
     if parts.scheme not in SCHEMES or not (parts.path if parts.scheme == "unix" else parts.hostname):
         raise ValueError(

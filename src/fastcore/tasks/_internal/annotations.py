@@ -190,8 +190,8 @@ def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
 def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any], Check]) -> Check | None:
     if _is_typed_dict(cls):
         fields = {name: compile_inner(annotation) for name, annotation in _field_annotations(cls).items()}
-        # Filter out NotRequired keys by their text. With string annotations, TypedDict wrongly lists them in
-        # `__required_keys__`.
+        # If annotations are strings, TypedDict wrongly lists NotRequired keys in `__required_keys__`. Exclude those
+        # keys by searching each annotation for the word "NotRequired".
         required = [key for key in sorted(cls.__required_keys__) if "NotRequired" not in str(cls.__annotations__[key])]
 
         def check_fields(value: dict[Any, Any]) -> None:
@@ -262,7 +262,9 @@ def convert(value: Any, annotation: Any, load_registered: Mapping[type, Callable
     try:
         try:
             return msgspec.convert(value, annotation, str_keys=True, dec_hook=convert_other)
-        except TypeError:  # msgspec does not support this annotation, for example a union of two models.
+        except TypeError:
+            # Fall back to pydantic for annotations that msgspec does not support, such as a union of two pydantic
+            # models.
             return _validate(annotation, value)
     except (msgspec.ValidationError, ValuePathError) as error:
         reason = str(error)

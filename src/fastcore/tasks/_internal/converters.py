@@ -181,7 +181,8 @@ def derive_converter(cls: Any) -> Converter | None:
             return make(_dump_model, functools.partial(_load_model, cls))
         if issubclass(cls, pydantic.SecretStr | pydantic.SecretBytes | pydantic.Secret):
             return make(cls.get_secret_value, cls, True)
-        if cls.__module__ == pydantic.networks.__name__ and hasattr(cls, "unicode_string"):  # A URL or DSN type.
+        if cls.__module__ == pydantic.networks.__name__ and hasattr(cls, "unicode_string"):
+            # Serialize pydantic's URL types, such as HttpUrl and PostgresDsn, as strings.
             return make(str, cls)
     return None
 

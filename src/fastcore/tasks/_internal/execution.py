@@ -23,7 +23,8 @@ from fastcore.tasks.task import Task
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
 
-# The protocol's size limits for a failure report.
+# Limits for reporting a failed job to the broker: the length of the exception's name, the length of its message, the
+# number of backtrace lines, and the length of each line.
 ERRTYPE_MAX, MESSAGE_MAX, BACKTRACE_MAX, LINE_MAX = 100, 1000, 50, 1000
 
 # These exceptions signal a worker shutdown, not a task failure.
@@ -74,7 +75,9 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
         except asyncio.CancelledError as error:
             if (current_task := asyncio.current_task()) is not None and current_task.cancelling():
                 raise
-            return outcome_from_error(job, error)  # An operation inside the task was cancelled, not the job itself.
+            # The job itself was not cancelled, so the CancelledError came from something that the task awaited. Treat
+            # it as an ordinary failure.
+            return outcome_from_error(job, error)
         except BaseException as error:
             return outcome_from_error(job, error)
 

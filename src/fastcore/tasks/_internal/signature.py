@@ -126,8 +126,9 @@ class Signature:
         if "codec" in custom:
             own, kwargs = decoder.unpack(custom["codec"], args[-1])
             args = [*args[:-1], *own]
-        # Choose which arguments may contain type tags, which encode non-JSON values such as dates. All may if the job
-        # sets `codec` or `typed`. The first also may if it is the previous workflow step's result.
+        # Non-JSON values, such as dates, arrive tagged with their type and need the decoder. Use it for all arguments
+        # if the job's metadata has `codec` or `typed`. Always use it for a first argument that is the result of the
+        # previous workflow step.
         typed = decoder if "codec" in custom or custom.get("typed") else None
         first = decoder if custom.get("takes_result") else typed
         return (
@@ -166,8 +167,8 @@ class Signature:
             try:
                 slot.check(value)
             except ValuePathError:
-                # The value does not match its annotation. Plain JSON is converted below, but a value that was sent with
-                # explicit type information already has its intended type, so the mismatch is an error.
+                # The value does not have its annotated type. If the sender recorded Python types in it (`had_tags`),
+                # the wrong type was sent, so fail. Otherwise it is plain JSON, which is converted below.
                 if had_tags:
                     raise
             else:

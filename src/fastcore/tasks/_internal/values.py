@@ -6,7 +6,7 @@ import msgspec
 
 from fastcore.tasks.errors import SerializationError
 
-PATH_MAX = 12  # Maximum number of path components in an error message.
+PATH_MAX = 12  # Maximum number of keys and indexes that an error message shows to locate an item inside a nested value.
 
 _encode = msgspec.json.Encoder().encode
 

@@ -55,7 +55,7 @@ class Autoscaler(threading.Thread):
             try:
                 reply = client.call("SCALE", to_json(request))
             except UnavailableError:
-                continue  # Keep the current size until the broker is reachable.
+                continue  # Leave the number of child processes unchanged while the broker is unreachable.
             except RejectedError as error:
                 log.error(
                     "autoscaling of process group %s is disabled because the broker rejected the autoscaler's SCALE "

@@ -125,8 +125,8 @@ class Fetcher:
         queued, running, free = self._inflight.counts()
         busy = queued + running
         if busy >= self._inflight.slots or not free:
-            # Use a timeout if fetched jobs are waiting to start. The supervisor process may return them to the broker,
-            # which frees capacity without waking this thread.
+            # Wait until there is capacity for more jobs. While fetched jobs are waiting to start, also recheck
+            # periodically: the supervisor process may return those jobs to the broker without waking this thread.
             self._wake.wait(RECOUNT_SECONDS if queued else None)
             return 0
         capacity = min(self._inflight.slots - busy + self._prefetch.count(), free, FETCHED_MAX)

@@ -23,8 +23,8 @@ log = logging.getLogger("fastcore.tasks.worker")
 
 # Send at least this many heartbeats within the time after which the broker considers a silent worker dead.
 BEATS_PER_TIMEOUT = 3
-# Maximum seconds between heartbeats. Heartbeats also reopen a lost connection, and the broker may allow only 5 s for
-# that.
+# Maximum seconds between heartbeats. A lost connection is reopened by the next heartbeat, and the broker may requeue a
+# worker's jobs if the worker has not reconnected within 5 s.
 BEAT_SECONDS_MAX = 2.0
 FIRST_REPLY_SECONDS = 2.0  # Seconds to wait for the first reply before the broker counts as unreachable.
 REQUEST_TIMEOUT_MIN = 3.0  # Minimum request timeout, in seconds.
@@ -139,7 +139,8 @@ class Heartbeat(threading.Thread):
     def _send(self, message: Report | LeaseExtension) -> bool:
         """Send a message to the broker. Return False if it must be retried."""
         if self.last_reply_at is None:
-            # There is nothing to report: a child fetches no jobs until its first heartbeat has succeeded.
+            # No heartbeat has succeeded yet, so the child process has not started to fetch jobs. The message can be
+            # dropped, because there are no jobs to report.
             return True
         try:
             if isinstance(message, LeaseExtension):

@@ -9,8 +9,8 @@ from fastcore.tasks.context import RESERVE_SECONDS
 from fastcore.tasks.received_job import ReceivedJob
 
 LEASE_SECONDS_MIN = 60.0  # The broker's minimum lease duration, regardless of the job's timeout.
-# A job times out at least this many seconds before its lease on the broker expires. The supervisor uses that time to
-# extend the lease, so that the task can clean up.
+# Minimum seconds between a job's timeout and the expiry of its lease (its reservation on the broker). The supervisor
+# extends the lease during this gap, so that the job is not requeued while the timed-out task cleans up.
 LEASE_MARGIN = 2.0
 
 

@@ -26,7 +26,8 @@ crashes. ENDED is any other outcome.
 """
 
 _MFD_CLOEXEC = 1
-_ENTRY = struct.Struct("Q256p256p")  # Fencing token, jid and job type. The strings have up to 255 bytes.
+# Layout of a job table entry: the fencing token, the job id and the task name. Each string has up to 255 bytes.
+_ENTRY = struct.Struct("Q256p256p")
 _DEADLINES = 64
 _STATES = _DEADLINES + 8 * CAPACITY
 _ENTRIES = _STATES + CAPACITY

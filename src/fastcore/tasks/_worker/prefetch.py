@@ -3,7 +3,8 @@
 WINDOW_SECONDS_MIN = 0.01  # Prefetch at least this many seconds' worth of jobs.
 WINDOW_SECONDS_MAX = 0.1  # Prefetch at most this many seconds' worth of jobs, however slow the broker is.
 ROUND_TRIPS = 4  # Prefetch enough jobs to keep the process busy for this many round trips to the broker.
-# Prefetched jobs that have not started after this multiple of their expected wait are returned to the broker.
+# A child process prefetches `window_seconds` worth of jobs. Jobs that have not started after this multiple of
+# `window_seconds` are returned to the broker.
 START_TIMEOUT_WINDOWS = 2
 WEIGHT = 1 / 32  # Weight of the newest sample in the moving averages.
 

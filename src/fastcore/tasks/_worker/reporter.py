@@ -24,7 +24,7 @@ log = logging.getLogger("fastcore.tasks.worker")
 
 KINDS = {Done: ("done", 0), Failed: ("failed", 1), Released: ("released", 2)}
 """Maps each outcome class to (its JSON key in the broker's REPORT command, its index in `JobTable.counts`)."""
-RETRY_DELAY = 1.0  # Seconds before a rejected report is retried.
+RETRY_DELAY = 1.0  # Seconds to wait before resending job outcomes after the broker has rejected the request.
 
 FinishedJob = tuple[int, Outcome, float]
 """A job's table index, outcome and run time in seconds."""

@@ -28,7 +28,8 @@ RETRY_DELAYS = 1.0, 30.0  # Initial and maximum seconds before restarting a chil
 # Maximum number of reads that drain an exited child's standard error. Its subprocesses could keep writing forever.
 FINAL_READS_MAX = 100
 PARTIAL_LINE_SECONDS = 0.1  # How long an incomplete line, such as a progress bar, waits for its newline.
-FINAL_REPORT_SECONDS = 5.0  # How long shutdown waits for the final reports to reach the broker.
+# Maximum seconds that shutdown waits while the last job outcomes of exited child processes are sent to the broker.
+FINAL_REPORT_SECONDS = 5.0
 
 
 class ProcessGroup:
@@ -136,8 +137,8 @@ class Supervisor:
 
     def _handle_events(self) -> None:
         is_busy = any(child.is_busy for child in self.children)
-        # Read the clock before reading the children's output. An incomplete log line is then flushed below only if its
-        # remainder had not arrived by its deadline, even if this process stalls in between.
+        # `now` decides below whether to stop waiting for the rest of a child's incomplete log line. Take it before
+        # reading the children's output. Otherwise, a stall after the read could split a line that arrived in time.
         now = time.monotonic()
         for key, _ in self._selector.select(BUSY_TICK if is_busy else IDLE_TICK):
             child, handler = key.data

@@ -45,7 +45,8 @@ class Slot:
                 finally:
                     self._disarm_timeout()
             except BaseException as error:  # Even SystemExit fails only the job, not the process.
-                # The timeout exception may have interrupted the `finally` block above, so repeat its call.
+                # Disarm the timeout again, because SoftTimeLimitError may have been raised inside the `finally` block
+                # above before that block could disarm it.
                 self._disarm_timeout()
                 outcome = outcome_from_error(job, error)
             self._on_outcome(index, outcome, time.monotonic() - started)
