@@ -85,8 +85,9 @@ def _open_missing_standard_streams() -> None:
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            # Not durable: the null device needs no fsync. It replaces the closed standard stream, because open()
-            # returns the lowest free descriptor.
+            # /dev/null gets the closed stream's descriptor number, because open() returns the lowest free one.
+            #
+            # Not durable: /dev/null stores nothing, so it needs no fsync.
             stream = os.fdopen(os.open(os.devnull, os.O_RDWR), mode, errors="backslashreplace", closefd=False)
             os.set_inheritable(stream.fileno(), True)
             setattr(sys, name, stream)

@@ -125,5 +125,5 @@ def replaced(text: str, table: str) -> str:
 
 if __name__ == "__main__":
     document = Path(sys.argv[1])
-    # Not durable: the document is under version control, so it needs no fsync.
+    # Not durable: a developer can rerun this script after a crash, so the generated document needs no fsync.
     document.write_text(replaced(document.read_text(), reference(MODELS[document.resolve().parent.name])))

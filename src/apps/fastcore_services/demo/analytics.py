@@ -18,7 +18,8 @@ from fastcore_services.demo.windows import Summary, Window, Windows
 
 CHANNEL = "stats:shop"
 STEP, PANES = 2, 30
-# Seconds by which an event may be late, and by which its time may be in the future.
+# A time window still accepts events for ALLOWED_LATENESS seconds after its end. An event's timestamp may be up to
+# MAX_CLOCK_SKEW seconds in the future.
 ALLOWED_LATENESS, MAX_CLOCK_SKEW = 2, 1
 BODY_BYTES = 1 << 20
 PENDING_MAX = 100  # Maximum number of windows buffered while the backend is unreachable.

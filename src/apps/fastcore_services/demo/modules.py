@@ -134,5 +134,5 @@ def import_map(directory: Path | None) -> tuple[dict[str, dict[str, str]], list[
 
 if __name__ == "__main__":
     text = json.dumps(read(Path(sys.argv[1]))._asdict(), indent=2, sort_keys=True)
-    # Not durable: this file is under version control, so it needs no fsync.
+    # Not durable: a developer can rerun this script after a crash, so the generated file needs no fsync.
     Path(__file__).with_suffix(".json").write_text(text + "\n")

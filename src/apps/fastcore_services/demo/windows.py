@@ -11,7 +11,9 @@ from dataclasses import dataclass
 
 from datasketches import frequent_items_error_type, frequent_strings_sketch, hll_union, kll_floats_sketch
 
-DISTINCT_BITS = 12  # HyperLogLog precision: 4 KB per pane, with a standard error of 1.6%.
+# Precision of the HyperLogLog sketch that counts distinct users. Each sketch takes 4 KB and has a standard error of
+# 1.6%.
+DISTINCT_BITS = 12
 KEYS_BITS = 10  # Counts are exact for up to 768 distinct keys per window. Beyond that, rare keys are dropped.
 RANKS = 200  # Size parameter k of the KLL quantile sketch. 200 gives a rank error of 1.3%.
 

@@ -13,7 +13,8 @@ from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
 
 log = logging.getLogger("fastcore.gateway")
 
-# Per-endpoint metrics. Each maps a key of Upstream.endpoints() to its help text.
+# Metrics for each upstream endpoint. The keys are field names in the result of Upstream.endpoints(), and the values are
+# the metrics' help texts.
 ENDPOINT_COUNTERS = {
     "requests": "Requests sent to an endpoint",
     "connects": "Connections opened to an endpoint",

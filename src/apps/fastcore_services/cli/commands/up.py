@@ -89,8 +89,8 @@ def run(arguments: argparse.Namespace) -> int:
         # Wait for the gateway's /readyz only with the generated config, because a user's upstreams may not be running.
         # Also skip the wait if the control plane uses TLS, which the probe does not support.
         readyz = settings.control if with_demo and settings.control_tls is None else None
-        # This supervisor has no metrics endpoint. HELPER_VARIABLE makes the gateway export the supervisor's count of
-        # dropped log lines.
+        # The `fastcore up` process has no metrics endpoint. Setting HELPER_VARIABLE makes the gateway's metrics include
+        # the number of log lines that this process has dropped.
         children.append(Child("the gateway", gateway, front, {logstream.HELPER_VARIABLE: "1"}, readyz=readyz))
         for child in children:
             # Pass the lock on the --var directory to each service, so that the directory stays locked if the services
@@ -132,7 +132,8 @@ def _demo(addresses: ServiceAddresses, files: Files) -> list[Child]:
     worker = _fastcore("worker", "fastcore_services.demo.tasks:app", "--pool", "threads", "--grace", "5s")
     demo = _fastcore("demo", "--listen", str(addresses.demo))
     return [
-        # The demo has no /readyz, but a 404 response counts as ready.
+        # The demo app responds to /readyz with 404. That is enough, because the supervisor treats any status except 503
+        # as ready.
         Child("the demo application", demo, [addresses.demo], realtime, readyz=addresses.demo),
         Child("the worker", worker, environment=tasks),
     ]

@@ -59,8 +59,8 @@ def run(arguments: argparse.Namespace) -> int:
                 f"node {node.node}",
                 helper_command("fastcore_services.cli.main", "kv", "-c", str(file)),
                 node.addresses(),
-                # This supervisor has no metrics endpoint, so the first node exports the supervisor's count of dropped
-                # log lines.
+                # This supervisor process has no metrics endpoint. Setting HELPER_VARIABLE makes the first node's
+                # metrics include the number of log lines that the supervisor has dropped.
                 {logstream.HELPER_VARIABLE: "1"} if node is nodes[0] else {},
             )
             for node, file in zip(nodes, files, strict=True)

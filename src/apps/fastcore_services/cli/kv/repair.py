@@ -27,7 +27,8 @@ run it again. See docs/kv/repair.md."""
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the `repair` subcommand."""
     parser = command(subparsers, "repair", "Repair the data directory of a stopped node.", EXAMPLES)
-    # --config and --data have no defaults, which would override the same flags in `fastcore kv --data DIR repair`.
+    # --config and --data may also precede the subcommand, as in `fastcore kv --data DIR repair`. Use SUPPRESS, because
+    # argparse would overwrite those values with any default that is set here.
     parser.add_argument("-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help="the node's settings")
     parser.add_argument("--data", metavar="DIR", default=argparse.SUPPRESS, help="its data directory (var/kv)")
     parser.add_argument("--dry-run", action="store_true", help="change nothing")

@@ -18,7 +18,8 @@ from fastcore_services.common.config.yaml_source import Path
 # A validation error: the path of the setting, and the message.
 Finding = tuple[Path, str]
 
-NULL_SECRET = "has no value; remove the key, or quote a value that starts with # or &"  # noqa: S105 (a message)
+# The error message for a secret setting whose YAML value is null.
+NULL_SECRET = "has no value; remove the key, or quote a value that starts with # or &"  # noqa: S105
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
@@ -105,7 +106,8 @@ def check_url_syntax(url: str) -> None:
     URL parsers split a password at an unencoded delimiter, treat part of it as the host, port or path, and then leak
     that part in their error messages. The error raised here never includes the URL.
     """
-    # An extra "@" indicates an unencoded password. Remove the query values first, because they may legally contain one.
+    # The check below treats a misplaced "@" as a sign of an unencoded password. Strip the query values first, because
+    # "@" is legal there.
     rest = re.sub(r"(?<=[?&])(\w+=)[^&]*", r"\1", url.partition("://")[2])
     if re.search(r"\s|%(?![0-9a-fA-F]{2})|%00", url) or re.search(r"[/?#@].*@", rest):
         raise ValueError("spaces, and the characters % @ / ? # in a user name or password, must be percent-encoded")

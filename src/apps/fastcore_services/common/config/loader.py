@@ -59,7 +59,8 @@ class Loaded(Generic[Model]):
             return override
         for end in range(len(path), 0, -1):
             if path[:end] in self.document.positions:
-                # If the file has the enclosing mapping but not this key, the setting has its default value.
+                # The file defines the setting if it has the full path, or gives a parent as a single value or a list.
+                # If the parent is a mapping that lacks the key, the setting has its default value.
                 exact = end == len(path) or not isinstance(_value_at(self.document.data, path[:end]), dict)
                 return str(self.document.positions[path[:end]]) if exact else "default"
         return "default"

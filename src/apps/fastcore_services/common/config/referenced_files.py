@@ -88,7 +88,8 @@ def describe_error(error: OSError | ValueError) -> str:
 def file_version(file: str) -> str:
     """Return a string that changes when `file` is modified or replaced, or "" if the file is inaccessible."""
     try:
-        stat = os.stat(file)  # noqa: PTH116 (follows symbolic links)
+        # stat() follows symbolic links, so pointing a link at another file also counts as a change.
+        stat = os.stat(file)  # noqa: PTH116
     except OSError:
         return ""
     return f"{stat.st_dev} {stat.st_ino} {stat.st_mtime_ns} {stat.st_size}"

@@ -90,8 +90,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         super().stop(graceful)
 
     def handle_ttin(self) -> None:
-        # SIGTTIN adds a worker. A second worker could not lock the data directory, and its failure would stop the
-        # master.
+        # SIGTTIN tells gunicorn to add a worker. Ignore it in a single-worker service: the first worker holds the lock
+        # on the data directory, so a second one would fail to start, and gunicorn would shut down.
         if self.app.single_worker:
             log.warning("TTIN ignored: this service supports only one worker")
         else:

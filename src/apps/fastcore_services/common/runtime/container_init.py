@@ -15,7 +15,9 @@ import time
 INIT_NAME = b"fastcore-init"
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 CONTROL_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGTTIN, signal.SIGTTOU)
-SUCCESSOR_SIGNAL = signal.SIGRTMIN  # Sent to the init process by the new master of a USR2 upgrade.
+# During a live upgrade (SIGUSR2), the new gunicorn master sends this signal to the init process, so that the container
+# keeps running when the old master exits.
+SUCCESSOR_SIGNAL = signal.SIGRTMIN
 CLEANUP_SECONDS = 2.0  # How long the container's other processes get to exit after the main process has exited.
 
 
@@ -80,8 +82,8 @@ def _supervise(command: int) -> int:
                 if child.si_pid != command:
                     continue
                 if child.si_code == os.CLD_STOPPED:
-                    # Resume the child if Ctrl-Z has suspended it. A process group ID of 0 means that the group belongs
-                    # to a shell outside the container, which resumes the child itself.
+                    # Resume the child if Ctrl-Z has suspended it. Skip this if getpgid() returns 0: the child's process
+                    # group then belongs to a shell outside the container, and that shell handles job control.
                     if child.si_status == signal.SIGTSTP and (group := os.getpgid(command)):
                         _send(-group, signal.SIGCONT)
                 elif _parent_of(successor) == 1:
@@ -94,8 +96,8 @@ def _supervise(command: int) -> int:
         elif received.si_signo == SUCCESSOR_SIGNAL:
             if _parent_of(received.si_pid) == command:
                 successor = received.si_pid
-                # If a stop signal arrived earlier, send it to the new master too. Otherwise `stop_signal` is 0, and
-                # sending it has no effect.
+                # If the container is already stopping, forward the stop signal to the new gunicorn master too. If it is
+                # not, `stop_signal` is 0 and this call does nothing.
                 _send(successor, stop_signal)
         else:
             if received.si_signo in STOP_SIGNALS:

@@ -37,7 +37,8 @@ def service_options(name: str, settings: Any, *, workers: int, connections: int)
         "backlog": BACKLOG,
         "pidfile": settings.pid_file,
         "proc_name": f"fastcore {name}",
-        # All gunicorn instances of a user share the default control socket path, so a second service would replace it.
+        # Disable gunicorn's control socket. Its default path is the same for all of a user's gunicorn instances, so two
+        # services would overwrite each other's socket.
         "control_socket_disable": True,
         "worker_tmp_dir": heartbeat_directory(),
     }

@@ -57,7 +57,8 @@ def bind(address: Address, umask: int) -> Any:
     The socket gets the same options as the listeners opened at start-up. `umask` applies to a Unix socket's file.
     """
     cfg = Config()
-    # Make the current user the owner of a Unix socket. gunicorn would use the master's user by default.
+    # gunicorn changes the owner of a Unix socket file to its `user` and `group` settings, so set them to this process's
+    # own.
     owner = {"user": os.geteuid(), "group": os.getegid()}
     for name, value in {"bind": [str(address)], "backlog": BACKLOG, "umask": umask, **owner}.items():
         cfg.set(name, value)
@@ -208,7 +209,8 @@ def _find_substitute(address: Address, bound: Iterable[Address]) -> Address | No
     This matches a setting whose host is spelled differently from the socket's, such as a host name or another wildcard.
     """
     candidates = [other for other in bound if address.port and other.port == address.port]
-    # A loopback address may be served without authentication, so it must not be matched to a public socket.
+    # If the configured address is loopback, accept only loopback sockets in its place. The service may not require
+    # authentication on that address, so a public socket would expose it.
     if address.is_loopback:
         candidates = [other for other in candidates if other.is_loopback]
     if len(candidates) > 1:

@@ -8,7 +8,8 @@ import os
 from fastcore.metrics import SLOTS_MAX, section_size
 from fastcore.shm import DEFAULT_SIZE
 
-# These names are duplicated from fastcore.worker, to avoid importing that module early.
+# These environment variable names are copied from fastcore.worker. Importing that module would create the shared memory
+# region before its size has been set.
 REGION_BYTES = "FASTCORE_REGION_BYTES"
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
 

@@ -84,8 +84,8 @@ class TlsWatcher:
         settings = self.settings
         try:
             arguments = in_thread(self._read, settings)
-            # The TLS settings changed while the files were being read. The `follow` call that changed them loads the
-            # new files, so discard these.
+            # Discard the certificates if the TLS settings changed while they were being read. The code that changed the
+            # settings loads the new certificates itself.
             if settings is not self.settings:
                 return True
             self.context.replace(**arguments)

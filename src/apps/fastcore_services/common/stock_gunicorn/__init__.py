@@ -19,8 +19,9 @@ from fastcore_services.common.runtime.container_init import run_under_init
 
 def load_app(package: str) -> object:
     """Import the service in `package` and return its `app` object."""
-    # A gunicorn master with --preload imports this module before it installs its SIGTERM handler. As PID 1 of a
-    # container it would then ignore SIGTERM during the slow imports below, so start an init process first.
+    # With --preload, the gunicorn master runs this before it has a SIGTERM handler. Linux ignores unhandled signals for
+    # PID 1, so a container would miss SIGTERM during the slow imports below. Start an init process as PID 1 to prevent
+    # that.
     if "gunicorn.arbiter" in sys.modules and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
         run_under_init()
     from fastcore_services.common.stock_gunicorn.entry_point import entry_point

@@ -141,7 +141,8 @@ def _receive(connection: socket.socket) -> tuple[int, StoreContents]:
             with connection.makefile("rb") as stream:
                 message = stream.read(length)
             if len(message) == length:
-                data, directory = pickle.loads(message)  # noqa: S301 (the peer runs as our user)
+                # Unpickling is safe, because the sending process runs as the same OS user.
+                data, directory = pickle.loads(message)  # noqa: S301
                 return sender, StoreContents(data, directory, descriptors)
         raise ConnectionResetError(
             errno.ECONNRESET,
@@ -159,7 +160,8 @@ def _close(descriptors: Sequence[int]) -> None:
 
 
 def _serve(listener: socket.socket, master: int) -> None:
-    # Terminals and systemd signal every process of a service. The fd store must stay until the workers have drained.
+    # Ignore the signals that a terminal or systemd sends to every process of the service. This helper process holds the
+    # workers' shared state, so it must keep running until they have exited.
     for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)
     listener.settimeout(POLL_SECONDS)

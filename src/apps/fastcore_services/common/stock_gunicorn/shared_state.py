@@ -25,8 +25,8 @@ from fastcore_services.common.stock_gunicorn.options import load_settings
 
 log = logging.getLogger("fastcore")
 
-# How long to wait for an address to become free. After a master is killed, its workers and its fd store keep their
-# sockets open for up to a second.
+# How long to wait for a listen address to become free. After a gunicorn master is killed, its workers and helper
+# process keep the listening sockets open for up to a second.
 BIND_SECONDS = 3.0
 
 
@@ -74,7 +74,8 @@ class SharedState:
     def from_contents(cls, contents: StoreContents) -> Self:
         if not contents.data:
             return cls()
-        state = cls(**pickle.loads(contents.data))  # noqa: S301 (the fd store runs as our user)
+        # Unpickling is safe, because the data comes from a helper process that runs as the same OS user.
+        state = cls(**pickle.loads(contents.data))  # noqa: S301
         received = iter(contents.descriptors)
         state.listeners = {address: next(received) for address in state.listeners}
         state.region = next(received, None)
@@ -103,8 +104,8 @@ class SharedState:
             reloads: The number of reloads that the master has performed.
             bound: The addresses that gunicorn listens on.
         """
-        # If the reload fails, the old workers can keep serving, but only if gunicorn's --bind option is unchanged.
-        # Otherwise they would hold the previous address, and gunicorn could never bind it again.
+        # Remember the old workers, so that they can keep serving if the reload fails. Do not do this if --bind has a
+        # new address: the old workers would keep the previous address open, and gunicorn could not bind it again.
         may_stay = self.plan and not self.pending_plan and set(bound) <= set(self.load_plan().addresses)
         self.previous_workers = self.workers if may_stay else []
         self.reloads, self.workers = reloads, []

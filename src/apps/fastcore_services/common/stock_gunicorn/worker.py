@@ -68,7 +68,8 @@ class StockWorker(FastcoreWorker):
         """
         process_log.install()
         logging.basicConfig(level=worker.log.error_log.level, handlers=worker.log.error_log.handlers)
-        # gunicorn and the user's hooks hold references to this object, so it changes class instead of being replaced.
+        # Change the class of the existing worker object. A new object would not work, because gunicorn and the user's
+        # hooks hold references to this one.
         worker.__class__ = cls
         worker.sockets = [_vacate_standard_descriptor(listener) for listener in worker.sockets]
         worker.prepare()
@@ -144,7 +145,9 @@ class StockWorker(FastcoreWorker):
                     plan.on_commit()
                     state.commit()
                     plan.log_limits()
-                elif state.plan and state.plan != started:  # Another worker has rolled the reload back.
+                elif state.plan and state.plan != started:
+                    # Stop this worker if another one has rolled back the reload, because it runs the abandoned
+                    # settings.
                     self.alive = False
             self._state.commit()
         if self.alive:
@@ -188,7 +191,9 @@ class StockWorker(FastcoreWorker):
                 if reloads < state.reloads:  # A later reload has already replaced this worker.
                     return False
                 if state.failed:
-                    obstacle = ""  # Log nothing, because the worker that failed to start has already logged the reason.
+                    # Another worker failed to start and has already logged why, so this worker waits without a log
+                    # message.
+                    obstacle = ""
                 elif not state.plan and time.monotonic() < restore_deadline and self._may_have_predecessor():
                     obstacle = (
                         "the helper process that holds the workers' shared state (the fd store) is empty; "
@@ -197,8 +202,8 @@ class StockWorker(FastcoreWorker):
                 else:
                     if reloads > state.reloads:
                         self._begin_generation(lock, state, service, reloads)
-                    # Enough workers are running, because the reload failed and the old ones remain. This new worker
-                    # must exit.
+                    # Exit if the configured number of workers is already running. This happens when a reload has failed
+                    # and the old workers keep serving.
                     if len(state.workers) >= self._worker_count:
                         lock.replace(state.to_contents())
                         return False
@@ -321,8 +326,8 @@ class StockWorker(FastcoreWorker):
                 return
             self.alive = True
             self._stopping.clear()
-            # gunicorn sends one SIGTERM per reload. Ignore those of the failed reloads; any other is a real request to
-            # stop.
+            # gunicorn sends this worker one SIGTERM per reload. Subtract one signal for each reload that failed. If any
+            # signals remain, the worker really has been told to stop.
             self._stop_signals = max(0, self._stop_signals - (self._reloads - reloads))
             if self._stop_signals:
                 self.alive = False
@@ -340,7 +345,9 @@ class StockWorker(FastcoreWorker):
                 with self._edit_state() as state:
                     if (is_refused := self._check_refusal(state, is_starting)) is not None:
                         return is_refused
-            except OSError:  # The fd store has died, perhaps with the master.
+            except OSError:
+                # The helper process that holds the workers' shared state has died. The outcome of the reload is
+                # therefore unknown, so let this worker stop.
                 return False
             self.notify()
             gevent.sleep(RELOAD_POLL_SECONDS)
@@ -400,9 +407,9 @@ def _vacate_standard_descriptor(listener: socket.socket) -> socket.socket:
     if listener.fileno() > 2:
         return listener
     moved = socket.socket(fileno=fcntl.fcntl(listener, fcntl.F_DUPFD_CLOEXEC, 3))
-    # Point the freed standard descriptor at /dev/null, so that no other file reuses its number.
+    # Point the listener's old descriptor (0, 1 or 2) at /dev/null, so that no other file reuses that number.
     #
-    # Not durable: the null device needs no fsync.
+    # Not durable: /dev/null stores nothing, so it needs no fsync.
     with Path(os.devnull).open("r+b") as null:
         os.dup2(null.fileno(), listener.detach())
     return moved

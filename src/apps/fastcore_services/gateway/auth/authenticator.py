@@ -45,10 +45,11 @@ from fastcore_services.gateway.time_slicing import TimeSlicer
 
 log = logging.getLogger("fastcore.gateway")
 
-# Rejections are cached separately, so that forged tokens cannot evict valid ones.
+# Rejected credentials have their own cache (the negative cache), so that a flood of forged tokens cannot evict the
+# cached results of valid ones.
 NEGATIVE_CACHE_DIVISOR = 4  # The negative cache's size is `auth.memory` divided by this.
 TAG_SLOTS = 65_536
-TIME_SLICE_SECONDS = 0.0005  # Time spent verifying before yielding to the event loop.
+TIME_SLICE_SECONDS = 0.0005  # How long a worker verifies credentials before it yields to the event loop.
 DEFAULT_REVOCATION_SECONDS = 86_400.0  # Default lifetime of a revocation by `jti` or `sub`.
 RETRY_SECONDS = 1.0  # Delay between attempts to read the revocation file.
 MAX_REVOCATION_SECONDS = 366 * 86_400.0
@@ -293,8 +294,8 @@ class AuthService:
 
     def _dispatch(self, number: int, key: bytes, presented: bytes) -> None:
         state = self._by_number.get(number)
-        # The credential's provider has been discarded, because the configuration was reloaded twice while it was
-        # queued.
+        # Only the auth providers of the current and the previous configuration are kept. If this credential stayed in
+        # the queue through two reloads, its provider may no longer exist, so reject it.
         if state is None:
             self._refuse(None, key, "unavailable")
         elif state.provider.introspection is not None:
@@ -338,8 +339,9 @@ class AuthService:
             # missing.
             self._verify_again(state, remote, key, presented)
         elif self._fetching * 4 > self._max_pending:
-            # Let only a quarter of the pending credentials wait for a JWKS download. Otherwise, tokens with forged key
-            # IDs could fill the verification queue while the issuer is unresponsive.
+            # Reject the token if over a quarter of the verification queue's capacity is already waiting for signing
+            # keys (JWKS) to download. Otherwise, tokens with forged key IDs could fill the queue while the issuer is
+            # unresponsive.
             self._refuse(state, key, "unavailable")
         else:
             self._fetching += 1

@@ -96,8 +96,9 @@ class Revocations:
                 is_stored = self._add_to_index(mark, seconds) and self._table.add(mark, _ISSUED.pack(now), ttl=seconds)
             else:
                 now, seconds = max(now, _ISSUED.unpack(earlier.value)[0]), max(seconds, earlier.ttl or 0.0)
-                # The item is already revoked, so update its entry. `set` deletes the entry if it cannot get the table's
-                # lock, so first check with the harmless `touch` that the lock is free.
+                # This revocation already exists, so update it. The table is a cache, whose `set` invalidates the old
+                # entry if the table is locked. That would lose the revocation, so call `touch` first, which fails
+                # harmlessly on a locked table.
                 is_stored = (
                     self._add_to_index(mark, seconds)
                     and self._table.touch(mark, seconds)
@@ -142,7 +143,9 @@ class Revocations:
                 len(saved),
             )
         except TableBusyError:
-            pass  # The revocations are still enforced, because every worker reads the file itself.
+            # The shared table is locked, so stop copying revocations into it. They are still enforced, because every
+            # worker also reads the revocation file.
+            pass
         return new
 
     def covers(self, marks: Iterable[bytes], subject: bytes, issued: float | None) -> bool:

@@ -13,7 +13,7 @@ from fastcore_services.common.config.units import Duration, Timeout, Whole
 from fastcore_services.common.config.yaml_source import Path
 
 _STATUS = re.compile(r"[1-5](xx|[0-9]{2})")
-_REQUEST_PATH = re.compile(r"/[\x21-\x22\x24-\x7e]*")  # Visible ASCII characters, without a fragment.
+_REQUEST_PATH = re.compile(r"/[\x21-\x22\x24-\x7e]*")  # Matches a URL path of visible ASCII characters other than "#".
 _HOST = re.compile(r"([A-Za-z0-9._-]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?")
 
 

@@ -70,7 +70,8 @@ def _privileged_parts(text: str) -> Iterator[tuple[Path, Any]]:
             if path not in (None, "off", "-"):
                 yield (name,), (name, path)
         elif _is_privileged(name, value) or (name == "redis" and any("?" in url for url in _strings(value))):
-            # A Redis URL with a query string counts as privileged, because options such as ssl_keyfile read files.
+            # Setting a Redis URL with a query string also requires `control_token`, because URL options such as
+            # ssl_keyfile make the gateway read local files.
             yield (name,), (name, value)
 
 

@@ -80,8 +80,8 @@ def _hides(winner: Route, route: Route) -> bool:
         return False
     if route.regex is None and all(item.regex is None for item in (*route.headers.values(), *route.query.values())):
         return True
-    # Sample requests are not generated to satisfy regexes, so `route` may have lost only because its regex did not
-    # match. Compare the precedence of the two routes directly instead.
+    # `route` has a regex, and the generated sample request may simply not have matched it. The sample therefore does
+    # not prove that `winner` shadows `route`, so compare their precedence directly.
     if winner.priority != route.priority:
         return winner.priority > route.priority
     return set(_hosts(route)) <= set(_hosts(winner)) and _kind(winner) < _kind(route)

@@ -24,8 +24,8 @@ _RESERVED_HEADERS = re.compile(
     r"(?i)connection|content-length|transfer-encoding|te|trailer|upgrade|keep-alive|proxy-connection|via|host|expect|"
     r"x-request-id|max-forwards"
 )
-# Forwarding headers that the gateway adds itself. A route may only set or remove them, because other transforms would
-# create duplicates.
+# Forwarding headers that the gateway adds itself. A route may change them only with `set` or `remove`. With any other
+# transform, the gateway would still add its own value, and the header would appear twice.
 _FORWARDING = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto")
 _NAMED = ("param", "query", "header", "cookie", "claim")
 _PLACEHOLDERS = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")
@@ -62,7 +62,7 @@ def _parse_placeholder(name: str) -> Part:
     if name in VALUE_PARTS and name not in ("literal", *_NAMED):
         return Part(name)
     known = [*(item for item in VALUE_PARTS if item not in ("literal", *_NAMED)), *(f"{item}.NAME" for item in _NAMED)]
-    # Quote the name only if it looks like a mistyped placeholder, because it could be part of a secret.
+    # The text in braces could be part of a secret, so hide it in the error unless it looks like a mistyped placeholder.
     shown = name if _PLACEHOLDER_TYPO.fullmatch(name) else "..."
     raise ValueError(f"unknown placeholder {{{shown}}}; known: {', '.join(known)}")
 

@@ -96,8 +96,8 @@ class HookRunner:
         first, last = self._steps(hooks.on_request) + request_json, response_json + self._steps(hooks.on_response)
         if not first and not last:
             return None
-        # With `on_failure: pass`, a message is forwarded even if its hook fails. JSON transforms may remove sensitive
-        # fields, so they must still run in that case, as a fallback pipeline.
+        # With `on_failure: pass`, a request or response is forwarded even if its hook fails. The route's JSON
+        # transforms must then be run without the hook, or the sensitive fields that they remove would leak.
         falls_back = hooks.on_failure == "pass" and bool(requests or responses)
         return RouteHooks(
             request=self._register(first, hooks.timeout, request_json if falls_back else None),
@@ -152,7 +152,9 @@ class HookRunner:
         except QueueTimeoutError:
             self._failures["timeout"].inc()
             log.warning(
-                "hook %s did not start within %g s: too many calls are running", pipeline.name, pipeline.seconds
+                "hook %s did not start within %g s: too many calls of this hook are already running",
+                pipeline.name,
+                pipeline.seconds,
             )
         except HookTimeoutError:
             self._failures["timeout"].inc()
@@ -178,8 +180,8 @@ class HookRunner:
             if name in JSON_STEPS:
                 returned = step(message)
             else:
-                # Wait until the hook is below its concurrency limit. The wait has its own timeout: if it counted toward
-                # the hook's, no call would have enough time left to finish under overload.
+                # Wait until the hook is below its concurrency limit. Waiting and running have separate timeouts. With a
+                # shared timeout, calls would use it up in the queue under overload, and none would finish.
                 if not self._permits[name].acquire(timeout=pipeline.seconds):
                     raise QueueTimeoutError
                 try:

@@ -91,13 +91,14 @@ class JsonEditor:
         body = _decompressed(message, self._bytes_max)
         if not is_declared and OTHER_DATA_TYPE.match(content_type) and self._may_need_transform(body):
             raise MediaTypeError(
-                "the route's JSON transform cannot process this Content-Type: the body may contain fields that the "
-                "route removes, so it must be JSON"
+                "Content-Type must be JSON: this route removes or renames fields before it forwards a body, and it "
+                "cannot do that in other formats, such as XML or YAML"
             )
         try:
             if not is_declared and not CONTAINER_START.match(body):
                 raise ValueError(
-                    "the body appears to contain JSON fields that the route must transform, but is not a JSON document"
+                    "the body must be a plain JSON document: it contains fields that this route transforms, but they "
+                    "are embedded in other text, such as HTML or JSONP, where they cannot be edited"
                 )
             if OTHER_CHARSET.search(content_type):
                 raise MediaTypeError("the charset of a JSON body must be UTF-8")

@@ -52,7 +52,7 @@ cdef enum Action:
 
 
 cdef struct Text:
-    const uint32_t *start  # Unicode code points.
+    const uint32_t *start  # The characters of the text, as an array of `length` Unicode code points.
     size_t length
 
 
@@ -73,8 +73,8 @@ cdef struct Node:
 cdef struct Token:
     const Name *name
     int64_t index
-    # A JSON object whose keys are the permitted spellings of `name`. A document is rejected if it uses another one,
-    # such as "Admin" for "admin". NULL disables the check.
+    # A JSON object whose keys are the accepted capitalizations of `name`, or NULL to accept all. Rejecting the others
+    # stops a client from bypassing a rule for "admin" by sending "Admin" to a case-insensitive upstream.
     const Node *spellings
 
 
@@ -288,8 +288,8 @@ cdef class Tree:
         """
         cdef const Token *token = &operation.tokens[position]
         cdef Node *element = node.first
-        # `project` keeps only the selected values, so mark the objects and arrays that lead to them as kept too. A null
-        # in place of such an object is also kept.
+        # The `project` operation drops everything except the selected fields. Mark this node as kept, because it is on
+        # the path to such a field. This applies to objects, arrays and null, but not to other scalars.
         if operation.action == PROJECT and node.kind != SCALAR:
             node.projected |= ON_PATH
         if node.kind == ARRAY and token.index == NOT_AN_INDEX:

@@ -319,8 +319,8 @@ class DataPlane:
             try:
                 self.proxy.use_region(self._region)
             except RegionError as error:
-                # After a live upgrade (SIGUSR2), the inherited shared memory may have the layout of another fastcore
-                # version.
+                # Continue with separate health state in each worker. This can happen after a live upgrade (SIGUSR2), if
+                # the inherited shared memory has the layout of another fastcore version.
                 log.error(
                     "cannot use shared memory for upstream health: %s; upstream state is not shared between "
                     "workers until the next restart",

@@ -93,8 +93,8 @@ class QuotaClient:
             finally:
                 batch.done()
             if self.queue.unreachable:
-                # Resume the requests that began waiting for Redis during the last call. New requests do not wait while
-                # Redis is unreachable.
+                # Redis is down, so wake the client requests that are still queued for quota. Doing this once is enough,
+                # because no new requests are queued until Redis is back.
                 self.queue.take().done()
                 self._await_redis()
 

@@ -17,13 +17,13 @@ from redis.exceptions import NoScriptError
 
 from fastcore.limiter.redis_time import LUA_FUNCTIONS
 
-# The Lua script that takes quota from one rate limit key. Each duration is a (seconds, nanoseconds) pair.
+# The Lua script that takes quota from one rate limit key. Quota is counted in units, like the tokens of a token bucket.
+# Each duration is passed as two numbers: seconds and nanoseconds. "Usage" is the time until the quota is full again.
 #
-# Arguments: the units wanted, the units per request, the time to refill one unit, the time to refill the whole burst,
-# the usage that the gateway knows of, and the gateway's Redis timeout.
+# Arguments: the number of units to take, the cost of one request in units, the time to refill one unit, the time to
+# refill the whole quota, the usage according to the calling gateway, and that gateway's Redis timeout.
 #
-# Reply: the units granted, the current usage, and the wait until the next request can be admitted. Usage is expressed
-# as the time until the quota is full again.
+# Reply: the number of units granted, the current usage, and the time until the next request can be admitted.
 GRANT = LUA_FUNCTIONS
 GRANT += """
 local want, cost = tonumber(ARGV[1]), tonumber(ARGV[2])

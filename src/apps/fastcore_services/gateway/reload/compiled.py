@@ -106,8 +106,8 @@ def _check_revocations(path: str, history: str | None) -> None:
     except OSError as error:
         is_missing = isinstance(error, FileNotFoundError)
         if is_missing and history and Path(history).resolve().is_relative_to(Path(error.filename).resolve()):
-            # The missing directory is `reload.directory` or one of its parents, which the gateway creates before
-            # workers start.
+            # Accept the missing directory. It is `reload.directory` or one of its parents, so the gateway will create
+            # it before the workers start.
             return
         raise InvalidSettingsError(
             f"auth.revocations: cannot read {error.filename or path}: {error.strerror}"
@@ -120,7 +120,8 @@ def verify_revocations_move(old: Gateway, new: Gateway) -> None:
     Raises InvalidSettingsError if `old` and `new` name different files, or if a newly set path is not writable.
     """
     if (path := new.auth.revocations) and path != old.auth.revocations:
-        # A reload must not move the file, because the old workers would keep writing revocations to the old path.
+        # A reload must not change the path of the revocation file, because the old workers would keep writing to the
+        # old path.
         if old.auth.revocations and os.path.realpath(old.auth.revocations) != os.path.realpath(path):
             raise InvalidSettingsError(
                 f"auth.revocations: a reload cannot move the file; stop the gateway, copy {old.auth.revocations} "
@@ -142,7 +143,7 @@ def _check_access_log(path: str) -> None:
     try:
         if Path(path).is_fifo() and os.access(path, os.R_OK | os.W_OK):
             return  # Do not open a FIFO: closing it again would signal end-of-file to its reader.
-        # Not durable: the access log is never synced, as in nginx.
+        # Not durable: this only tests that the access log can be opened. Nothing is written, so no fsync is needed.
         os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o640))
     except OSError as error:
         raise InvalidSettingsError(f"access_log.path: cannot open {path}: {error.strerror}") from None

@@ -413,7 +413,8 @@ class Reloader:
             # worker (the leader) reports it, and this worker may have become the leader.
             with contextlib.suppress(TimeoutError):
                 wait_read(watch.fileno(), timeout=POLL_SECONDS)
-            if watch.read() is None:  # The history directory was deleted, so the gateway is shutting down.
+            # Stop watching if the config history directory has been deleted, which happens during shutdown.
+            if watch.read() is None:
                 return
 
     def _catch_up(self) -> bool:

@@ -62,7 +62,7 @@ def to_otel_spans(span: Span, resource: Resource) -> Iterator[ReadableSpan]:
     )
     if span.client:
         address, _, port = span.endpoint.rpartition(":")
-        # The semantic conventions treat 4xx as an error in client spans, but not in server spans.
+        # OpenTelemetry's HTTP conventions treat a 4xx status as an error in client spans, but not in server spans.
         client_failed = failed or span.status >= 400
         yield ReadableSpan(
             name=span.method,

@@ -113,8 +113,8 @@ class Tracer:
         )
         process.send_settings(options)
         self._process = process
-        # Read the exporter's output in its own greenlet. `stop` kills the calling greenlet, and a report that it was
-        # reading at that moment would be lost.
+        # Read the exporter's counts of sent and lost spans in a separate greenlet. `stop()` kills the current greenlet,
+        # so reading them here could lose the last counts.
         self._reader = gevent.spawn(self._read_reports, process)
 
     def _read_reports(self, process: Any) -> object:

@@ -133,7 +133,8 @@ class HealthChecker:
             if due <= now:
                 if name not in self._probes:
                     self._probes[name] = gevent.spawn(self._probe, name)
-                # New targets are all checked immediately, so use more jitter to spread out their second checks.
+                # Randomize the delay until the next health check. New targets all get their first check at the same
+                # moment, so the delay after that check uses a wider range to spread them out.
                 low, high = (0.9, 1.1) if name in self._due else (0.1, 1.1)
                 due = now + self._check.interval / 1000 * random.uniform(low, high)  # noqa: S311
                 self._due[name] = due

@@ -92,7 +92,8 @@ class _Probe:
 def _grpc_request(service: str) -> bytes:
     """Encode a HealthCheckRequest for `service` as a length-prefixed gRPC message."""
     name = service.encode()
-    # The length is a varint. Two bytes suffice, because the settings limit the name to 100 characters.
+    # Encode the length of the service name as a protobuf varint. Two bytes suffice, because the name is limited to 100
+    # characters.
     high, low = divmod(len(name), 128)
     message = b"\x0a" + bytes((low | 0x80, high) if high else (low,)) + name if name else b""
     return b"\0" + len(message).to_bytes(4, "big") + message

@@ -311,9 +311,8 @@ class Agent:
         known = cluster.nodes.get(self.me.id)
         if self._joining or (known and replace(known, draining=False) == self.me) or cluster.is_excluded(self.me.id):
             return
-        # A metadata leader on an older fastcore version does not store the `leaderless` field, so this node's entry
-        # never matches its settings. If that field is the only difference, rate-limit the Join commands that try to fix
-        # it.
+        # If the stored entry lacks only the `leaderless` field, send Join at most once every JOIN_SECONDS. A leader
+        # that runs an older fastcore version drops that field, so this node would otherwise resend Join without pause.
         is_dropped = known and replace(known, draining=False) == replace(self.me, leaderless=None)
         if is_dropped and self._now < self._join_sent_at + JOIN_SECONDS:
             return

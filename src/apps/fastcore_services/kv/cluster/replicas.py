@@ -121,7 +121,7 @@ class ReplicaManager:
             self._host.change_members(number, group.voters, group.learners)
         except BlockingIOError:
             # Another membership change is in progress, or this node is no longer the leader. The next `reconcile` call
-            # checks again.
+            # retries the change if it is still needed.
             pass
         except ValueError as error:
             log.error("group %d: cannot change the Raft membership: %s", number, error)

@@ -20,8 +20,8 @@ class StatusTable:
     def update(self, node: int, status: NodeStatus, now: float) -> None:
         """Store a status message that arrived at time `now`."""
         self._statuses[node] = status, now
-        # Epoch 0 means that the sender has no cluster metadata. It may have lost its disk, so do not count it as a live
-        # member.
+        # Count the sender as a live member only if it has cluster metadata (a nonzero epoch). A node without metadata
+        # may have lost its disk.
         if status.epoch:
             self._last_seen[node] = now
 

@@ -135,8 +135,8 @@ class ClusterRuntime:
                 raise PeersMissingError("the bootstrap did not finish in time; it is safe to try again")
             gevent.sleep(BUSY_INTERVAL)
             if not (agent.unsaved or agent.record).cluster_id:
-                # Ignore unreachable peers here. A peer that already has the new cluster ID stays disconnected until
-                # this node has received that ID too.
+                # Retry the bootstrap, and ignore peers that seem unreachable. The first attempt may already have given
+                # them a cluster ID, and this node cannot connect to them until it has received the same ID.
                 with contextlib.suppress(PeersMissingError):
                     agent.bootstrap()
         return agent.record.cluster_id
@@ -169,8 +169,8 @@ class ClusterRuntime:
             agent.accept_invitation(datagram.cluster_id, message.directory_id)
             self._wake.set()
         elif datagram.cluster_id and not self._seeds:
-            # This node is waiting to join a cluster but has no seed addresses. The sender is a cluster member, so ping
-            # it to get an invitation.
+            # This node wants to join a cluster but has no seed addresses to contact. Ping the sender, which is a
+            # cluster member and will reply with the cluster ID that this node needs to join.
             self._gossip.send(source, Ping(agent.me.id, 0, [], 0))
 
     def _greet(self, datagram: Datagram, source: Address) -> None:

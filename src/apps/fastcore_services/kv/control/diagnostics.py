@@ -70,7 +70,7 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
         yield Diagnostic(
             f"This node is not a working cluster member: {cluster.membership_error}.", _advise_outsider(cluster), True
         )
-        # Skip the other checks. A non-member has stale cluster state, so they could give the operator harmful advice.
+        # Skip the remaining checks. This node's view of the cluster is stale, so advice based on it could be harmful.
         return
     if not cluster.nodes:
         return

@@ -28,7 +28,8 @@ def execute(service: ServiceState, *command: str | int) -> Any:
     reader = Reader(encoding="utf-8", errors="replace")
     reply: Any = False
     try:
-        node, server_side = socket.socketpair()  # The `listen` addresses may require a TLS client certificate.
+        # Connect through a socket pair, because the node's network listeners may require a TLS client certificate.
+        node, server_side = socket.socketpair()
         with gevent.Timeout(TIMEOUT), node, server_side:
             service.node.add_client(server_side)
             node.sendall(pack_many([*commands, command]))

@@ -246,9 +246,16 @@ class DocumentCache:
         if not added:
             return previous_size
         if max(len(document.histories), len(document.deleted)) > CLIENTS_MAX:
-            raise StorageLimitError("document", f"a document must not have more than {CLIENTS_MAX} client IDs")
+            raise StorageLimitError(
+                "document",
+                f"update rejected: a document must not have edits from more than {CLIENTS_MAX} Yjs client IDs",
+            )
         if change.pending and len(document.pending) > PENDING_MAX:
-            raise StorageLimitError("pending", f"{PENDING_MAX} updates are waiting for earlier ones; send those first")
+            raise StorageLimitError(
+                "pending",
+                f"Yjs update rejected: {PENDING_MAX} updates already depend on edits that the server has not "
+                "received; send those first",
+            )
         size, limit = previous_size + added, self._settings.limits.document
         only_deletes = change.integrated.startswith(b"\0") and not change.pending
         if size <= limit * (DELETION_HEADROOM if only_deletes else 1):

@@ -51,7 +51,7 @@ class Reader:
             shift += 7
             if shift > 56:
                 break
-        raise MalformedError(f"invalid number at byte {self.at}: the varint is truncated or too large")
+        raise MalformedError(f"invalid Yjs data: the varint at byte {self.at} is truncated or too large")
 
     def count(self, limit: int, items: str) -> int:
         count = self.number()

@@ -56,7 +56,10 @@ def skip_value(reader: Reader) -> None:
             # In JavaScript, the key `__proto__` sets an object's prototype. With binary data as its prototype, the
             # object would look like a Uint8Array, and Yjs clients would fail to encode it.
             if key == "__proto__":
-                raise MalformedError("the prototype of an object (its __proto__ key) must not be binary data")
+                raise MalformedError(
+                    "invalid Yjs update: the __proto__ key of an object must not hold binary data, which breaks "
+                    "JavaScript clients"
+                )
             reader.block()
         elif tag in (_ARRAY, _OBJECT):
             enclosing.append((remaining, in_object))

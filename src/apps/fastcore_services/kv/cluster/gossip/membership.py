@@ -239,8 +239,8 @@ class Membership:
                     self._send(source, Ack(self.node, number, self._select_updates(sender)))
             case PingRequest(_, number, to=to, host=host, port=port):
                 if len(self._relays) < RELAYS_MAX:
-                    # Time out early, so that the member that requested this probe gets our negative reply within its
-                    # probe interval.
+                    # Ping the target on behalf of another member. Use a short timeout, so that we can report a missing
+                    # reply to that member before its own probe times out.
                     until = self._time + 0.6 * (self.options.interval - self.options.timeout)
                     self._number += 1
                     self._relays[self._number] = _Relay(source, number, until)
@@ -279,8 +279,8 @@ class Membership:
             return
         self._table.merge(replace(me, incarnation=update.incarnation + 1))
         if update.state in (SUSPECT, DEAD):
-            # Being suspected suggests that this node is slow. Lengthen its probe timeouts, so that it does not wrongly
-            # suspect healthy members.
+            # Another member believes that this node has failed, which suggests that this node is running slowly.
+            # Lengthen our probe timeouts, so that we do not mistake our own delays for failures of other members.
             self._adjust_health(+1)
             # Tell other members at once that this node is alive, before their suspicion times out and they declare it
             # dead.

@@ -155,8 +155,8 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
             f"node {node.id} may have applied a log entry that the other replicas skipped, so it cannot rejoin with "
             "its current data; stop the node and run `fastcore kv repair --replace`"
         )
-    # The node is already a member, so only update its entry. If its new address is listed for another node, leave that
-    # node alone: it may have changed its address too.
+    # The joining node is already a member, so only update its entry. Even if it now has another member's address, do
+    # not mark that member as replaced, because both may simply have changed addresses.
     if known:
         return _with_node(cluster, replace(node, draining=known.draining))
     # A new node that reuses a member's configured number or address is probably that member with an empty disk. Mark

@@ -122,8 +122,8 @@ def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int],
     waiting, moving = [], 0
     for number, group in cluster.groups.items():
         report = reports.get(number)
-        # Without a report, the group has no known leader and cannot be moving a replica. Do not count it towards the
-        # limit on concurrent moves.
+        # Skip a Raft group if no leader has reported its status. A group without a leader cannot move replicas, so it
+        # does not count towards the limit on concurrent moves.
         if report is None:
             continue
         in_progress = bool(group.learners) or report.version < group.version
@@ -187,8 +187,8 @@ def _plan_transfers(
     for nodes in eligible.values():
         for node in nodes:
             shares[node] += 1 / len(nodes)
-    # Start from the current leaders, replacing any that must not lead with an arbitrary eligible voter. `rebalance`
-    # then evens out the number of groups that each node leads.
+    # Keep each Raft group's current leader if it is eligible, and otherwise pick the eligible node with the lowest ID.
+    # `rebalance` then evens out the number of groups that each node leads.
     leaders = {i: {reports[i].leader} if reports[i].leader in nodes else {min(nodes)} for i, nodes in eligible.items()}
     rebalance(leaders, shares, lambda hop: hop[2] in eligible[hop[0]], lambda hop: hop[0])
     changed = [(i, nodes.pop()) for i, nodes in sorted(leaders.items())]
