@@ -10,10 +10,13 @@
 #include "kv/server/server.h"
 #include "replica.h"
 
-/* A log entry with this value in its random seed field asks all replicas to compute a checksum. */
+/* Marks a log entry as a request that all replicas compute a checksum of their keys. The marker is stored in the header
+ * field that normally holds the random seed for the entry's commands. */
 #define CHECKSUM_MARK UINT64_C(0x6d75736b63656863)
 #define STEP_BYTES 32768u
-#define SLICE_NS 500000u /* Time spent on checksums before the event loop serves clients for PAUSE_MS. */
+/* Checksum computation runs for this many nanoseconds at a time, and then pauses for PAUSE_MS so that clients are
+ * served. */
+#define SLICE_NS 500000u
 #define PAUSE_MS 2u
 
 int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
@@ -28,8 +31,8 @@ int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
     fc_put64(entry + 8, CHECKSUM_MARK);
     if (fc_raft_group_propose(sh->replica.group, entry, sizeof entry, 0, &sh->checksum.proposed_index))
         return -EAGAIN;
-    /* Make reads that arrive from now on wait behind this entry. A commit proves leadership only to reads that arrived
-     * before the entry was proposed (see is_committed in shard.c). */
+    /* Make later reads queue behind the checksum request, as they would behind a write. Committing an entry confirms
+     * leadership only for reads that arrived before it was proposed (see is_committed in shard.c). */
     sh->last_proposed = sh->checksum.proposed_index;
     return 0;
 }

@@ -162,7 +162,7 @@ static void join_ranges(client *c, const fc_command *command, const fc_slice *ar
         values |= arg_is(args[i], "withvalues");
         backwards |= arg_is(args[i], "rev");
         if (arg_is(args[i], "limit") && i + 1 < argc && !arg_number(args[++i], &limit))
-            limit = 0; /* Running the command on the first shard below reports the invalid LIMIT. */
+            limit = 0; /* LIMIT is not a number. The first shard that runs the command will report the error. */
     }
     size_t last = 0;
     for (shard *sh = next_served(c, 1); sh && !all.failed; sh = next_served(c, sh->number + 1)) {
@@ -233,13 +233,15 @@ static bool write_all(client *c, const fc_command *command, const fc_slice *args
     }
     uint32_t seq = c->last_seq;
     size_t from = c->s->out.n;
-    c->parts = 1; /* The loop counts as a part, so that a shard that fails immediately cannot complete the command. */
+    /* c->parts counts outstanding shard replies. Start at 1, so that it cannot reach 0 before the loop has visited
+     * every shard. */
+    c->parts = 1;
     for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
         if (!sh->replica.is_leader)
             continue;
         c->parts++;
         kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write);
-        if (c->last_seq == seq) { /* Not queued, because of backpressure or lack of memory. */
+        if (c->last_seq == seq) { /* The shard did not queue the command, because of backpressure or lack of memory. */
             c->part_failed = true;
             kvs_cross_shard_part_done(c, from);
         }

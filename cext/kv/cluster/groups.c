@@ -49,7 +49,8 @@ void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
 {
     if (!s->host || number >= FC_KV_GROUPS_MAX)
         return;
-    /* A group may exist only in the Raft log. Create a temporary shard to delete it through. */
+    /* The group may have data in the Raft log without being open. Deletion needs a shard object, so create one if
+     * necessary. */
     shard *sh = kvs_shard_get_or_create(s, number);
     if (!sh)
         return;
@@ -62,7 +63,7 @@ void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
 uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from)
 {
     const shard *sh = shard_next(s, from);
-    /* The Raft host's group numbers are the server's group numbers plus one. */
+    /* The Raft host numbers groups from 1 and the server from 0, so this finds the first server group >= `from`. */
     uint64_t logged = s->host ? fc_raft_host_next_group(s->host, from) : 0;
     uint32_t number = logged && logged <= FC_KV_GROUPS_MAX ? (uint32_t)logged - 1 : FC_KV_GROUPS_MAX;
     return sh && sh->number < number ? sh->number : number;
@@ -159,7 +160,8 @@ int fc_kvserver_transfer_leadership(fc_kvserver *s, uint32_t number, uint64_t to
 
 /* --- internal commands -------------------------------------------------------------------------------------------- */
 
-/* Returns the error for an internal command, or NULL if it may run. */
+/* Validates a command that the server itself issues through fc_kvserver_call. Returns the error reply, or NULL if the
+ * command may run. */
 static const char *check_call(client *c, const shard *sh, const fc_command *command, uint32_t argc)
 {
     if (!command || !command->run || (command->flags & FC_COMMAND_BLOCKS))
@@ -187,7 +189,7 @@ void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uin
         fc_resp_put_error(&s->out, reason, strlen(reason));
     else if (!kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, argc, FC_KV_FLUSHED))
         PUT_ERROR(&s->out, "TRYAGAIN Too many writes are waiting to be committed");
-    if (s->out.n == begin) /* The command was batched, and its reply follows later. */
+    if (s->out.n == begin) /* No error was written, so the command is queued and its reply follows later. */
         return;
     kvs_client_deliver(c, begin);
     kvs_client_complete_pending(c, 0);

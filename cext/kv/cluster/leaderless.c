@@ -1,5 +1,6 @@
-/* Connects the store of leaderless keys (fc/kv/leaderless.h) to the server. Any node accepts commands on these keys.
- * They belong to no shard, and are stored in the subdirectory `available`. */
+/* Connects the server to the store for keys that use leaderless (Dynamo-style) replication instead of Raft
+ * (fc/kv/leaderless.h). Any node accepts commands on these keys. They belong to no shard, and are stored in the
+ * subdirectory `available`. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -26,7 +27,7 @@ struct leaderless_state {
     fc_task tick_task;
     fc_timer timer;
     fc_wal_watch watch;
-    fc_io io; /* The eventfd of `watch`. */
+    fc_io io; /* Polls the eventfd through which `watch` reports WAL syncs. */
 };
 
 /* --- events and timers -------------------------------------------------------------------------------------------- */
@@ -60,7 +61,7 @@ static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
         fc_loop_later(loop, &x->tick_task);
 }
 
-/* Passes changes in peer connectivity from the Raft host to the store. */
+/* Tells the leaderless replication store which nodes are connected, if that has changed. */
 static void update_connectivity(leaderless_state *x)
 {
     bool changed = false;
@@ -179,7 +180,7 @@ int kvs_leaderless_start(server *s)
         return error;
     }
     fc_wal_watch_add(fc_leaderless_log(x->store), &x->watch);
-    tick(x); /* This initializes the store's clock. */
+    tick(x); /* Run the first tick now, to give the leaderless store the current time. */
     if (!s->host)
         fc_leaderless_set_nodes(x->store, &(fc_leaderless_node){.id = 1, .connected = true}, 1);
     fc_loop_timer(s->loop, &x->timer, fc_loop_now_ms(s->loop) + FC_LEADERLESS_TICK_MS);

@@ -1,4 +1,5 @@
-/* Commands on leaderless keys (leaderless.c), and prefixes that are rejected (prefix_policy.c). */
+/* Commands on keys that use leaderless replication (leaderless.c), and rejection of key prefixes whose settings differ
+ * between nodes (prefix_policy.c). */
 #ifndef FC_KV_CLUSTER_LEADERLESS_H
 #define FC_KV_CLUSTER_LEADERLESS_H
 
@@ -17,9 +18,11 @@ bool kvs_leaderless_is_idle(const server *s);
 /* Returns the store of leaderless keys, or NULL if it is not configured or is closed. */
 fc_leaderless *kvs_leaderless_store(const server *s);
 fc_leaderless_stats kvs_leaderless_stats(const server *s);
-/* Returns whether a request names a leaderless key. `command` is NULL if it is unknown. REQUIRES: s->leaderless. */
+/* Returns whether a request names a key that uses leaderless replication. `command` is NULL for an unknown command.
+ * REQUIRES: s->leaderless is not NULL. */
 bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
-/* Runs a command on leaderless keys. Returns false if the client must wait. */
+/* Runs a command on keys that use leaderless replication. Returns false without running it if the client's earlier
+ * commands must finish first. */
 bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc);
 void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text);
 

@@ -1,5 +1,5 @@
-/* Policy for leaderless key prefixes whose settings differ between nodes: either use larger quorums, or reject commands
- * on those keys. */
+/* Handles key prefixes that use leaderless (Dynamo-style) replication but are configured differently on different
+ * nodes. Commands on such keys either use larger quorums or are rejected. */
 #include <errno.h>
 #include <stdlib.h>
 

@@ -1,7 +1,7 @@
-/* Implements kv_log on a Raft group (fc/raft/raft_host.h), and tracks whether this node is its leader.
+/* Implements kv_log on a Raft group (fc/raft/raft_host.h), and tracks whether this node is the group's leader.
  *
- * A new leader may have entries from earlier terms that it has not applied yet, with timestamps from another clock. It
- * serves no clients until it has applied them, so that its own timestamps are taken after theirs. */
+ * A new leader serves no clients until it has applied all entries from earlier terms. Those entries carry timestamps
+ * from the previous leader's clock, which the new leader must have seen before it timestamps new writes. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdlib.h>
@@ -148,14 +148,15 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
     if (sh->error)
         return;
     if (e->is_local && e->index <= sh->speculative)
-        kvs_shard_commit(sh, sh->committed = e->index); /* The entry was applied when it was proposed. */
+        /* This node already applied the entry when it proposed it, so it is not applied again. */
+        kvs_shard_commit(sh, sh->committed = e->index);
     else if (e->is_local && is_next(sh, e->index))
         kvs_shard_commit(sh, e->index);
     else
         replay_entry(sh, e);
     kvs_checksum_if_requested(sh, e);
     if (e->index == sh->checksum.proposed_index && !sh->error)
-        /* A checksum request has no client commands, but reads queued behind it can now run. */
+        /* The committed entry is this node's checksum request. Run the reads that were waiting for it to commit. */
         kvs_shard_commit(sh, e->index);
     if (sh->s->held_first)
         kvs_clients_release_held(sh->s);
@@ -222,7 +223,7 @@ int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
                                     .heartbeat_ms = o->election_ms < 800 ? o->election_ms / 8 : 100,
                                     .election_ms = o->election_ms,
                                     .stall_ms = o->stall_ms,
-                                    /* Used only by reads with the consistency level FC_KV_LEASE. */
+                                    /* Enable leader leases. Only FC_KV_LEASE reads rely on them. */
                                     .lease = true,
                                     .peers_max = PEERS_MAX,
                                     .log = FC_WAL_OPTIONS,
@@ -232,7 +233,8 @@ int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
                                     .owner = s};
     memcpy(options.secret, o->secret, sizeof options.secret - 1);
     memcpy(options.alternate_secret, o->alternate_secret, sizeof options.alternate_secret - 1);
-    /* A WAL record must fit all commands that accumulate while the log is busy, because they become one entry. */
+    /* All commands that queue up while the log is busy are proposed as one entry, so a WAL record must be large enough
+     * to hold them. */
     options.log.record_bytes_max = s->waiting_bytes_max + o->request_bytes + ENTRY_EXTRA;
     options.log.buffer_bytes_max = 4 * options.log.record_bytes_max;
     options.log.segment_bytes = 4 * (uint64_t)options.log.record_bytes_max;

@@ -8,7 +8,7 @@
 typedef struct replica {
     kv_log log;
     fc_raft_group *group;    /* NULL until the group is opened. */
-    uint64_t leader;         /* Node ID of the group's leader, or 0 if unknown. */
+    uint64_t leader;         /* Time on the event loop's clock since which the group has had no known leader. */
     uint64_t leader_lost_ms; /* Loop time since which no leader has been known. */
     bool is_leader;          /* This node is the leader and has applied all entries of earlier terms. */
     uint64_t rounds;         /* ReadIndex rounds started so far. */
@@ -21,7 +21,7 @@ typedef struct replica {
 int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic);
 /* Opens the shard's Raft group. Returns 0 or an error of fc_raft_group_open. */
 int kvs_replica_open(shard *sh, const fc_raft_members *initial_members);
-/* Retries proposing the waiting batches. Called periodically. */
+/* Tries again to propose the shard's queued commands to Raft. Called periodically. */
 void kvs_replica_tick(shard *sh);
 /* Fails all pending commands after the Raft host has stopped. */
 void kvs_replica_stop(shard *sh);

@@ -4,7 +4,7 @@
 
 #include "kv/server/server.h"
 
-/* The routing table entry of a group. */
+/* Routing information for one Raft group: the nodes that host it, and its leader. */
 typedef struct slot_group {
     uint16_t first, last;
     uint8_t replica_count; /* 0 if the group does not exist. */
@@ -26,12 +26,12 @@ route kvs_route_command(client *c, const fc_command *command, const fc_slice *ar
 shard *kvs_shard_of_slot(const server *s, uint32_t slot);
 /* Returns any shard that this node leads, or NULL. Used for commands without keys. */
 shard *kvs_shard_any(const server *s);
-/* Returns the slot of a batched command, or of the first key in a transaction. */
+/* Returns the hash slot of the queued command or transaction `it` in batch `b`, or NO_SLOT if it has no keys. */
 uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it);
 
 typedef enum exec_mode {
     EXEC_LOCAL,    /* Execute immediately on local state. */
-    EXEC_VIA_LOG,  /* Execute after a commit or a ReadIndex round. */
+    EXEC_VIA_LOG,  /* Execute once Raft has committed the write, or confirmed leadership for the read. */
     EXEC_WAIT,     /* Pause the client's requests and decide again later. */
     EXEC_REDIRECT, /* Redirect the client to another node. */
 } exec_mode;
@@ -52,10 +52,12 @@ static inline exec_mode exec_mode_of(client *c, const shard *sh, bool writes, fc
     return writes && sh->log ? EXEC_VIA_LOG : EXEC_LOCAL;
 }
 
-/* Runs a whole-keyspace command on all shards that this node serves. Returns false if the client must wait. */
+/* Runs a whole-keyspace command, such as DBSIZE, on all shards that this node serves. Returns false if the command must
+ * be retried later, because the client has unfinished commands or too many writes are queued. */
 bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *args, uint32_t argc);
-/* Handles one shard's reply to a cross-shard write, at offset `from` of server.out. Returns true for the last part,
- * whose reply is sent for the whole command. */
+/* Handles one shard's reply to a write that runs on several shards, such as FLUSHALL. The reply starts at offset `from`
+ * of server.out. While other shards have yet to reply, discards it and returns false. Otherwise returns true, and
+ * leaves the reply to the whole command in server.out. */
 bool kvs_cross_shard_part_done(client *c, size_t from);
 
 #endif

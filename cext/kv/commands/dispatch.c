@@ -29,8 +29,8 @@ static const fc_command *sorted_commands[SLOTS];
 static char *arity_errors[SLOTS]; /* The arity error message of the command in each slot of by_name. */
 static uint32_t command_count;
 
-/* Converts a command name to its case-insensitive lookup key by setting bit 0x20 of each byte. This also equates '_'
- * with 0x7F, which is harmless. */
+/* Converts a command name to a case-insensitive lookup key by setting bit 0x20 of each byte, which lowercases ASCII
+ * letters. As a harmless side effect, the byte 0x7F matches '_'. */
 static inline name read_name(fc_slice text)
 {
     const uint64_t lower = 0x2020202020202020ull;

@@ -19,7 +19,7 @@ static inline bool is_indexed(const key_index *o, const entry *e) { return o->co
 static void put(fc_keyspace *k, const entry *e)
 {
     int error = fc_skiplist_put(&k->key_index.list, entry_key(e), (fc_slice){NULL, 0});
-    /* A key that is too long for the index (ESIZE) is not a failure: KEYRANGE never returns such keys. */
+    /* Ignore keys that are too long for the index (FC_SKIPLIST_ESIZE), because KEYRANGE never returns them. */
     if (error < 0 && error != FC_SKIPLIST_ESIZE) {
         ks_index_drop(k);
         k->key_index.failed = true;
@@ -125,7 +125,9 @@ static int compare_descending(const void *a, const void *b) { return compare_asc
 static void collect_from_table(const fc_keyspace *k, const range *r, uint64_t now_ms, entry_array *f)
 {
     int (*order)(const void *, const void *) = r->backwards ? compare_descending : compare_ascending;
-    const entry *last = NULL; /* The last key within LIMIT so far. Keys that sort after it can be skipped. */
+    /* The last of the LIMIT keys that were kept when the candidates were last truncated. Keys that sort after it cannot
+     * be in the result. */
+    const entry *last = NULL;
     uint64_t at = 0;
     do
         for (const bucket *b = table_bucket_at(&k->t, at, &at); b != NULL; b = b->next)

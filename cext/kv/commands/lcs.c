@@ -1,5 +1,6 @@
-/* LCS: the longest common subsequence of two strings, by dynamic programming (Wagner and Fischer 1974). The table size
- * limits the product of the lengths, which allows about 11 KB each. */
+/* LCS: the longest common subsequence of two strings, by dynamic programming (Wagner and Fischer 1974). The algorithm's
+ * table grows with the product of the two lengths and is limited to FC_STRING_MAX bytes, which is enough for two
+ * strings of about 11 KB. */
 #include <stdlib.h>
 
 #include "commands.h"

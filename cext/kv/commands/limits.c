@@ -23,8 +23,8 @@ bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_r
         ks_reply_error(out, "OOM command not allowed because its result would not fit in the server's memory");
         return false;
     }
-    /* Free deleted values in proportion to this allocation. They count against no limit while they wait to be freed, so
-     * they could otherwise pile up. */
+    /* Free some already deleted values, in proportion to `bytes`. Values that wait to be freed do not count towards the
+     * memory limit, so they could otherwise pile up. */
     for (uint64_t rounds = bytes / 1024; rounds > 0 && ks_lazy_free_step(k, 64); rounds--)
         ;
     return true;

@@ -53,8 +53,9 @@ int ks_cmd_rpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 /* --- popping from the first non-empty list ------------------------------------------------------------------------ */
 
-/* Pops from the first non-empty list. Replies with its key and an array of up to `count` items, or a single item if
- * `count` is 0. Returns 1 without a reply if no list exists. */
+/* Pops from the first non-empty list in `keys`, and replies with its key and an array of up to `count` items. A `count`
+ * of 0 selects the reply format of BLPOP: the key and one item. Returns 1 without a reply if none of the lists
+ * exists. */
 static int pop_first(fc_keyspace *k, const fc_slice *keys, uint32_t n, bool back, int64_t count, const fc_call *call,
                      fc_resp_out *out)
 {
@@ -123,7 +124,8 @@ static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool
     item.p = copy;
     ks_reply_text(out, item);
     list_drop_end(source.value, from_back);
-    /* The source is also the destination. Push before edit_end, which would delete an emptied list and its TTL. */
+    /* If the source is also the destination, push the item back before calling edit_end. A one-item list is empty at
+     * this point, so edit_end would delete the key and lose its TTL. */
     if (existing == e) {
         list_push(source.value, to_back, item);
         edit_end(&source, true);

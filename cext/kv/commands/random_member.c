@@ -35,7 +35,8 @@ static void reply_member(const sampler *d, uint32_t index)
 static void reply_distinct(const sampler *d, uint32_t n, uint32_t wanted, uint64_t rng)
 {
     uint32_t mask = UINT32_MAX >> __builtin_clz(2 * wanted | 1), *taken = ks_malloc((mask + 1ull) * sizeof *taken);
-    memset(taken, 0, (mask + 1ull) * sizeof *taken); /* A hash set of index + 1; 0 marks an empty slot. */
+    /* `taken` is a hash set of the indexes chosen so far. Each is stored plus one, so that 0 can mark an empty slot. */
+    memset(taken, 0, (mask + 1ull) * sizeof *taken);
     for (uint32_t i = n - wanted; i < n; i++) {
         uint32_t index = (uint32_t)(fc_hash_next(&rng) % (i + 1ull));
         for (uint32_t at = index & mask; taken[at]; at = (at + 1) & mask)

@@ -86,7 +86,7 @@ bool ks_read_long_double(fc_slice text, long double *v)
     return end == copy + text.n && !isnan(*v) && !(errno == ERANGE && (isinf(*v) || *v == 0));
 }
 
-/* Formats with 17 decimal places and strips trailing zeros. */
+/* Writes `v` to `out` with 17 decimal places, strips trailing zeros, and returns the length. */
 size_t ks_write_long_double(char out[LONG_DOUBLE_MAX], long double v)
 {
     locale_t c = other_locale(), before = c != NULL ? uselocale(c) : NULL;

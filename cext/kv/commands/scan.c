@@ -11,7 +11,8 @@
 bool ks_read_cursor(fc_slice text, uint64_t *cursor, fc_resp_out *out)
 {
     uint64_t v = 0;
-    bool negative = text.n > 0 && text.p[0] == '-'; /* Some clients store cursors in signed integers. */
+    /* Accept negative cursors, because some clients store the unsigned 64-bit cursor in a signed integer. */
+    bool negative = text.n > 0 && text.p[0] == '-';
     bool ok = text.n > negative;
     for (size_t i = negative; i < text.n && ok; i++) {
         unsigned digit = (unsigned)(uint8_t)text.p[i] - '0';

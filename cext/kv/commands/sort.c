@@ -199,7 +199,8 @@ static void emit_to_list(void *l, fc_slice text) { list_push(l, true, text.p != 
 
 static void add_size(void *bytes, fc_slice text) { *(uint64_t *)bytes += LOOKUP_BYTES + text.n; }
 
-/* Returns the bytes that a BY or GET pattern looks up for these items. Stops counting above PATTERN_BYTES_MAX. */
+/* Returns the cost in bytes of resolving a BY or GET pattern for all `items`: the key names, the values found and a
+ * fixed overhead per lookup. Stops counting once the cost exceeds PATTERN_BYTES_MAX. */
 static uint64_t pattern_cost(fc_keyspace *k, fc_slice pattern, const item *items, size_t n, const fc_call *call)
 {
     uint64_t cost = 0;

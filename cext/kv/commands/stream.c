@@ -304,7 +304,9 @@ static int xlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 }
 
 typedef struct read_request {
-    uint32_t first, keys; /* Index of the first key, and the key count. One ID per key follows. */
+    /* Index of the first key in XREAD's arguments, and the number of keys. The keys are followed by one stream ID
+     * each. */
+    uint32_t first, keys;
     uint64_t count;
     bool blocks;
 } read_request;

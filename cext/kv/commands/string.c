@@ -45,7 +45,8 @@ static bool read_time_option(const fc_slice *args, uint32_t argc, uint32_t *at, 
     return false;
 }
 
-/* Parses the expiry options and those in `allowed`, starting at args[at]. */
+/* Parses SET-style options, starting at args[at]. EX, PX, EXAT and PXAT are always recognized; `allowed` is a bit mask
+ * of the other options to accept. Returns false after an error reply. */
 static bool read_options(const fc_slice *args, uint32_t argc, uint32_t at, unsigned allowed, options *o,
                          fc_resp_out *out)
 {

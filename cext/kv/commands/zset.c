@@ -71,7 +71,8 @@ static outcome put(zset *z, const zadd_options *r, fc_slice name, double *score)
     return UPDATED;
 }
 
-/* Applies n arguments that alternate score and member. With INCR there is exactly one pair. */
+/* Adds members to the sorted set or updates their scores, and writes the reply. `pairs` holds `n` arguments: score,
+ * member, score, member and so on. With INCR there is exactly one pair. */
 static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t n, const zadd_options *r,
                    const fc_call *call, fc_resp_out *out)
 {

@@ -57,8 +57,9 @@ int ks_cmd_zpopmax(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return pop(k, args, argc, call, out, true);
 }
 
-/* Pops from the first non-empty sorted set. Replies with its key and up to `count` pairs, or one member and score if
- * `count` is 0. Returns 1 without a reply if no set exists. */
+/* Pops from the first non-empty sorted set in `keys`, and replies with its key and up to `count` (member, score) pairs.
+ * A `count` of 0 selects the reply format of BZPOPMIN: the key, one member and its score. Returns 1 without a reply if
+ * none of the sets exists. */
 static int pop_first(fc_keyspace *k, const fc_slice *keys, uint32_t n, bool last, int64_t count, const fc_call *call,
                      fc_resp_out *out)
 {

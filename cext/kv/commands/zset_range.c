@@ -93,8 +93,8 @@ static zset_iter walk(const zset *z, const range *r, uint32_t from, uint32_t to)
 
 /* --- the ZRANGE family -------------------------------------------------------------------------------------------- */
 
-/* Parses `key start stop [options]` into `r`. REV is rejected if the command name fixes the direction (`directed`), and
- * BYSCORE and BYLEX if r->kind is already set. Pass NULL for `scores` to reject WITHSCORES. */
+/* Parses `key start stop [options]` into `r`. Rejects options that the command does not take: REV if `directed` is set
+ * (as for ZREVRANGE), BYSCORE and BYLEX if r->kind is already set, and WITHSCORES if `scores` is NULL. */
 static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool directed, bool *scores, fc_resp_out *out)
 {
     bool limited = false;

@@ -1,4 +1,5 @@
-/* Causal contexts: version vectors that may have gaps, so that a delta can be represented as an ordinary state. */
+/* Causal contexts, which record the updates that a CRDT state has seen. Unlike a version vector, a context may have
+ * gaps. A delta, which contains only some updates, can therefore use the same format as a full state. */
 #include "internal.h"
 
 static dot_range *ranges_of(const context *c, size_t *n)

@@ -73,9 +73,9 @@ static actor_entry join(actor_entry a, actor_entry b)
     return a;
 }
 
-/* Detect a deletion whose tombstone the other replica has already purged. That replica has seen all updates up to the
- * timestamp `horizon`, so if it lacks the older entry `p`, `p` is returned marked as deleted. `other` is that replica's
- * entry for the same actor, or NULL. */
+/* Return the entry `p`, marked as deleted if the other replica has deleted it and already purged the tombstone. That
+ * replica has seen all updates up to the timestamp `horizon`, so it must have deleted any such update that it lacks.
+ * `other` is that replica's entry for the same actor, or NULL. */
 static actor_entry apply_horizon(actor_entry p, const actor_entry *other, uint64_t horizon)
 {
     return p.time <= horizon && (!other || other->time < p.time) ? delete_entry(p) : p;
@@ -115,11 +115,11 @@ static uint64_t latest(fc_slice body)
 
 /* Return the counter entry to which the writer stamp.actor adds its next increment.
  *
- * If all of the writer's increments were deleted, the entry restarts from zero. Its stored sum cannot be trusted: the
- * entry may have been purged and then restored by a delayed message.
+ * If all of the writer's increments were deleted, return a new entry whose sums are zero. The stored sum may be
+ * outdated, because the entry may have been purged and then restored by a delayed message.
  *
- * Merging requires that equal values of deleted_time imply equal values of deleted_sum. Restarting from zero is safe,
- * because the new deleted_time is later than all of the writer's previous increments. */
+ * The new entry's deleted_time is later than all of the writer's previous increments. This preserves a rule that
+ * merging relies on: two entries of a writer with the same deleted_time have the same deleted_sum. */
 static actor_entry own_entry(fc_slice body, fc_stamp stamp)
 {
     for (actor_entry p; next_entry(&body, &p);)
@@ -128,7 +128,8 @@ static actor_entry own_entry(fc_slice body, fc_stamp stamp)
     return (actor_entry){.actor = stamp.actor, .deleted_time = stamp.time - 1};
 }
 
-/* Mark all known increments as deleted, and reset the deleting actor's entry to zero at the deletion's timestamp. */
+/* Write to `delta` an update that deletes the counter. It marks every known increment as deleted, and gives the
+ * deleting writer (stamp.actor) an entry with a sum of zero at stamp.time. */
 static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
 {
     const actor_entry own = {.actor = stamp.actor, .time = stamp.time, .deleted_time = stamp.time};

@@ -1,4 +1,5 @@
-/* Hint queue: a linked list ordered by age, indexed by a chained hash table. */
+/* Queue of the writes that an unreachable replica has missed (hinted handoff). It is a linked list ordered by age, with
+ * a hash table for lookups by key. */
 #include "fc/kv/hints.h"
 
 typedef struct node node;
@@ -123,7 +124,7 @@ static void enforce_limits(fc_hints *h, uint64_t now_ms)
 
 /* --- hints -------------------------------------------------------------------------------------------------------- */
 
-/* Merge a new write into the key's existing hint. */
+/* Merge the CRDT state of a new write into the write that is already queued for the same key. */
 static void merge_into(fc_hints *h, node *n, fc_slice state)
 {
     fc_grow merged;
@@ -173,7 +174,8 @@ fc_hint *fc_hints_pop(fc_hints *h, uint64_t now_ms)
     return &n->hint;
 }
 
-/* A requeued hint keeps its age, so it goes to the front of the queue. Any newer hint for the key is merged into it. */
+/* Put back a hint (a write that a replica missed) that could not be delivered. It keeps its age and goes to the front
+ * of the queue. Any newer hint for the same key is merged into it. */
 void fc_hints_requeue(fc_hints *h, fc_hint *hint)
 {
     node *n = FC_CONTAINER_OF(hint, node, hint), *later = *find_link(h, hint->key, n->hash);

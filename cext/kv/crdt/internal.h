@@ -9,14 +9,16 @@
 /* Decode a value and advance `s`. Return false if the input is truncated or a varint is not minimal. */
 bool crdt_get_varint(fc_slice *s, uint64_t *v);
 bool crdt_get_bytes(fc_slice *s, uint64_t n, fc_slice *bytes);
-/* Append a value to `out`. Return false if it does not fit; the caller then restores out->len. */
+/* Append the CRDT's type byte or a varint to `out`. Return false if it does not fit; the caller must then discard any
+ * partial output by restoring out->len. */
 bool crdt_put_kind(fc_grow *out, fc_crdt_kind kind);
 bool crdt_put_varint(fc_grow *out, uint64_t v);
 
 /* Operations of one CRDT kind. They receive states without the leading kind byte. */
 typedef struct crdt_ops {
     int (*check)(fc_slice body, uint64_t latest);
-    /* Write the merged body to `out`. At most one input is empty. Returns false if the result does not fit. */
+    /* Merge the states `a` and `b`, of which at most one is empty, into `out`. Each horizon is the timestamp up to
+     * which that state's replica has seen all updates. Returns false if the result does not fit. */
     bool (*merge)(fc_slice a, uint64_t a_horizon, fc_slice b, uint64_t b_horizon, fc_grow *out);
     uint64_t (*expires_at)(fc_slice body); /* Expiry timestamp: 0 for a tombstone, UINT64_MAX for none. */
     uint64_t (*latest)(fc_slice body);     /* Timestamp of the latest update. */

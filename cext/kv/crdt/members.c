@@ -64,7 +64,7 @@ static int check(fc_slice body, uint64_t latest)
     return error;
 }
 
-/* One side of a merge. */
+/* One of the two CRDT states that are being merged, with a cursor over its members. */
 typedef struct side {
     context known;
     uint64_t horizon;

@@ -10,20 +10,21 @@
 
 typedef struct member {
     fc_slice text;
-    /* Starts at the member's zero-terminated list of dots (IDs of the updates that added it), and extends to the end of
-     * the encoded state. Empty if the member is absent. */
+    /* The IDs (dots) of the updates that added the member, as a zero-terminated list. The slice continues past the
+     * terminator to the end of the encoded state. Empty if the member is absent. */
     fc_slice dots;
 } member;
 
-/* Decode the next item and advance `s`. Return false at the end or on malformed input; a malformed dot clears `s`. */
+/* Decode the next dot (update ID) or member and advance `s`. Return false at the end of the list or on malformed input.
+ * After a malformed dot, `s` is empty. */
 bool crdt_next_dot(fc_slice *s, fc_stamp *dot);
 bool crdt_next_member(fc_slice *s, member *m);
 bool crdt_put_text(fc_grow *out, fc_slice text);
 bool crdt_put_dot(fc_grow *out, fc_stamp dot);
 /* Return the encoded causal context at the start of `body`, and advance `body` past it. */
 fc_slice crdt_split_context(fc_slice *body);
-/* Add to the causal context `seen` the time range from the writer's previous update in the state `body` up to its new
- * update `stamp`. The writer's ranges are then adjacent, and merge into one. */
+/* Record the new update `stamp` in the causal context `seen`. The recorded time range starts at the same writer's
+ * previous update in the state `body`. This leaves no gaps between a writer's ranges, so they can be stored as one. */
 void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp);
 
 #endif

@@ -46,9 +46,9 @@ static int compare(const content *a, const content *b)
     return fc_slice_compare(a->value, b->value);
 }
 
-/* Detect a deletion whose tombstone the other replica has already purged. That replica has seen all updates up to the
- * timestamp `horizon`, so if it lacks the older value `c`, a tombstone is returned instead of `c`. `other` is that
- * replica's value, or NULL. */
+/* Return the value `c`, or a tombstone if the other replica has deleted it and already purged its own tombstone. That
+ * replica has seen all updates up to the timestamp `horizon`, so it must have deleted any such update that it lacks.
+ * `other` is that replica's value, or NULL. */
 static content apply_horizon(content c, const content *other, uint64_t horizon)
 {
     if (c.time <= horizon && (!other || other->time < c.time))

@@ -15,8 +15,8 @@ uint64_t fc_siblings_latest(fc_slice seen)
     return latest;
 }
 
-/* Count the values that would remain as siblings of `value`: those that differ from it and are not in the client's
- * causal context `seen`. */
+/* Count the stored values that would survive a write of `value`. A stored value survives if it differs from `value` and
+ * the client has not read it, according to the client's causal context `seen`. */
 static uint32_t count_unseen(fc_slice local, const context *seen, const fc_slice *value)
 {
     fc_slice rest = body_of(local);

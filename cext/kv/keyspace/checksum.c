@@ -1,8 +1,8 @@
 /* A checksum of all keys at one moment, computed in steps while commands continue.
  *
- * It uses the snapshot walk of snapshot_write.c, but hashes a key instead of writing it. The result is the sum of one
- * hash per key, so the order of the table does not matter. A key's hash covers its name, type, expiry time and items,
- * but not their encoding. Keys that have expired are left out, whether or not their memory has been freed. */
+ * The keys are scanned as for a snapshot (snapshot_write.c), but are hashed instead of written. The result is the sum
+ * of one hash per key, so the order of the keys does not matter. A key's hash covers its name, type, expiry time and
+ * items, but not their encoding. Expired keys are left out, whether or not their memory has been freed. */
 #include <stdlib.h>
 
 #include "dict.h"
@@ -13,7 +13,8 @@
 /* Length in bytes beyond which strings are hashed with CRC32C. It is several times faster than SipHash, which matters
  * because hashing one string cannot be interrupted. */
 #define LONG_TEXT 4096u
-/* The work of one checksum step is limited in bytes. Each visited bucket or key counts as this many extra bytes. */
+/* Each call of fc_keyspace_checksum_next has a work budget in bytes. Visiting a bucket or key uses this much of the
+ * budget, in addition to the bytes hashed. */
 #define KEY_COST 64u
 
 static uint64_t combine(uint64_t state, uint64_t value) { return fc_hash_mix(fc_hash_mix(state + 1) ^ value); }

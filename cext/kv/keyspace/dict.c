@@ -3,7 +3,7 @@
 #include "internal.h"
 #include "undo.h"
 
-/* A table member. `bytes` holds the name, followed by the value. */
+/* A name and its value in a large dict's hash table. `bytes` holds the name, followed by the value. */
 typedef struct pair {
     member member;
     uint32_t value_n;
@@ -248,7 +248,8 @@ static void undo_from_clone(const undo_record *r)
     dict_free(clone, UINT32_MAX);
 }
 
-/* Starts recording changes in the undo log. A packed dict is small, so it is copied whole instead. */
+/* Prepares the dict for a rollback. A small dict in the compact encoding is copied to the undo log whole. A large one
+ * records each later change there. */
 static void dict_track(void *value)
 {
     dict *d = value;
@@ -259,7 +260,8 @@ static void dict_track(void *value)
 }
 
 /* In a snapshot, a small dict is a 0 byte followed by its compact encoding (pack.h). A large one is the member count
- * followed by the length-prefixed names and values. The encoding is preserved because scan cursors depend on it. */
+ * followed by the length-prefixed names and values. A loaded dict keeps the representation that it was saved with,
+ * because HSCAN and SSCAN cursors work differently for the two. */
 
 static bool write_name(const member *m, fc_grow *out) { return write_text(out, member_name(m)); }
 static bool write_pair(const member *m, fc_grow *out)
@@ -324,7 +326,8 @@ static void *read_set(const char *p, size_t n, const fc_hash_key *key) { return 
 static void *clone_dict(const void *d) { return dict_clone(d); }
 static const char *encoding_of_hash(const void *d) { return ((const dict *)d)->pack ? "listpack" : "hashtable"; }
 
-/* Reports the encoding names of Redis 7.2, because client test suites check for "intset". */
+/* Returns a set's OBJECT ENCODING, using the names of Redis 7.2. A small set of integers is reported as "intset",
+ * because client test suites expect that. */
 static const char *encoding_of_set(const void *value)
 {
     const dict *d = value;

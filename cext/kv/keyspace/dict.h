@@ -1,18 +1,18 @@
 /* Storage for hashes (names with values) and sets (names only), with the same iteration order on all replicas.
  *
- * A small dict is a pack; a large one is a member table (member_table.h). Items are in insertion order, except that
- * removal from a table moves the last member into the gap. A modification invalidates slices into the dict, so they
- * must not be passed as its arguments. */
+ * A small dict uses a compact encoding like Redis's listpack (pack.h), and a large one a hash table (member_table.h).
+ * Items are in insertion order, except that removal from a hash table moves the last member into the gap. Modifying a
+ * dict invalidates all slices that point into it, so never pass such a slice to a function that modifies the dict. */
 #ifndef FC_KV_KEYSPACE_DICT_H
 #define FC_KV_KEYSPACE_DICT_H
 
 #include "member_table.h"
 #include "pack.h"
 
-/* Limits of the compact (listpack-like) encoding. Redis allows 512 hash fields, but a linear lookup would then scan 256
- * on average. */
+/* Size limits of the compact (listpack-like) encoding. Lookups in it are linear scans, so the limit on hash fields is
+ * lower than Redis's 512. */
 #define DICT_PACK_COUNT 128u /* Maximum number of fields or members in the compact encoding. */
-#define DICT_PACK_TEXT 64u   /* Maximum length of a packed name or value, in bytes. */
+#define DICT_PACK_TEXT 64u   /* Maximum bytes of a name or value in the compact encoding. */
 
 typedef struct dict {
     pack *pack; /* The compact encoding of a small dict; NULL once it has grown into a hash table. */

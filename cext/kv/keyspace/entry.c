@@ -6,7 +6,7 @@
 /* --- entry allocation --------------------------------------------------------------------------------------------- */
 
 #define HEADER_BYTES offsetof(entry, bytes)
-/* Bytes counted per key: the entry header, plus the allocator's (8) and the hash table's (16) share. */
+/* Memory overhead counted for each key: the entry header, 8 bytes for the allocator and 16 bytes for the hash table. */
 #define OVERHEAD (HEADER_BYTES + 8 + 16)
 
 static const collection_ops *const COLLECTIONS[KV_TYPES] = {[KV_LIST] = &ks_list_ops,
@@ -77,7 +77,7 @@ static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool ti
     return e;
 }
 
-/* Items freed synchronously; the rest of a collection is freed lazily. */
+/* Number of items that are freed immediately when a collection is deleted. The rest are freed incrementally later. */
 #define SYNC_FREE_ITEMS 64u
 
 void ks_free_collection(fc_keyspace *k, kv_type type, void *value)
@@ -131,8 +131,8 @@ entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms)
 {
     entry *e = table_find(&k->t, fc_hash(&k->key, key.p, key.n), key);
     if (e != NULL && is_expired(e, time_of(k, now_ms))) {
-        /* Free the key only if it had expired by the time of the last write. Otherwise the next write, whose timestamp
-         * may be earlier than now_ms, could still see it. */
+        /* Free the key only if it had already expired at the time of the last write. The next write in the log may have
+         * a timestamp from before the key's expiry, and must then still find the key. */
         if (is_expired(e, k->now_ms)) {
             ks_remove_entry(k, e);
             k->stats.expired++;
@@ -193,7 +193,8 @@ entry *ks_add_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value
 void ks_before_change(fc_keyspace *k, entry *e)
 {
     if (FC_UNLIKELY(k->trial.on))
-        /* This change will be rolled back before any snapshot continues, so only the undo log needs the old state. */
+        /* Changes made after fc_keyspace_trial_begin are always rolled back before a snapshot continues, so only the
+         * undo log needs the old value. */
         ks_trial_before_change(k, e);
     else if (FC_UNLIKELY(k->snapshot.on))
         ks_snapshot_before_change(k, e);
@@ -219,8 +220,8 @@ void ks_signal_ready(fc_keyspace *k, fc_slice key)
 /* Maximum bytes of spare capacity for a growing string. Memory limits ignore spare capacity, so it must stay small. */
 #define STRING_SLACK_MAX (1u << 20)
 
-/* Resizes a separately allocated string to n bytes and points *p at them. With `edits` (APPEND, SETRANGE), preserves
- * its contents and reserves capacity for growth. */
+/* Resizes a string that is allocated separately from its entry to n bytes, and sets *p to its data. If `edits` is set
+ * (for APPEND and SETRANGE), keeps the old contents and reserves capacity for growth. */
 static entry *resize_external(fc_keyspace *k, entry *e, size_t n, bool edits, char **p)
 {
     bool was_inline = !(e->flags & EXTERNAL);
@@ -254,8 +255,9 @@ static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **p)
     return e;
 }
 
-/* Resizes the string at `key` to n bytes, creating it or replacing another type if needed, and points *p at its bytes.
- * `edits` preserves the contents. The caller must then add entry_bytes of the returned entry to k->t.bytes. */
+/* Resizes the string at `key` to n bytes and sets *p to its data. A missing key is created, and a value of another type
+ * is replaced. If `edits` is set, the old contents are kept. The caller must add entry_bytes() of the returned entry to
+ * the memory total, k->t.bytes. */
 static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bool edits, char **p)
 {
     if (e == NULL) {
@@ -302,8 +304,8 @@ size_t ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset
 
 /* --- COPY and RENAME ---------------------------------------------------------------------------------------------- */
 
-/* Adds a key with the type, expiry and inline string of `from`. If the value is not inline, the new entry takes
- * `value`. */
+/* Adds `key` with the type and expiry time of `from`. If `from` holds a short string inside the entry itself, that
+ * string is copied. Otherwise the new entry takes ownership of `value`. */
 static entry *add_entry_like(fc_keyspace *k, const entry *from, fc_slice key, void *value, const fc_call *call)
 {
     fc_slice inlined = from->type == KV_STRING && !(from->flags & EXTERNAL) ? string_of(from) : (fc_slice){NULL, 0};

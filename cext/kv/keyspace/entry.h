@@ -23,7 +23,7 @@ typedef struct lazy_free {
 typedef struct value_checksum {
     uint64_t key; /* Hash of the key's name, type and expiry time. */
     uint64_t sum, items;
-    /* Hash of the first half of a pair (a hash field or a score), kept until its value or member is read. */
+    /* Checksum of the first item of a (field, value) or (score, member) pair, kept until the second item is read. */
     uint64_t first;
     bool started;
 } value_checksum;
@@ -33,7 +33,7 @@ typedef struct keyspace_checksum {
      * running. */
     struct dict *counted;
     uint64_t now_ms, sum;
-    size_t work; /* Bytes hashed in the current step. */
+    size_t work; /* Approximate bytes hashed by the current call of fc_keyspace_checksum_next. */
     fc_grow scratch;
 } keyspace_checksum;
 
@@ -50,7 +50,7 @@ typedef struct trial {
     bool on;
     fc_grow log; /* Array of undo_record. */
     uint64_t changes, retained;
-    /* These fields and `stats` are saved by fc_keyspace_trial_begin for the rollback. */
+    /* Saved keyspace fields, which fc_keyspace_trial_rollback restores. */
     uint64_t now_ms, index, table_bytes;
     fc_keyspace_stats stats;
 } trial;
@@ -65,7 +65,8 @@ struct fc_keyspace {
     fc_keyspace_stats stats;
     const fc_keyspace_ops *ops;
     void *owner;
-    fc_grow ready; /* Length-prefixed keys on which the current command may have unblocked clients. */
+    /* Length-prefixed names of the keys to which the current command may have added data for blocked clients. */
+    fc_grow ready;
     key_index key_index;
     trial trial;
     table *flushed;
@@ -77,8 +78,9 @@ struct fc_keyspace {
         uint64_t since; /* Log index of the snapshot. Keys with a later version are new or already serialized. */
         uint64_t at;    /* Cursor of the snapshot's scan of the hash table. */
         bool walked;
-        fc_grow buffered; /* Records of keys that were serialized just before a change. */
-        size_t emitted;   /* Bytes of `buffered` already written to the snapshot. */
+        /* Serialized old values of keys that commands changed before the snapshot's scan reached them. */
+        fc_grow buffered;
+        size_t emitted; /* Bytes of `buffered` already written to the snapshot. */
         view *views;
         uint32_t view_n, view_capacity;
         keyspace_checksum checksum;
@@ -92,19 +94,20 @@ static inline fc_timer *entry_timer(const entry *e)
 {
     return (fc_timer *)(void *)((char *)(uintptr_t)e - sizeof(fc_timer));
 }
-/* Returns the size of the timer allocated before the entry, or 0. */
+/* Returns the size of the expiry timer that precedes the entry in memory, or 0 if the entry has none. */
 static inline size_t entry_head(const entry *e) { return e->flags & HAS_TIMER ? sizeof(fc_timer) : 0; }
 static inline entry *entry_of_timer(fc_timer *t) { return (entry *)(void *)((char *)t + sizeof *t); }
 /* Returns the expiry time in Unix milliseconds, or 0 if the key has no TTL. */
 static inline uint64_t entry_expires(const entry *e) { return e->flags & EXPIRES ? entry_timer(e)->at : 0; }
 
-/* Returns the time that a command observes, which is never earlier than the last write. */
+/* Returns `now_ms`, or the time of the last write if that is later, so that no command runs at a time before the last
+ * write. */
 static inline uint64_t time_of(const fc_keyspace *k, uint64_t now_ms)
 {
     return now_ms > k->now_ms ? now_ms : k->now_ms;
 }
-/* Returns the Unix time in milliseconds for TTL replies and key listings: the latest of the wall clock, the command's
- * timestamp and the last write. */
+/* Returns the current Unix time in milliseconds, for computing remaining TTLs and omitting expired keys from listings.
+ * It is the maximum of the wall clock, the command's timestamp and the last write's timestamp. */
 static inline uint64_t clock_of(const fc_keyspace *k, const fc_call *call)
 {
     return time_of(k, call->clock_ms > call->now_ms ? call->clock_ms : call->now_ms);
@@ -187,7 +190,8 @@ void ks_index_drop(fc_keyspace *k);
 /* Adds a batch of existing keys to the sorted index. Returns true if more remain. */
 bool ks_index_build_step(fc_keyspace *k);
 
-/* Collects entries for a reply, because the array length must be written first. */
+/* A growable array of entries. Commands collect their results in it, because a RESP array must start with its
+ * length. */
 
 typedef struct entry_array {
     entry **at;

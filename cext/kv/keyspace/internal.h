@@ -56,12 +56,13 @@ typedef struct source_sizes {
     uint64_t distinct; /* Total size in bytes, counting a repeated key once. */
     uint64_t first, smallest;
 } source_sizes;
-/* Stores the sizes of a set operation's input collections in `sizes`. Replies with an error and returns false if large
- * keys are repeated too often. REQUIRES: no key holds a string. */
+/* Stores the sizes of a set operation's input collections in `sizes`. A key that is named several times is scanned each
+ * time. If those extra scans exceed the inputs' total size by more than REPEATED_BYTES_MAX, replies with an error and
+ * returns false. REQUIRES: no key holds a string. */
 bool ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
                         fc_resp_out *out);
-/* Return whether the set difference of `n` sets is cheaper to compute by copying the first set and removing the members
- * of the others. */
+/* Chooses the algorithm for the difference of `n` sets. Returns true if copying the first set and removing the others'
+ * members is cheaper than looking up each member of the first set in all the others. */
 static inline bool subtracts_by_removal(const source_sizes *sizes, uint32_t n)
 {
     return sizes->first / 16 > sizes->distinct / n;

@@ -88,7 +88,8 @@ int fc_raft_snapshot_meta_read(fc_raft_snapshot_meta *snapshot, const char *p, s
 typedef struct fc_raft_committed_entry {
     uint64_t index, term;
     fc_slice entry; /* Payload, valid only during the callback. */
-    /* Whether this node proposed the entry. If so, it is this node's oldest pending proposal. */
+    /* Whether this node proposed the entry. Proposals commit in order, so such an entry matches this node's oldest
+     * pending proposal. */
     bool is_local;
 } fc_raft_committed_entry;
 
@@ -96,12 +97,13 @@ typedef struct fc_raft_group_ops {
     /* Apply a committed entry to the state machine. Called once per entry, in log order. After a restart, entries are
      * replayed from the snapshot onwards. */
     void (*apply)(void *owner, const fc_raft_committed_entry *entry);
-    /* Report a new leader, or 0 for none. If this node was the leader, the outcome of its pending proposals is unknown:
-     * they may later be applied without `is_local`, or never. */
+    /* Report the new leader's ID, or 0 for none. If this node was the leader, its pending proposals may or may not
+     * commit. Those that do are passed to `apply` as if another node had proposed them. */
     void (*leader_changed)(void *owner, uint64_t leader);
     /* Report that the WAL has failed and the group has stopped. `error` is -errno or an fc/storage/wal.h code. */
     void (*failed)(void *owner, int error);
-    /* Request a new snapshot, because the group blocks WAL truncation or a follower needs one. May be NULL. */
+    /* Ask the application to take a snapshot, because a follower needs one, or because this group's old entries prevent
+     * the shared WAL from being truncated. May be NULL. */
     void (*snapshot_needed)(void *owner);
 
     /* Open the latest snapshot for reading and fill in its metadata. Returns a handle, or NULL to be retried later. */
@@ -111,8 +113,9 @@ typedef struct fc_raft_group_ops {
     int64_t (*snapshot_read)(void *owner, void *reader, uint64_t offset, char *p, size_t n);
     void (*snapshot_close)(void *owner, void *reader);
 
-    /* Begin to receive a snapshot from the leader or from a rollback, abandoning any earlier transfer. A zero-length
-     * snapshot means the empty initial state. Returns 0, or an error to reject the snapshot for now. */
+    /* Begin to receive a snapshot, abandoning any earlier transfer. It comes from the leader or, after
+     * fc_raft_group_rollback, from this node. A zero-length snapshot means the empty initial state. Returns 0, or an
+     * error to reject the snapshot for now. */
     int (*receive_begin)(void *owner, const fc_raft_snapshot_meta *snapshot);
     /* Receive the next chunk of a snapshot; acknowledge it with fc_raft_group_snapshot_ack for flow control. After the
      * `last` chunk, call fc_raft_group_restore once the snapshot is durable and ready to use. Returns 0 or an error. */
@@ -256,8 +259,8 @@ void fc_raft_group_snapshot_ack(fc_raft_group *g, uint64_t offset);
 /* Install a fully received, durable snapshot. Returns 0 if the caller must now replace its state with it, or an error
  * if the snapshot is obsolete and must be discarded. */
 int fc_raft_group_restore(fc_raft_group *g, const fc_raft_snapshot_meta *snapshot);
-/* Abort the incoming snapshot; the sender offers it again later. The owner must end every transfer with either this
- * function or fc_raft_group_restore. */
+/* Abort the incoming snapshot; the sender offers it again later. The application must end every incoming snapshot
+ * transfer with either this function or fc_raft_group_restore. */
 void fc_raft_group_snapshot_reject(fc_raft_group *g);
 /* Resume snapshot transfers after ops->snapshot_read returned -EAGAIN. */
 void fc_raft_group_snapshot_ready(fc_raft_group *g);

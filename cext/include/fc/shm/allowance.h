@@ -15,11 +15,13 @@
 
 #include "fc/shm/limiter.h"
 
-#define FC_ALLOWANCE_BITS 20u /* Expiry times are rounded down to 2^20 ns (1.05 ms). */
+/* Number of low bits of an expiry time that are reused for the remaining quota and a flag. Expiry times are therefore
+ * rounded down to multiples of 2^20 ns (1.05 ms). */
+#define FC_ALLOWANCE_BITS 20u
 #define FC_ALLOWANCE_UNITS_MAX ((1u << (FC_ALLOWANCE_BITS - 1)) - 1)
 
 typedef enum fc_allowance_result {
-    FC_ALLOWANCE_NONE, /* Too few units remain; request more from the central store. */
+    FC_ALLOWANCE_NONE, /* This host has too little quota left; request more from Redis. */
     FC_ALLOWANCE_TAKEN,
     FC_ALLOWANCE_REFUSED, /* The central store refused further units until *until_ns. */
 } fc_allowance_result;
@@ -30,11 +32,11 @@ fc_allowance_result fc_allowance_take(fc_limiter *l, uint64_t fingerprint, uint6
                                       uint64_t *left, uint64_t *until_ns);
 /* Return unused units to the allowance. They are discarded if it has expired. */
 void fc_allowance_refund(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t cost);
-/* Add `units` that expire at `until_ns`. If older units remain, the earlier expiry applies to all. Returns false if the
- * table is full. */
+/* Add `units` of rate limit quota to the key's allowance, valid until `until_ns`. If the key has quota left, the total
+ * expires at the earlier of the two expiry times. Returns false if the table is full. */
 bool fc_allowance_grant(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t units, uint64_t until_ns);
-/* Remember until `until_ns` that the central store (Redis) refused more units for the key. Does nothing if the key
- * still has unexpired units. */
+/* Record that the central rate limiter (Redis) refuses to grant this key more quota until `until_ns`. Does nothing if
+ * the key still has unexpired quota on this host. */
 void fc_allowance_refuse(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t until_ns);
 
 #endif

@@ -47,11 +47,13 @@
 #define FC_CACHE_VERSION 2
 #define FC_CACHE_ALIGN 4096 /* Required alignment of the cache's memory, in bytes. */
 #define FC_CACHE_SHARDS_MAX 64
-/* Maximum tags per entry. Each tag after the first 16 counts 8 bytes against item_max. */
+/* Maximum tags per entry. The first 16 do not count towards the entry size limit (item_max); each further tag counts as
+ * 8 bytes. */
 #define FC_CACHE_TAGS_MAX 255
 #define FC_CACHE_KEY_MAX 65535
-#define FC_CACHE_INSERTIONS 16  /* Maximum concurrent streaming or large insertions per shard. */
-#define FC_CACHE_COPY_MAX 16384 /* Largest value copied under the lock (about 3 us). */
+#define FC_CACHE_INSERTIONS 16 /* Maximum concurrent streaming or large insertions per shard. */
+/* Values up to this many bytes are copied with the shard locked (about 3 us). Larger ones are copied unlocked. */
+#define FC_CACHE_COPY_MAX 16384
 /* Maximum entries to skip while searching for one to evict, which bounds the search to about 10 us. */
 #define FC_CACHE_SWEEP 256
 #define FC_CACHE_TENANTS 1024u
@@ -67,16 +69,19 @@ enum {
     FC_CACHE_EVERSION = -2, /* The memory has an incompatible layout version. */
     FC_CACHE_EBUSY = -3,    /* The lock was not released within wait_ns. */
     FC_CACHE_EBIG = -4,     /* The entry exceeds item_max, or the key exceeds FC_CACHE_KEY_MAX. */
-    FC_CACHE_EFULL = -5,    /* Insertions in progress use all available blocks or insertion records. */
-    FC_CACHE_ETAGS = -6,    /* The entry has more than FC_CACHE_TAGS_MAX tags. */
-    FC_CACHE_ELOST = -7,    /* The entry or insertion is no longer valid. */
+    /* The shard has too many unfinished insertions, or they have reserved too much of its memory. */
+    FC_CACHE_EFULL = -5,
+    /* The streaming insertion is not active in this process, or the cache was cleared after the entry's fc_cache_stamp
+     * was created. */
+    FC_CACHE_ETAGS = -6,
+    FC_CACHE_ELOST = -7, /* The entry or insertion is no longer valid. */
 };
 
 typedef struct fc_cache_options {
     uint64_t capacity;  /* Total bytes of block storage, rounded up to whole blocks per shard. */
     uint64_t item_max;  /* Maximum bytes of key, metadata and value combined. Must fit in half a shard. */
-    uint32_t shards;    /* 1 to FC_CACHE_SHARDS_MAX. Each shard allows one writer at a time. */
-    uint32_t block;     /* Block size in bytes: a power of two from 256 to 65536. */
+    uint32_t shards;    /* Number of shards, 1 to FC_CACHE_SHARDS_MAX. Each allows one writer at a time. */
+    uint32_t block;     /* Number of slots in the hash table that records which tags were invalidated: 1 to 2^20. */
     uint32_t tag_slots; /* Size of the tag table, 1 to 2^20. */
     fc_hash_key key;    /* Hash key. It must be random, because cache keys and tags are untrusted. */
 } fc_cache_options;
@@ -91,12 +96,12 @@ typedef struct fc_cache {
     uint64_t shards_at, stride;          /* Offset of the first shard, and bytes per shard. */
     uint64_t index_at, meta_at, data_at; /* Offsets within a shard. */
     uint64_t wait_ns;                    /* Lock timeout. The caller may change it. */
-    /* Each shard's lock word when waiting for it last timed out. While it is unchanged, the same owner is still stuck,
-     * so writers fail immediately. */
+    /* For each shard, the value that its lock had when a wait for it last timed out. If the lock still has that value,
+     * the same owner is still stuck, so writers fail immediately instead of waiting again. */
     uint64_t stuck[FC_CACHE_SHARDS_MAX];
 } fc_cache;
 
-/* Return the section size in bytes that the options require, or 0 if an option is out of range. */
+/* Return the bytes of shared memory that a cache with these options needs, or 0 if an option is out of range. */
 uint64_t fc_cache_size(const fc_cache_options *o);
 /* Initialize a cache in zeroed memory, or attach to an existing one and use its options. `o` may be NULL when
  * attaching. `base` must be aligned to FC_CACHE_ALIGN. Returns 0 or a negative error code. */
@@ -121,7 +126,8 @@ void fc_cache_stamp_now(const fc_cache *c, fc_cache_stamp *stamp);
 /* Add an invalidation tag to the stamp, so that invalidating the tag affects entries stored with this stamp. Returns 0,
  * or FC_CACHE_ETAGS if there are too many tags. */
 int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag);
-/* Invalidate all entries that have this tag and an earlier stamp. With `soft`, mark them stale instead. Lock-free. */
+/* Invalidate all entries with this tag. This includes entries stored later with an fc_cache_stamp that was created
+ * before this call. With `soft`, the entries become stale but stay readable. Takes no lock. */
 void fc_cache_invalidate(fc_cache *c, fc_slice tag, bool soft);
 /* Invalidate all entries without locking. The next writer of each shard frees their blocks. */
 void fc_cache_clear(fc_cache *c);
@@ -145,7 +151,8 @@ typedef struct fc_cache_item {
     uint64_t version;
 } fc_cache_item;
 
-/* Look up the key and mark its entry as visited. After FC_CACHE_MISS, only item->state is valid. */
+/* Look up the key, and mark its entry as recently used for the eviction policy. After FC_CACHE_MISS, only item->state
+ * is valid. */
 fc_cache_state fc_cache_find(const fc_cache *c, fc_slice key, uint64_t now, fc_cache_item *item);
 /* Copy `n` bytes at offset `at` of the value to `out`. The range must lie within the value; sequential reads are
  * fastest. Returns false if the entry was replaced or evicted, in which case `out` is undefined. This can happen
@@ -162,10 +169,12 @@ void fc_cache_count(const fc_cache *c, bool hit);
 
 typedef struct fc_cache_new {
     fc_slice key, meta, value;
-    uint64_t fresh_until, keep_until; /* The entry expires at the later of these times. */
+    /* The entry is fresh until fresh_until. If keep_until is later, it is kept as a stale entry until then. */
+    uint64_t fresh_until, keep_until;
     uint32_t flags;
     uint16_t tenant; /* Owner of the entry, for fair eviction. Must be below FC_CACHE_TENANTS. */
-    /* The entry's tags and invalidation counters (see fc_cache_stamp). NULL means no tags and the current counters. */
+    /* The entry's tags, and the moment after which invalidations apply to it. If NULL, the entry has no tags and only
+     * future invalidations apply. */
     const fc_cache_stamp *stamp;
 } fc_cache_new;
 
@@ -173,12 +182,12 @@ typedef struct fc_cache_new {
  * the cache was cleared after the caller obtained n->stamp, or if `absent_only` is set and the key has a fresh
  * entry. */
 int fc_cache_set(fc_cache *c, const fc_cache_new *n, bool absent_only, uint64_t now);
-/* Delete the key. Returns 1 if a fresh or stale entry existed, otherwise 0. On FC_CACHE_EBUSY, the entry is still
- * hidden from readers. */
+/* Delete the key. Returns 1 if a fresh or stale entry existed, otherwise 0. If the lock times out, returns
+ * FC_CACHE_EBUSY, but makes the entry invisible to readers anyway. */
 int fc_cache_delete(fc_cache *c, fc_slice key, uint64_t now);
-/* Update an entry's expiry times, for example after revalidation. If `stamp` is not NULL, it must have the entry's
- * tags; tag invalidations from before the stamp then no longer make the entry stale. Returns 1 if updated, 0 if absent,
- * or a negative error code. */
+/* Update an entry's expiry times, for example after revalidation. To also refresh an entry that a tag invalidation made
+ * stale, pass a `stamp` with the entry's tags that was created after that invalidation; otherwise pass NULL. Returns 1
+ * if updated, 0 if the key is absent, or a negative error code. */
 int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t keep_until, const fc_cache_stamp *stamp,
                    uint64_t now);
 /* Claim the right to refresh a stale or missing key until `until`. A missing key gets a placeholder that the next set

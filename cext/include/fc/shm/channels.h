@@ -71,19 +71,20 @@ typedef struct fc_channels {
 /* The current stream position of a channel. */
 typedef struct fc_channels_position {
     uint64_t offset; /* Offset of the last publication; 0 if there is none or history is disabled. */
-    uint64_t ring;   /* The ring's write position at the time of the call. */
+    uint64_t ring;   /* Write position of the shared ring buffer when this struct was filled in. */
     /* Random ID that changes whenever the channel's message numbering restarts. 0 if the channel does not exist. */
     uint32_t epoch;
     uint32_t slot;
 } fc_channels_position;
 
 typedef struct fc_publication {
-    /* The message payload. It is `before` alone if `after` is empty. Otherwise it is `before`, then the message's
-     * offset in the channel as a decimal number, then `after`. */
+    /* The message payload, in two parts so that it can contain its own sequence number, which is assigned during
+     * publishing. That number is inserted between the parts in decimal. If `after` is empty, the payload is just
+     * `before`. */
     fc_slice before, after;
     uint8_t byte0;       /* First byte of the WebSocket frame: FC_WS_FIN and an opcode. */
-    uint32_t entry_at;   /* Leading payload bytes to omit from the history entry. */
-    uint32_t entry_tail; /* Trailing payload bytes to omit from the history entry. */
+    uint32_t entry_at;   /* Bytes to strip from the start of the payload when it is saved in the channel's history. */
+    uint32_t entry_tail; /* Bytes to strip from the end of the payload when it is saved in the channel's history. */
     uint32_t history;    /* Number of publications to retain; 0 disables history and offsets. */
     uint64_t history_ms; /* TTL of the history entry. */
     uint32_t delay_ms;   /* How long readers may delay delivery for batching. */
@@ -97,10 +98,11 @@ typedef struct fc_publication {
     /* Identity of the publisher; empty for the server itself. When memory is full, the publisher that uses the most
      * loses history first. */
     fc_slice publisher;
-    bool is_anonymous; /* Anonymous publishers together count as one publisher when history memory is divided fairly. */
+    /* The publisher is anonymous. All such publishers share a single publisher's portion of the history memory. */
+    bool is_anonymous;
 } fc_publication;
 
-/* Return the section size in bytes, or 0 if an option is out of range. */
+/* Return the bytes of shared memory that the channels need, or 0 if an option is out of range. */
 uint64_t fc_channels_size(const fc_channels_options *o);
 /* Initialize zeroed, page-aligned memory, or attach to existing channels. Returns 0 or a negative error code. */
 int fc_channels_open(fc_channels *c, void *base, uint64_t size, const fc_channels_options *o, fc_cache *history);
@@ -115,10 +117,11 @@ void fc_channels_leave(fc_channels *c);
 /* Return the number of live reader processes. */
 uint32_t fc_channels_readers(const fc_channels *c);
 
-/* Get the channel's position, with epoch 0 if the channel does not exist. Returns 0 or FC_CHANNELS_EBUSY. */
+/* Get the channel's current stream position. position->epoch is 0 if the channel does not exist. Returns 0 or
+ * FC_CHANNELS_EBUSY. */
 int fc_channels_lookup(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *position);
-/* Subscribe this reader to the channel, creating it if needed, and get its position. Returns 0 or a negative error
- * code. */
+/* Subscribe this process to the channel, creating the channel if needed. `position` receives the channel's current
+ * stream position. Returns 0 or a negative error code. */
 int fc_channels_subscribe(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *position);
 /* Unsubscribe this reader from the channel in `slot`, without locking. */
 void fc_channels_unsubscribe(fc_channels *c, uint32_t slot);
@@ -142,9 +145,10 @@ int fc_channels_entry(const fc_channels *c, fc_slice name, uint32_t epoch, uint6
 /* --- reading the ring --------------------------------------------------------------------------------------------- */
 
 typedef struct fc_channels_record {
-    uint32_t size;  /* Record size, including the header and padding. */
-    uint32_t slot;  /* The channel's slot, or FC_CHANNELS_PADDING for filler up to the end of the ring. */
-    uint32_t frame; /* Frame length; 0 for a position update (fc_channels_set_position). */
+    uint32_t size; /* Record size, including the header and padding. */
+    uint32_t slot; /* The channel's slot, or FC_CHANNELS_PADDING for filler up to the end of the ring. */
+    /* Length of the frame in bytes. 0 if the record has no message and was written by fc_channels_set_position. */
+    uint32_t frame;
     uint32_t epoch;
     uint64_t offset; /* The message's sequence number in its channel; 0 if the channel has no history. */
     uint64_t at_ns;  /* Publication time on the monotonic clock. */
@@ -154,7 +158,8 @@ typedef struct fc_channels_record {
 
 /* Re-enable notifications for this reader. Call it before reading the ring. */
 void fc_channels_rearm(const fc_channels *c);
-/* Return how many milliseconds the pending publications may be delayed for batching. */
+/* Return how many milliseconds this process may wait before it delivers newly published messages, in order to batch
+ * them. */
 uint32_t fc_channels_allowed_delay(const fc_channels *c);
 /* Return the ring position after the last published record. */
 uint64_t fc_channels_written(const fc_channels *c);

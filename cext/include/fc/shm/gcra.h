@@ -23,14 +23,17 @@
 #define FC_GCRA_NEVER UINT64_MAX
 #define FC_GCRA_FINE_NS 1000u /* Intervals below this many nanoseconds may be stored as fixed-point fractions. */
 #define FC_GCRA_FINE_BITS 32u
-#define FC_GCRA_BACK_NS 60000000000ull /* Tolerated backward clock step: one minute, as in nginx's limit_req. */
+/* Backward clock jumps of up to one minute do not reset a key's state, as in nginx's limit_req. */
+#define FC_GCRA_BACK_NS 60000000000ull
 
 typedef struct fc_gcra {
-    uint64_t interval; /* Nanoseconds per unit, multiplied by 2^shift. */
+    uint64_t interval; /* Nanoseconds to refill one unit, in fixed point with `shift` fractional bits. */
     uint64_t span;     /* Nanoseconds to refill `burst` units. */
     uint64_t burst;    /* Bucket capacity in units. */
-    uint64_t back_ns;  /* Tolerated backward clock step; UINT64_MAX disables step detection. */
-    uint32_t shift;    /* Fractional bits of `interval`: 0 or FC_GCRA_FINE_BITS. */
+    /* If the clock jumps back by more than this, a key may be reset to an empty bucket. UINT64_MAX disables the
+     * check. */
+    uint64_t back_ns;
+    uint32_t shift; /* Fractional bits of `interval`: 0 or FC_GCRA_FINE_BITS. */
 } fc_gcra;
 
 typedef struct fc_gcra_result {

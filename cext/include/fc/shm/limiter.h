@@ -41,7 +41,8 @@
 #define FC_LIMITER_CLAIM_AGE 4096u
 
 enum {
-    FC_LIMITER_ESIZE = -1,    /* `keys` is out of range or mismatched, or the memory is too small. */
+    /* `keys` is out of range or does not match the existing table's size, or the memory is too small. */
+    FC_LIMITER_ESIZE = -1,
     FC_LIMITER_EVERSION = -2, /* The memory has an incompatible layout. */
     FC_LIMITER_EBUSY = -3,    /* The lock was not released within FC_PIDLOCK_WAIT_NS. */
 };

@@ -30,9 +30,11 @@
 #include "fc/base/hist.h"
 
 #define FC_METRICS_VERSION 1
-#define FC_METRICS_ALIGN 4096  /* Section alignment. Rows start on page boundaries, so unused rows take no memory. */
+/* Required alignment of the metrics' memory. Each worker's values start on a page boundary, so unused worker slots take
+ * no physical memory. */
+#define FC_METRICS_ALIGN 4096
 #define FC_METRICS_NAME 128    /* Maximum length of a family name. */
-#define FC_METRICS_UNIT 32     /* Maximum length of a unit. */
+#define FC_METRICS_UNIT 32     /* Maximum length of a metric's unit name, such as "seconds". */
 #define FC_METRICS_HELP 1024   /* Maximum length of a help text. */
 #define FC_METRICS_LABELS 4096 /* Maximum length of the labels of one series. */
 #define FC_METRICS_OVERFLOW "overflow=\"true\""
@@ -55,15 +57,16 @@ typedef enum fc_metrics_type { FC_METRICS_COUNTER = 1, FC_METRICS_GAUGE, FC_METR
 typedef struct fc_metrics_limits {
     uint32_t slots;    /* Concurrent workers, counting both old and new ones during a reload. */
     uint32_t families; /* Distinct metric names. */
-    uint32_t series;   /* Distinct combinations of name and labels. */
+    uint32_t series;   /* Number of 64-bit values per worker. A counter or gauge needs one, and a histogram several. */
     uint32_t cells;    /* 64-bit cells per worker. */
     uint32_t text;     /* Total bytes of names, help texts and labels. */
 } fc_metrics_limits;
 
-/* Return limits for `series` series, assuming 128 bytes of labels each and that one in five is a latency histogram. */
+/* Estimate the capacity limits for `series` time series and `slots` workers. Assumes 128 bytes of labels per series,
+ * and that one series in five is a latency histogram. */
 fc_metrics_limits fc_metrics_limits_for(uint32_t series, uint32_t slots);
 
-/* Byte offsets within the section, derived from the limits. */
+/* Byte offsets of the parts of the metrics' shared memory, computed from fc_metrics_limits. */
 typedef struct fc_metrics_layout {
     uint64_t slots, families, series, index, text, rows, stride, size;
     uint32_t index_mask;
@@ -74,39 +77,46 @@ typedef struct fc_metrics {
     char *base;
     fc_metrics_limits limits;
     fc_metrics_layout at;
-    uint64_t *row; /* This process's row; NULL before fc_metrics_claim. A forked child must reset it to NULL. */
+    /* This process's array of metric values; NULL before fc_metrics_claim. A forked child must reset it to NULL. */
+    uint64_t *row;
     int slot;
 } fc_metrics;
 
-/* Return the section size in bytes, or 0 if a limit is out of range. */
+/* Return the bytes of shared memory that the metrics need, or 0 if a limit is out of range. */
 uint64_t fc_metrics_size(const fc_metrics_limits *limits);
-/* Initialize zeroed memory, or attach to an existing section and use its limits. `limits` may be NULL when attaching.
- * `base` must be aligned to FC_METRICS_ALIGN. Returns 0 or a negative error code. */
+/* Open the metrics storage at `base`, which must be aligned to FC_METRICS_ALIGN. Zeroed memory is initialized with
+ * `limits`. Memory that is already initialized keeps its limits, and `limits` may then be NULL. Returns 0 or a negative
+ * error code. */
 int fc_metrics_open(fc_metrics *m, void *base, uint64_t size, const fc_metrics_limits *limits);
 
 typedef struct fc_metrics_family_def {
     fc_metrics_type type;
-    fc_slice name;         /* Metric name without the _total suffix. */
-    fc_slice help, unit;   /* Help text and unit. Either may be empty. */
-    uint32_t scale;        /* Divisor applied on export: 1, or for histograms also 10^3, 10^6 or 10^9. */
+    fc_slice name;       /* Metric name without the _total suffix. */
+    fc_slice help, unit; /* Help text and unit. Either may be empty. */
+    /* Exported values are divided by this, for example by 10^6 to turn microseconds into seconds. Must be 1, or for
+     * histograms also 10^3, 10^6 or 10^9. */
+    uint32_t scale;
     fc_hist_layout layout; /* Used only by histograms. */
 } fc_metrics_family_def;
 
 /* Get or create a family, and return its index or a negative error code. An existing family keeps its help text. */
 int fc_metrics_family(fc_metrics *m, const fc_metrics_family_def *def);
-/* Get or create a series, and return its cell index or a negative error code. `labels` must be sorted and escaped
- * exposition text: a="x",b="y". If the section is full, returns the family's overflow cell. */
+/* Get or create a series, and return the index of its first value (cell) or a negative error code. `labels` must be
+ * sorted and in the Prometheus text format: a="x",b="y". If there is no space for a new series, returns the index of
+ * the family's {overflow="true"} series instead. */
 int64_t fc_metrics_series(fc_metrics *m, int family, fc_slice labels);
-/* Return the cell index of the family's {overflow="true"} series, which counts all series that did not fit. */
+/* Return the cell index of the family's {overflow="true"} series. It receives the values of all label combinations for
+ * which there was no space. */
 uint32_t fc_metrics_overflow(const fc_metrics *m, int family);
 
-/* Assign this process a row of metric values unless it has one, first freeing the rows of dead processes. Returns the
- * worker slot index or FC_METRICS_ESLOTS. */
+/* Assign this process a worker slot in which to record its metric values, unless it has one. The slots of dead
+ * processes are freed first. Returns the slot's index, or FC_METRICS_ESLOTS if all are in use. */
 int fc_metrics_claim(fc_metrics *m);
-/* Free the slot and lock of the dead process `pid`, keeping its counter values. Its parent calls this after reaping
- * it. */
+/* Free the worker slot of the dead process `pid`, and release the lock if that process held it. Its counter values stay
+ * in the totals. The parent process calls this after reaping the worker. */
 void fc_metrics_release(fc_metrics *m, uint32_t pid);
-/* Return whether this process is the leader, that is, the live worker with the lowest slot index. */
+/* Return whether this process is the live worker with the lowest slot index. Use it to pick one worker for a shared
+ * task. */
 bool fc_metrics_is_leader(const fc_metrics *m);
 /* Return the PID that owns the slot, or 0 if the slot is free. */
 uint32_t fc_metrics_slot_pid(const fc_metrics *m, uint32_t slot);
@@ -132,9 +142,9 @@ typedef struct fc_metrics_family_info {
     fc_slice name, help, unit;
     uint32_t scale;
     fc_hist_layout layout;
-    uint32_t overflow; /* Cell index of the overflow series. */
-    uint32_t cells;    /* Number of cells per series. */
-    uint32_t first;    /* 1-based index of the first series, or 0. */
+    uint32_t overflow; /* Cell index of the {overflow="true"} series, which stands in for series that did not fit. */
+    uint32_t cells;    /* Number of 64-bit values that each series occupies. */
+    uint32_t first;    /* 1-based index of the family's first series, or 0 if it has none. */
 } fc_metrics_family_info;
 
 typedef struct fc_metrics_series_info {
@@ -159,8 +169,9 @@ typedef struct fc_metrics_scrape {
 
 /* Begin a scrape and set scrape->bound to the required buffer size. Series defined later are omitted. */
 void fc_metrics_scrape_begin(const fc_metrics *m, fc_metrics_scrape *scrape);
-/* Write the exposition text to `out`, which must hold scrape->bound bytes, and return its length. Histograms get one
- * bucket per power of two. _count always matches the buckets, but _sum may miss concurrent observations. */
+/* Write all metrics to `out` in the Prometheus or OpenMetrics text format, and return the length. `out` must hold
+ * scrape->bound bytes. Histograms get one bucket per power of two. A histogram's _count always matches its buckets, but
+ * its _sum may miss concurrent observations. */
 size_t fc_metrics_scrape_write(const fc_metrics *m, const fc_metrics_scrape *scrape, fc_metrics_format format,
                                char *out);
 

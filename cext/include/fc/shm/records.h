@@ -32,7 +32,9 @@ enum {
 typedef struct fc_records {
     void *base;
     uint32_t slots, bytes, stride;
-    uint64_t hole, hole_since_ns; /* The unpublished record that this reader is waiting for, and since when. */
+    /* The record that a writer has reserved but not yet published, and the time at which this reader began to wait for
+     * it. */
+    uint64_t hole, hole_since_ns;
 } fc_records;
 
 /* Return the queue size in bytes, or 0 if an argument is invalid. `slots` must be a power of two. */
@@ -42,7 +44,8 @@ uint64_t fc_records_size(uint32_t slots, uint32_t bytes);
 int fc_records_open(fc_records *q, void *base, uint32_t slots, uint32_t bytes);
 /* Reserve a record, or return NULL if the queue is full. Fill it in, then pass `*ticket` to fc_records_publish. */
 void *fc_records_put(const fc_records *q, uint64_t *ticket);
-/* Make a reserved record visible to the reader, unless the reader has already skipped it. */
+/* Make a reserved record visible to the reader. The record is dropped if the reader has already given up waiting for it
+ * (after FC_RECORDS_HOLE_NS). */
 void fc_records_publish(const fc_records *q, uint64_t ticket);
 /* Dequeue up to `max` records into `out`, oldest first, and return their number. */
 uint32_t fc_records_take(fc_records *q, void *out, uint32_t max, uint64_t now_ns);

@@ -72,7 +72,7 @@ int64_t fc_region_find(const fc_region *r, const char *name, uint64_t *size);
 uint32_t fc_region_count(const fc_region *r);
 /* Get the name, offset and size of section `i`, which must be below fc_region_count(r). */
 void fc_region_get(const fc_region *r, uint32_t i, fc_region_info *info);
-/* Return the number of bytes used, including the directory. */
+/* Return the number of bytes in use in the region, including its header and its table of sections. */
 uint64_t fc_region_used(const fc_region *r);
 
 /* Release the region's lock if the dead process `pid` holds it. Its parent calls this after reaping it. */

@@ -41,7 +41,7 @@ typedef struct fc_pick_level {
 typedef struct fc_pick_options {
     unsigned levels;
     uint32_t level0_tables;
-    uint64_t level_bytes; /* Approximate size of the base level, the first level in use below level 0. */
+    uint64_t level_bytes; /* Approximate size of the base level, into which level 0 is compacted. */
     uint32_t level_factor;
     uint64_t table_bytes;
     uint64_t now_ms;
@@ -60,7 +60,8 @@ typedef struct fc_pick {
     fc_pick_reason reason;
     /* Input and output level. They are equal when a table in the last level is rewritten. */
     unsigned level, output_level;
-    /* Ascending input table indexes in `level` and `output_level`. Freed by fc_pick_free. */
+    /* Indexes of the input tables in ascending order: `upper` for `level`, and `lower` for `output_level`. fc_pick_free
+     * frees both arrays. */
     size_t *upper, *lower;
     size_t upper_n, lower_n;
     bool move;      /* Trivial move: the tables change level without being rewritten. */
@@ -72,8 +73,8 @@ size_t fc_pick_find(const fc_pick_level *l, fc_slice key);
 /* Return whether any table overlaps [from, to]. Not valid for level 0. */
 bool fc_pick_overlaps(const fc_pick_level *l, fc_slice from, fc_slice to);
 
-/* Compute each level's target size in bytes (0 for level 0 and unused levels). The last level never exceeds its target.
- * Sets *base_level to the first level below 0 that has a target or a table. */
+/* Compute each level's target size in bytes (0 for level 0 and unused levels). The last level's target is at least its
+ * current size. Sets *base_level to the first level after level 0 that has a nonzero target or contains a table. */
 void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *options, uint64_t *targets,
                            unsigned *base_level);
 /* Estimate the bytes that compaction must write to bring all levels within their targets. Used for write throttling. */
@@ -83,8 +84,9 @@ uint64_t fc_compaction_debt(const fc_pick_level *levels, const fc_pick_options *
  * REQUIRES: no other compaction of these levels is running. */
 int fc_compaction_pick(const fc_pick_level *levels, const fc_pick_options *options, fc_pick *out);
 /* Pick a manual compaction of the tables in `level` that overlap [begin, end). An empty `end` is unbounded. In the last
- * level, only tables with garbage are picked. Below level 0 the input size is limited; call again from the largest
- * picked key. Returns 0 or -ENOMEM. out->reason is FC_PICK_NOTHING if no table qualifies. */
+ * level, only tables with obsolete or expired entries are picked. In levels 1 and deeper, one pick has a size limit, so
+ * call again with the largest picked key as `begin`. Returns 0 or -ENOMEM. out->reason is FC_PICK_NOTHING if no table
+ * qualifies. */
 int fc_compaction_pick_range(const fc_pick_level *levels, const fc_pick_options *options, unsigned level,
                              fc_slice begin, fc_slice end, fc_pick *out);
 void fc_pick_free(fc_pick *p);
@@ -105,8 +107,8 @@ typedef struct fc_compaction_options {
     const uint64_t *snapshots; /* Ascending snapshot sequence numbers. The array is copied. */
     size_t snapshots_n;
     uint64_t now_ms;
-    /* The levels below the output level, nearest first. They must stay valid until close. Tables added to them later
-     * must not contain new data for the input keys. */
+    /* The levels deeper than the output level, nearest first. The array must stay valid until fc_compaction_close.
+     * During the compaction, those levels must not gain new data for any key that is being compacted. */
     const fc_pick_level *below;
     unsigned below_n;
     /* Maximum bytes of below[0] (the grandparent level) that one output table may overlap. 0 is unlimited. */
@@ -119,7 +121,8 @@ typedef struct fc_compaction_options {
 /* Compaction statistics. Entries skipped by seeking past a range tombstone are not counted. */
 typedef struct fc_compaction_counts {
     uint64_t entries_in, entries_out, dropped_old, dropped_deleted, dropped_expired;
-    uint64_t ranges_out;                /* Range tombstones. Each fragment counts separately. */
+    /* Range tombstones written. One that is split across output tables counts once per piece. */
+    uint64_t ranges_out;
     uint64_t bytes_read, bytes_written; /* Key and value bytes read; size of finished outputs. */
 } fc_compaction_counts;
 

@@ -131,9 +131,10 @@ static inline int fc_file_write(fc_file *f, const void *buf, size_t n, uint64_t 
  * leaves existing data intact. */
 static inline int fc_file_allocate(fc_file *f, uint64_t size) { return f->disk->ops->allocate(f, size); }
 static inline int fc_file_truncate(fc_file *f, uint64_t size) { return f->disk->ops->truncate(f, size); }
-/* Start writeback of `n` bytes at `offset` and wait for much older writeback. Sequential writers call this every
- * FC_DISK_WRITEBACK_BYTES bytes, so that WAL syncs do not queue behind a whole file. It provides no durability. Treat
- * an error as a failed write: the kernel does not report it again on sync. */
+/* Start writing `n` bytes at `offset` from the page cache to disk, and wait for writeback of the data more than 4 MiB
+ * before `offset`. Sequential writers call this every FC_DISK_WRITEBACK_BYTES bytes, so that WAL syncs do not queue
+ * behind a whole file. It provides no durability. Treat an error as a failed write: the kernel does not report it again
+ * on sync. */
 static inline int fc_file_writeback(fc_file *f, uint64_t offset, uint64_t n)
 {
     return f->disk->ops->writeback ? f->disk->ops->writeback(f, offset, n) : 0;

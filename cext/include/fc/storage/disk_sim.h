@@ -32,8 +32,9 @@ typedef struct fc_disk_sim_options {
 } fc_disk_sim_options;
 
 typedef struct fc_disk_sim_stats {
-    uint64_t steps, writes, written_bytes, syncs, dir_syncs; /* Syncs are counted when they start. */
-    uint64_t faults;                                         /* Injected errors, excluding power loss. */
+    /* `steps` counts disk operations. A sync is counted when it starts, not when it completes. */
+    uint64_t steps, writes, written_bytes, syncs, dir_syncs;
+    uint64_t faults; /* Injected errors, excluding power loss. */
 } fc_disk_sim_stats;
 
 /* Create an empty simulated disk, or return NULL if out of memory. Free it with fc_disk_close. */

@@ -85,7 +85,7 @@ enum {
 struct fc_block;
 
 typedef struct fc_found {
-    fc_slice value;         /* The value without its expiry prefix. */
+    fc_slice value;         /* The user's value, without the expiry time that may be stored before it. */
     uint64_t tag;           /* The entry's packed sequence number and type, or 0 if a range tombstone covers the key. */
     uint64_t expires_ms;    /* Expiry in Unix milliseconds, or 0 for none. */
     struct fc_block *block; /* Block that pins `value`, or NULL. Release it with fc_block_release. */

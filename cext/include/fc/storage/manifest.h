@@ -48,8 +48,8 @@ typedef enum fc_edit_kind {
     FC_EDIT_DROP = 4,         /* Drop a keyspace and its SSTables. Uses the item's `keyspace` field. */
     FC_EDIT_ADD_TABLE = 5,    /* Add an SSTable. Uses the item's `keyspace`, `level` and `table` fields. */
     FC_EDIT_REMOVE_TABLE = 6, /* Remove an SSTable. Uses the item's `keyspace`, `level` and `table.number` fields. */
-    /* A level's compaction position, which the store ignores. Uses the item's `keyspace`, `level` and `bytes` fields.
-     */
+    /* The key at which a level's next compaction would start. The store neither writes this item nor acts on it. Uses
+     * the item's `keyspace`, `level` and `bytes` fields. */
     FC_EDIT_CURSOR = 7,
     FC_EDIT_OPTIONAL = 128, /* Readers may skip unknown kinds from this value up. */
 } fc_edit_kind;
@@ -65,7 +65,7 @@ typedef struct fc_table_meta {
 
 typedef struct fc_edit_item {
     fc_edit_kind kind;
-    uint32_t id; /* Store-defined property ID for FC_EDIT_NUMBER and FC_EDIT_BYTES. */
+    uint32_t id; /* Identifies the store-wide value that an FC_EDIT_NUMBER or FC_EDIT_BYTES item sets. */
     uint32_t keyspace, level;
     uint64_t number;
     fc_slice name, bytes;
@@ -123,8 +123,9 @@ int fc_manifest_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx, fc_manife
 int fc_manifest_read_number(fc_disk *disk, uint64_t number, fc_manifest_item_fn fn, void *ctx,
                             fc_manifest_report *report);
 
-/* Call `fn` for the items of every intact record, skipping corruption. If the first record (the full state) is intact,
- * `reset` is called before its items. Returns 0, or an error other than corruption. */
+/* Call `fn` for the items of every intact manifest record, skipping corrupt records. The first record holds the store's
+ * full state; if it is intact, `reset` is called first, so that the caller can discard what it has collected so far.
+ * Returns 0, or an error other than corruption. */
 int fc_manifest_salvage(fc_disk *disk, uint64_t number, void (*reset)(void *ctx), fc_manifest_item_fn fn, void *ctx);
 
 const char *fc_manifest_strerror(int error);

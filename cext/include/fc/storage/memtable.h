@@ -35,7 +35,8 @@ enum {
 
 #define FC_MEMTABLE_MIN_BYTES 65536u
 #define FC_MEMTABLE_MAX_BYTES (32ull << 30)
-/* Worst-case overhead per operation: one skip list block. */
+/* Maximum bytes that one write needs in addition to its key and value. The worst case is a write that grows the skip
+ * list. */
 #define FC_MEMTABLE_OPERATION_BYTES 512u
 
 typedef struct fc_memtable_stats {
@@ -45,9 +46,9 @@ typedef struct fc_memtable_stats {
     uint64_t data_bytes;          /* Total size of keys and values. */
 } fc_memtable_stats;
 
-/* Create a memtable that grows on demand to `bytes_max`, plus 1/16 to 1/8 of that for the hash index. Reserves twice as
- * much address space. `hash_key` must match fc_lookup.hash_key. Returns NULL if out of memory or `bytes_max` is out of
- * range. */
+/* Create a memtable whose memory grows on demand up to `bytes_max`. Its hash index takes another 1/16 to 1/8 of that.
+ * About 2 * bytes_max of address space is reserved in advance. `hash_key` must match fc_lookup.hash_key. Returns NULL
+ * if out of memory or if `bytes_max` is out of range. */
 fc_memtable *fc_memtable_new(uint64_t bytes_max, const fc_hash_key *hash_key);
 void fc_memtable_free(fc_memtable *m);
 
@@ -57,7 +58,8 @@ bool fc_memtable_has_space(const fc_memtable *m, uint64_t operations, uint64_t r
 /* Add an entry of type FC_KEY_VALUE, FC_KEY_EXPIRING (value prefixed with its expiry) or FC_KEY_DELETE. Returns 0 or an
  * FC_MEMTABLE_E* error. Only the writer may call this. */
 int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key, fc_slice value);
-/* Request huge pages for a memtable that will be filled quickly. This trades page fault latency for throughput. */
+/* Request huge pages for a memtable that will be filled quickly. Throughput improves, but each page fault takes
+ * longer. */
 void fc_memtable_use_huge_pages(fc_memtable *m);
 /* Prefetch the memory needed to insert `keys`. Only the memtable's writer thread may call this. */
 void fc_memtable_prefetch(const fc_memtable *m, const fc_slice *keys, size_t n);

@@ -29,12 +29,13 @@ typedef struct fc_level {
     uint64_t last_seq;
 } fc_level;
 
-/* Initialize a level that borrows `tables`. This is O(n), so call it once per version rather than per read. */
+/* Initialize a level that borrows `tables`. This is O(n), so call it when the set of tables changes, not for every
+ * read. */
 void fc_level_init(fc_level *l, fc_table *const *tables, size_t n);
 /* Return the index of the first table whose largest key is >= the user key `user`, or l->n if there is none. */
 size_t fc_level_find(const fc_level *l, fc_slice user);
-/* Look up a key in the level, which searches at most two of its tables. Returns FC_FOUND, FC_DELETED, FC_ABSENT or an
- * error. */
+/* Look up a key in the level. This searches one table, or two if the key is on the boundary between them. Returns
+ * FC_FOUND, FC_DELETED, FC_ABSENT or an error. */
 int fc_level_get(const fc_level *l, const fc_lookup *lookup, fc_found *out);
 /* Create an iterator over the level. Returns NULL if out of memory. */
 fc_iter *fc_level_iter(const fc_level *l, const fc_read_options *read_options);

@@ -58,9 +58,9 @@ enum {
 typedef struct fc_store_keyspace_options {
     uint64_t memtable_bytes;   /* Size at which a memtable is flushed. Default: 64 MiB. */
     uint32_t memtables_max;    /* Limit on active plus immutable memtables. Default: 4. */
-    uint64_t table_bytes;      /* Target table size below level 0. Default: 32 MiB. */
+    uint64_t table_bytes;      /* Target table size in levels 1 and deeper. Default: 32 MiB. */
     uint32_t level0_tables;    /* Level 0 table count that triggers compaction. Default: 4. */
-    uint64_t level_bytes;      /* Approximate size of the first level in use below level 0. Default: 256 MiB. */
+    uint64_t level_bytes;      /* Approximate size of the level into which level 0 is compacted. Default: 256 MiB. */
     uint32_t level_factor;     /* Size ratio between adjacent levels. Default: 10. */
     uint32_t block_bytes;      /* Uncompressed data block size. Default: 8 KiB. */
     uint32_t restart_interval; /* Keys between restart points. Default: 16. */
@@ -71,15 +71,16 @@ typedef struct fc_store_keyspace_options {
 extern const fc_store_keyspace_options FC_STORE_KEYSPACE_OPTIONS;
 
 typedef struct fc_store_options {
-    bool create;                        /* Create the store if it is missing. Default: true. */
-    bool must_create;                   /* Fail if the store exists. Default: false. */
-    bool threaded;                      /* Start background threads. Default: true. */
-    uint64_t cache_bytes;               /* Size of the shared block cache. Default: 64 MiB. */
-    uint64_t log_bytes_max;             /* WAL size that forces a flush of the oldest memtable. Default: 1 GiB. */
-    fc_wal_options log;                 /* WAL options. The store overrides threaded, on_durable and ctx. */
-    fc_store_keyspace_options defaults; /* Options for "default" and for keyspaces created without any. */
-    uint64_t seed;                      /* Seed for hash keys, salts and fc_store_step. 0 uses system randomness. */
-    uint64_t (*now_ms)(void *ctx);      /* Clock in Unix milliseconds. NULL uses the system clock. */
+    bool create;            /* Create the store if it is missing. Default: true. */
+    bool must_create;       /* Fail if the store exists. Default: false. */
+    bool threaded;          /* Start background threads. Default: true. */
+    uint64_t cache_bytes;   /* Size of the shared block cache. Default: 64 MiB. */
+    uint64_t log_bytes_max; /* WAL size that forces a flush of the oldest memtable. Default: 1 GiB. */
+    fc_wal_options log;     /* WAL options. The store overrides threaded, on_durable and ctx. */
+    /* Options for the keyspace named "default", and for keyspaces that are created without their own options. */
+    fc_store_keyspace_options defaults;
+    uint64_t seed;                 /* Seed for hash keys, salts and fc_store_step. 0 uses system randomness. */
+    uint64_t (*now_ms)(void *ctx); /* Clock in Unix milliseconds. NULL uses the system clock. */
     void *now_ctx;
 } fc_store_options;
 
@@ -134,8 +135,9 @@ typedef struct fc_batch {
 void fc_batch_put(fc_batch *b, uint32_t keyspace, fc_slice key, fc_slice value, uint64_t expires_ms);
 /* Add a deletion of `key` to the batch. */
 void fc_batch_delete(fc_batch *b, uint32_t keyspace, fc_slice key);
-/* Add a deletion of [begin, end) to the batch. An empty `end` is unbounded and is resolved at write time to a key after
- * all existing keys. The largest possible key (FC_KEY_MAX bytes of 0xFF) is therefore reserved. */
+/* Add a deletion of the keys in [begin, end) to the batch. An empty `end` means no upper bound: the write replaces it
+ * with a key that sorts after all existing keys. To ensure that there is such a key, the largest possible key
+ * (FC_KEY_MAX bytes of 0xFF) is reserved. */
 void fc_batch_delete_range(fc_batch *b, uint32_t keyspace, fc_slice begin, fc_slice end);
 /* Add a precondition: `key` must have this fc_value.version, or be absent if `version` is 0. Preconditions are checked
  * before any of the batch's operations are applied. */
@@ -149,7 +151,7 @@ void fc_batch_free(fc_batch *b);
 typedef struct fc_batch_item {
     fc_key_type type;
     uint32_t keyspace;
-    fc_slice key, value; /* `value` has no expiry prefix. For a range deletion it is the end key. */
+    fc_slice key, value; /* The user's key and value. For a range deletion, they are the begin and end keys. */
     uint64_t expires_ms;
 } fc_batch_item;
 /* Decode the operation at offset *at (initially 0) and advance *at. Returns 1, 0 at the end, or an error. */

@@ -81,9 +81,10 @@ typedef struct fc_store_loss {
 typedef struct fc_store_repair_report {
     uint64_t bytes_done, bytes;
     uint64_t tables_sound, tables_salvaged, tables_lost, tables_written;
-    uint64_t entries_salvaged;  /* Entries recovered from corrupt tables. */
-    uint64_t log_records;       /* WAL records replayed into tables. */
-    uint64_t keyspaces_rebuilt; /* Keyspaces whose tables were all merged again. */
+    uint64_t entries_salvaged; /* Entries recovered from corrupt tables. */
+    uint64_t log_records;      /* WAL records replayed into tables. */
+    /* Keyspaces whose tables were merged into the last level, because their original levels were unknown. */
+    uint64_t keyspaces_rebuilt;
     uint64_t bytes_lost;
     bool changed; /* False if there was nothing to repair. */
     bool manifest_lost, log_replaced;
@@ -98,7 +99,8 @@ void fc_store_repair_get_report(const fc_store_repair *r, fc_store_repair_report
 size_t fc_store_repair_losses(const fc_store_repair *r, const fc_store_loss **out);
 /* Get the name of the keyspace `id`. Returns false if it is unknown. */
 bool fc_store_repair_keyspace(const fc_store_repair *r, uint32_t id, fc_slice *name);
-/* Set *out to the names of the files moved to "lost" and return their count. */
+/* Set *out to the names of the corrupt or replaced files that the repair moved to the directory "lost", and return
+ * their count. */
 size_t fc_store_repair_moved(const fc_store_repair *r, const char *const **out);
 /* Free the repair and release the lock file. Deletes its output tables if it did not commit. */
 void fc_store_repair_close(fc_store_repair *r);

@@ -38,7 +38,8 @@ typedef struct fc_salvage_sink {
  * or -ENOMEM. */
 int fc_table_salvage_open(fc_disk *disk, const char *name, uint64_t id, const fc_codecs *codecs,
                           fc_table_salvage **out);
-/* Salvage about one block. Returns 1 if more remains, 0 when done, FC_TABLE_ECODEC, -ENOMEM or the sink's error. */
+/* Recover about one block of the table and pass its contents to the callbacks in `sink`. Returns 1 if more remains, 0
+ * when done, FC_TABLE_ECODEC, -ENOMEM or a callback's error. */
 int fc_table_salvage_step(fc_table_salvage *s, const fc_salvage_sink *sink);
 /* Get the table's keyspace ID. Returns false if the footer is corrupt. */
 bool fc_table_salvage_owner(const fc_table_salvage *s, uint32_t *owner);

@@ -68,7 +68,7 @@ typedef struct fc_wal_report fc_wal_report;
 typedef struct fc_wal_options {
     uint64_t segment_bytes;    /* Segment file size. Default: 64 MiB. */
     uint32_t record_bytes_max; /* Payload limit, at most half a segment. Default: 16 MiB. */
-    uint32_t buffer_bytes_max; /* Buffer limit before FC_WAL_EFULL. Default: 32 MiB. */
+    uint32_t buffer_bytes_max; /* Appends fail with FC_WAL_EFULL when buffered data exceeds this. Default: 32 MiB. */
     uint32_t lazy_ms;          /* Maximum delay before records appended with FC_WAL_LAZY are synced. 0 means 1000. */
     uint32_t linger_ms;        /* Maximum group commit delay. 0 disables it. */
     bool ballast;              /* Reserve one segment of disk space for FC_WAL_URGENT appends. Default: true. */
@@ -108,7 +108,9 @@ struct fc_wal_report {
     uint64_t sync_ns_total, sync_ns_max;
     uint64_t sync_us[FC_WAL_SYNC_CELLS];
     int error; /* The error that permanently failed the log, or 0. */
-    bool full; /* No space for another segment; non-urgent appends fail now or soon. */
+    /* The disk has no space for another segment. Appends without FC_WAL_URGENT fail, at the latest when the current
+     * segment is full. */
+    bool full;
 };
 
 /* Open or create a log, recover it and start its threads. On FC_WAL_ECORRUPT, *out is a read-only log that can be read
@@ -141,13 +143,14 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
 /* Write all records up to `pos` to the operating system, so that they survive a process crash. They are synced later,
  * as with FC_WAL_LAZY.
  *
- * Normally this is one write in the calling thread, even while the log thread syncs. The log thread must write a new
- * segment or a large record; the call then blocks if `wait` is true, and otherwise returns -EAGAIN. Other errors are
- * those of fc_wal_wait. */
+ * Normally the calling thread does this with one write, even while the log thread syncs. However, only the log thread
+ * can start a new segment or write a large record. In those cases the call blocks if `wait` is true, and otherwise
+ * returns -EAGAIN. Other errors are those of fc_wal_wait. */
 int fc_wal_write(fc_wal *w, fc_wal_pos pos, bool wait);
 
-/* Defer commits until fc_wal_release, so that several appends share one sync. Waiting for one of the records or
- * stopping the log commits them anyway. Holds nest; an unmatched release is ignored. */
+/* Delay writing and syncing new records until fc_wal_release, so that several appends share one sync. Waiting for one
+ * of the records, or stopping the log, syncs them anyway. Calls may be nested; an unmatched fc_wal_release is
+ * ignored. */
 void fc_wal_hold(fc_wal *w);
 void fc_wal_release(fc_wal *w);
 
@@ -171,7 +174,7 @@ int fc_wal_wait_for(fc_wal *w, fc_wal_pos pos, uint64_t timeout_ns);
 typedef struct fc_wal_watch {
     struct fc_wal_watch *next;
     int event_fd;
-    fc_wal_pos wanted; /* Watched position, or FC_WAL_NOTHING. */
+    fc_wal_pos wanted; /* Log position whose sync to disk triggers the notification, or FC_WAL_NOTHING. */
     fc_wal_pos written_wanted;
 } fc_wal_watch;
 

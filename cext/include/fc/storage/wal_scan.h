@@ -22,14 +22,14 @@ typedef void (*fc_wal_damage_fn)(void *ctx, const char *name, uint64_t offset, c
 typedef int (*fc_wal_record_fn)(void *ctx, const fc_wal_record *record);
 
 typedef struct fc_wal_scan_report {
-    fc_wal_pos first, end; /* First and end position of the log. `end` is valid once the scan is complete. */
+    fc_wal_pos first, end; /* No record of this log, intact or corrupt, has a position greater than this. */
     fc_wal_pos beyond;     /* Upper bound on the positions in all segments. */
     uint64_t records, torn_bytes, damages;
     uint64_t segments, bytes, bytes_done; /* Segment count, total size and bytes scanned. */
 } fc_wal_scan_report;
 
-/* List the segments and start a scan. A log without segments is empty, or corrupt if other files show that it
- * existed. */
+/* List the WAL's segment files and start a scan. If there are none, the scan treats the log as empty, unless a
+ * remaining file such as "wal.state" shows that a log existed. It then reports corruption. */
 int fc_wal_scan_open(fc_disk *disk, fc_wal_scan **out);
 /* Scan the next segment and report corruption to `fn`. Returns 1 if more remains, 0 when done, or an error. */
 int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx);
@@ -40,8 +40,8 @@ const fc_wal_scan_report *fc_wal_scan_get_report(const fc_wal_scan *s);
 void fc_wal_scan_name(const fc_wal_scan *s, size_t i, char out[24]);
 void fc_wal_scan_close(fc_wal_scan *s);
 
-/* Create and sync an empty segment at `position`, a multiple of 8, and replace the state file. Once the caller has
- * removed all other segments, the log begins there. */
+/* Start a new, empty log at `position`, which must be a multiple of 8: create and sync a segment there, and record it
+ * as the first segment in the file "wal.state". The caller must then remove all other segments. */
 int fc_wal_begin_at(fc_disk *disk, fc_wal_pos position, uint32_t salt);
 
 #endif
