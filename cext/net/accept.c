@@ -70,8 +70,9 @@ static bool close_idle_descriptor(fc_loop *loop)
     return false;
 }
 
-/* Duplicate `fd` to a descriptor number that is allowed for the purpose `use`; the highest numbers are reserved for
- * more important purposes. Closes idle connections if necessary. Returns -1 on failure. */
+/* Duplicate `fd`, avoiding the highest descriptor numbers, which are reserved for kinds of connection with a higher
+ * priority than `use` (client, upstream, admin or peer). Closes idle connections to free a number if necessary. Returns
+ * the new descriptor, or -1 on failure. */
 static int duplicate_unreserved(fc_loop *loop, int fd, fc_fd_use use)
 {
     do {

@@ -55,8 +55,8 @@ static void on_writable(fc_conn *c)
         if (c->dead)
             return;
     }
-    /* Do not return early if the output queue is empty: a transport without a socket may have just emptied it, and the
-     * callbacks below must still run. */
+    /* Run the callbacks below even if the output queue is empty. A transport that has no socket of its own may have
+     * just drained the queue, and the callbacks have yet to report that. */
     int rc = c->out.len ? fc_conn_flush(c) : 0;
     if (rc < 0) {
         c->ops->broken(c, rc);
@@ -113,7 +113,8 @@ void fc_conn_event(fc_conn *c, uint32_t events)
     }
     if (c->dead)
         return;
-    /* A reset arrives as ERR|HUP. A paused owner must be notified too, or it would keep serving a dead connection. */
+    /* epoll reports a connection reset as EPOLLERR with EPOLLHUP. If reading is paused, no read will detect the reset,
+     * so report it through the `broken` callback. */
     if (events & EPOLLERR)
         c->reset = true;
     if (c->reset && c->paused) {
@@ -224,8 +225,8 @@ int fc_conn_release(fc_conn *c, fc_transport **transport)
     return fd;
 }
 
-/* The transport may already hold buffered input. No read needs to be scheduled for it, because epoll reports an initial
- * event for every newly watched socket. */
+/* Attach a transport, such as TLS, to the connection. Input that the transport has already buffered is not missed,
+ * because epoll reports an initial event for every newly watched socket. */
 void fc_conn_attach(fc_conn *c, fc_transport *transport)
 {
     c->transport = transport;
@@ -316,8 +317,8 @@ int fc_conn_flush(fc_conn *c)
     return rc;
 }
 
-/* Send as much as the transport accepts, and return the number of bytes taken or -errno. Data is queued in small steps,
- * because a partly sent TLS record cannot be handed back to the caller. */
+/* Send as much as the transport accepts, and return the number of bytes taken or -errno. A partly sent TLS record must
+ * stay in the output queue, so data is queued one record at a time to keep that queue small. */
 static ssize_t send_through_transport(fc_conn *c, const char *p, size_t n)
 {
     size_t taken = 0;
@@ -359,8 +360,8 @@ void fc_conn_shutdown_write(fc_conn *c)
         shutdown(c->io.fd, SHUT_WR);
 }
 
-/* Update progress_ms from TCP_INFO. Progress requires both sent data (the peer's window is open) and an ACK (the peer
- * is alive). The count of acknowledged bytes must also change, to exclude retransmissions. */
+/* Update progress_ms, the last time at which the peer accepted data, from TCP_INFO. This is the earlier of the last
+ * send and the last ACK. It advances only if new bytes were acknowledged, so that retransmissions do not count. */
 static void sample_tcp(fc_conn *c, const struct tcp_info *info)
 {
     uint64_t now = fc_loop_now_ms(c->loop);
@@ -371,8 +372,9 @@ static void sample_tcp(fc_conn *c, const struct tcp_info *info)
     c->progress_mark = info->tcpi_bytes_acked;
 }
 
-/* Update progress_ms for a Unix socket. The peer has made progress if fewer bytes are unread than at the last check. If
- * a write has blocked since then, compare with a full send buffer instead. */
+/* Update progress_ms, the last time at which the peer read data, for a Unix socket. The peer has read if fewer bytes
+ * are queued in the socket than at the last check. If a write has blocked since that check, the socket was full, so
+ * compare with the size of its send buffer instead. */
 static void sample_unread(fc_conn *c)
 {
     int unread, size;

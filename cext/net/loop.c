@@ -10,7 +10,7 @@
 /* Events taken from the kernel at once: large enough that a busy loop amortises the call, small enough that timers are
  * not late by the end of a batch (256 events x ~5 us). */
 #define BATCH 256
-/* Interval for releasing unused buffer memory. */
+/* Interval at which the event loop releases unused buffer memory. */
 #define TRIM_MS 1000
 
 static void drain_counter(int fd)

@@ -10,7 +10,7 @@
 #include <unistd.h>
 
 #define IOV_BATCH 16
-/* sendfile moves at most this much per call, so that one fast download does not hold the loop. */
+/* Maximum bytes per sendfile call, so that one fast download does not block the event loop. */
 #define FILE_STEP (512u * 1024u)
 
 void fc_outq_init(fc_outq *q)

@@ -1,4 +1,5 @@
-/* The TLS transport of one connection. A custom BIO tracks socket readiness, so that no epoll edge is lost. */
+/* The TLS transport of one connection. OpenSSL accesses the socket through a custom BIO that records whether the socket
+ * is still readable or writable, because edge-triggered epoll reports that only once. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <openssl/err.h>
@@ -21,8 +22,9 @@ static tls_conn *tls_conn_of(const fc_conn *c) { return (tls_conn *)c->transport
 
 /* --- socket BIO --- */
 
-/* Return whether reading must stop for now, and request a new event if so. OpenSSL keeps reading until it has
- * application data, so a stream of KeyUpdate messages or of tiny records would otherwise hold the loop. */
+/* Return whether this connection has used up its time for reading. If so, re-arm epoll so that reading resumes later.
+ * OpenSSL keeps reading until it has application data, so a flood of KeyUpdate messages or tiny records would otherwise
+ * block the event loop. */
 static bool yield_to_loop(tls_conn *t)
 {
     fc_conn *c = t->conn;
@@ -189,7 +191,8 @@ static ssize_t tls_recv(fc_conn *c, void *p, size_t n)
         if (SSL_read_ex(t->ssl, (char *)p + total, n - total, &got) != 1)
             return record_failure(t);
         total += got;
-        /* Pending bytes may be a partial record or a session ticket, which must not count as input. */
+        /* Confirm with has_input that there is more to read, because OpenSSL's buffered bytes may be only a partial
+         * record or a session ticket. */
         c->readable = (!t->drained || SSL_has_pending(t->ssl)) && has_input(t);
     }
     return total ? (ssize_t)total : t->error;

@@ -10,7 +10,7 @@
 #define NAME_MAX_TLS 255u
 
 typedef struct tls_name {
-    char *name; /* Lower case, without the "*." of a wildcard. */
+    char *name; /* A certificate's DNS name in lower case. For a wildcard name, the leading "*." is removed. */
     bool wildcard;
     SSL_CTX *ctx;
 } tls_name;
@@ -54,9 +54,9 @@ typedef struct tls_conn {
     const char *error_text;
     unsigned char *certificate;
     int certificate_len;
-    unsigned reads;      /* Socket reads during the current transport call. */
+    unsigned reads;      /* Number of socket reads that OpenSSL has attempted during the current TLS operation. */
     int error;           /* The first error, which is permanent; 0 if none. */
-    bool drained;        /* The last read drained the socket. */
+    bool drained;        /* Whether the last read left the socket's receive buffer empty. */
     bool eof;            /* The last socket read returned EOF. */
     bool ended;          /* The peer has shut down cleanly. */
     bool handshake_done; /* The handshake has completed and has been counted in the TLS statistics. */

@@ -30,7 +30,7 @@ fc_encoder *fc_encoder_new(fc_coding coding, int level)
             return e;
     } else if ((e->br = BrotliEncoderCreateInstance(NULL, NULL, NULL))) {
         BrotliEncoderSetParameter(e->br, BROTLI_PARAM_QUALITY, (uint32_t)level);
-        /* A 256 KB window fits a web page and bounds memory. */
+        /* Limit Brotli's window to 2**18 bytes (256 KB) to save memory. That is enough for a typical web page. */
         BrotliEncoderSetParameter(e->br, BROTLI_PARAM_LGWIN, 18);
         return e;
     }

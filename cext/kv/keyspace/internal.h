@@ -83,9 +83,10 @@ typedef struct collection_ops {
     void *(*clone)(const void *value);             /* Returns a copy of the collection, for the COPY command. */
     void (*track)(void *value);                    /* Starts recording changes to the value in the undo log (undo.h). */
     int (*write)(const void *value, fc_grow *out); /* Serializes the value. Returns 0, or -1 if `out` cannot grow. */
-    /* These functions serialize a point-in-time view of a value over VIEW_MIN bytes in steps, while commands modify the
-     * value. The output equals that of `write`. A value has at most one view, and cannot be freed before view_end.
-     * view_write returns 1 if more remains, 0 when done, or -1 if `out` cannot grow. */
+    /* The view_* functions serialize a value larger than VIEW_MIN bytes in steps, between which commands may modify it.
+     * The output is what `write` would have produced at the time of view_begin. Only one such serialization may run per
+     * value, and the value cannot be freed before view_end. view_write returns 1 if more remains, 0 when done, or -1 if
+     * `out` cannot grow. */
     void (*view_begin)(void *value);
     int (*view_write)(void *value, size_t bytes, fc_grow *out);
     void (*view_end)(void *value);
@@ -101,9 +102,8 @@ extern const collection_ops ks_list_ops, ks_set_ops, ks_zset_ops, ks_hash_ops, k
 /* Parses a decimal integer as strictly as Redis does. Returns false if it is invalid. */
 bool ks_read_integer(fc_slice text, int64_t *v);
 bool ks_read_double(fc_slice text, double *v);
-/* Like ks_read_double, but also accepts an empty string, leading spaces, overflow and underflow, as Redis does in
- * ranges.
- */
+/* Parses a double as leniently as Redis parses the bounds of a score range: unlike ks_read_double, it accepts an empty
+ * string, leading spaces, overflow and underflow. */
 bool ks_read_lenient_double(fc_slice text, double *v);
 void ks_reply_ok(fc_resp_out *out);
 void ks_reply_wrong_type(fc_resp_out *out);
@@ -113,7 +113,8 @@ void ks_reply_syntax(fc_resp_out *out);
 void ks_reply_zero(fc_resp_out *out);
 void ks_reply_empty_array(fc_resp_out *out);
 void ks_reply_error(fc_resp_out *out, const char *text); /* `text` includes the error code, such as "ERR". */
-/* Appends `buffer` to `out` and frees it. Commands buffer elements whose count is only known afterwards. */
+/* Appends `buffer` to `out` and frees `buffer`. A RESP array starts with its length, so a command that does not know
+ * the length in advance first collects the elements in such a buffer. */
 void ks_reply_buffered(fc_resp_out *out, fc_resp_out *buffer);
 
 /* Parsing and formatting for INCRBYFLOAT and HINCRBYFLOAT. */

@@ -132,8 +132,7 @@ uint64_t fc_keyspace_version(fc_keyspace *k, fc_slice key, uint64_t now_ms)
     return e != NULL ? e->version : 0;
 }
 
-/* Compares the key's type with the command's category (c->group, such as "list"), which names the type that the command
- * operates on. */
+/* Returns whether `key` exists and holds the data type that command `c` operates on (c->group, such as "list"). */
 bool fc_keyspace_type_matches(fc_keyspace *k, const fc_command *c, fc_slice key, uint64_t now_ms)
 {
     const entry *e = ks_find_at(k, key, now_ms);

@@ -71,8 +71,8 @@ static void add_pack(list *l, uint32_t i, pack *p)
     }
 }
 
-/* Frees a list node. If the list and a snapshot share it, only clears the flag, so that the remaining owner frees
- * it. */
+/* Releases a list node. If both the list and a snapshot own the node, only clears p->shared, so that the remaining
+ * owner frees the node later. */
 static void release_pack(pack *p)
 {
     if (p->shared)

@@ -53,7 +53,8 @@ static void grow(members *t)
     if (t->capacity < MEMBER_SLOTS) {
         if (t->capacity == 0)
             t->segments = ks_malloc(sizeof *t->segments), t->segments[0] = NULL;
-        /* Start small: one long value converts a hash to this encoding, so it may have very few members. */
+        /* Start with one slot, because the table may stay tiny: even a Redis hash with one field uses a table if its
+         * value is long. */
         t->capacity = t->capacity ? 2 * t->capacity : 1;
         t->segments[0] = ks_realloc(t->segments[0], t->capacity * sizeof **t->segments);
         return;
@@ -175,8 +176,8 @@ struct members_view {
     uint32_t count; /* Member count when this snapshot of the table was started. */
     uint32_t at;    /* Index of the next member to write. */
     member_writer *write;
-    /* Old states of the members that changed during the snapshot, by original index, in arrays of MEMBER_SLOTS. NULL
-     * means unchanged. */
+    /* Copies of the members that changed during the snapshot, taken before the change. The copy of the member that had
+     * index i is segments[i / MEMBER_SLOTS][i % MEMBER_SLOTS]; NULL means that there is none. */
     saved_member **segments[];
 };
 

@@ -29,7 +29,8 @@ typedef struct member_slot {
     member *chain;
 } member_slot;
 
-/* Slots per allocation (segment). The first segment starts at one slot and doubles up to this size. */
+/* Number of hash table slots in one segment (a separately allocated array). The first segment starts with one slot and
+ * doubles up to this size. */
 #define MEMBER_SLOTS 512u
 
 typedef struct members_view members_view;
@@ -71,7 +72,8 @@ void members_replace(members *t, const member *old, member *m);
 typedef bool member_writer(const member *m, fc_grow *out);
 bool members_write(const members *t, member_writer *write, fc_grow *out);
 
-/* Starts incremental serialization of the current state. Members are saved before they change. */
+/* Starts serializing the table, as it is now, in steps. If a member changes before it has been serialized, a copy of
+ * its old state is kept for the output. */
 void members_view_begin(members *t, member_writer *write);
 /* Serializes about `bytes` more bytes of the table's point-in-time snapshot to `out`. Returns 1 if more remains, 0 when
  * done, or -1 if `out` cannot grow. */

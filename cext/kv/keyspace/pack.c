@@ -6,7 +6,8 @@
 /* Maximum capacity of a pack in bytes. It is enough for one item of the maximum size, FC_STRING_MAX. */
 #define CAPACITY_MAX ((1u << 30) - 24)
 
-/* Allocates a pack. The capacity is rounded up to fill a malloc size class (a multiple of 16 bytes, minus 8). */
+/* Allocates an empty pack for at least `capacity` bytes of entries. The capacity is rounded up to use the whole malloc
+ * chunk, whose usable size is 8 bytes less than a multiple of 16. */
 static pack *alloc_pack(uint32_t capacity)
 {
     capacity = (capacity + 7) / 16 * 16 + 8;

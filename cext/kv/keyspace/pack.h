@@ -64,7 +64,8 @@ static inline void pack_replace(pack **p, uint32_t at, fc_slice text)
 /* Moves entry `index`, which is at offset `at`, and all later entries into a new pack. */
 pack *pack_split(pack **p, uint32_t at, uint32_t index);
 
-/* Snapshot serialization. pack_read returns NULL if the data is corrupt. */
+/* These functions write a pack to a snapshot and read it back. pack_write returns false if `out` cannot grow, and
+ * pack_read returns NULL if the data is corrupt. */
 bool pack_write(const pack *p, fc_grow *out);
 pack *pack_read(const char **from, const char *end);
 

@@ -1,11 +1,12 @@
 /* The keyspace snapshot format. The first byte of each record is its kind:
  *
- *     'K'      header: format, now_ms, index
- *     'P'      part of a large value: 8-byte length, bytes
- *     0 ...    key of that kv_type: flags, version, [expiry], key length, key, 8-byte length, value
+ *     'K'         header: format version, timestamp, log index
+ *     'P'         part of a large value: 8-byte length, bytes
+ *     a kv_type   key of that type: flags, version, optional expiry, key length, key, 8-byte length, value
  *
- * Numbers are varints, except for lengths that are filled in afterwards. The value of a key with SNAPSHOT_IN_PARTS is
- * the concatenation of the parts since the previous such key. Checksums are left to the storage or transport layer. */
+ * Numbers are varints, except for the 8-byte lengths, which are filled in after the data is written. If a key has the
+ * flag SNAPSHOT_IN_PARTS, its value is the concatenation of all 'P' records since the previous key with that flag.
+ * Checksums are left to the storage or transport layer. */
 #ifndef FC_KV_KEYSPACE_SNAPSHOT_H
 #define FC_KV_KEYSPACE_SNAPSHOT_H
 
@@ -15,7 +16,8 @@
 #define SNAPSHOT_HEADER 'K'
 #define SNAPSHOT_FORMAT 1
 #define SNAPSHOT_PART 'P'
-/* Flag of a key record whose value is in the preceding SNAPSHOT_PART records. Must not overlap entry.flags. */
+/* Flag of a key record whose value is stored in the preceding SNAPSHOT_PART records. It shares a byte with entry.flags,
+ * so it must use a bit that those flags do not. */
 #define SNAPSHOT_IN_PARTS 128u
 
 /* Returns whether the entry belongs in the snapshot and has not been written yet. */
@@ -29,7 +31,8 @@ static inline bool needs_snapshot(const fc_keyspace *k, const entry *e)
 bool ks_queue_view(fc_keyspace *k, const entry *e);
 void ks_end_first_view(fc_keyspace *k);
 
-/* Hooks of checksum.c, which reuses the snapshot's table scan. */
+/* The keyspace checksum (checksum.c) reuses the snapshot mechanism. While it is being computed, these functions
+ * are called before a key changes and when the table scan ends. */
 void ks_checksum_before_change(fc_keyspace *k, const entry *e);
 void ks_checksum_end(fc_keyspace *k);
 

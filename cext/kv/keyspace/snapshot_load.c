@@ -82,8 +82,9 @@ static bool load_key(fc_keyspace *k, const record *r)
     return true;
 }
 
-/* Loads a multi-part value that follows damage in the snapshot, and so may be incomplete. Sets, hashes and sorted sets
- * start with their item count, which reveals a missing part. Lists and streams cannot be verified and are dropped. */
+/* Salvages a value that is split over several records, some of which may have been lost in a corrupt part of the
+ * snapshot. Sets, hashes and sorted sets start with their item count, which reveals such a loss. Lists and streams
+ * cannot be verified and are dropped. */
 static void load_suspect(fc_keyspace *k, record *r)
 {
     r->value = (fc_slice){k->parts.p, k->parts.len};
@@ -104,7 +105,8 @@ static const char *load_record(fc_keyspace *k, const char *p, const char *end)
     record r;
     p = read_record(p, end, &r);
     if (p != NULL && FC_UNLIKELY(k->salvaging)) {
-        k->index = r.version > k->index ? r.version : k->index; /* The header with the log index may have been lost. */
+        /* A damaged snapshot may have lost its header, so recover the log index from the highest key version. */
+        k->index = r.version > k->index ? r.version : k->index;
         if (r.flags & SNAPSHOT_IN_PARTS && k->parts_suspect) {
             load_suspect(k, &r);
             return p;

@@ -115,8 +115,8 @@ static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
     return large ? ks_queue_view(k, e) : write_whole(e, out);
 }
 
-/* Writes the pending entries of the next bucket. If the table has shrunk, part of the bucket may have been written
- * already. */
+/* Writes the keys of the next hash bucket that the snapshot still needs. If the table has shrunk, buckets have been
+ * merged, so some of the bucket's keys may have been written already. Returns false on failure. */
 static bool write_next_bucket(fc_keyspace *k, fc_grow *out)
 {
     uint64_t next;

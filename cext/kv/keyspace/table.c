@@ -7,7 +7,8 @@
 #include "internal.h"
 
 #define LOAD_MIN 1u
-#define MAP_MIN (1u << 18) /* Segments of at least this size use mmap, which zeroes pages on demand. */
+/* Bucket arrays of at least this many bytes are allocated with mmap, which zeroes pages on demand. */
+#define MAP_MIN (1u << 18)
 
 /* --- segments ----------------------------------------------------------------------------------------------------- */
 
@@ -201,7 +202,7 @@ void table_remove(table *t, const entry *e)
         if (b->next == NULL)
             break;
     }
-    uint32_t last = --b->used; /* The last entry fills the gap. */
+    uint32_t last = --b->used; /* Move the last entry of the bucket chain into the removed entry's slot. */
     owner->slot[at] = b->slot[last];
     owner->tag[at] = b->tag[last];
     if (last == 0 && before != NULL) {

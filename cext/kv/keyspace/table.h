@@ -67,7 +67,8 @@ struct table {
     table *next;    /* Next flushed table that is waiting to be freed. */
 };
 
-#define LOAD_MAX 4u /* Maximum average keys per bucket; one bucket in ten then overflows. */
+/* The table grows above this average number of keys per bucket. At this load, one bucket in ten overflows. */
+#define LOAD_MAX 4u
 
 void table_init(table *t, uint64_t now_ms);
 entry *table_find(const table *t, uint64_t hash, fc_slice key);
@@ -81,8 +82,8 @@ void table_reserve(table *t, uint64_t keys);
 /* Returns the slot that points to `e`, so that the caller can replace the entry. */
 entry **table_slot(const table *t, const entry *e);
 
-/* Incremental destruction: the caller frees the entries of table_last, then calls table_drop_last. REQUIRES: t->buckets
- * > 0. */
+/* Returns the last bucket. To free a table in steps, repeatedly free this bucket's entries and call table_drop_last.
+ * REQUIRES: the table has at least one bucket. */
 bucket *table_last(const table *t);
 void table_drop_last(table *t);
 

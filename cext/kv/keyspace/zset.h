@@ -1,7 +1,8 @@
 /* A sorted set: members ordered by score, then by name.
  *
- * A small set is a sorted pack whose entries hold an 8-byte score and the name. A large one is a member table and a
- * skip list over the same nodes. Range operations take ranks; zset_below converts a bound to a rank. */
+ * A small set is stored in order in one buffer (pack.h, like a Redis listpack), with an 8-byte score and the name in
+ * each entry. A large set uses a hash table and a skip list that share their nodes. Range operations take ranks;
+ * zset_below converts a score or name bound to a rank. */
 #ifndef FC_KV_KEYSPACE_ZSET_H
 #define FC_KV_KEYSPACE_ZSET_H
 

@@ -222,8 +222,8 @@ void leaderless_on_leaf_response(leaderless *a, uint64_t from, fc_slice text)
 /* --- responder ---------------------------------------------------------------------------------------------------- */
 
 /* Return whether to respond to an anti-entropy request from node `from`. A replica responds only to nodes in its peer
- * list, for which it keeps tombstones. A new replica relies on this to know when it may start writing (fc/kv/horizon.h,
- * rule 3). */
+ * list. A response thus proves to a new replica that it is listed, which it must know before it accepts writes
+ * (fc/kv/horizon.h, rule 3). */
 static bool should_respond(const partition *p, uint64_t from)
 {
     return !p->is_replica || leaderless_find_peer((partition *)p, from);

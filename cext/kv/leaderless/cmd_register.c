@@ -28,7 +28,8 @@ static void put_old(command_call *t)
 
 static bool write_register(command_call *t, register_write w)
 {
-    if (w.until_ms == 1) /* The register encoding reserves this expiry for tombstones. */
+    /* An expiry time of 1 marks a tombstone in the stored format, so use another time in the past. */
+    if (w.until_ms == 1)
         w.until_ms = ALREADY_EXPIRED;
     return !leaderless_reply_if_error(t, fc_register_write(leaderless_next_stamp(t, 1), w.value, w.until_ms, t->delta));
 }

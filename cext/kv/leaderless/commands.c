@@ -55,7 +55,8 @@ static void run_type(command_call *t)
     fc_resp_put_simple(t->out, type, strlen(type));
 }
 
-/* Return the TTL in milliseconds, -1 if the key has none, or -2 if it does not exist. Only registers can expire. */
+/* Return the key's TTL in milliseconds, -1 if it has none, or -2 if it does not exist. Of the CRDT types, only
+ * last-writer-wins registers can have a TTL. */
 static int64_t ttl_ms(const command_call *t)
 {
     fc_slice value;

@@ -1,5 +1,5 @@
-/* Forwards a command to a replica when this node cannot serve the key. A command is never forwarded twice: if the
- * recipient cannot serve the key, it rejects the command, and the sender tries the next replica. */
+/* Forwards a command to a replica when this node cannot serve the key. The recipient never forwards it further: if it
+ * cannot serve the key either, it rejects the command, and the original node tries the next replica. */
 #include "internal.h"
 
 void leaderless_forward(leaderless *a, command *c)

@@ -28,7 +28,7 @@
 #include "fc/storage/store.h"
 
 #define PARTITIONS FC_LEADERLESS_PARTITIONS
-#define LEVELS 3u /* Depth of a partition's Merkle tree: 4,096 leaves, 35 KB. */
+#define LEVELS 3u /* Depth of a partition's Merkle tree. Such a tree has 4,096 leaves and takes 35 KB of memory. */
 
 typedef fc_leaderless leaderless;
 typedef struct space space;
@@ -42,8 +42,8 @@ typedef struct sync_peer {
     uint64_t id;
     uint64_t next_sync_ms; /* Time of the next anti-entropy session. */
     uint64_t wall_ms;      /* The peer's wall clock in the last session, or 0 if there was none since startup. */
-    /* Whether this node has fetched the peer's data or, if this node is giving up the partition, whether the peer has
-     * fetched this node's data. */
+    /* Whether this node has fetched the partition's data from the peer. If this node no longer replicates the
+     * partition, the direction is reversed: whether the peer has fetched the data from this node. */
     bool synced;
 } sync_peer;
 
@@ -67,7 +67,8 @@ struct space {
     const fc_leaderless_space *settings;
     uint32_t id;   /* Keyspace ID in the local store. */
     uint32_t name; /* Identifies the key prefix in peer messages; a hash of its settings. */
-    /* The value of `name` under the alternate cluster secret, accepted during secret rotation. */
+    /* The key prefix's ID in peer messages when hashed with the alternate cluster secret. Both IDs are accepted while
+     * the secret is being rotated. */
     uint32_t alternate_name;
     /* Commands that other nodes forward for this key prefix are rejected. Set by fc_leaderless_adjust. */
     bool refused;
@@ -87,7 +88,8 @@ void leaderless_peer_synced(leaderless *a, partition *p, uint64_t id, bool handi
 void leaderless_placement_tick(leaderless *a);
 void leaderless_on_handoff_offer(leaderless *a, uint64_t from, fc_slice text);
 void leaderless_on_handoff_done(leaderless *a, uint64_t from, fc_slice text);
-/* Add the partition's metadata (horizon, flags and peers) to a write batch. */
+/* Add the partition's metadata to a write batch: the timestamp up to which tombstones may be purged, its flags and its
+ * peers. */
 void leaderless_encode_partition(fc_batch *b, const partition *p);
 bool leaderless_decode_partition(partition *p, fc_slice text);
 
@@ -105,7 +107,7 @@ int leaderless_save_partition(leaderless *a, partition *p);
 /* Persist the hybrid logical clock, because anti-entropy may report only timestamps that survive a restart. Writes at
  * most twice per anti-entropy interval. */
 void leaderless_save_clock(leaderless *a);
-/* Purge tombstones and expired values that are older than the stability horizon. */
+/* Purge tombstones and expired values that all replicas are known to have received (fc/kv/horizon.h). */
 void leaderless_purge(leaderless *a);
 
 /* Ordered iterator over the keys and states in a Merkle tree leaf. */
@@ -159,14 +161,16 @@ typedef enum message_kind {
     /* Anti-entropy response with the keys of one Merkle tree leaf. Fields: request ID, has-more flag, stability horizon
      * (fc/kv/horizon.h), and (key, CRDT state) pairs. */
     MSG_LEAF_RESPONSE,
-    MSG_HANDOFF_OFFER, /* A former replica requests that a partition be fetched from it. */
-    MSG_HANDOFF_DONE,  /* A replica confirms that it has fetched a partition. */
+    /* Sent by a node that no longer replicates a partition, to ask a current replica to fetch the partition's data. */
+    MSG_HANDOFF_OFFER,
+    MSG_HANDOFF_DONE, /* A replica confirms that it has fetched a partition. */
     MSG_KIND_COUNT,
 } message_kind;
 
 #define MESSAGE_KEPT 65536u /* Capacity in bytes that the message buffer keeps between messages. */
 
-/* Start a message in a->message. If a field does not fit, leaderless_message_send drops the message. */
+/* Start encoding a peer message in a->message. If that buffer cannot hold all the fields that are added later,
+ * leaderless_message_send drops the message. */
 void leaderless_message_begin(leaderless *a, message_kind kind);
 void leaderless_put_varint(leaderless *a, uint64_t v);
 void leaderless_put_bytes(leaderless *a, fc_slice bytes);
@@ -205,8 +209,8 @@ struct command {
     void *ctx;
     uint64_t tried;         /* Bitmask of the replicas that the command was forwarded to. */
     uint32_t acked, nacked; /* Bitmasks of the replicas that succeeded and failed in this phase. */
-    /* The partition's replicas at the start of this phase. `acked`, `nacked`, `states` and `horizons` use the indexes
-     * of this array, because a membership change can reorder the partition's own. */
+    /* Copy of the partition's replica list from the start of the command's read or write phase. `acked`, `nacked`,
+     * `states` and `horizons` are indexed like this copy, because a membership change can reorder the original list. */
     uint64_t replicas[FC_QUORUM_REPLICAS];
     uint32_t replicas_count;
     fc_grow states[FC_QUORUM_REPLICAS];
@@ -214,7 +218,7 @@ struct command {
     fc_grow delta;
     fc_resp_out reply;
     uint32_t argc;
-    fc_slice args[]; /* The argument bytes follow the array. */
+    fc_slice args[]; /* The command's arguments. Their bytes are stored after this array, in the same allocation. */
 };
 
 void leaderless_command_begin(leaderless *a, partition *p, const command_def *v, const fc_slice *args, uint32_t argc,
@@ -245,7 +249,7 @@ int leaderless_read_repair(leaderless *a, command *c);
 void leaderless_forward(leaderless *a, command *c);
 void leaderless_on_forward(leaderless *a, uint64_t from, fc_slice text);
 void leaderless_on_forward_reply(leaderless *a, uint64_t from, fc_slice text);
-/* Internal reply to a forwarded command that this node cannot serve. */
+/* Reply to a node that forwarded a command that this node cannot serve. That node then tries another replica. */
 #define NOT_HERE "-ELSEWHERE\r\n"
 
 /* --- commands.c, cmd_*.c ------------------------------------------------------------------------------------------ */
@@ -257,11 +261,11 @@ typedef struct command_call {
     const fc_slice *args;
     uint32_t argc;
     fc_slice local;
-    fc_resp_out *out; /* Receives exactly one reply. */
+    fc_resp_out *out; /* Output buffer, to which the command must write exactly one reply. */
     fc_grow *delta;   /* Receives the CRDT delta if the command writes. */
 } command_call;
 
-enum { /* Bits of command_def.kinds. */
+enum { /* Bits of command_def.kinds: the CRDT types on which a command can operate. */
        REGISTER = 1 << FC_CRDT_REGISTER,
        SIBLINGS = 1 << FC_CRDT_SIBLINGS,
        SET = 1 << FC_CRDT_SET,
@@ -269,10 +273,11 @@ enum { /* Bits of command_def.kinds. */
        ALL_KINDS = REGISTER | SIBLINGS | SET | COUNTER
 };
 
-enum { /* Bits of command_def.flags. */
+enum { /* Bits of command_def.flags: whether a command writes, and how its per-key replies are combined. */
        CMD_WRITE = 1,
-       CMD_SUM = 2,    /* Multi-key command whose reply is the sum of the per-key replies. */
-       CMD_GATHER = 4, /* Multi-key command whose reply is an array of GET replies. */
+       CMD_SUM = 2, /* Multi-key command whose reply is the sum of the per-key replies. */
+       /* Multi-key command, such as MGET, that runs GET for each key and replies with an array of the results. */
+       CMD_GATHER = 4,
 };
 
 struct command_def {
@@ -339,10 +344,13 @@ typedef struct sync_session {
      * up to which it has every replica's updates. */
     uint64_t time, low;
     bool handing_off;
-    uint32_t level; /* Tree level of the pending request; LEVELS for a leaf. */
+    /* Level of the Merkle tree node that is being requested from the peer. It equals LEVELS if that node is a leaf. */
+    uint32_t level;
     uint32_t node[LEVELS + 1];
-    uint32_t differ[LEVELS]; /* Per level, a bitmask of the differing children not yet visited. */
-    fc_grow after;           /* Last key merged from the current leaf. */
+    /* For each Merkle tree level, a bitmask of the child nodes whose hashes differ from the peer's and that have not
+     * been visited yet. */
+    uint32_t differ[LEVELS];
+    fc_grow after; /* Last key merged from the current leaf. */
 } sync_session;
 
 void leaderless_anti_entropy_tick(leaderless *a);
@@ -360,11 +368,13 @@ struct fc_leaderless {
     space *spaces;
     uint64_t actor;
     fc_hlc clock;
-    uint64_t durable_time;  /* Latest persisted timestamp. After a restart, the clock resumes at or after it. */
+    /* Last value of the hybrid logical clock that was saved to disk. After a restart, the clock is at least this
+     * value. */
+    uint64_t durable_time;
     uint64_t clock_save_ms; /* Earliest time to persist the clock again. */
     uint64_t now_ms, wall_ms, ready_ms;
-    /* Monotonic time by which this node's wall clock has been checked against a peer's. Expired values are not purged
-     * before then. 0 until a peer connects. */
+    /* Monotonic time before which expired values are not purged. The delay leaves time to detect a wrong wall clock by
+     * comparing it with a peer's. 0 until a peer connects. */
     uint64_t wall_checked_ms;
     uint64_t last_id;
     node nodes[FC_LEADERLESS_NODES];

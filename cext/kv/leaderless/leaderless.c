@@ -4,7 +4,8 @@
 
 #include "internal.h"
 
-#define MESSAGE_OVERHEAD (1u << 20) /* Message buffer space in addition to the values. */
+/* Bytes that a peer message may use for keys and other fields, in addition to the space for CRDT values. */
+#define MESSAGE_OVERHEAD (1u << 20)
 
 static const fc_leaderless_options DEFAULTS = {
     .timeout_ms = 2000,
@@ -107,7 +108,8 @@ static int make_spaces(leaderless *a)
     return 0;
 }
 
-/* Choose a random CRDT actor ID for this start. It is limited to 48 bits, because it is stored in every value. */
+/* Choose the random actor ID that identifies this node's CRDT updates until it restarts. The ID has only 48 bits to
+ * save space, because it is stored in every value. */
 static int choose_actor(leaderless *a)
 {
     uint64_t seed = a->options.seed;

@@ -13,7 +13,9 @@ struct multi_key {
     void *ctx;
     uint8_t protocol;
     bool sums;
-    uint32_t count, left; /* `left` counts pending replies, plus one until all subcommands have started. */
+    /* `count` is the number of single-key subcommands, and `left` the number that have not replied. `left` is one
+     * higher while they are being started, so that it cannot reach zero early. */
+    uint32_t count, left;
     subcommand all[];
 };
 

@@ -1,13 +1,14 @@
-/* Local storage of CRDT states. Each space is a keyspace of the store (fc/storage/store.h). A key is prefixed with its
- * partition (1 byte) and its Merkle tree leaf (2 bytes), so that one range scan reads a leaf.
+/* Local storage of CRDT states. Each leaderless key prefix has its own keyspace in the store (fc/storage/store.h). A
+ * stored key starts with its partition (1 byte) and its Merkle tree leaf (2 bytes), so that one range scan reads a
+ * leaf.
  *
  * Tombstones and values with an expiry also have an empty index entry, with PURGE_INDEX set in the partition byte. This
  * lets the purge find them without scanning all keys.
  *
- * The "default" keyspace holds metadata:
- *     prefix                      CRDT kind
- *     prefix + partition number   horizon, flags and peers
- *     prefix + QUORUM_SUFFIX      N and W at the last start
+ * The "default" keyspace maps these keys to metadata:
+ *     prefix                      CRDT type
+ *     prefix + partition number   timestamp up to which tombstones may be purged, flags and peers
+ *     prefix + QUORUM_SUFFIX      replica count and write quorum at the last startup
  *     CLOCK_KEY                   a timestamp that the node's clock has reached */
 #include <stdio.h>
 
@@ -27,7 +28,8 @@
 
 /* --- storage keys ------------------------------------------------------------------------------------------------- */
 
-/* Build the storage key in a->key_buffer. Returns false if out of memory. */
+/* Build the storage key (partition, Merkle tree leaf, key) in a->key_buffer. `family` is PURGE_INDEX for an entry in
+ * the index of tombstones and expiring values, and otherwise 0. Returns false if out of memory. */
 static bool build_leaf_key(leaderless *a, const partition *p, uint32_t leaf, fc_slice key, uint32_t family)
 {
     const char head[KEY_HEADER] = {(char)(p->number | family), (char)(leaf >> 8), (char)leaf};

@@ -28,12 +28,13 @@
 #define SLICE_NS (10 * FC_NS_PER_MS)
 /* Time budget for the scripts of one log entry. Remaining requests go into the next. */
 #define BATCH_NS (40 * FC_NS_PER_MS)
-/* Time limit of a script on a follower, which cannot apply log entries meanwhile. */
+/* Maximum run time of a script on a Raft follower. The follower cannot apply log entries while a script runs. */
 #define FOLLOWER_NS (5 * FC_NS_PER_S)
 /* Time limit for a script's write commands, which block the event loop when they are applied. */
 #define WRITES_NS (5 * FC_NS_PER_S)
-#define DRAIN_NS FC_NS_PER_S   /* During shutdown, a script is aborted once it has run this long. */
-#define REPLIES_MAX (1u << 30) /* Bounds the bytes of replies in one batch, whose offsets have 32 bits. */
+#define DRAIN_NS FC_NS_PER_S /* During shutdown, a script is aborted once it has run this long. */
+/* Maximum total bytes of script replies in one batch, so that offsets into the reply buffer fit in 32 bits. */
+#define REPLIES_MAX (1u << 30)
 #define RETAINED_BYTES 65536u
 
 #define NO_EFFECT " The script had no effect."
@@ -85,7 +86,8 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     if (!writes)
         call.seed = fc_hash_next(&x->s->rng);
     else if ((command->flags & FC_COMMAND_GROWS) && is_disk_full(x->s))
-        /* Abort only this request; otherwise the full disk would fail all requests in the same log entry. */
+        /* The disk is full, so abort this request now. If its write were recorded, the log would reject the whole
+         * entry, including the writes of other requests. */
         x->stop = KV_DISK_FULL;
     else if (memory_max && before.bytes - x->memory_before > (int64_t)memory_max)
         x->stop = TOO_MUCH_DATA;
@@ -97,7 +99,8 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* XREAD does not block in a script. */
         fc_resp_put_null_array(out);
     if (writes && fc_keyspace_trial_stats(k).changes != before.changes && !is_oom_error(out)) {
-        /* Relax the memory limit after the first write, so that a script rarely fails halfway. */
+        /* Once the script has written, raise its soft memory limit, so that it is unlikely to fail with only some of
+         * its writes done. */
         x->memory = kvs_transaction_memory_limits(x->batch_memory);
         require_memory(kvs_args_pack(entry, args, argc));
         x->output->grows |= (command->flags & FC_COMMAND_GROWS) != 0;
@@ -413,7 +416,8 @@ scripts *kvs_scripts_of(server *s)
     }
     x->s = s;
     x->resume.fn = continue_trial;
-    /* Use a minimum buffer limit, so that an error reply always fits. */
+    /* Let the reply buffers grow to at least RETAINED_BYTES even if the output limit is lower, so that an error reply
+     * always fits. */
     x->out = x->reply =
         fc_resp_out_growing(s->settings.output_bytes > RETAINED_BYTES ? s->settings.output_bytes : RETAINED_BYTES, 2);
     return s->scripts = x;
@@ -467,7 +471,8 @@ bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t
 
 const char *kvs_script_busy_error(const server *s) { return is_busy(s->scripts) ? BUSY : NULL; }
 
-/* Unlike in Redis, a script that has written can be killed too: its changes are rolled back. */
+/* Implements SCRIPT KILL. Unlike in Redis, this also kills a script that has modified keys; its changes are rolled
+ * back. */
 void kvs_script_kill(server *s)
 {
     if (!s->scripting || s->scripts->on_fiber) {

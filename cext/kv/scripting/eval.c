@@ -15,8 +15,8 @@
 #define SOURCE_PIECE 1024u
 /* CPU time limit for compiling in SCRIPT LOAD, which blocks the event loop. Some input takes quadratic time. */
 #define LOAD_CPU_NS FC_NS_PER_S
-/* One Lua instruction can take time proportional to the heap size, so the instruction-count hook that interrupts
- * scripts runs more often as the heap grows. */
+/* Dividing this by the Lua heap size gives roughly the number of instructions between checks for interrupting a script.
+ * A larger heap needs more frequent checks, because one instruction can take time proportional to the heap size. */
 #define HOOK_WORK_BYTES (256u << 20)
 #define HOOK_HEAP_MIN (1u << 20)
 
@@ -174,7 +174,8 @@ static void compile(lua_State *L, task *t)
     lua_setfield(L, LUA_REGISTRYINDEX, t->name);
 }
 
-/* Pushes the script's function from the cache, or compiles it if its source was given. Sets task.found. */
+/* Pushes a script's compiled function onto the Lua stack. If the script is not cached, compiles the source that the
+ * client sent, if any. Sets task.found to whether a function was obtained. */
 static int load_task(lua_State *L)
 {
     task *t = lua_touserdata(L, 1);
@@ -220,7 +221,8 @@ static int run_task(lua_State *L)
         kvs_script_put_value(L, out, 0);
     else if (lua_istable(L, -1) && kvs_script_string_field(L, "err", &error))
         fc_resp_put_error(out, error.p, error.n);
-    else if (lua_isstring(L, -1) && lua_tostring(L, -1)) /* lua_tostring converts a number in place. */
+    else if (lua_isstring(L, -1) && lua_tostring(L, -1))
+        /* Re-raise the script's error. If it is a number, lua_tostring first converts it to a string on the stack. */
         lua_error(L);
     else
         luaL_error(L, "unknown error");
@@ -237,8 +239,9 @@ static int collect_garbage(lua_State *L)
     return 0;
 }
 
-/* Calls `function` in Lua's protected mode, under a memory limit that excludes the script cache. Returns false after
- * replying with an error. This function itself is unprotected, so it must not use Lua calls that can raise an error. */
+/* Calls `function` in Lua's protected mode, and limits how much more memory it may allocate. Returns false after
+ * replying with an error. Nothing catches Lua errors outside lua_cpcall, so the rest of this function must not raise
+ * any. */
 static bool run_protected(server *s, lua_CFunction function, task *t)
 {
     scripts *x = kvs_scripts_of(s);
@@ -332,7 +335,8 @@ static void script_command(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
-/* Never called: scripts run in effects.c before logging, and only their writes are applied. */
+/* Placeholder for fc_command.run of EVAL and its variants. It is never called, because effects.c runs each script and
+ * replaces it with its write commands. */
 static int eval(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)k, (void)args, (void)argc, (void)call, (void)out;

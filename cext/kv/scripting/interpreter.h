@@ -24,7 +24,8 @@ struct scripts {
     /* The Lua interpreter, or NULL until first use. Its registry caches the compiled scripts by SHA1 digest. */
     lua_State *L;
     size_t used, limit;
-    size_t rehook_at; /* Heap size in bytes above which the hook that interrupts scripts must run more often. */
+    /* Lua heap size in bytes at which the hook that interrupts scripts is reinstalled with a shorter interval. */
+    size_t rehook_at;
     uint32_t allocations;
 
     /* State of the batch of scripts that is currently running. server.scripting points to its shard. */
@@ -48,12 +49,14 @@ struct scripts {
     /* The following fields describe the running request, which is a script or a transaction. */
     uint64_t started_ns;
     uint64_t writes_ns; /* Time spent in the request's write commands. */
-    /* Bytes of the output batch that are exempt from the running request's size limit: all output of earlier requests,
-     * plus this request's replies. */
+    /* Bytes in the output batch that hold replies or belong to earlier requests. Subtracting them from the batch's size
+     * gives the bytes that count against the running request's size limit. */
     size_t output_before;
     int64_t memory_before;
     fc_memory_limits memory; /* Limits for the request's next write. */
-    const char *stop;        /* The error that aborts the request and discards its effects, or NULL. */
+    /* If not NULL, the running request is being aborted: its writes are discarded, and its client receives this
+     * error. */
+    const char *stop;
     bool reported_busy;
 
     /* The following fields describe the running script. */

@@ -1,7 +1,7 @@
-/* string.find, match, gmatch and gsub (Lua 5.1 reference manual, section 5.4.1).
+/* Interruptible replacements for string.find, match, gmatch and gsub (Lua 5.1 reference manual, section 5.4.1).
  *
- * The library's own matcher recurses without a limit, and can backtrack for years without a chance to interrupt it.
- * This one limits its depth and calls kvs_script_check as it works. */
+ * Lua's own matcher recurses without a limit, and cannot be interrupted however long it backtracks. This one limits its
+ * depth and regularly calls kvs_script_check, so that the script can yield or be killed. */
 #include <ctype.h>
 
 #include "interpreter.h"

@@ -35,8 +35,8 @@ static void run_server_command(scripts *x, const fc_command *c, const fc_slice *
         fc_resp_put_integer(&x->reply, kvs_pubsub_count_receivers(x->s, sharded, args[1]));
         return;
     }
-    /* Scripts use the replication ID in INFO to detect lost writes. That is unsafe in a cluster, whose ID does not
-     * change when it is restored from a backup. */
+    /* Scripts may call only INFO REPLICATION, where a changed replication ID tells them that writes may have been lost.
+     * A cluster rejects that too, because its ID stays the same after a restore from a backup. */
     if (!strcmp(c->name, "info") && (x->s->host || argc != 2 || !arg_is(args[1], "replication"))) {
         PUT_ERROR(&x->reply,
                   "ERR The only form of INFO that scripts can call is INFO REPLICATION, and only on a standalone node");

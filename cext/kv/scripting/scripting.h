@@ -13,7 +13,8 @@ extern const fc_command kvs_eval_command, kvs_evalsha_command, kvs_eval_ro_comma
 bool kvs_scripts_start(shard *sh, const batch *input, batch *output);
 /* Discards the shard's running scripts and their output, if there are any. */
 void kvs_scripts_cancel(shard *sh);
-/* Returns whether the command must wait for the running script. */
+/* Returns whether the command must wait while a script is running. Only a few, such as AUTH and SCRIPT KILL, need
+ * not. */
 bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Returns the BUSY error for a command that is waiting for the running script, or NULL if the command should keep
  * waiting. REQUIRES: a script is running (s->scripting is set). */

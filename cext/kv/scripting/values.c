@@ -13,7 +13,7 @@ static void push_table_of(lua_State *L, const char *name, const char *p, size_t 
     lua_setfield(L, -2, name);
 }
 
-/* The reply is RESP2 that this server wrote, so it needs no validation. */
+/* Converts the RESP2 reply at `p` to a Lua value. The reply is not validated, because this server produced it. */
 const char *kvs_script_push_reply(lua_State *L, const char *p)
 {
     char *line = strchr(p, '\r');
@@ -82,7 +82,9 @@ static void put_pairs(lua_State *L, fc_resp_out *out, bool is_map, int depth)
         if (is_map)
             kvs_script_put_value(L, out, depth + 1);
     }
-    for (count *= is_map ? 2 : 1; count > 0; count--) /* A weak table can lose entries after they were counted. */
+    /* Pad the reply with nulls to its declared length, because the garbage collector may have removed entries from a
+     * weak table after they were counted. */
+    for (count *= is_map ? 2 : 1; count > 0; count--)
         fc_resp_put_null(out);
     lua_settop(L, table - 1);
 }

@@ -202,7 +202,8 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
 {
     const char *p = entry + from, *end = entry + to, *prefetched = p;
     uint64_t now_ms = fc_get64(entry);
-    uint32_t in_transaction = 0; /* Number of commands that remain in the current transaction. */
+    /* Number of commands of the current MULTI transaction that are still to be replayed. */
+    uint32_t in_transaction = 0;
     bool skips = false;
     fc_memory_limits memory = {0, 0};
     while (p < end) {

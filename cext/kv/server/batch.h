@@ -34,8 +34,8 @@ typedef struct item {
     bool watches_checked;
 } item;
 
-/* Locates the output of a finished script in a batch's buffers. `slot` is its hash slot, and the other fields are byte
- * offsets. This structure is stored directly after the reply. */
+/* The byte offsets at which a finished script's writes, Pub/Sub messages and reply are stored in a batch's buffers, and
+ * the script's hash slot. This struct itself is stored directly after the script's reply. */
 typedef struct script_result {
     uint32_t slot;
     uint32_t effects, effects_end; /* Start and end offsets of the script's write commands in batch.entry. */
@@ -60,8 +60,10 @@ typedef struct batch {
     /* The batch holds the writes that scripts produced. They are valid only for the keyspace state and timestamp that
      * the scripts saw. */
     bool effects;
-    bool on_follower; /* The batch was started on a follower, so all of its reads accept stale data. */
-    /* Index of the first unprocessed item. Script execution moves the items before it to its output batch. */
+    /* Whether this node was a Raft follower when the batch was created. If so, its reads may return stale data. */
+    bool on_follower;
+    /* Index of the first item that is still to be processed. Earlier items were moved to another batch when their
+     * scripts ran. */
     uint32_t first;
 } batch;
 

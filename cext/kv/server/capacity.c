@@ -1,10 +1,11 @@
-/* Limits on the memory and work of writes.
+/* Limits on how much memory write commands may allocate and how much data they may process.
  *
- * Checking limits.memory when a command arrives is not enough, because a pipeline arrives before any of it runs. The
- * leader therefore records its limits in the log entry, and every replica enforces them as it applies each command.
+ * Checking limits.memory when a command arrives is not enough, because a whole pipeline can pass the check before any
+ * of its commands has allocated memory. The leader therefore records its limits in the log entry, and every replica
+ * enforces them as it applies each command.
  *
- * An entry is applied without a pause, so a pipeline of expensive commands is spread over many entries. A transaction
- * cannot be split, and is rejected if it is far too expensive. */
+ * Applying an entry blocks the event loop, so a pipeline of expensive commands is spread over many entries. A
+ * transaction cannot be split, and is rejected if its estimated cost exceeds TRANSACTION_COST_MAX. */
 #include <stdio.h>
 #include <sys/resource.h>
 #include <unistd.h>
@@ -48,9 +49,9 @@ uint64_t kvs_memory_capacity(void)
     return bytes / 4 * 3; /* Leave a quarter of the memory for buffers, snapshots and allocator overhead. */
 }
 
-/* Returns the memory limits for the shard's next log entry. The entry may allocate half of the node's free memory,
- * halved again for every other shard that has pending writes, because those may need memory too. A limit of 0 means
- * unlimited, so a shard without free memory gets 1. */
+/* Returns the memory limits for the shard's next log entry. The soft limit is the node's limit minus what other shards
+ * use. The hard limit lets the shard grow by half of the node's free memory, halved again for each other shard with
+ * pending writes, which may need memory too. Both are at least 1 for a data shard, because 0 means unlimited. */
 fc_memory_limits kvs_shard_memory_limits(const shard *sh)
 {
     const server *s = sh->s;

@@ -1,4 +1,4 @@
-/* Limits on the memory and work of writes. */
+/* Limits on how much memory write commands may allocate and how much data they may process. */
 #ifndef FC_KV_SERVER_CAPACITY_H
 #define FC_KV_SERVER_CAPACITY_H
 

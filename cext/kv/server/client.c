@@ -19,7 +19,7 @@
 /* How long a closing client may take to read its last replies, if no idle timeout is configured. */
 #define LAST_REPLY_MS 60000u
 #define LINGER_MS 1000u
-#define KEEPALIVE_S 300 /* The default of tcp-keepalive in Redis. */
+#define KEEPALIVE_S 300 /* Idle seconds before TCP keepalive probes start; the same as the Redis default. */
 #define KEEPALIVE_PROBES 3
 #define UNAUTHENTICATED_ARGS_MAX 10u /* The request limits that Redis applies before AUTH (CVE-2021-32675). */
 #define UNAUTHENTICATED_BULK_MAX 16384u
@@ -207,7 +207,7 @@ client *kvs_client_for_call(server *s, fc_kv_call *call)
     if (!c)
         return NULL;
     c->call = call;
-    /* This client has no connection. Marking it as closed makes the server free it after its reply. */
+    /* An internal client has no connection. Mark it as closed, so that it is freed as soon as its command completes. */
     c->conn.dead = c->closed = true;
     return c;
 }
@@ -477,7 +477,7 @@ void kvs_clients_release_all_held(server *s)
 static void reply_protocol_error(client *c, const char *p)
 {
     const char *message = fc_resp_error_text((fc_resp_error)c->request.error);
-    if (c->request.error == FC_RESP_BAD_ARGUMENT) /* This matches the message of Redis. */
+    if (c->request.error == FC_RESP_BAD_ARGUMENT) /* Use the same error message as Redis. */
         kvs_reply_error(&c->s->out, "ERR Protocol error: expected '$', got '%c'", p[c->request.error_at]);
     else
         kvs_reply_error(&c->s->out, "ERR Protocol error: %s", message);
@@ -489,7 +489,8 @@ static void reply_protocol_error(client *c, const char *p)
 static size_t process_requests(client *c, const char *p, size_t n)
 {
     server *s = c->s;
-    /* Prefetching starts at the second request, because most requests are not pipelined. */
+    /* `prefetched` starts at 1 so that the first request does not trigger key prefetching, which only helps
+     * pipelines. */
     size_t at = 0, begin = s->out.n, prefetched = 1;
     s->current = c;
     s->out.protocol = c->protocol;
@@ -585,7 +586,7 @@ static void on_read(fc_conn *conn)
     s->stats.bytes_in += (uint64_t)got;
     c->last_input_ms = fc_loop_now_ms(s->loop);
     if (c->closing) {
-        /* The input is discarded. */
+        /* Discard the input, because the connection is being closed. */
     } else if (buffered) {
         c->in.len += (size_t)got;
         if (!c->held && !process_buffered(c))

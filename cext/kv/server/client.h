@@ -27,14 +27,15 @@ typedef struct blocked_state { /* The command on which a client is blocked. */
     const fc_command *command;
     fc_grow args;
     fc_timer timer;
-    bool retry_pending; /* A retry of the command is in a batch. */
+    bool retry_pending; /* Whether a retry of the blocked command has been queued but has not run yet. */
     /* Set if the client timed out or was unblocked while its command was being retried. If that retry finds no data,
      * the client stops blocking and receives `error`, or a null reply if there is no error. */
     bool last_retry;
     const char *error;
 } blocked_state;
 
-typedef struct buffered_reply { /* A reply that completed before an earlier one. */
+/* A reply that is held back until the client's earlier requests have been replied to. */
+typedef struct buffered_reply {
     uint32_t seq;
     size_t n;
     char p[];
@@ -53,10 +54,12 @@ struct client {
     fc_resp_request request;
     fc_grow in; /* Input buffer. Unprocessed requests start at in_at. */
     size_t in_at;
-    fc_task resume;              /* Flushes output and continues with buffered requests. */
-    fc_buf *tail;                /* Last buffer of the output queue, to which replies are appended. */
-    uint32_t pending;            /* Commands that are still waiting for their replies. */
-    uint32_t last_seq, next_seq; /* Reply sequence numbers: the last assigned, and the next to send. */
+    fc_task resume;   /* Flushes output and continues with buffered requests. */
+    fc_buf *tail;     /* Last buffer of the output queue, to which replies are appended. */
+    uint32_t pending; /* Commands that are still waiting for their replies. */
+    /* Sequence numbers that keep replies in request order: that of the newest request, and that of the next reply to
+     * send. */
+    uint32_t last_seq, next_seq;
     /* Out-of-order replies, indexed by seq modulo reorder_capacity (a power of two). NULL if there are none. */
     buffered_reply **reorder;
     uint32_t reorder_capacity, reorder_count;
@@ -122,15 +125,16 @@ void kvs_client_release(client *c, uint8_t reason);
 void kvs_clients_release_held(server *s);
 /* Resumes all clients that are waiting to retry a request (HELD_RETRY), however many writes are pending. */
 void kvs_clients_release_all_held(server *s);
-/* Completes the reply at offset `from` of server.out: replaces it with an error if it overflowed, and drops it if
- * CLIENT REPLY has disabled replies. */
+/* Finalizes the reply at offset `from` of server.out: replaces it with an error if it exceeded the output buffer limit,
+ * and drops it if CLIENT REPLY has disabled replies. */
 void kvs_client_finish_reply(client *c, size_t from);
-/* Records that a command of the client was added to a batch of `sh`. */
+/* Counts one more command of the client as queued in shard `sh` and waiting for its reply. */
 void kvs_client_add_pending(client *c, const shard *sh);
 /* Keeps replies in request order, although shards commit independently. If the reply at offset `from` of server.out is
  * not the next one, it is buffered until its predecessors are complete. */
 void kvs_client_order_reply(client *c, uint32_t seq, size_t from);
-/* Records that `count` pending commands have been replied to. May free the client. */
+/* Records that `count` pending commands have been replied to. May free the client if it has disconnected and has no
+ * pending commands left. */
 void kvs_client_complete_pending(client *c, uint32_t count);
 void kvs_client_close(client *c);
 /* Sets the request limits and the login deadline according to whether the client is authenticated. */

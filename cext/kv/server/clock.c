@@ -1,8 +1,8 @@
 /* The node's clock, cross-checked against its peers.
  *
- * A leader whose clock is a day ahead would expire a day's worth of keys. Nodes therefore exchange their clocks, and a
- * node that is far from the median uses the median. With an even number of clocks the earlier of the middle two counts,
- * because a key that expires late can be repaired and one that expires early cannot. */
+ * A leader whose clock is a day ahead would expire keys a day early. Nodes therefore exchange their clocks, and a node
+ * that is far from the median uses the median. With an even number of clocks, the earlier of the middle two is used,
+ * because expiring a key late loses no data, whereas expiring it early does. */
 #include <stdlib.h>
 
 #include "fc/base/event.h"

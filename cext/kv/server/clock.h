@@ -8,7 +8,7 @@
 
 typedef struct peer_clock {
     int64_t base_ms;     /* Estimate of the peer's wall clock minus the local monotonic clock. */
-    int64_t sample_ms;   /* The clock offset measured from the peer's last message alone. */
+    int64_t sample_ms;   /* Latest raw measurement of the peer's wall clock minus the local monotonic clock. */
     uint64_t sampled_ms; /* Monotonic time of the peer's last clock message; 0 if there was none. */
 } peer_clock;
 
@@ -31,7 +31,8 @@ uint64_t kvs_clock_us(const server *s);
 void kvs_clock_tick(server *s);
 /* Record the system clock that a peer has just reported. */
 void kvs_clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms);
-/* Report a jump of the clock, unless it is too small to matter. */
+/* Log a warning and update the statistics for a wall clock jump of `jump_ms` (negative if backwards). Jumps of up to 5
+ * seconds are ignored. */
 void kvs_clock_report_jump(server *s, int64_t jump_ms);
 
 /* --- expiry.c ----------------------------------------------------------------------------------------------------- */

@@ -1,7 +1,8 @@
-/* Checks of the data directory at startup: missing files, damage and torn tails.
+/* Checks the data directory at startup for missing files, corruption and partly written log records.
  *
- * The log notices its own missing files. A snapshot and the store of leaderless keys have an empty marker file,
- * "<name>.expected", which is created after them and removed before them. */
+ * The write-ahead log detects its own missing files. To detect a missing snapshot or leaderless key store, each has an
+ * empty marker file, "<name>.expected". The marker is created after the data and removed before it, so a marker without
+ * data means that the data was lost. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>

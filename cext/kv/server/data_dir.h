@@ -4,8 +4,8 @@
 
 #include "fc/kv/kvserver.h"
 
-/* Advice in errors about a damaged data directory. The Python service detects this text and appends the `fastcore kv
- * repair` command to run. */
+/* Suffix of error messages about a damaged data directory. The Python service looks for this exact text, and adds the
+ * `fastcore kv repair` command line to such messages. */
 #define REPAIR_ADVICE "put the original file back if you have it"
 
 bool kvs_data_dir_has(fc_disk *disk, const char *name);

@@ -32,7 +32,8 @@ static const server_command *const SERVER_COMMANDS[] = {
 static const fc_command *const KEYED[] = {&kvs_eval_command, &kvs_evalsha_command, &kvs_eval_ro_command,
                                           &kvs_evalsha_ro_command, &kvs_once_command};
 
-/* A linear search suffices: there are about fifty server commands, mostly used during connection setup. */
+/* Returns the server command called `name`, or NULL. A linear search suffices: there are about fifty of them, mostly
+ * used during connection setup. */
 static const fc_command *find_server_command(fc_slice name)
 {
     for (size_t i = 0; i < FC_ARRAY_LEN(SERVER_COMMANDS); i++)
@@ -161,7 +162,8 @@ static const char *check_admission(const client *c, const fc_command *command, u
         return SUBSCRIBED;
     if (!(command->flags & FC_COMMAND_WRITES) || !command->run)
         return NULL;
-    if (FC_UNLIKELY(s->stats.error) && !s->host) /* A cluster node redirects the write instead. */
+    /* After a log failure, a standalone node rejects writes. A cluster node redirects them to another node later. */
+    if (FC_UNLIKELY(s->stats.error) && !s->host)
         return KV_READ_ONLY;
     if (!(command->flags & FC_COMMAND_GROWS))
         return NULL;
@@ -209,7 +211,8 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
         return true;
     }
     kvs_client_add_pending(c, sh);
-    /* Use the strictest requested durability. Even a read-only script may need a log entry, to expire keys. */
+    /* The batch gets the strictest durability level that any of its commands requests. Read-only scripts count too,
+     * because they may need a log entry that records the expiry of keys. */
     if (is_logged(command) || logs_time || b->scripts)
         b->write = b->write < write ? b->write : write;
     if (is_logged(command)) {
@@ -293,7 +296,8 @@ uint64_t kvs_coarse_ns(void)
 
 void kvs_start_timing(server *s) { s->coarse_ns = kvs_coarse_ns(); }
 
-/* The coarse clock is almost free to read. Its resolution of a few milliseconds is enough for the slow log. */
+/* Commands are timed with the low-resolution monotonic clock, which is very cheap to read. Its steps of a few
+ * milliseconds are precise enough for SLOWLOG. */
 bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us)
 {
     uint64_t now = kvs_coarse_ns();
@@ -322,9 +326,9 @@ static bool has_prefix(fc_slice text, const char *prefix)
 
 static bool is_http_word(fc_slice name) { return arg_is(name, "post") || has_prefix(name, "host:"); }
 
-/* Recognises an invalid command that is really part of an HTTP request head. Each line of the request's body would
- * parse as an inline command, so a web page or a forged server-side request could run commands. Redis checks for
- * `POST` and `Host:`; the request line also gives away other methods, before any header is read. */
+/* Returns whether an invalid command is really a line of an HTTP request. Without this check, a web page could attack
+ * the server with an HTTP request whose body lines parse as commands. Like Redis, this detects `POST` and `Host:`. It
+ * also detects request lines with other methods, by their "HTTP/" version. */
 static bool is_http(const fc_slice *args, uint32_t argc)
 {
     return is_http_word(args[0]) || (argc == 3 && has_prefix(args[2], "http/"));
@@ -357,8 +361,8 @@ static bool reject(client *c, const fc_command *command, const char *reason, con
     return true;
 }
 
-/* Returns the shard for a request and sets *mode. Returns NULL if the request was handled here (*done is true) or must
- * wait (*done is false). */
+/* Returns the shard that serves a request, and stores how to execute the request in *mode. Returns NULL if the request
+ * was already handled, for example with an error (*done is true), or must be retried later (*done is false). */
 static shard *find_shard(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, levels wanted,
                          exec_mode *mode, bool *done)
 {
@@ -453,7 +457,8 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
         return reject(c, command, reason, args, argc);
     if (FC_UNLIKELY(s->leaderless != NULL) && c->authenticated && (c->protocol > 2 || !kvs_subscription_count(c)) &&
         kvs_has_leaderless_key(s, command, args, argc) && !is_http_word(args[0])) {
-        /* SIBLINGS is the only read among the commands that exist only for leaderless keys. */
+        /* CLIENT PAUSE may apply only to writes. `command` is NULL for commands that exist only for leaderless keys;
+         * all of those except SIBLINGS are writes. */
         if (kvs_is_paused(s, command ? command->flags & FC_COMMAND_WRITES : !arg_is(args[0], "siblings"))) {
             kvs_client_hold(c, HELD_RETRY);
             return false;

@@ -30,7 +30,9 @@ extern const server_command kvs_connection_commands[], kvs_transaction_commands[
     kvs_backup_commands[];
 /* Handlers for those subcommands of keyspace commands that take no key, such as MEMORY STATS. */
 extern const server_command kvs_keyless_commands[];
-const server_command *kvs_find_keyless(const fc_command *c); /* Returns NULL if there is no such handler. */
+/* Returns the handler for those subcommands of `c` that take no key (such as MEMORY STATS), or NULL if there is
+ * none. */
+const server_command *kvs_find_keyless(const fc_command *c);
 
 const fc_command *kvs_command_find(fc_slice name);
 static inline bool has_arity(const fc_command *c, uint32_t argc)

@@ -11,8 +11,8 @@
 
 /* Minimum interval between log entries that hold only a timestamp, which are written to expire keys. */
 #define LOG_TIME_MS 250u
-/* Maximum number of a command's keys that are checked for expiry. A command with more keys is treated as if one had
- * just expired. */
+/* Maximum number of a command's keys that are checked for expiry. To be safe, a command with more keys is assumed to
+ * use a key that has just expired, and waits until the current time is logged. */
 #define KEYS_MAX 64u
 
 static bool logs_time(const shard *sh) { return sh->s->host ? sh->replica.is_leader : sh->log && !sh->s->stats.error; }

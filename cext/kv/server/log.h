@@ -11,7 +11,8 @@
 /* Orders and persists writes. Entries are committed in the order in which they were proposed. */
 typedef struct kv_log kv_log;
 enum {
-    PROPOSE_URGENT = FC_RAFT_URGENT,     /* The entry only frees space, so it is accepted on a full disk. */
+    /* Accept the entry even if the disk is full. Used for entries that add no data, such as deletions. */
+    PROPOSE_URGENT = FC_RAFT_URGENT,
     PROPOSE_UNFLUSHED = FC_RAFT_UNSYNCED /* The entry may be committed before it is synced. */
 };
 typedef struct kv_log_ops {
@@ -26,7 +27,8 @@ typedef struct kv_log_ops {
     int (*read_index)(kv_log *l, uint64_t *round);
     void (*request_commit)(kv_log *l, uint64_t position); /* Asks for `position` to be committed soon. */
     void (*compact)(kv_log *l, uint64_t position);        /* Discards the entries that a snapshot covers. */
-    /* Blocks until all entries are committed. Returns 0 or an error. NULL for a Raft group, which its host stops. */
+    /* Blocks at shutdown until all entries are committed. Returns 0 or an error. This pointer is NULL for a Raft log,
+     * which is shut down through fc_raft_host instead. */
     int (*finish)(kv_log *l);
     void (*free)(kv_log *l);
 } kv_log_ops;

@@ -1,4 +1,5 @@
-/* Offline replay (fc/kv/kv_replay.h): a server with one shard, which is never started. */
+/* Loads a snapshot and replays log entries for offline tools (fc/kv/kv_replay.h). It uses a server object with one
+ * shard that never accepts clients. */
 #include <errno.h>
 #include <stdlib.h>
 

@@ -1,9 +1,11 @@
-/* Prefetches the keys of pipelined requests. A lookup of a random key has two cache misses, and the misses of 16
- * lookups can overlap. This is only an optimization, so scanning simply stops at any unusual request. */
+/* Prefetches the keys of pipelined requests into the CPU cache. Looking up a random key causes two cache misses;
+ * prefetching 16 keys at once lets the CPU serve their misses in parallel. This is only an optimization, so it stops at
+ * any request that is not simple to parse. */
 #include "prefetch.h"
 
 #define PREFETCH_KEYS 16u
-#define ARGS_MAX 8u /* Requests with more arguments gain little from prefetching. */
+/* Prefetching stops at a request with more than this many arguments, because such requests gain little from it. */
+#define ARGS_MAX 8u
 
 /* Parses digits followed by CRLF. Returns the end, or NULL if the input is invalid or incomplete. */
 static const char *read_count(const char *p, const char *end, uint32_t *v)

@@ -35,7 +35,7 @@ static inline void put_integer_field(fc_resp_out *out, const char *name, int64_t
  * NULL if it is unknown. */
 void kvs_count_error(server *s, const fc_command *command, size_t from, bool refused);
 
-/* Counts the reply at offset `from` of server.out if it is an error. */
+/* Updates the error statistics if the reply at offset `from` of server.out is an error. */
 static inline void count_if_error(server *s, const fc_command *command, size_t from)
 {
     if (s->out.n > from && FC_UNLIKELY(s->out.p[from] == FC_RESP_ERROR))

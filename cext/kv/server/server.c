@@ -24,7 +24,8 @@
 #define ACCEPT_BATCH 16
 #define ACCEPT_BACKOFF_MS 100 /* Pause after running out of descriptors. New clients wait in the listen backlog. */
 #define SWEEP_NS 1000000u     /* Time budget for removing expired keys in each housekeeping run. */
-/* Extra bytes allowed in a log entry, so that a maximum-size request still fits after other commands. */
+/* Bytes by which a log entry may exceed the maximum request size, because the entry may already hold other commands
+ * when a request of that size is added. */
 #define ENTRY_EXTRA (2u << 20)
 #define OUT_RETAINED_BYTES (1u << 20)
 #define WAITING_BYTES_MAX (16u << 20)
@@ -164,7 +165,8 @@ static int load_standalone(server *s, fc_kv_diagnostic *diagnostic)
     return error || !node_error ? error : create_node_file(s);
 }
 
-/* Loads only the snapshots. Log entries are applied later, once a leader has established the commit index. */
+/* Opens a cluster node's data directory and loads its snapshots. Log entries are applied later, once a leader has
+ * established the commit index. */
 static int load_cluster_node(server *s, fc_kv_diagnostic *diagnostic)
 {
     int node_error = read_node_file(s, diagnostic);
@@ -240,7 +242,8 @@ static void disable_fastbins(void)
 }
 
 /* Limits glibc malloc to one arena. Keys are loaded by one thread and served by another, and per-thread arenas grow
- * slowly and do not share free memory. With 1 GB of data, they added a second to startup and wasted 280 MB. */
+ * slowly and do not share free memory. With 1 GB of data, using several arenas made startup one second slower and
+ * wasted 280 MB. */
 void fc_kvserver_use_one_heap(void)
 {
 #ifdef M_ARENA_MAX
@@ -445,7 +448,7 @@ bool fc_kvserver_is_drained(const fc_kvserver *s)
     return !s->waiting_bytes && kvs_leaderless_is_idle(s) && is_transfer_done(s) && have_clients_left(s);
 }
 
-/* Closes idle clients first, so that they do not send requests while the server is blocked closing the log. */
+/* Disconnects idle clients at shutdown, so that they send no requests while the server is blocked closing the log. */
 static void close_idle(server *s)
 {
     for (client *c = s->clients, *next; c; c = next) {

@@ -70,12 +70,14 @@ struct fc_kvserver {
     uint32_t shards_end;             /* One more than the highest shard number. */
     batch *spares;                   /* Free list of empty batches. */
     uint32_t spares_count;
-    uint64_t waiting_bytes;     /* Total size of all pending batches. */
-    uint32_t waiting_bytes_max; /* Above this limit, new writes wait until waiting_bytes falls below half of it. */
-    fc_wal *wal;                /* Write-ahead log of a standalone node; NULL in a cluster. */
-    fc_raft_host *host;         /* Runs this node's Raft groups; NULL on a standalone node. */
-    struct slot_group *groups;  /* Routing table with FC_KV_GROUPS_MAX entries. */
-    uint16_t *group_of;         /* Group number of each slot; 0 if the slot is unassigned. */
+    uint64_t waiting_bytes; /* Total size of all pending batches. */
+    /* When waiting_bytes exceeds this limit, new writes are paused until waiting_bytes falls below half of the
+     * limit. */
+    uint32_t waiting_bytes_max;
+    fc_wal *wal;               /* Write-ahead log of a standalone node; NULL in a cluster. */
+    fc_raft_host *host;        /* Runs this node's Raft groups; NULL on a standalone node. */
+    struct slot_group *groups; /* Routing table with FC_KV_GROUPS_MAX entries. */
+    uint16_t *group_of;        /* Group number of each slot; 0 if the slot is unassigned. */
     peer_info peers[PEERS_MAX];
     node_view node_views[PEERS_MAX + 1];
     fc_grow peer_message; /* Scratch buffer for outgoing peer messages. */
@@ -86,8 +88,8 @@ struct fc_kvserver {
     bool stopped;
     char redirect[FC_KV_HOST_MAX + 64];
 
-    bool over_memory;           /* All shards together exceed the memory limit. */
-    uint32_t snapshot_failures; /* Snapshots that could not be written. */
+    bool over_memory;           /* Whether the total memory use of all shards exceeds the memory limit. */
+    uint32_t snapshot_failures; /* Number of failed attempts to write a snapshot. */
     bool wrong_cluster;         /* The data directory belongs to another cluster, so commands on keys are rejected. */
     uint32_t refused_count;
     fc_kv_prefix *refused;  /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */

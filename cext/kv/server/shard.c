@@ -126,7 +126,7 @@ batch *kvs_shard_open_batch(shard *sh)
     return sh->open_batch;
 }
 
-/* The oldest batch that is not in the log yet, or NULL. */
+/* Returns the oldest batch of commands that has not been proposed to the log yet, or NULL. */
 static batch *first_waiting(const shard *sh)
 {
     return sh->queued ? sh->queued : batch_has_work(sh->open_batch) ? sh->open_batch : NULL;
@@ -185,7 +185,8 @@ static void reject(shard *sh, batch *b, const char *reason)
     recycle_batch(sh->s, b);
 }
 
-/* Proposes a batch, or starts a ReadIndex round if it only reads. Returns 0 or an error of kv_log_ops. */
+/* Appends a batch's writes to the log. For a read-only batch, starts a Raft ReadIndex round instead, if the log needs
+ * one. Returns 0 or the log's error code (see log.h). */
 static int submit_to_log(shard *sh, batch *b)
 {
     kv_log *log = sh->log;
@@ -349,8 +350,8 @@ static bool is_committed(const shard *sh, const batch *b, uint64_t position)
 }
 
 /* Briefly delays the next batch of scripts, so that more of them share a commit. The clients of the batch that just
- * committed are about to send their next scripts; without the delay, they would just miss the next log entry and wait
- * for two commits. The delay ends once 7/8 of them are back, and lasts no longer than the last commit took. */
+ * committed will probably send more scripts, which would otherwise narrowly miss the next log entry. The delay ends
+ * once the new requests number 7/8 of the committed batch, and lasts no longer than the last commit took. */
 static void linger_for_clients(shard *sh, const batch *committed)
 {
     server *s = sh->s;

@@ -30,8 +30,8 @@ struct shard {
     uint64_t confirmed_round; /* The last completed ReadIndex round. */
     fc_task propose;
     uint64_t effects_proposed_ns; /* Monotonic time at which script writes were last proposed to the log. */
-    /* Number of queued commands at which scripts start without waiting for the rest of the group commit delay
-     * (`linger`). */
+    /* Scripts are delayed by the `linger` timer so that more of them share one commit. The delay ends early once this
+     * many commands are queued. */
     uint32_t awaited;
     fc_timer linger;
 

@@ -18,7 +18,8 @@ typedef struct wal_log {
     fc_wal *wal;
     fc_wal_watch watch;
     fc_io io;
-    /* Task that checks for commits when an entry became durable before a WAL notification could be requested. */
+    /* Task that checks for newly durable entries. It is scheduled if an entry was synced so quickly that the
+     * write-ahead log will send no notification for it. */
     fc_task later;
 } wal_log;
 

@@ -21,7 +21,8 @@ int fc_kv_snapshot_open(fc_disk *disk, const char *name, fc_kv_snapshot **out)
         fc_kv_snapshot_close(c);
         return error;
     }
-    /* No random hash seed is needed, because the keyspace holds only a few hundred keys at a time. */
+    /* No random hash seed is needed: this keyspace holds only a few hundred keys at a time, too few for hash
+     * flooding. */
     c->keyspace = fc_keyspace_new(&(fc_keyspace_options){0});
     *out = c;
     return 0;

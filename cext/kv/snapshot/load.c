@@ -11,7 +11,7 @@
 #include "kv/server/server.h"
 #include "snapshot.h"
 
-#define RECORD_MIN 12u /* Minimum size of one key in a snapshot. */
+#define RECORD_MIN 12u /* Minimum size in bytes of one key's record in a snapshot. */
 #define THREADS_MAX 8u
 
 static int load_blocks(snapshot_reader *r, fc_keyspace *k)

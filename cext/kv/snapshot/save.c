@@ -30,9 +30,10 @@ struct snapshot_writer {
     fc_file *file;
     fc_grow block; /* The current block, including its header. */
     uint32_t crc;
-    bool last;       /* The current block is the last one. */
-    bool cancelled;  /* Set by the event loop to stop the thread. */
-    bool job_posted; /* The thread has posted `job`, and the loop has not run it yet. */
+    bool last;      /* The current block is the last one. */
+    bool cancelled; /* Set by the event loop to stop the thread. */
+    /* Whether the writer thread has queued the completion callback `job`, and the event loop has yet to run it. */
+    bool job_posted;
     int error;
     pthread_t thread;
     sem_t ready;

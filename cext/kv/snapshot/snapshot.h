@@ -24,7 +24,8 @@ void kvs_snapshot_remove_others(fc_disk *disk, snapshot_id id);
 #define SNAPSHOT_NONE UINT64_MAX
 /* Sets the shard's log position and time to those of the snapshot that it has loaded. */
 void kvs_snapshot_restore_position(shard *sh, const snapshot_header *head);
-/* Starts a background snapshot, or leaves it requested if it cannot start now. */
+/* Starts a background snapshot. If that is not possible now, sets sh->snapshot_requested so that it is tried again
+ * later. */
 void kvs_snapshot_start(shard *sh);
 /* Cancels the shard's background snapshot, if there is one. */
 void kvs_snapshot_cancel(shard *sh);

@@ -86,7 +86,8 @@ int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
     if (!t)
         return -ENOMEM;
     t->sh = sh;
-    t->raft = *meta; /* Keep the Raft metadata in case the snapshot is empty and has no header to read it from. */
+    /* Keep the Raft metadata, because a group without data sends an empty snapshot, which has no header to store it. */
+    t->raft = *meta;
     temp_name(name, sh);
     fc_disk_remove(disk, name);
     int error = fc_disk_file(disk, name, FC_FILE_CREATE, &t->file);
@@ -185,6 +186,6 @@ void kvs_snapshot_receive_cancel(shard *sh)
         free_receiver(t);
         return;
     }
-    t->cancelled = true; /* on_loaded frees the receiver. */
+    t->cancelled = true; /* Do not free `t` here: the loader thread's completion callback, on_loaded, does that. */
     pthread_join(t->thread, NULL);
 }

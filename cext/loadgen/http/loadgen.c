@@ -138,8 +138,8 @@ void load_slot_available(slot *s)
     pump(load);
 }
 
-/* Reconnect a connection slot that has requests to send. In closed-loop mode, the slot is first given new requests. In
- * open-loop (fixed-rate) mode, idle slots reconnect too. */
+/* Put a disconnected slot back into use. It reconnects if it has requests to send; without a fixed request rate, an
+ * empty slot is first given new requests. With a fixed rate and keep-alive, it reconnects even if it has none. */
 static void restart(slot *s)
 {
     fc_load *load = s->load;
@@ -150,7 +150,8 @@ static void restart(slot *s)
         return;
     if (!idle || load->options.keep_alive)
         load_slot_connect(s);
-    /* Make an idle slot available for new requests, unless the handler of a failed connect has already done so. */
+    /* Put an idle slot on the spare list, so that it can take new requests. It may be on the list already if connecting
+     * failed immediately. */
     if (!s->len && !s->link)
         list_add(&load->spare, s);
     if (idle)
@@ -188,7 +189,8 @@ static void prime(fc_load *load)
 {
     if (load->pumping)
         return;
-    load->pumping = true; /* An immediate connect failure would re-enter this function. */
+    /* Prevent recursion: a connection attempt that fails immediately calls this function again. */
+    load->pumping = true;
     while (load->prime_next < load->options.connections && load->opening < OPENING_MAX) {
         load->opening++;
         load_slot_connect(slot_at(load, load->prime_next++));

@@ -23,8 +23,8 @@ static fc_reply_event done(fc_reply *r)
     return FC_REPLY_DONE;
 }
 
-/* Parse headers or trailers and return their length. If they are incomplete or invalid, return 0 and set *event
- * accordingly. */
+/* Parse headers or trailers and return their length in bytes. Otherwise return 0, and set *event to FC_REPLY_MORE if
+ * they are incomplete or FC_REPLY_BAD if they are invalid. */
 static int parse(fc_reply *r, fc_http_method method, const char *p, size_t n, fc_http1_head *head,
                  fc_reply_event *event)
 {

@@ -5,7 +5,8 @@
 #include "fc/proto/chunked.h"
 #include "fc/proto/http1.h"
 
-#define FC_REPLY_HEAD_MAX 32768u /* Limits the incomplete headers that the caller must buffer. */
+/* Maximum size of the response headers in bytes. The caller must be able to buffer this much. */
+#define FC_REPLY_HEAD_MAX 32768u
 
 typedef enum fc_reply_event {
     FC_REPLY_BAD = -1, /* Invalid response; see reply->error. The connection must be closed. */
@@ -16,7 +17,7 @@ typedef enum fc_reply_event {
 typedef struct fc_reply {
     fc_chunked chunked;
     uint64_t left; /* Remaining body bytes. */
-    uint32_t seen; /* Length of the incomplete headers or trailers at the last call. */
+    uint32_t seen; /* Bytes of incomplete headers or trailers that the parser has already scanned. */
     uint16_t status;
     uint8_t stage, error; /* The parser's current stage, and an fc_http1_error after a failure. */
     bool begun;           /* Part of the current response, or an interim response, has arrived. */

@@ -4,7 +4,7 @@
 #include <string.h>
 #include <sys/socket.h>
 
-/* Reads from one connection before yielding to the others. */
+/* Maximum number of consecutive reads from one connection, so that other connections are not starved. */
 #define READS_MAX 16
 
 static slot *slot_of(fc_conn *c) { return FC_CONTAINER_OF(c, slot, conn); }
@@ -108,7 +108,8 @@ void load_slot_write(slot *s, bool fresh)
     s->queued = s->len;
     load->status.bytes_sent += bytes;
     if (fc_conn_write(&s->conn, NULL, load->block, bytes) < 0 || fc_conn_flush(&s->conn) < 0) {
-        /* Let the read path handle the failure, because a response may have arrived before the reset. */
+        /* The write failed, but the server may have responded before it closed the connection. Force a read, which
+         * processes any response and then handles the disconnect. */
         fc_conn_force_read(&s->conn);
     }
     if (first)
@@ -138,7 +139,8 @@ static bool complete(slot *s, uint64_t now_ns)
     load->last_done_ns = now_ns;
     s->got_response = true;
     set_response_deadline(s, now_ns);
-    /* A response to a partly written request leaves the connection out of sync. */
+    /* Do not reuse the connection if the server responded before the request was fully sent: it could mistake the
+     * remaining bytes for a new request. */
     return s->reply.keep_alive && load->options.keep_alive && fully_written > 0;
 }
 
@@ -166,7 +168,8 @@ static void handle_disconnect(slot *s, int err)
     load_slot_close(s);
 }
 
-/* Process load->in[0..n). Returns false if the connection was closed. */
+/* Parse and record the responses in the first `n` bytes of the read buffer, load->in. Returns false if the connection
+ * was closed. */
 static bool consume(slot *s, size_t n, uint64_t now_ns)
 {
     fc_load *load = s->load;
@@ -252,7 +255,7 @@ static void on_broken(fc_conn *c, int err)
     if (s->state == SLOT_CONNECTING) {
         connect_failed(s, -err);
         load_slot_close(s);
-    } else { /* A write failed, but a response may have arrived before that. */
+    } else { /* A write failed. Read before closing, because a response may already have arrived. */
         fc_conn_force_read(c);
     }
 }

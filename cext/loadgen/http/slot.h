@@ -6,13 +6,14 @@
 #include "fc/net/conn.h"
 #include "reply.h"
 
-#define IN_BYTES 65536u /* Size of one read, excluding carried-over headers or trailers. */
+#define IN_BYTES 65536u /* Maximum number of bytes per socket read. */
 
 typedef enum slot_state {
-    SLOT_DOWN, /* no connection */
+    SLOT_DOWN, /* The slot has no connection. */
     SLOT_CONNECTING,
     SLOT_OPEN,
-    SLOT_CLOSING, /* Closed, but in use until the end of the event batch. */
+    /* The connection is closed, but the slot cannot reconnect until the event loop has run the `closed` callback. */
+    SLOT_CLOSING,
 } slot_state;
 
 typedef struct slot slot;
@@ -25,11 +26,12 @@ struct slot {
     fc_reply reply;
     fc_buf *carry; /* Incomplete response headers or trailers, kept until the next read. */
     slot_state state;
-    bool got_response;   /* This connection has received a complete response. */
-    bool back_off;       /* Delay reconnecting, because the last connection received no response. */
-    uint32_t head;       /* Index of the oldest request in the start_ns ring buffer. */
-    uint32_t len;        /* Number of pending requests on this connection. */
-    uint32_t queued;     /* Number of requests already passed to the connection. */
+    bool got_response; /* This connection has received a complete response. */
+    bool back_off;     /* Delay reconnecting, because the last connection received no response. */
+    uint32_t head;     /* Index of the oldest request in the start_ns ring buffer. */
+    uint32_t len;      /* Number of pending requests on this connection. */
+    /* Number of pending requests that have already been written to the connection's output queue. */
+    uint32_t queued;
     uint64_t start_ns[]; /* Start time of each request; options.pipeline entries. */
 };
 
@@ -49,7 +51,8 @@ struct fc_load {
     slot_list ready; /* Connected slots with pipeline capacity. */
     slot_list spare; /* Unconnected slots without requests. */
     double interval_ns;
-    uint64_t schedule_ns; /* request k is due at schedule_ns + k * interval_ns */
+    /* Start time of the fixed-rate schedule: request k is due at schedule_ns + k * interval_ns. */
+    uint64_t schedule_ns;
     uint64_t taken, last_done_ns;
     uint32_t prime_next, opening;
     bool pumping, exhausted;
@@ -65,7 +68,7 @@ void load_slot_write(slot *s, bool fresh); /* Write new requests. `fresh` is tru
 /* Close the connection. Its pending requests are sent again after reconnecting. */
 void load_slot_close(slot *s);
 
-/* loadgen.c: handlers for slot state changes. */
+/* The following functions, defined in loadgen.c, are called when a connection slot changes state. */
 void load_connected(slot *s);      /* Called when the slot has connected, before anything is written. */
 void load_down(slot *s);           /* Called when the connection has closed, or connecting failed immediately. */
 void load_slot_available(slot *s); /* Called when a connected slot can take more requests. */

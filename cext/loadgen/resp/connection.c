@@ -4,9 +4,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define READS_MAX 16 /* Reads from one connection before yielding to the others. */
+/* Maximum number of consecutive reads from one connection, so that other connections are not starved. */
+#define READS_MAX 16
 #define TOKENS 16
-#define KEY_AT 18u /* Offset of the key, after the lines "*2", "$3", "GET" and "$16". */
+/* Byte offset of the key in an encoded GET or SET request, such as "*2\r\n$3\r\nGET\r\n$16\r\n<key>". */
+#define KEY_AT 18u
 
 #define WORD(text) ((fc_slice){text, sizeof text - 1})
 
@@ -80,7 +82,8 @@ static size_t compose(const fc_respload *load, const request *r, char *out)
     return n;
 }
 
-/* Send or queue bytes. The read path handles failures, because a reply may have arrived first. */
+/* Send `n` bytes, queuing those that the socket does not accept. If sending fails, force a read, so that replies that
+ * have already arrived are processed before the connection is closed. */
 static void send_bytes(node_conn *k, const char *p, size_t n)
 {
     ssize_t sent = fc_conn_send(&k->conn, p, n);
@@ -150,7 +153,8 @@ static void handle_reply(node_conn *k, fc_slice text, uint64_t now_ns)
         respload_failed(k->owner, text);
 }
 
-/* Process load->in[0..n). Returns false on a protocol error. */
+/* Parse and handle the replies in the first `n` bytes of the read buffer, load->in. Returns false on a protocol
+ * error. */
 static bool consume(node_conn *k, size_t n, uint64_t now_ns)
 {
     fc_respload *load = k->owner->load;

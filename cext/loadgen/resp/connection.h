@@ -33,12 +33,13 @@ typedef struct node_conn {
     uint32_t node;
     conn_state state;
     fc_resp_parser parser;
-    fc_buf *carry;          /* Unparsed start of an incomplete reply. */
-    char type;              /* RESP type of the reply being parsed; 0 if none. */
-    uint32_t setup_replies; /* Outstanding replies to set-up commands. */
-    uint32_t head, len;     /* Index of the oldest pending request in `ring`, and the number of pending requests. */
-    uint32_t sent;          /* Number of requests already passed to the connection. */
-    request ring[];         /* Ring buffer of pending requests, with options.pipeline entries. */
+    fc_buf *carry; /* Unparsed start of an incomplete reply. */
+    char type;     /* RESP type of the reply being parsed; 0 if none. */
+    /* Number of replies still expected for the set-up commands, which are sent right after connecting. */
+    uint32_t setup_replies;
+    uint32_t head, len; /* Index of the oldest pending request in `ring`, and the number of pending requests. */
+    uint32_t sent;      /* Number of pending requests that have already been sent or written to the output queue. */
+    request ring[];     /* Ring buffer of pending requests, with options.pipeline entries. */
 } node_conn;
 
 struct client {
@@ -87,7 +88,7 @@ void respload_conn_push(node_conn *k, request r); /* Queue a request for resploa
 void respload_conn_flush(node_conn *k);
 void respload_conn_close(node_conn *k);
 
-/* respload.c: request scheduling and results. */
+/* The following functions, defined in respload.c, schedule requests and record their results. */
 void respload_next(client *c, uint64_t now_ns); /* Fill the client's pipeline. */
 void respload_done(client *c, const request *r, char type, uint64_t now_ns);
 /* Follow a redirect. `where` is the error text, such as "MOVED 3999 127.0.0.1:6381". */

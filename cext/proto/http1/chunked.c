@@ -2,8 +2,8 @@
 
 #include "fc/base/slice.h"
 
-/* Sizes are limited to 63 bits, so that they stay positive in signed arithmetic. Leading zeros count as digits, which
- * bounds the line length. */
+/* Maximum number of hex digits in a chunk size, including leading zeros. The value is also limited to 63 bits, so that
+ * it stays positive in signed arithmetic. */
 #define SIZE_DIGITS_MAX 16
 
 enum { SIZE, EXT_BLANK, EXT, SIZE_LF, DATA, DATA_CR, DATA_LF, LAST, FAILED };

@@ -1,4 +1,5 @@
-/* Helpers of the administrative commands: INFO, MEMORY, COMMAND, ACL, CLIENT PAUSE, BACKUP and SLOWLOG. */
+/* Helper functions shared by the administrative commands INFO, MEMORY, COMMAND, ACL, CLIENT PAUSE, BACKUP and
+ * SLOWLOG. */
 #ifndef FC_KV_SERVER_COMMANDS_ADMIN_H
 #define FC_KV_SERVER_COMMANDS_ADMIN_H
 
@@ -39,7 +40,7 @@ bool kvs_snapshot_failed_for(const client *c);
 
 typedef struct slowlog_entry {
     uint64_t id, at_s, took_us;
-    fc_grow args; /* Encoded by kvs_args_pack. */
+    fc_grow args; /* The slow command's arguments, encoded by kvs_args_pack. */
     uint32_t count;
     fc_addr peer;
     char name[64];

@@ -35,7 +35,8 @@ static shard *require_leader(client *c, fc_slice text)
     }
     if (s->standalone)
         return s->standalone;
-    /* Check the lease, because a deposed leader would lack recently acknowledged writes. */
+    /* Require a valid leader lease. A node that has lost leadership without noticing could otherwise serve a backup
+     * that lacks acknowledged writes. */
     shard *sh = kvs_shard_of_slot(s, (uint32_t)slot);
     if (exec_mode_of(c, sh, false, FC_KV_LEASE) == EXEC_LOCAL)
         return sh;

@@ -13,8 +13,9 @@
 #include "kv/server/reply.h"
 #include "wait.h"
 
-#define ARGS_MAX 65536u /* Maximum size of a blocked command, which is logged again on every retry. */
-#define KEYS_MAX 64u    /* Maximum number of keys examined per command. */
+/* Maximum bytes of a blocked command's arguments. They are limited because every retry writes them to the log again. */
+#define ARGS_MAX 65536u
+#define KEYS_MAX 64u /* Maximum number of a command's keys that are considered when blocking or waking clients. */
 /* Maximum number of blocked clients whose commands are retried after one write. The rest are retried once these are
  * served. */
 #define RETRIES_MAX 16u
@@ -93,7 +94,8 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
         kvs_reply_redirect(s, fc_crc16_slot(args[at[0]].p, args[at[0]].n));
         return;
     }
-    if (c->read_eof || c->conn.peer_closed) { /* A disconnected client would pop an element and lose it. */
+    /* Do not block a client that has disconnected: an element popped for it later would be lost. */
+    if (c->read_eof || c->conn.peer_closed) {
         kvs_client_close_after_reply(c);
         return;
     }
@@ -150,7 +152,8 @@ void kvs_unblock_client(client *c, const char *error)
 {
     server *s = c->s;
     blocked_state *w = c->blocked;
-    if (w->retry_pending) { /* Defer the reply, because the retry that is in progress may still find data. */
+    /* The blocked command is being retried and may still find data, so reply only when that retry ends. */
+    if (w->retry_pending) {
         w->last_retry = true;
         w->error = error;
         return;

@@ -1,4 +1,5 @@
-/* Blocking clients on keys, and retrying their commands. */
+/* Support for blocking commands such as BLPOP: a client waits on keys, and its command is retried when they get
+ * data. */
 #ifndef FC_KV_SERVER_COMMANDS_BLOCKING_H
 #define FC_KV_SERVER_COMMANDS_BLOCKING_H
 
@@ -8,7 +9,8 @@
 void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc);
 /* Returns whether none of a blocking command's keys exist. Such a command changes nothing and need not be logged. */
 bool kvs_keys_missing(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc);
-/* Handles the result of retrying a blocked client's command. */
+/* Called after a blocked client's command (such as BLPOP) was retried; `served` is true if it found data. The client is
+ * unblocked if it was served, or if its wait ended during the retry. */
 void kvs_blocked_retry_done(client *c, bool served);
 /* Unblocks the client and replies with `error`, or with the timeout reply if `error` is NULL. */
 void kvs_unblock_client(client *c, const char *error);

@@ -235,7 +235,7 @@ static bool visit_key(void *ctx, fc_slice key)
     return ++x->found < x->limit;
 }
 
-/* Scans the whole shard, because there is no per-slot index of keys. */
+/* Counts or lists the keys of one hash slot. This scans the whole shard, because keys are not indexed by slot. */
 static void scan_slot(server *s, slot_keys *x)
 {
     shard *sh = kvs_shard_of_slot(s, x->slot);

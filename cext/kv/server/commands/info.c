@@ -108,7 +108,8 @@ static void append_stats(server *s, info_buffer *t)
         s->registries[CHANNELS].count, s->registries[PATTERNS].count, s->registries[SHARD_CHANNELS].count);
 }
 
-/* Returns the replication offset, which is the sum of the committed positions of all local shards. */
+/* Returns the value to report as the Redis replication offset: the sum of the committed log positions of this node's
+ * shards. */
 static uint64_t offset_of(const server *s)
 {
     uint64_t entries = 0;

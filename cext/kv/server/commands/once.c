@@ -76,7 +76,8 @@ void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call 
     fc_resp_out *out = &sh->s->out;
     if (kvs_once_put_stored_reply(sh, args, call->now_ms))
         return;
-    /* The stored reply must not depend on the client's protocol or on limits.output, so it gets a buffer of its own. */
+    /* Capture the reply in a separate RESP2 buffer. The reply is stored for retries, so it must not depend on this
+     * client's protocol version or on the output buffer limit. */
     fc_resp_out clients = *out;
     *out = fc_resp_out_growing(REPLY_MAX, 2);
     kvs_run_command(sh, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER, call);

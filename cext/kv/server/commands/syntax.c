@@ -11,7 +11,9 @@
 #include "kv/server/reply.h"
 
 typedef struct argument {
-    fc_slice token, value; /* `value` is a word, or the text between a pair of brackets. */
+    /* In the syntax "EX seconds", `token` is "EX" and `value` is "seconds". For a group of arguments, `value` is the
+     * text between the brackets. */
+    fc_slice token, value;
     bool group, optional, multiple, multiple_token;
 } argument;
 
@@ -40,7 +42,8 @@ static argument next_argument(const char **p, const char *end)
     if (*from == '[' || *from == '(') {
         const char *inner = from + 1, *close = *p - 1;
         argument only = next_argument(&inner, close);
-        if (inner == close) /* Brackets around a single argument do not form a group. */
+        /* The brackets hold only one argument, as in "[NX]", so use it directly instead of creating a group. */
+        if (inner == close)
             a = only;
         else
             a = (argument){.group = true, .value = {from + 1, (size_t)(close - from - 1)}};

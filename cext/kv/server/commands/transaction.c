@@ -159,7 +159,8 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     } else if (kvs_is_transaction_too_costly(sh, commands)) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because its writes must not scan or copy more than 32 GB.");
     } else {
-        c->transaction = NULL; /* The queued commands must run outside the MULTI state. */
+        /* Temporarily take the client out of MULTI mode, so that the queued commands run as ordinary commands. */
+        c->transaction = NULL;
         submit_transaction(c, sh, commands, immediate, wanted.write);
         c->transaction = commands;
     }

@@ -4,7 +4,8 @@
 
 #include "kv/server/server.h"
 
-/* Queues a command in the client's transaction and replies. Always returns true. */
+/* Queues a command in the client's MULTI transaction, and replies with QUEUED or an error. Always returns true, which
+ * tells the dispatcher that the request was handled. */
 bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc);
 void kvs_transaction_end(client *c);
 void kvs_unwatch_all(client *c);
