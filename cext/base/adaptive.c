@@ -103,7 +103,7 @@ void fc_adaptive_release(fc_adaptive *a, uint64_t now_ns, uint64_t latency_ns, b
         a->samples++;
     }
     if (now_ns < a->begin_ns)
-        a->begin_ns = now_ns; /* The clock stepped back. */
+        a->begin_ns = now_ns; /* The clock stepped back, so measure the window's duration from the new time. */
     uint32_t completed = a->samples + a->drops;
     if (completed >= SAMPLES_MAX ||
         (completed >= a->options.window_samples && now_ns - a->begin_ns >= a->options.window_ns)) {

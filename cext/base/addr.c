@@ -116,7 +116,7 @@ bool fc_net_parse(const char *p, size_t n, fc_net *out)
     fc_addr a;
     if (!fc_addr_parse(p, addr_len, &a) || a.port)
         return false;
-    /* The address notation determines whether the prefix length refers to 32 or 128 bits. */
+    /* The prefix length may be up to 128 if the address is written in IPv6 notation, and up to 32 otherwise. */
     unsigned width = memchr(p, ':', addr_len) ? 128 : 32, bits = width;
     if (slash) {
         uint16_t v;

@@ -31,7 +31,8 @@ typedef struct slab {
 /* The slabs of one buffer size. Allocation prefers partly used slabs, so that empty ones can be unmapped. */
 typedef struct slab_class {
     slab *partial, *unused;
-    uint32_t unused_len, unused_low; /* The current number of unused slabs, and its minimum since the last trim. */
+    /* Length of the `unused` list, and the shortest that it has been since the last call of fc_bufpool_trim. */
+    uint32_t unused_len, unused_low;
 } slab_class;
 
 struct fc_bufpool {

@@ -2,8 +2,8 @@
 
 #include <string.h>
 
-/* Lookup table for polynomial 0x1021, MSB first. A CRC is linear, so each entry is the XOR of the entries for its
- * bits. */
+/* These macros generate the CRC lookup table for polynomial 0x1021, most significant bit first. A CRC is linear, so the
+ * entry for a byte is the XOR of one constant for each bit that is set in the byte. */
 #define BIT(n, b, value) ((n) & (b) ? (value) : 0)
 #define ENTRY(n)                                                                                          \
     (BIT(n, 1, 0x1021) ^ BIT(n, 2, 0x2042) ^ BIT(n, 4, 0x4084) ^ BIT(n, 8, 0x8108) ^ BIT(n, 16, 0x1231) ^ \

@@ -19,13 +19,15 @@
 #include "fc/base/logline.h"
 #include "fc/base/thread.h"
 
-/* How long a batched log collects lines: long enough for large writes under load, and short enough for tail -f. */
+/* How long a log from fc_logfile_open collects lines before writing them. This is long enough to produce large writes
+ * under load, and short enough for following the file with tail -f. */
 #define GATHER_MS 100
 #define HANDOFF_MS 10    /* The longest that fc_logfile_write waits for the writer thread. */
 #define RETRY_MS 64      /* The longest pause between attempts to write to a full output. */
 #define STALLED_MS 1000  /* An output that has accepted nothing for this long is stalled. */
 #define DRAIN_MIN_MS 100 /* fc_logfile_drain waits at least this long, even for a stalled output. */
-/* Once fc_logfile_drain has run this long, only the last TAIL_BYTES of each buffer are written. */
+/* Once fc_logfile_drain has waited this long, only the last TAIL_BYTES of each buffer are written, so that the newest
+ * lines can reach the output before the wait times out. */
 #define DRAIN_SKIP_MS 4000
 #define DRAIN_MAX_MS 5000
 #define TAIL_BYTES (8 * 1024)
@@ -51,9 +53,11 @@ struct fc_logfile {
     bool torn; /* A failed write left an incomplete line in the output. Accessed only by the thread that is writing. */
     /* The writer thread has lines to write. No other thread writes to `fd` until it clears this flag. */
     _Atomic bool pending;
-    _Atomic bool skip_to_tail;    /* fc_logfile_drain is near its deadline, so only the newest lines are written. */
-    _Atomic uint64_t progress_ns; /* When `pending` was set, or the output last accepted data. */
-    uint64_t busy_since_ns;       /* When the thread was woken, or last swapped the buffers. */
+    /* Set when fc_logfile_drain is about to time out. Older buffered lines are then dropped in favor of the newest. */
+    _Atomic bool skip_to_tail;
+    /* Last time that the output accepted data or the idle writer thread got work. Used to detect a stalled output. */
+    _Atomic uint64_t progress_ns;
+    uint64_t busy_since_ns; /* Time at which the writer thread was last woken or started on a new buffer. */
     uint64_t next_handoff_ns;
     uint64_t unreported, *dropped;
     fc_logfile_stats stats;
@@ -118,7 +122,8 @@ static ssize_t write_some(const fc_logfile *log, const char *p, size_t n)
     return S_ISSOCK(log->type) ? send(log->fd, p, n, MSG_DONTWAIT | MSG_NOSIGNAL) : write(log->fd, p, n);
 }
 
-/* Count the whole lines before the last TAIL_BYTES as dropped, and return their length. */
+/* Return how many bytes at the start of p[0..n) to skip so that about TAIL_BYTES remain, without splitting a line. The
+ * skipped lines are counted as dropped. */
 static size_t drop_before_tail(fc_logfile *log, const char *p, size_t n)
 {
     const char *end = n > TAIL_BYTES ? memrchr(p, '\n', n - TAIL_BYTES) : NULL;
@@ -419,8 +424,8 @@ static bool append(fc_logfile *log, const char *line, size_t n)
     return true;
 }
 
-/* Drop the oldest buffered lines until `n` more bytes fit, because the newest lines explain a fatal error. The first
- * line stays, since its beginning may already be in the output. */
+/* Drop the oldest buffered lines until `n` more bytes fit. Newer lines are preferred because they are more likely to
+ * explain a crash. The very first line is kept, because part of it may already have been written. */
 static void evict_oldest(fc_logfile *log, size_t n)
 {
     if (n <= log->size - log->used)
@@ -482,8 +487,8 @@ static void await_handoff(fc_logfile *log)
         log->next_handoff_ns = start + 10 * waited;
 }
 
-/* Wait until `n` more bytes fit in the buffer, but only until the writer thread has spent `wait_ms` on its current
- * buffer. Once that time has passed, a stalled output causes no further waiting. */
+/* Wait for `n` bytes of free space in the buffer. The timeout `wait_ms` counts from when the writer thread started its
+ * current write, so a stalled output delays logging once instead of on every call. */
 static void await_capacity(fc_logfile *log, size_t n, uint32_t wait_ms)
 {
     while (n > log->size - log->used && n <= log->size && log->has_thread) {
@@ -512,8 +517,9 @@ void fc_logfile_write(fc_logfile *log, const char *text, size_t n, uint32_t burs
             wake_thread(log);
             done += length;
         }
-        /* If the writer thread could not start, write to a regular file directly, because these lines may explain the
-         * shortage of memory or processes. The next call tries to start the thread again. */
+        /* If the writer thread could not start and the output is a regular file, write from the calling thread. The
+         * system is probably out of memory or threads, and these lines may say why. The next call tries to start the
+         * thread again. */
         if (!log->has_thread && S_ISREG(log->type))
             write_buffer(log);
         if (was_idle && !log->nonblocking)

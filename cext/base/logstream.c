@@ -32,7 +32,8 @@ static bool reserve_capacity;
 static _Atomic uint32_t burst_wait_ms = 100;
 static struct sigaction previous_abort;
 
-/* Use statx, which, unlike fstat, need not contact the possibly stalled server of a network file system. */
+/* statx is tried first because it can return cached attributes. On a network file system, fstat may block on an
+ * unresponsive server. */
 bool fc_logstream_identify(int fd, dev_t *device, ino_t *inode)
 {
     struct statx cached;
@@ -40,7 +41,7 @@ bool fc_logstream_identify(int fd, dev_t *device, ino_t *inode)
     if (statx(fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_INO, &cached) == 0) {
         *device = makedev(cached.stx_dev_major, cached.stx_dev_minor);
         *inode = cached.stx_ino;
-    } else if (fstat(fd, &st) == 0) { /* Old seccomp profiles forbid statx. */
+    } else if (fstat(fd, &st) == 0) { /* Fall back to fstat, because old seccomp profiles forbid statx. */
         *device = st.st_dev;
         *inode = st.st_ino;
     } else {

@@ -30,8 +30,8 @@ fc_pool *fc_pool_new(unsigned threads_max)
     return p;
 }
 
-/* Deliver a finished job. The caller holds the pool lock, so that fc_pool_barrier can wait for the eventfd write before
- * the completion queue is destroyed. */
+/* Add a finished job to its completion queue, and signal the queue's eventfd if the queue was empty. The caller must
+ * hold the pool lock: fc_pool_barrier relies on that lock to know that no thread is still using the queue. */
 static void complete_job(fc_pool_job *job)
 {
     fc_pool_completion_queue *queue = job->completions;

@@ -1,7 +1,7 @@
 #include "fc/ds/rendezvous.h"
 
-/* Return true if a node's score, -weight / ln(u), certainly does not exceed `best`. This avoids the logarithm: since
- * -ln(u) >= 1 - u, the score is at most weight / (1 - u). */
+/* Return true if a node certainly cannot beat the score `best`, without computing a logarithm. The node's score is
+ * -weight / ln(u), where `u` is its hash mapped to (0, 1). Since -ln(u) >= 1 - u, that is at most weight / (1 - u). */
 static inline bool cannot_win(double u, double weight, double best) { return weight <= best * (1 - u); }
 
 uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash, const fc_bounded *bounds)

@@ -151,9 +151,9 @@ static void splice(fc_timer **to, fc_timer **from)
     }
 }
 
-/* A timer's slot depends on the wheel's time, so rewinding must move some timers. Let `top` be the slot for a deadline
- * at the old time. Due timers and those on lower levels are close enough to the old time to belong in `top` too. All
- * other timers keep their slots. */
+/* Timers are placed relative to the wheel's time, so some must move when that time goes back. `top` is the slot in
+ * which a timer for the old time now belongs. All due timers, and all timers on levels below that of `top`, move into
+ * that slot. The others stay where they are. */
 void fc_wheel_rewind(fc_wheel *w, uint64_t now)
 {
     uint64_t old = w->now;

@@ -28,7 +28,7 @@ void fanout_arm_deadline(fc_client *c)
 
 void fanout_note_progress(fc_client *c) { c->progress_at_ms = now_ms(c); }
 
-/* Close a client that has accepted nothing for the write timeout. Returns whether it did. */
+/* Close the client if it has not read any output within the write timeout. Returns true if it was closed. */
 static bool close_if_stalled(fc_client *c)
 {
     uint64_t progress = fc_conn_progress_ms(&c->conn);
@@ -162,7 +162,7 @@ int fc_client_send(fc_client *c, uint8_t byte0, const char *p, size_t n)
     return 0;
 }
 
-/* Remove all of the client's subscriptions and cancel any catch-up. */
+/* Remove all of the client's subscriptions, and stop sending it any messages that it missed. */
 static void unsubscribe_all(fc_client *c)
 {
     while (c->subscriptions)
@@ -177,8 +177,8 @@ void fanout_stop_writing(fc_client *c)
         fc_conn_close(conn);
         return;
     }
-    /* Shut down only once. Each shutdown(2) raises an event that reports the reset again, which would loop while the
-     * client is paused. */
+    /* Call shutdown(2) only once. Each call triggers a socket event that leads back to this function, which would cause
+     * a busy loop while reading from the client is paused. */
     if (c->broken)
         return;
     c->broken = true;
@@ -239,8 +239,9 @@ static void count_incomplete(fc_client *c, size_t size)
     c->incomplete_bytes = bytes;
 }
 
-/* Close clients until partly received messages use at most incomplete_max bytes. Close the oldest sender if it has
- * exceeded the write timeout; otherwise close the newest, so that the others can finish. */
+/* Close clients until partly received messages use at most incomplete_max bytes. If the oldest such message has taken
+ * longer than write_ms to arrive, its sender is closed. Otherwise the sender of the newest message is closed, so that
+ * the earlier messages can complete. */
 static void limit_incomplete(fc_client *c)
 {
     static const char reason[] = "too many long messages are being received; try again later";
@@ -293,8 +294,8 @@ static size_t feed(fc_client *c, char *p, size_t n)
         at += used;
         if (result == FC_WS_DATA) {
             on_message(c, &ev);
-            /* Free the message now. If the callback paused the client, it would otherwise stay in memory until reading
-             * resumes. */
+            /* Free the message now instead of at the next read, which may be much later if the callback has paused
+             * reading. */
             fc_ws_reader_clear(&c->reader);
             count_incomplete(c, 0);
         } else if (result == FC_WS_CONTROL) {
@@ -346,7 +347,7 @@ static void on_read(fc_conn *conn)
             break;
         }
         size_t used = feed(c, input, (size_t)n);
-        /* Extend the pong deadline, because the client may not send its pong until the current message ends. */
+        /* The client is in the middle of sending a message, which can delay its pong, so extend the pong deadline. */
         if (c->pinged && !fc_ws_at_boundary(&c->reader.parser))
             c->ping_at_ms = now_ms(c) + c->policy->pong_ms;
         if (!conn->dead && !keep_rest(c, input + used, (size_t)n - used))

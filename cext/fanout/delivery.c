@@ -1,16 +1,16 @@
-/* Batched delivery: reads records from the ring, matches them to subscribers and writes them to the sockets. */
+/* Reads published messages from the shared ring buffer in batches, and writes them to their subscribers' sockets. */
 #include <string.h>
 
 #include "internal.h"
 
 typedef enum read_result { READ, GAP, OVERRUN } read_result;
 
-/* Return the sequence number of the channel's last message before record `r`. A record without a frame holds no
- * message, so it has the same number as its predecessor. */
+/* Return the sequence number of the channel's last message before the ring buffer record `r`. If `r` carries no message
+ * (r->frame is 0), its `offset` already is that number. */
 static uint64_t offset_before(const fc_channels_record *r) { return r->frame ? r->offset - 1 : r->offset; }
 
-/* Return whether no message is missing between the channel's last record and `r`. Always true for a message without a
- * sequence number (offset 0). */
+/* Return whether `r` directly follows the last message seen on channel `t`, with no gap in the sequence numbers. Always
+ * true for a message that has no sequence number (offset 0). */
 static bool follows(const fc_topic *t, const fc_channels_record *r)
 {
     return (r->frame && !r->offset) || (r->epoch == t->epoch && offset_before(r) == t->offset);
@@ -32,7 +32,8 @@ static read_result read_record(fc_fanout *f)
             f->cursor += r.size;
             return READ;
         }
-        /* Treat an allocation failure as an overrun, so that subscribers learn of the loss. */
+        /* If memory runs out, act as if the message had been overwritten in the ring buffer, so that subscribers are
+         * told that they missed messages. */
         if (!fc_grow_reserve(&batch->frames, r.frame))
             return OVERRUN;
         uint32_t begin = (uint32_t)batch->frames.len;
@@ -59,7 +60,8 @@ static void report_gap(fc_fanout *f)
 {
     fc_channels_record r = *fc_channels_at(f->channels, f->cursor);
     if (fc_channels_oldest_valid(f->channels) > f->cursor)
-        return; /* The record was overwritten. The next call of read_record handles that. */
+        /* A publisher has overwritten this part of the ring buffer. The next read_record call reports the loss. */
+        return;
     fc_topic *t = f->topics[r.slot];
     t->epoch = r.epoch;
     t->offset = offset_before(&r);
@@ -88,7 +90,8 @@ static void handle_process_overrun(fc_fanout *f)
     }
 }
 
-/* Remove the records that precede a new subscription's start position from the bitmask `due`. */
+/* `due` has one bit per message of the current batch. Return it without the messages that precede the start of the new
+ * subscription m->fresh. */
 static uint64_t filter_by_start(const fc_fanout *f, member *m, uint64_t due)
 {
     const fc_subscription *s = m->fresh;
@@ -191,7 +194,8 @@ static fc_slice compressed_frame(fc_fanout *f, record *r)
     return (fc_slice){frame, r->end - r->begin};
 }
 
-/* Return the concatenated frames of the records in a bitmask, or an empty slice if out of memory. */
+/* Concatenate the WebSocket frames of those messages in the current batch that the bitmask `records` selects. Returns
+ * an empty slice if out of memory. */
 static fc_slice batch_bytes(fc_fanout *f, uint64_t records, bool compressed)
 {
     batch *batch = &f->batch;
@@ -220,7 +224,8 @@ static fc_slice batch_bytes(fc_fanout *f, uint64_t records, bool compressed)
 
 /* --- sending ------------------------------------------------------------------------------------------------------ */
 
-/* Handle a short write: queue the rest of the partly sent frame, and let the client catch up from the next record. */
+/* Handle a write of which the socket accepted only `sent` bytes. The rest of a partly sent frame is queued. The
+ * messages after it are sent later, from the ring buffer. */
 static void handle_short_write(fc_client *c, uint64_t records, size_t sent)
 {
     fc_fanout *f = c->fanout;
@@ -264,7 +269,7 @@ static void deliver(fc_client *c)
     }
 }
 
-/* Pass a record to the process's own listener (fc_fanout_listen). */
+/* Pass a message's payload to the channel_message callback, for a channel registered with fc_fanout_listen. */
 static void notify_listener(fc_fanout *f, const record *r)
 {
     const char *frame = f->batch.frames.p + r->begin;

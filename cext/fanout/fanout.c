@@ -1,4 +1,5 @@
-/* Fan-out lifecycle, topics, subscriptions and polling of the ring. */
+/* Creates and frees the fan-out, which delivers published messages to WebSocket clients. Also manages subscriptions and
+ * polls the shared ring buffer for new messages. */
 #include "internal.h"
 
 #include <errno.h>
@@ -242,7 +243,8 @@ static void rewind_client(fc_client *c, const fc_subscription *s, uint64_t ring)
 {
     fc_fanout *f = c->fanout;
     uint64_t current = c->lagging ? c->cursor : f->cursor;
-    if (c->due) { /* An interrupted batch still has records for this client. */
+    /* The client has not been sent its part of the current batch yet, so it is still at the first of those messages. */
+    if (c->due) {
         current = f->batch.records[__builtin_ctzll(c->due)].position;
         c->due = 0;
     }

@@ -1,4 +1,4 @@
-/* Internal types of the fan-out. */
+/* Internal types of the fan-out, which delivers published messages to subscribed WebSocket clients. */
 #ifndef FC_FANOUT_INTERNAL_H
 #define FC_FANOUT_INTERNAL_H
 
@@ -11,8 +11,7 @@
 /* One subscribed client in a channel's subscriber array. Four entries fit in a cache line. */
 typedef struct member {
     fc_client *client;
-    /* Points to the client's subscription until delivery has reached its start position, so that older messages can be
-     * skipped. NULL afterwards. */
+    /* Set while the subscription is new and messages from before its start must still be filtered out; then NULL. */
     fc_subscription *fresh;
 } member;
 
@@ -21,16 +20,16 @@ struct fc_subscription {
     fc_subscription *next; /* The client's next subscription. */
     uint32_t at;           /* Index in topic->members. */
     uint32_t epoch;
-    /* Where delivery starts: a position in the ring buffer, and the sequence number of the last message to skip.
-     * `offset` is ignored if the channel's history has been reset since (its epoch differs). */
+    /* The subscription receives messages from ring buffer position `ring` on, if their sequence number is above
+     * `offset`. `offset` does not apply to unnumbered messages, or once the channel's history has been reset. */
     uint64_t ring, offset;
 };
 
 struct fc_topic {
     uint32_t slot, len, cap;
-    uint64_t due; /* Bitmask of this topic's records in the current batch. */
-    /* Ring buffer position at which this process subscribed to the channel. Slot numbers are reused, so earlier records
-     * with the same number may belong to another channel. */
+    uint64_t due; /* Bit i is set if message i of the batch being delivered belongs to this channel. */
+    /* Ring buffer position at which this process subscribed to the channel. Earlier messages are ignored, because the
+     * channel's numeric ID (`slot`) may have belonged to another channel then. */
     uint64_t ring;
     uint64_t offset; /* Sequence number, within the channel, of the last message seen. */
     uint32_t epoch;
@@ -52,7 +51,7 @@ typedef struct batch {
     fc_grow frames, compressed, assembled;
     uint64_t assembled_mask; /* Bitmask of the records whose frames are concatenated in `assembled`; 0 if none. */
     bool assembled_compressed;
-    fc_client_link due; /* Clients that have records to receive from this batch. */
+    fc_client_link due; /* Clients that have yet to be sent their messages from this batch. */
 } batch;
 
 struct fc_fanout {
@@ -60,8 +59,8 @@ struct fc_fanout {
     fc_channels *channels;
     const fc_fanout_ops *ops;
     void *owner;
-    fc_topic **topics; /* Indexed by channel slot. */
-    uint64_t cursor;   /* Ring position of the next batch. */
+    fc_topic **topics; /* The subscribers of each channel, indexed by the channel's slot number in shared memory. */
+    uint64_t cursor;   /* Position in the shared ring buffer of the next message to read. */
     uint64_t budget_ns;
     uint64_t *latency;
     uint32_t compress_min;
@@ -121,13 +120,14 @@ static inline bool is_due(const fc_subscription *s, uint64_t position, uint32_t 
 {
     return position >= s->ring && (offset == 0 || offset > s->offset || epoch != s->epoch);
 }
-/* Schedule another poll of the ring after other events have been handled. */
+/* Schedule another check of the shared ring buffer for messages, after the event loop has handled other events. */
 void fanout_schedule(fc_fanout *f);
 
 /* --- delivery.c */
 /* Deliver the current batch. Returns false if `until_ns` passed before it was finished. */
 bool fanout_deliver_batch(fc_fanout *f, uint64_t until_ns);
-/* Read a batch of records and match them to subscribers. Returns false if there is nothing new. */
+/* Read a batch of messages from the shared ring buffer and find their subscribers. Returns false if there is nothing
+ * new. */
 bool fanout_read_batch(fc_fanout *f);
 /* Compress a payload into f->compressed. Returns false if it should be sent uncompressed. */
 bool fanout_compress(fc_fanout *f, uint8_t byte0, const char *p, size_t n);
@@ -136,7 +136,8 @@ bool fanout_compress(fc_fanout *f, uint8_t byte0, const char *p, size_t n);
 /* Mark the client as having fallen behind. Once its socket is writable, delivery resumes from ring buffer offset
  * `position`. */
 void fanout_start_lagging(fc_client *c, uint64_t position);
-/* Send a lagging client its records until it has caught up, its socket is full, or the scan limit is reached. */
+/* Send a client that has fallen behind the messages that it missed. Stops early if its socket is full, or after
+ * examining SCAN_RECORDS ring buffer records. */
 void fanout_catch_up(fc_client *c);
 /* Clear the client's lagging state. */
 void fanout_stop_lagging(fc_client *c);
@@ -146,8 +147,8 @@ void fanout_stop_lagging(fc_client *c);
 void fanout_arm_deadline(fc_client *c);
 /* Restart the write timeout, after write progress or when output becomes pending. */
 void fanout_note_progress(fc_client *c);
-/* Handle a connection reset or a failed write by closing the client. If its policy sets reads_to_end, the messages
- * already received from it are delivered first. */
+/* Close the client after a connection reset or a failed write. If c->policy->reads_to_end is set, messages that have
+ * already arrived from the client are first passed to the application. */
 void fanout_stop_writing(fc_client *c);
 /* Queue the unsent remainder of a frame. Aborts the client if out of memory. */
 void fanout_queue_remainder(fc_client *c, const char *p, size_t n);

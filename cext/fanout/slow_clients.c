@@ -2,7 +2,8 @@
  * disconnects clients that stop reading altogether. */
 #include "internal.h"
 
-#define SCAN_RECORDS 4096u /* Records scanned for one client before yielding. */
+/* Number of ring buffer records to search for one client's missed messages before serving other clients. */
+#define SCAN_RECORDS 4096u
 
 void fanout_start_lagging(fc_client *c, uint64_t position)
 {
@@ -32,7 +33,7 @@ void fanout_stop_lagging(fc_client *c)
     if (c->lagging)
         c->fanout->stats.lagging--;
     c->lagging = c->missed = false;
-    list_remove(c); /* A callback may have added the client to the list again. */
+    list_remove(c); /* A callback may have put the client back on the list of lagging clients. */
 }
 
 /* Handle a client whose unread messages were overwritten in the ring buffer: skip to the current position and notify
@@ -74,7 +75,7 @@ static bool gather(fc_client *c, fc_grow *frames, uint64_t *ends, uint32_t *len,
     return true;
 }
 
-/* Send one batch of missed records in a single write. */
+/* Send the client the next batch of the messages that it missed, in a single write. */
 static void send_missed_batch(fc_client *c, uint32_t *scanned)
 {
     fc_fanout *f = c->fanout;

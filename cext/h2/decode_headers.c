@@ -186,8 +186,8 @@ static int put_framing(fc_h2 *h2, bool end_stream)
     return PUT(h2, "Transfer-Encoding: chunked\r\n");
 }
 
-/* Move the decoded header text to *dest. If *dest still holds unread text from offset `from` on, such as a 1xx
- * response, the new text is appended to that. */
+/* Move the decoded headers, as HTTP/1.1 text, to *dest. If *dest already holds text, such as a 1xx response, its unread
+ * part (from offset `from` on) is kept in front of the new text. */
 static int deliver_text(fc_h2 *h2, fc_buf **dest, uint32_t from)
 {
     h2_block *b = &h2->block;
@@ -232,7 +232,8 @@ int h2_block_end(fc_h2 *h2, bool end_stream)
     h2_block *b = &h2->block;
     fc_h2_stream *s = b->stream;
     int rc = 0;
-    /* HTTP/1.1 cannot carry trailers after a Content-Length body. */
+    /* Discard the header block if nothing will read it. Also discard trailers unless the body is chunked, because
+     * HTTP/1.1 has no other way to carry them. */
     if (!s || (b->trailers && (!s->conn || !s->in_chunked))) {
         h2_block_clear(b);
         return 0;

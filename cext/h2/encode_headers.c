@@ -57,7 +57,7 @@ static int parse(const fc_h2_stream *s, const char *p, size_t n, head_text *t)
     return t->len;
 }
 
-/* Parse the headers at the front of the output queue. They are usually in a single segment. */
+/* Parse the HTTP/1.1 headers at the front of the output queue. They are copied only if they span several buffers. */
 static int find_head(fc_h2_stream *s, head_text *t)
 {
     fc_outq *q = &s->conn->out;

@@ -70,13 +70,14 @@ struct fc_h2_stream {
     fc_h2 *h2;     /* NULL after the session was freed. */
     fc_conn *conn; /* The connection object that reads and writes this stream, or NULL if there is none. */
     fc_h2_stream *next, **link;
-    fc_task task;    /* Delivers events, and finally frees the stream. */
+    /* Deferred callback that delivers pending events to `conn`, and frees the stream once it is unused. */
+    fc_task task;
     fc_timer linger; /* Write timeout for output that remains after the stream's fc_conn has closed. */
     uint32_t events;
-    int32_t id;      /* 0 until a client submits its request. */
-    uint8_t method;  /* fc_http_method of the request */
+    int32_t id;      /* HTTP/2 stream ID. On the client side, it is 0 until the request is submitted. */
+    uint8_t method;  /* The request method, as an fc_http_method value. */
     bool closed;     /* nghttp2 has closed the stream. */
-    bool rejected;   /* The peer rejected this particular request; see fc_h2_rejected. */
+    bool rejected;   /* The peer ended the stream in a way that may be the request's fault; see fc_h2_rejected. */
     bool head_sent;  /* The stream's HEADERS frame has been queued on the connection. */
     bool collateral; /* The stream was lost with a connection that other streams also used; see fc_h2_collateral. */
     int error;       /* -errno if the stream was reset, otherwise 0. */
@@ -105,15 +106,17 @@ struct fc_h2_stream {
     bool deferred;        /* Sending is suspended for lack of body data, until nghttp2_session_resume_data is called. */
     /* Total DATA payload bytes of this stream, and the session output offset at which its latest DATA frame ends. */
     uint64_t data_bytes, data_end;
-    uint64_t sent_mark; /* how much of the session's output had been sent at the last progress check */
+    /* Bytes of the session's output that had been sent when this stream was last checked for write progress. */
+    uint64_t sent_mark;
     uint64_t progress_ms;
 };
 
 /* --- session.c */
 void h2_schedule(fc_h2 *h2);
-/* Account for `n` consumed body bytes, and reopen the connection window if possible. */
+/* Record that `n` received body bytes are no longer buffered. Once the rest fills at most half of the connection's
+ * flow-control window, let the peer send more. */
 void h2_release(fc_h2 *h2, size_t n);
-/* Queue copied bytes on the connection. */
+/* Append a copy of p[0..n) to the connection's output queue. */
 int h2_put(fc_h2 *h2, const char *p, size_t n);
 
 /* --- stream.c */

@@ -48,7 +48,7 @@ void h2_schedule(fc_h2 *h2) { fc_loop_later(h2->conn->loop, &h2->task); }
 
 /* --- flood protection and flow control --- */
 
-/* Charge one control frame to the peer's budget, and terminate the session if it is exhausted. */
+/* Count a received control frame against the rate limit, and terminate the session if the peer exceeds that limit. */
 static void charge_control_frame(fc_h2 *h2)
 {
     uint64_t now = h2->conn->loop->now_ns, cost_ns = FC_NS_PER_S / h2->settings.control_rate;
@@ -110,8 +110,8 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, nghtt
     return h2_block_field(ctx, name, value) < 0 ? NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE : 0;
 }
 
-/* Reset the stream, because an invalid header makes the message malformed (RFC 9113 8.1.1). nghttp2 would only skip
- * it. */
+/* Reset the stream, because an invalid header makes the message malformed (RFC 9113 8.1.1). nghttp2 would otherwise
+ * just ignore the header. */
 static int on_invalid_header(nghttp2_session *session, const nghttp2_frame *frame, nghttp2_rcbuf *name,
                              nghttp2_rcbuf *value, uint8_t flags, void *ctx)
 {
@@ -318,7 +318,8 @@ void fc_h2_write(fc_h2 *h2)
         }
         if (h2->conn->out.len)
             h2->ops->flush(h2);
-        /* If the flush emptied a full queue, no drain callback follows, so continue writing here. */
+        /* Repeat if nghttp2 stopped at a full output queue and the flush has freed space. No callback would resume
+         * writing in that case. */
     } while (!h2->dead && h2->blocked && !fc_conn_full(h2->conn));
     if (!h2->dead && !h2->streams)
         fc_buf_clear(&h2->framing);

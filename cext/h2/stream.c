@@ -1,4 +1,5 @@
-/* An fc_conn transport that presents an HTTP/2 stream to its owner as HTTP/1.1 text. */
+/* An fc_conn transport that lets HTTP/1.1 code read and write an HTTP/2 stream, by translating between the
+ * protocols. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -24,7 +25,7 @@ static void drop_input(fc_h2_stream *s)
         h2_release(s->h2, held);
 }
 
-/* Free the stream if nghttp2 has closed it, it has no owner, and its task is not queued. */
+/* Free the stream if nghttp2 has closed it, no fc_conn uses it, and no deferred callback is pending for it. */
 static void free_if_unused(fc_h2_stream *s, fc_loop *loop)
 {
     if (!s->closed || s->conn || s->task.queued)
@@ -60,8 +61,9 @@ static uint64_t progress_ms(fc_h2_stream *s)
     bool waits_for_others = s->ready.bytes && nghttp2_session_get_stream_remote_window_size(h2->session, s->id) > 0;
     uint64_t end = waits_for_others ? h2->data_end : s->data_end;
     uint64_t backlog = fc_conn_backlog(h2->conn), sent = h2->queued > backlog ? h2->queued - backlog : 0;
-    /* The stream's data may have left the socket at any time since the last check. If sending could have taken a while
-     * (a large body, or data queued after other streams), estimate that time from the connection's last progress. */
+    /* If this stream had unsent data at the previous check, count the connection's latest write progress as the
+     * stream's own. Do so only where sending can be slow: for a large body, or for data that waits for other
+     * streams. */
     bool left_recently = s->sent_mark < end && (waits_for_others || s->data_bytes > H2_READY_BYTES);
     s->sent_mark = sent;
     if (sent < end || left_recently) {
@@ -140,8 +142,8 @@ static void closed(fc_h2_stream *s)
     s->closed = true;
     s->rejected |= h2->limit_exceeded;
     h2->open--;
-    /* The connection was reserved for this stream, so release it. If the response is incomplete, open no more streams
-     * on it, because the peer may still close the whole connection in reaction to this request. */
+    /* This stream had exclusive use of the connection, which ends now. If its request got no complete response, do not
+     * reuse the connection, because the peer may yet close it in reaction to that request. */
     if (h2->exclusive) {
         h2->exclusive = false;
         h2->draining |= s->head_sent && !s->in_end;
@@ -384,8 +386,8 @@ static int stream_send(fc_conn *c)
         nghttp2_session_resume_data(s->h2->session, s->id);
     }
     h2_schedule(s->h2);
-    /* Return -EAGAIN only if DATA is waiting to be sent, because only that leads to a writable event. Any other bytes
-     * left in c->out are incomplete trailers or framing, which need more data from the writer. */
+    /* -EAGAIN makes the caller wait for a writable event, which comes only if body data is waiting to be sent. Without
+     * such data, c->out holds at most incomplete trailers or chunk framing, and the caller must write the rest. */
     return c->out.len && s->ready.bytes ? -EAGAIN : 0;
 }
 
@@ -420,8 +422,9 @@ static void stream_free(fc_conn *c)
         if (s->id == 0) {
             closed(s); /* The request was never submitted. */
         } else if (h2->server ? complete && !s->out_sent : response_received && !s->in_end) {
-            /* Do not reset the stream yet: a server only has to finish sending its complete response, and a client
-             * only has to receive END_STREAM. */
+            /* The exchange is almost done, so give it time to finish instead of resetting the stream. As a server, we
+             * are still sending a fully queued response. As a client, we have the whole response except for
+             * END_STREAM. */
             fc_loop_timer(loop, &s->linger, fc_loop_now_ms(loop) + h2->settings.linger_ms);
         } else if (!s->in_end || !s->out_sent) {
             uint32_t code = h2->server ? complete ? NGHTTP2_NO_ERROR : NGHTTP2_INTERNAL_ERROR : NGHTTP2_CANCEL;

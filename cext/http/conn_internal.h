@@ -30,15 +30,15 @@ void fc_http_conn_finish(fc_http_conn *c);
 /* Handle an expired idle deadline. If the client was still receiving the last response during the idle period, set a
  * new deadline and return true. */
 bool fc_http_conn_extend_idle(fc_http_conn *c, uint32_t idle_ms);
-/* Report that the client is being cut off for not reading. */
+/* Call the server's `stalled` callback, if any, to report a client that timed out without reading its response. */
 void fc_http_conn_stalled(fc_http_conn *c);
 void fc_http_conn_close(fc_http_conn *c);
 /* Continue with the next request after a response, or close the connection. */
 void fc_http_conn_after_response(fc_http_conn *c);
 void fc_http_conn_req_free(fc_http_conn *c);
 
-/* Reserve `want` bytes after the pending input, moving it if the buffer is shared or full. Returns false if out of
- * memory. */
+/* Ensure that the input buffer has space for `want` more bytes. This may move the unprocessed input to another address.
+ * Returns false if out of memory. */
 bool fc_http_conn_input_reserve(fc_http_conn *c, size_t want);
 /* Read into the input buffer. Returns the number of bytes, 0 at EOF, -EAGAIN or another -errno. */
 ssize_t fc_http_conn_input_read(fc_http_conn *c);

@@ -12,7 +12,8 @@ static void body_complete(fc_http_conn *c, const char *base, const fc_http1_head
     req->body_done = true;
     c->state = FC_HTTP_RESPONSE;
     fc_http_conn_read_deadline(c, 0);
-    if (req->ended) /* The response finished first, and the body has now been discarded. */
+    /* If the application has already finished its response, the request body was read only to be discarded. */
+    if (req->ended)
         fc_http_conn_req_free(c), fc_http_conn_after_response(c);
     else
         c->server->ops->body_end(req, base, trailers);
@@ -117,7 +118,8 @@ void fc_http_conn_read_body(fc_http_conn *c)
         ssize_t n = fc_http_conn_input_read(c);
         if (n == -EAGAIN)
             break;
-        if (n == 0 && req->ended) { /* The body was being discarded; the response must still be sent. */
+        /* EOF in a request body that is being discarded is not an error. Send the queued response, then close. */
+        if (n == 0 && req->ended) {
             fc_http_conn_finish(c);
             return;
         }

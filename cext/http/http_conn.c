@@ -223,7 +223,8 @@ void fc_http_conn_fail(fc_http_conn *c, fc_http_failure why)
 
 static void linger_or_close(fc_http_conn *c)
 {
-    if (c->stream) { /* Closing an HTTP/2 stream cancels the rest of the request, so it need not linger. */
+    /* An HTTP/2 stream can close at once, because unread request data cannot cause a TCP reset there. */
+    if (c->stream) {
         fc_http_conn_close(c);
         return;
     }
@@ -256,7 +257,8 @@ void fc_http_conn_finish(fc_http_conn *c)
     }
     fc_http_conn_idle(c, false);
     c->close_after = true;
-    c->state = FC_HTTP_RESPONSE; /* on_read or on_sent closes the connection. */
+    /* Read no more requests. on_read or on_sent closes the connection once the output is sent. */
+    c->state = FC_HTTP_RESPONSE;
     fc_http_conn_read_deadline(c, 0);
 }
 
@@ -422,7 +424,8 @@ void fc_http_conn_flush(fc_http_conn *c)
 {
     int rc = fc_conn_flush(&c->conn);
     if (rc < 0) {
-        /* Report the failure at the end of the event batch, to avoid re-entering the application. */
+        /* Let a deferred read event report the write failure. The application may be the caller of this function, so
+         * its callbacks must not run here. */
         c->conn.reset = c->conn.readable = true;
         fc_conn_resume(&c->conn);
         fc_conn_schedule_read(&c->conn);
@@ -499,7 +502,7 @@ static void head_timeout(fc_http_conn *c)
 {
     fc_http_req *req = c->req;
     fc_http1_head *head = &req->head;
-    /* Hide the partial parse result from the application. */
+    /* Clear the partly parsed request headers, so that the application does not see incomplete values. */
     *head = (fc_http1_head){.fields = head->fields, .fields_max = head->fields_max};
     req->head_buf = fc_buf_ref(c->in);
     req->base = c->in->data + c->pos;
@@ -531,7 +534,7 @@ static void on_timeout(fc_conn *conn)
         return;
     }
     c->read_deadline_ms = 0;
-    arm_deadline(c); /* Keep the write deadline armed. */
+    arm_deadline(c); /* Reads and writes share one timer, so set it again for any remaining write deadline. */
     switch ((enum fc_http_state)c->state) {
     case FC_HTTP_HEAD:
         if (c->req)

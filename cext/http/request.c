@@ -3,8 +3,9 @@
 
 #include "conn_internal.h"
 
-/* Return whether the rest of the body can be discarded to reuse the connection. It cannot if it is long or the client
- * is waiting for 100 Continue. The length of a chunked body is checked later, while it is read. */
+/* Return whether the server may read and discard the rest of the request body in order to reuse the connection. Returns
+ * false if more than FC_HTTP_SKIP_BYTES remain or the client is waiting for 100 Continue. The length of a chunked body
+ * is checked later, while it is read. */
 static bool may_skip(const fc_http_req *req)
 {
     if (req->body_done)
@@ -120,7 +121,8 @@ void fc_http_end(fc_http_req *req, bool keep)
             return;
         }
         c->close_after = true;
-        /* The client is still sending the body, so discard input for a while before closing. */
+        /* The client is still sending the body. Discard input for a while before closing, so that a TCP reset does not
+         * destroy the response. */
         c->linger_left = FC_HTTP_LINGER_BYTES;
     }
     c->state = FC_HTTP_RESPONSE;

@@ -1,4 +1,4 @@
-/* Accepting, draining and stopping. Per-connection code is in http_conn.c. */
+/* The HTTP server's listeners and shutdown. The code that serves each accepted connection is in http_conn.c. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -7,14 +7,12 @@
 #include "conn_internal.h"
 #include "fc/net/accept.h"
 
-/* Connections accepted per event: enough to empty a burst quickly, few enough to spread it over the workers that were
- * woken with us. */
+/* Maximum connections accepted per event. The limit lets other workers on the same listener take part of a burst. */
 #define ACCEPT_BATCH 16
-/* Out of descriptors or memory: wait this long before accepting again. The kernel's queue holds the clients meanwhile.
- */
+/* Time to pause accepting after running out of file descriptors or memory. New clients wait in the listen backlog. */
 #define ACCEPT_BACKOFF_MS 100
-/* While it has fewer connections than this, the admin server may also use file descriptors meant for ordinary clients.
- * The limit bounds its memory use and the linear search in evict_one. */
+/* While the admin server has fewer connections than this, it may use spare file descriptors beyond those reserved for
+ * it. The limit bounds its memory use and the time taken to search its connections for one to evict. */
 #define BORROW_MAX 4096
 
 static const char REJECTION[] = "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\n"
@@ -118,7 +116,8 @@ static bool return_borrowed(fc_fd_pool *pool)
     return count_open(server, true) + count_open(server, false) > fc_fd_share() && evict_one(server, true);
 }
 
-/* Find a descriptor for a new admin connection, evicting another one if necessary. Returns false if there is none. */
+/* Return whether a new admin connection can be accepted, closing an existing one to make space if necessary. Sets
+ * *borrowed if the connection uses a file descriptor meant for ordinary clients. */
 static bool admit_admin(fc_http_server *server, bool *borrowed)
 {
     *borrowed = server->borrows && server->stats.open < BORROW_MAX && fc_fd_is_free(server->loop, FC_FD_CLIENT);

@@ -56,7 +56,8 @@ struct fc_jobindex {
     job_queue **queues; /* Indexed by queue number; NULL for unused numbers. */
     uint32_t *free_numbers;
     uint32_t numbers, numbers_capacity, free_count, queue_count;
-    /* Queue number + 1 of the first dropped queue whose jobs have yet to be freed, or 0 if there is none. */
+    /* Head of the list of deleted queues whose jobs have yet to be freed. Holds the queue number plus 1, or 0 if the
+     * list is empty. */
     uint32_t first_dropped;
     idtable names, ids;
 };
@@ -101,7 +102,7 @@ void job_unindex(fc_jobindex *ix, const fc_job *job);
 
 /* --- queue.c --- */
 
-/* Remove a job of a dropped queue and update the counters. */
+/* Remove a job that a deleted queue left behind from the skip list and the ID table, and update the job counts. */
 void job_unindex_dropped(fc_jobindex *ix, const fc_job *job);
 
 /* Ensure that the queue has space to track jobs of this priority. Returns false if allocation fails. */

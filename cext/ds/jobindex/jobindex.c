@@ -94,7 +94,8 @@ void fc_jobindex_remove(fc_jobindex *ix, const fc_job *job)
     fc_jobindex_purge(ix, PURGE_STEP);
 }
 
-/* Return whether `bytes` more fit within max_bytes, purging dropped jobs if necessary. */
+/* Return whether the index can grow by `bytes` without exceeding max_bytes. If necessary, first free the jobs that
+ * deleted queues have left behind. */
 static bool ensure_capacity(fc_jobindex *ix, uint64_t bytes)
 {
     while (fc_jobindex_bytes(ix) + bytes > ix->options.max_bytes) {

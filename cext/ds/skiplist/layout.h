@@ -19,7 +19,8 @@
 #define SKIP_VERSION 1u
 /* Keys per block. 14 slot indexes of 4 bits and an 8-bit count fill the 64-bit `order` field. */
 #define SKIP_SLOTS 14u
-/* Maximum height of the list. Each level needs about seven times as many keys as the last, so it is never reached. */
+/* Maximum number of levels. No list reaches this limit, because each added level takes about seven times as many
+ * keys. */
 #define SKIP_LEVELS 16u
 #define SKIP_LONG 17u /* Length marker for keys longer than the 16-byte inline prefix. */
 /* Free chunks of up to this many 8-byte units have one free list per size. */
@@ -68,8 +69,8 @@ _Static_assert(offsetof(skip_head, root) == 64 && offsetof(skip_head, free_entri
 _Static_assert(offsetof(skip_block, refs) % 8 == 0 && offsetof(skip_block, pad) + 1 == 320,
                "skip_block must match the documented layout");
 
-/* Size of a cache line, to which blocks are aligned, in 8-byte units. A search reads three lines of a block, or five if
- * the first 8 key bytes do not decide it. */
+/* Size of a cache line in 8-byte units. Blocks are aligned to cache lines. Searching a block reads three cache lines,
+ * or five if keys must be compared beyond their first 8 bytes. */
 #define SKIP_LINE_UNITS 8u
 #define SKIP_HEAD_UNITS ((sizeof(skip_head) + 63) / 64 * SKIP_LINE_UNITS)
 #define SKIP_LEAF_UNITS 40u
@@ -77,7 +78,7 @@ _Static_assert(offsetof(skip_block, refs) % 8 == 0 && offsetof(skip_block, pad) 
 _Static_assert(offsetof(skip_block, counts) == SKIP_LEAF_UNITS * 8, "SKIP_LEAF_UNITS must match the leaf size");
 _Static_assert(sizeof(skip_block) <= SKIP_INNER_UNITS * 8, "an inner block must fit in SKIP_INNER_UNITS");
 
-/* Prefetch the block's remaining cache lines, so that their misses overlap. */
+/* Prefetch the second to fifth cache lines of a block, so that the CPU loads them in parallel with the first. */
 static inline void skip_prefetch(const skip_block *b)
 {
     for (unsigned line = 1; line < 5; line++)
@@ -144,8 +145,9 @@ static inline skip_probe skip_probe_of(fc_slice key)
 /* Return the number of keys in the block that are less than `k`, and set `*exact` if the next key equals it. Terminates
  * and stays in bounds even if the memory changes concurrently. */
 unsigned skip_search(const fc_skiplist *l, const skip_block *b, uint64_t order, const skip_probe *k, bool *exact);
-/* Return the index, in key order, of the child block that covers `k`: the last whose separator key is <= k, or else the
- * first. The first child's separator is ignored, because insertions and removals can leave it too high. */
+/* Return the sorted position of the child of `b` in which to search for `k`. This is the last child whose separator key
+ * is <= k, or the first child if there is none. The first child's separator is not kept up to date, so it is
+ * ignored. */
 static inline unsigned skip_child(const fc_skiplist *l, const skip_block *b, uint64_t order, const skip_probe *k)
 {
     bool exact;
@@ -168,13 +170,14 @@ uint32_t skip_alloc(fc_skiplist *l, uint64_t units);
 void skip_free(fc_skiplist *l, uint32_t ref, uint64_t units);
 uint32_t skip_alloc_block(fc_skiplist *l, uint32_t level);
 void skip_free_block(fc_skiplist *l, uint32_t ref);
-/* Add a chunk to the general free lists. No reader may still rely on its contents. */
+/* Put the `units` 8-byte words at offset `ref` on the free list for their size. They may be overwritten at once, so
+ * concurrent readers must no longer depend on their contents. */
 void skip_release(fc_skiplist *l, uint32_t ref, uint64_t units);
 void skip_reset_free_lists(fc_skiplist *l);
 
 /* --- slot.c --- */
 
-/* The contents of one slot. */
+/* A copy of the fields that a block stores for one key, used to insert keys and to move them between blocks. */
 typedef struct skip_slot_value {
     uint64_t first, second;
     uint32_t ref, count;
@@ -182,7 +185,8 @@ typedef struct skip_slot_value {
 } skip_slot_value;
 
 skip_slot_value skip_read_slot(const skip_block *b, unsigned rank);
-/* Insert into a block that is not full, by filling a free slot and then publishing the new order. */
+/* Insert `v` at sorted position `rank` of a block that is not full. Readers see the new key only once its slot is
+ * completely written. */
 void skip_insert_slot(skip_block *b, unsigned rank, const skip_slot_value *v);
 void skip_remove_slot(skip_block *b, unsigned rank);
 void skip_keep_first(skip_block *b, unsigned n);

@@ -155,8 +155,8 @@ void skip_reset_free_lists(fc_skiplist *l)
     h->free_leaves = h->free_inners = 0;
 }
 
-/* Take a chunk off a free list, free its part beyond `units` words, and return its offset. `word` is the link in the
- * preceding chunk, or NULL to take the head of `list`. */
+/* Allocate the first `units` 8-byte words of a free chunk and return their offset. The rest of the chunk stays free.
+ * The chunk is the one that the free list link `*word` points to, or the head of `list` if `word` is NULL. */
 static uint32_t split_chunk(fc_skiplist *l, uint64_t *word, uint32_t *list, uint64_t units)
 {
     uint32_t ref = word ? (uint32_t)*word : *list;
@@ -229,8 +229,9 @@ void skip_free(fc_skiplist *l, uint32_t ref, uint64_t units)
     skip_release(l, ref, units);
 }
 
-/* Allocate a free chunk in which `units` words fit at a cache line boundary, and which is at most `more` words larger.
- * Returns its offset and stores its size in `*found`, or returns 0. */
+/* Allocate a chunk from the free lists that can hold `units` 8-byte words starting at a cache line boundary. Only
+ * chunks of up to `units + more` words are considered. Returns the chunk's offset and stores its size in `*found`, or
+ * returns 0 if none is found. */
 static uint32_t alloc_alignable(fc_skiplist *l, uint64_t units, uint64_t more, uint64_t *found)
 {
     skip_head *h = skip_head_of(l);
@@ -296,7 +297,7 @@ uint32_t skip_alloc_block(fc_skiplist *l, uint32_t level)
     return ref;
 }
 
-/* The version is incremented first, so that readers detect any reuse of the block. */
+/* Put a block on its free list. Its version is incremented first, so that readers that are still using it retry. */
 void skip_free_block(fc_skiplist *l, uint32_t ref)
 {
     skip_head *h = skip_head_of(l);

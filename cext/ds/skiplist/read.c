@@ -19,7 +19,8 @@ static int compare_entry(const fc_skiplist *l, const skip_probe *k, uint32_t ref
     return k->n < n ? -1 : k->n > n;
 }
 
-/* Return the first entry in a block's subtree, or 0 if none is currently reachable. */
+/* Return the offset of the entry with the smallest key under block `ref`. Returns 0 on meeting an empty or invalid
+ * block, which a concurrent write can cause. */
 static uint32_t first_entry(const fc_skiplist *l, uint32_t ref)
 {
     for (unsigned level = 0; level < SKIP_LEVELS; level++) {
@@ -58,7 +59,8 @@ unsigned skip_search(const fc_skiplist *l, const skip_block *b, uint64_t order, 
     unsigned n = skip_count(order), below = 0;
     uint64_t slots = order;
     *exact = false;
-    /* A linear count measured faster than both a binary search and a fixed-length scan of all slots. */
+    /* Count the keys whose first 8 bytes are less than the search key's. In benchmarks, this loop was faster than a
+     * binary search, and than a loop that also visits unused slots. */
     for (unsigned i = 0; i < n; i++, slots >>= 4)
         below += LOAD(&b->first[slots & 15]) < k->first;
     unsigned not_above = below;
@@ -77,7 +79,7 @@ unsigned skip_search(const fc_skiplist *l, const skip_block *b, uint64_t order, 
     return below;
 }
 
-/* A reader's snapshot of a block, and a key's position in it. */
+/* The state of a search: the current block, its version when the reader entered it, and the key's position in it. */
 typedef struct position {
     const skip_block *b;
     uint64_t order;
@@ -94,8 +96,9 @@ static bool is_valid(const fc_skiplist *l, const position *p)
     return LOAD(&p->b->version) == p->version && LOAD(&skip_head_of(l)->generation) == p->generation;
 }
 
-/* Move `p` to the linked block `ref`, or return false if the search must restart. The target's version is read first;
- * if the current block is then still unchanged, the link was valid for that version. */
+/* Move `p` to block `ref`, which its current block links to. Returns false if a concurrent write forces the search to
+ * restart. The current block is validated after the target's version is read, which proves that the target had not been
+ * freed by then. */
 static bool move_to(const fc_skiplist *l, position *p, uint32_t ref)
 {
     if (!skip_in_bounds(l, ref, SKIP_LEAF_UNITS))
@@ -111,7 +114,7 @@ static bool move_to(const fc_skiplist *l, position *p, uint32_t ref)
     return true;
 }
 
-/* Find the key's rank in the current block. A NULL key is greater than all keys. */
+/* Set p->rank to the number of keys in the current block that are less than `k`. If `k` is NULL, all keys count. */
 static void find_rank(const fc_skiplist *l, position *p, const skip_probe *k)
 {
     p->exact = false;
@@ -137,7 +140,8 @@ static bool begins_below(const fc_skiplist *l, uint32_t ref, const skip_probe *k
     return skip_search(l, b, (order & 15) | 1ull << 56, k, &exact) == 1 || exact;
 }
 
-/* Move to the left neighbor, skipping forward over blocks that were split off after `prev` was written. */
+/* Move `p` to the preceding block on the same level. During a concurrent split, the `prev` link may point too far left,
+ * so follow `next` links from there until the direct neighbor is reached. */
 static int move_left(const fc_skiplist *l, position *p)
 {
     uint32_t current = p->ref, prev = LOAD(&p->b->prev);
@@ -187,8 +191,9 @@ static bool locate_once(const fc_skiplist *l, const skip_probe *k, position *p)
 {
     if (!descend(l, k, p))
         return false;
-    /* Move left if the search ended in a leaf too far to the right. That can happen with keys over 16 bytes, which are
-     * compared with each subtree's current first key instead of a stored separator key. */
+    /* If the key is smaller than every key in this leaf, it may belong in an earlier leaf. The descent can end too far
+     * right because inner blocks store only 16 bytes of each key, and compare longer keys with a subtree's first entry,
+     * which can change. */
     while (p->rank == 0 && !p->exact) {
         position left = *p;
         int moved = move_left(l, &left);

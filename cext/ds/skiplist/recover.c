@@ -6,7 +6,7 @@
 /* Mark-and-sweep bitmap with one bit per 8-byte unit. */
 typedef struct marks {
     unsigned char *bits;
-    uint64_t units; /* Number of marked units. */
+    uint64_t units; /* Amount of memory that is marked as reachable, in 8-byte units. */
 } marks;
 
 static bool marked(const marks *m, uint64_t unit) { return m->bits[unit / 8] >> unit % 8 & 1; }
@@ -90,7 +90,8 @@ static bool mark_inners(const fc_skiplist *l, marks *m)
     return true;
 }
 
-/* Free all unmarked memory, coalescing adjacent units. No reader may still rely on it. */
+/* Rebuild the free lists from all memory that `m` does not mark as reachable, merging adjacent free ranges. Concurrent
+ * readers must no longer depend on that memory. */
 static void sweep(fc_skiplist *l, const marks *m)
 {
     skip_head *h = skip_head_of(l);

@@ -67,9 +67,12 @@ static void add_to_counts(const fc_skiplist *l, const path *at, unsigned from, u
     }
 }
 
-/* Insert `v` into the path's block on `level`. If the block is full, split it into `fresh`, set `v` to the slot to
- * insert into the parent, and return true. If the key directly follows the previous insertion, split there instead of
- * in the middle, so that ascending runs fill their blocks. */
+/* Insert `v` into the block that the search path `at` visits on `level`. Returns true if the block was full and had to
+ * be split. The preallocated block `fresh` then holds the upper keys, and `v` is set to the slot that the caller must
+ * insert into the parent.
+ *
+ * A block normally splits in the middle. If keys arrive in ascending order, it splits at the insertion point instead,
+ * which leaves fuller blocks. */
 static bool insert_or_split(fc_skiplist *l, path *at, unsigned level, skip_slot_value *v, uint32_t fresh)
 {
     skip_block *b = block_of(l, at, level);
@@ -91,8 +94,8 @@ static bool insert_or_split(fc_skiplist *l, path *at, unsigned level, skip_slot_
     STORE(&b->next, fresh);
     if (half->next)
         STORE(&skip_block_at(l, half->next)->prev, fresh);
-    /* Before inserting the new key, remove the keys that were copied to the new block from the old one. Readers then
-     * see the new key appear in a single atomic store. */
+    /* The upper keys are now in both blocks. Remove them from the old block before inserting the new key, so that
+     * readers never see two differing copies of that key range. */
     if (keep < SKIP_SLOTS) {
         skip_keep_first(b, keep);
         skip_insert_slot(rank > keep ? half : b, rank > keep ? rank - keep : rank, v);
@@ -228,8 +231,8 @@ int fc_skiplist_insert(fc_skiplist *l, fc_slice key, fc_slice value, fc_skiplist
     return 0;
 }
 
-/* Merge the child at rank + 1 into the child at `rank`. The first separator of an inner block is not maintained, so it
- * is replaced by the parent's separator for that block. */
+/* Merge the child of `parent` at sorted position `rank + 1` into its left sibling. If the child is an inner block, its
+ * first separator key may be outdated, so the key that `parent` holds for the child is used instead. */
 static void merge_right(fc_skiplist *l, skip_block *parent, unsigned rank)
 {
     skip_slot_value left = skip_read_slot(parent, rank), right = skip_read_slot(parent, rank + 1);

@@ -31,14 +31,16 @@ typedef struct fc_adaptive_options {
     double smoothing;
     /* Latency up to this multiple of the baseline (unloaded) latency does not lower the limit. At least 1. */
     double tolerance;
-    uint32_t baseline_windows; /* Number of windows in the baseline average; at least 1. */
-    uint32_t window_samples;   /* Minimum number of requests per window. */
-    uint64_t window_ns;        /* Minimum duration of a window. */
+    /* Number of measurement windows over which the baseline (unloaded) latency is averaged; at least 1. */
+    uint32_t baseline_windows;
+    uint32_t window_samples; /* Minimum number of requests to measure between two updates of the limit. */
+    uint64_t window_ns;      /* Minimum time over which latency is measured between two updates of the limit. */
     /* Interval at which the limit briefly drops to `minimum` to measure the unloaded latency. 0 disables this. */
     uint64_t probe_ns;
 } fc_adaptive_options;
 
-/* Default options. They follow Netflix's library, except for its limits of 20..200, which suit Java thread pools. */
+/* Default options, based on Netflix's concurrency-limits library. The minimum and maximum differ, because that
+ * library's 20 and 200 are meant for Java thread pools. */
 #define FC_ADAPTIVE_OPTIONS                         \
     ((fc_adaptive_options){.initial = 20,           \
                            .minimum = 3,            \
@@ -53,7 +55,8 @@ typedef struct fc_adaptive {
     fc_adaptive_options options;
     double limit, baseline_ns;
     uint32_t inflight;
-    uint32_t windows; /* Number of windows averaged into the baseline, up to baseline_windows. */
+    /* Number of measurement windows included in the baseline latency so far, capped at baseline_windows. */
+    uint32_t windows;
     /* State of the current measurement window. */
     uint64_t begin_ns, sum_ns;
     uint32_t samples, drops, peak;

@@ -38,7 +38,8 @@ void fc_bufpool_free(fc_bufpool *pool);
 size_t fc_bufpool_mapped(const fc_bufpool *pool); /* Return the number of mapped bytes. */
 size_t fc_bufpool_in_use(const fc_bufpool *pool); /* Return the total size of referenced buffers. */
 
-/* Unmap idle slabs. Returns true if unused slabs remain; call it again after about a second in that case. */
+/* Unmap the slabs that have been unused since the previous call. Returns true if other unused slabs remain; call this
+ * again after about a second in that case. */
 bool fc_bufpool_trim(fc_bufpool *pool);
 /* Return whether the pool has unused slabs. */
 bool fc_bufpool_has_spare(const fc_bufpool *pool);

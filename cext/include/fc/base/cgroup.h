@@ -11,7 +11,8 @@
 #include <stdint.h>
 
 typedef struct fc_cpus {
-    uint32_t count;    /* The smaller of the affinity mask and the CPU quota, rounded up; at least 1. */
+    /* Usable CPUs: `affinity` or the cgroup's CPU quota (rounded up), whichever is smaller; at least 1. */
+    uint32_t count;
     uint32_t affinity; /* The number of CPUs in the affinity mask. */
 } fc_cpus;
 

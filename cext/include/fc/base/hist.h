@@ -43,7 +43,8 @@ static inline uint32_t fc_hist_buckets(fc_hist_layout l) { return ((l.max_log2 -
 
 static inline uint32_t fc_hist_cells(fc_hist_layout l) { return fc_hist_buckets(l) + FC_HIST_FIRST; }
 
-/* Return the bucket index of `value`. Setting bit `base` maps small values to the linear buckets without a branch. */
+/* Return the index of the histogram bucket that counts `value`. Values below 2^base go into equal-width buckets;
+ * setting bit `base` before finding the highest set bit handles them without a branch. */
 static inline uint32_t fc_hist_index(fc_hist_layout l, uint64_t value)
 {
     uint32_t base = fc_hist_base(l), last = fc_hist_buckets(l) - 1;

@@ -38,15 +38,19 @@ fc_logfile *fc_logfile_open(const char *path, size_t buffer_bytes);
 fc_logfile *fc_logfile_adopt(int fd, size_t buffer_bytes, uint64_t *dropped);
 /* Never fill a pipe or socket completely, so that a process that shares it and uses blocking writes can continue. */
 void fc_logfile_reserve_capacity(fc_logfile *log);
-/* Open the path of a batched log again, after rotation. Returns 0 or -errno; on failure the old file stays in use. */
+/* Reopen the file of a log from fc_logfile_open after log rotation. Returns 0 or -errno; on failure, lines still go to
+ * the old file. */
 int fc_logfile_reopen(fc_logfile *log);
 
-/* Append one line, including its newline, to a batched log. Returns false if it was dropped. */
+/* Append one line, including its newline, to a log from fc_logfile_open. Returns false if the line was dropped. */
 bool fc_logfile_put(fc_logfile *log, const char *line, size_t n);
-/* Write any number of lines to a log from fc_logfile_adopt. If the output has no non-blocking mode, as with a regular
- * file, the call waits up to 10 ms for the writer thread, and not at all while the output is slow. If both buffers are
- * full, it waits until that thread has spent `burst_wait_ms` on its current buffer, and then drops lines. Calls must
- * not overlap. */
+/* Write any number of lines to a log from fc_logfile_adopt. Calls must not overlap.
+ *
+ * If the output has no non-blocking mode, as with a regular file, a background thread writes the lines. The call waits
+ * up to 10 ms for that write, unless recent writes were slow.
+ *
+ * If the log's buffers are full, the call waits for space. It drops lines instead once the thread's current write has
+ * taken `burst_wait_ms`. */
 void fc_logfile_write(fc_logfile *log, const char *text, size_t n, uint32_t burst_wait_ms);
 fc_logfile_stats fc_logfile_get_stats(fc_logfile *log);
 bool fc_logfile_is_regular_file(const fc_logfile *log);

@@ -1,13 +1,12 @@
-/* A replacement for write(2) on a process's log descriptors that never blocks.
+/* A non-blocking replacement for write(2) on a process's log descriptors.
  *
- * Each output gets one immediate log (fc/base/logfile.h), identified by its inode. Standard output and standard error
- * on one pipe therefore keep their order, and a descriptor may be redirected or reopened at any time. A regular file
- * gets one log for all descriptors that append, and one for each other offset.
+ * Each destination, identified by its inode, gets one buffered writer (fc_logfile_adopt). Standard output and standard
+ * error on one pipe therefore keep their order, and a descriptor may be redirected or reopened at any time. Descriptors
+ * of a regular file share a writer only if they all append or share a file offset.
  *
  * The state is global. Only the module fastcore.logstream links this file; other modules call it through that module.
  *
- * Thread safety: all functions may be called from any thread. A forked child starts with empty buffers.
- */
+ * Thread safety: all functions may be called from any thread. A forked child starts with empty buffers. */
 #ifndef FC_BASE_LOGSTREAM_H
 #define FC_BASE_LOGSTREAM_H
 
@@ -29,7 +28,7 @@ void fc_logstream_reserve_capacity(void);
 /* Set how many milliseconds a write may wait for space in full log buffers before lines are dropped. Applies to all
  * outputs. The default is 100. */
 void fc_logstream_set_burst_wait(uint32_t ms);
-/* Write whole lines to `fd`. With n == 0, only acquire the descriptor and the buffers that later writes need. */
+/* Write whole lines to `fd`. Pass n == 0 to allocate the resources for later writes to `fd` in advance. */
 void fc_logstream_write(int fd, const char *text, size_t n);
 /* If `fd` is a regular file, wait for its buffered lines to be written (see fc_logfile_drain). Call this before closing
  * a file that may be read next. */
@@ -38,7 +37,7 @@ void fc_logstream_drain_file(int fd);
 bool fc_logstream_identify(int fd, dev_t *device, ino_t *inode);
 /* Return whether nothing is left to write to `fd`. */
 bool fc_logstream_is_idle(int fd);
-/* Release the idle outputs whose descriptor has been closed or redirected. */
+/* Free the log buffers of descriptors that have been closed or redirected, unless they still hold unwritten lines. */
 void fc_logstream_prune(void);
 /* Wait a limited time for the buffered lines of all outputs to be written (see fc_logfile_drain). Async-signal-safe. */
 void fc_logstream_drain(void);

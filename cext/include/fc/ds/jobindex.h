@@ -52,7 +52,8 @@ enum {
     FC_JOBINDEX_ENOMEM = -7,  /* Allocation failed. */
 };
 
-/* A job ID: either `number` (if `p` is NULL), or a byte string together with a caller-defined tag. */
+/* A job ID: either `number` (if `p` is NULL) or the byte string p[0..n). Equal strings with different `tag` values are
+ * different IDs, which lets the Python binding distinguish str from bytes. */
 typedef struct fc_job_id {
     const char *p;
     uint32_t n;
@@ -133,10 +134,11 @@ bool fc_jobindex_first(const fc_jobindex *ix, uint32_t queue, fc_job *job);
 /* Get the job after `key`, a cursor from fc_jobindex_cursor. Returns false at the end, or if the cursor does not belong
  * to this queue. */
 bool fc_jobindex_after(const fc_jobindex *ix, uint32_t queue, fc_slice key, fc_job *job);
-/* Advance `job` to the first job at or after it that is due at `now` (or not due, if `due` is false). Takes one seek
- * per priority. Returns false if there is none. */
+/* Starting with `job` itself, find the first job in its queue that is due at `now`, and store it in `job`. If `due` is
+ * false, find the first that is not yet due. Returns false if there is none. Takes one skip list search per
+ * priority. */
 bool fc_jobindex_seek_due(const fc_jobindex *ix, bool due, uint64_t now, fc_job *job);
-/* Write the job's pagination cursor to `key` and return its length. It stays valid after the job is removed. */
+/* Write the job's pagination cursor to `key` and return its length. The cursor stays valid after the job is removed. */
 uint32_t fc_jobindex_cursor(const fc_jobindex *ix, const fc_job *job, char key[FC_JOB_KEY_MAX]);
 
 /* --- claiming ----------------------------------------------------------------------------------------------------- */

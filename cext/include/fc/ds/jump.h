@@ -23,10 +23,11 @@ static inline uint32_t fc_jump(uint64_t key, uint32_t buckets)
 
 #define FC_JUMP_N_MAX 65534u
 
-/* Write up to `max_count` distinct buckets to `out` and return their number. `buckets` must not exceed FC_JUMP_N_MAX.
+/* Choose up to `max_count` distinct buckets for `key`, write them to `out` and return their number. `buckets` must not
+ * exceed FC_JUMP_N_MAX.
  *
- * The first is fc_jump(key). The others come from rehashing the key, so they are equally stable when buckets are added.
- * After 16 * buckets attempts, the remaining buckets are taken in order. */
+ * The first is fc_jump(key). The others are fc_jump of successive hashes of the key, so they too rarely change when a
+ * bucket is added. If 16 * buckets attempts yield too few, the lowest unused buckets fill the rest. */
 uint32_t fc_jump_n(uint64_t key, uint32_t buckets, uint32_t *out, uint32_t max_count);
 
 #endif

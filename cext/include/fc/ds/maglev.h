@@ -17,8 +17,8 @@
 
 #define FC_MAGLEV_NONE UINT16_MAX
 #define FC_MAGLEV_NODES_MAX 65534u
-/* Default table size, from the Maglev paper. It takes 128 KB and gives 655 nodes 100 slots each. The size does not
- * follow the node count, because resizing would remap every key. */
+/* Default table size, from the Maglev paper. It takes 128 KB and is enough for 100 slots per node with up to 655 nodes.
+ * The table does not grow with the node count, because resizing would remap every key. */
 #define FC_MAGLEV_SLOTS 65537u
 /* Maximum table size (32 MB), enough for over 100 slots per node at FC_MAGLEV_NODES_MAX. */
 #define FC_MAGLEV_SLOTS_MAX 16777213u

@@ -37,7 +37,8 @@ static inline uint64_t fc_rendezvous_draw(uint64_t key_hash, uint64_t id) { retu
 /* Map a 64-bit hash to a uniform value in the open interval (0, 1). */
 static inline double fc_rendezvous_uniform(uint64_t draw) { return ((double)(draw >> 11) + 0.5) * 0x1p-53; }
 
-/* Return the score -weight / ln(u), which makes a node's probability of winning proportional to its weight. */
+/* Return a node's score for a key, given `draw`, the hash of both. With this formula, a node's probability of having
+ * the highest score is proportional to its weight. */
 static inline double fc_rendezvous_score(uint64_t draw, double weight)
 {
     return -weight / log(fc_rendezvous_uniform(draw));

@@ -75,19 +75,20 @@ typedef enum fc_skiplist_op {
     FC_SKIPLIST_GT,     /* Smallest key > the argument. */
     FC_SKIPLIST_LE,     /* Largest key <= the argument. */
     FC_SKIPLIST_LT,     /* Largest key < the argument. */
-    FC_SKIPLIST_FIRST,  /* FIRST and LAST ignore the key argument. */
+    FC_SKIPLIST_FIRST,  /* Smallest key in the list. Like FC_SKIPLIST_LAST, it ignores the key argument. */
     FC_SKIPLIST_LAST,
 } fc_skiplist_op;
 
-/* Create a list in private memory that starts at `bytes` and doubles up to `max`. If both are equal, it never moves.
- * Pages are committed on first use. Returns 0, FC_SKIPLIST_ESIZE or FC_SKIPLIST_ENOMEM. Only the writer may call
- * this. */
+/* Create a list in process-private memory. Its size is initially `bytes`, and doubles as needed up to `max`. If the two
+ * are equal, the list never moves in memory. Pages are committed on first use. Returns 0, FC_SKIPLIST_ESIZE or
+ * FC_SKIPLIST_ENOMEM. Only the writer may call this. */
 int fc_skiplist_open(fc_skiplist *l, uint64_t bytes, uint64_t max);
 /* Attach to the list in caller-owned, 8-byte aligned memory, initializing it if the memory is zeroed. `tag` is a
  * caller-defined format identifier that must match that of an existing list. Returns 0 or a negative error code.
  * Readers may call this concurrently with the writer. */
 int fc_skiplist_share(fc_skiplist *l, void *memory, uint64_t bytes, uint64_t tag);
-/* Close the handle and unmap private memory. Shared memory is not modified. Only the writer may call this. */
+/* Close the handle. This frees a list from fc_skiplist_open, but leaves the memory of a list from fc_skiplist_share
+ * unchanged. No other thread may be using the handle. */
 void fc_skiplist_close(fc_skiplist *l);
 
 /* Acquire the write lock of a shared list. Only one thread per process may do so (fc/shm/pidlock.h, invariant 2).
@@ -116,8 +117,8 @@ void fc_skiplist_prefetch(const fc_skiplist *l, const fc_slice *keys, size_t n);
 uint32_t fc_skiplist_ref(const fc_skiplist *l, const fc_skiplist_item *item);
 /* Resolve a reference from fc_skiplist_ref. Only the writer may call this. */
 void fc_skiplist_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *item);
-/* Remove the key. Returns 1, or 0 if it is absent. `removed` is optional and valid until the next put or insert. Only
- * the writer may call this. */
+/* Remove the key. Returns 1, or 0 if it is absent. Unless `removed` is NULL, it receives the removed item, which stays
+ * readable until the next put or insert. Only the writer may call this. */
 int fc_skiplist_remove(fc_skiplist *l, fc_slice key, fc_skiplist_item *removed);
 /* Remove the first or last key. Returns 1, or 0 if the list is empty. Only the writer may call this. */
 int fc_skiplist_pop(fc_skiplist *l, bool last, fc_skiplist_item *removed);
@@ -152,8 +153,8 @@ bool fc_skiplist_at(const fc_skiplist *l, uint64_t index, fc_skiplist_cursor *c)
 
 /* Return the number of keys. Readers may call this concurrently with the writer. */
 uint64_t fc_skiplist_count(const fc_skiplist *l);
-/* Return the allocated bytes, including free lists. fc_skiplist_bytes_used excludes them. Readers may call this
- * concurrently with the writer. */
+/* Return the bytes that the list has allocated. Unlike fc_skiplist_bytes_used, this includes freed memory that awaits
+ * reuse. Readers may call this concurrently with the writer. */
 uint64_t fc_skiplist_bytes(const fc_skiplist *l);
 uint64_t fc_skiplist_bytes_used(const fc_skiplist *l);
 

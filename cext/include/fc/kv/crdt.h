@@ -45,7 +45,9 @@ enum {
     FC_CRDT_EFUTURE = -3, /* A timestamp is too far in the future (see fc_hlc_latest). */
     /* The state belongs to a different CRDT type than expected, because the nodes' settings differ. */
     FC_CRDT_EKIND = -4,
-    FC_CRDT_EFULL = -5,  /* Too many siblings. The client must read and resolve them. */
+    /* The key has too many concurrently written values (siblings). The client must read them and write a merged
+     * value. */
+    FC_CRDT_EFULL = -5,
     FC_CRDT_ERANGE = -6, /* The counter would overflow 64 bits. */
 };
 
@@ -58,10 +60,10 @@ typedef enum fc_crdt_kind {
 
 typedef struct fc_stamp {
     uint64_t time;  /* Nonzero timestamp from fc_hlc_next. */
-    uint64_t actor; /* Nonzero ID of the writer. Smaller IDs encode in fewer bytes. */
+    uint64_t actor; /* Nonzero ID of the replica that makes the update. Smaller IDs encode in fewer bytes. */
 } fc_stamp;
 
-/* One input of a merge. */
+/* One of the two CRDT states that fc_crdt_merge combines. */
 typedef struct fc_crdt_side {
     fc_slice state;
     /* Timestamp up to which the replica that holds `state` has seen all updates (fc/kv/horizon.h); 0 for a delta. */
@@ -85,34 +87,37 @@ bool fc_crdt_exists(fc_slice state, uint64_t now_ms);
 bool fc_crdt_purgeable(fc_slice state, uint64_t horizon);
 /* Return the time of the latest change in a state; 0 if it is empty. */
 uint64_t fc_crdt_latest(fc_slice state);
-/* Produce a delta that deletes the locally known value. Concurrent updates survive, except that a register keeps only
- * the latest change. */
+/* Produce a delta that deletes the value in `local`. Concurrent updates on other replicas survive the deletion, except
+ * in a last-writer-wins register, where the later timestamp decides. */
 int fc_crdt_delete(fc_slice local, fc_crdt_kind kind, fc_stamp stamp, fc_grow *delta);
 
 /* --- register ----------------------------------------------------------------------------------------------------- */
 
-/* Produce a delta that sets a register. `until_ms` is the expiry in Unix milliseconds (above 1), or 0 for none. To
- * change only the expiry, write the value again. */
+/* Produce a delta that sets a register. `until_ms` is the expiry in Unix milliseconds, or 0 for none. It must not be 1,
+ * which marks a tombstone. To change only the expiry, write the value again. */
 int fc_register_write(fc_stamp stamp, fc_slice value, uint64_t until_ms, fc_grow *delta);
 /* Get a register's value, which points into `state`, and its expiry. Returns false if it is missing or expired. */
 bool fc_register_read(fc_slice state, uint64_t now_ms, fc_slice *value, uint64_t *until_ms);
 
 /* --- siblings and sets -------------------------------------------------------------------------------------------- */
 
-/* Get the next set member or sibling, in bytewise order. Start with *at = 0. Returns false at the end. Equal values
- * that were written concurrently form one sibling. */
+/* Get the next member of a set, or the next value of a multi-value register, in bytewise order. Start with *at = 0.
+ * Returns false at the end. Equal values that were written concurrently are returned once. */
 bool fc_members_next(fc_slice state, size_t *at, fc_slice *member);
 
 /* Return the causal context, which a client passes back as `seen` with its next write. Points into `state`. */
 fc_slice fc_siblings_context(fc_slice state);
-/* Produce a delta that replaces the siblings covered by the causal context `seen` (which may be empty) with `value`.
- * Advance the clock past fc_siblings_latest(seen) before creating `stamp`. Each replica enforces `siblings_max` on its
- * own, so a merged state may exceed it.
+/* Produce a delta that writes `value` to a multi-value register, replacing the values that the client has read. `seen`
+ * is the causal context from that read (fc_siblings_context), or empty. Advance the clock past fc_siblings_latest(seen)
+ * before creating `stamp`. `siblings_max` limits the number of concurrent values on this replica only, so a merged
+ * state may exceed it.
+ *
  * Returns 0, FC_CRDT_ENOMEM, FC_CRDT_EFULL, FC_CRDT_EFORMAT if `seen` is malformed, or FC_CRDT_EFUTURE if `seen` is not
  * older than `stamp`. */
 int fc_siblings_write(fc_slice local, fc_slice seen, fc_stamp stamp, fc_slice value, uint32_t siblings_max,
                       fc_grow *delta);
-/* Produce a delta that deletes the siblings covered by the causal context `seen`. */
+/* Produce a delta that deletes those values of a multi-value register that the client has read. `seen` is the causal
+ * context from that read (fc_siblings_context). */
 int fc_siblings_delete(fc_slice local, fc_slice seen, fc_stamp stamp, fc_grow *delta);
 /* Return the latest timestamp in the causal context `seen`, or 0 if it is empty or malformed. */
 uint64_t fc_siblings_latest(fc_slice seen);

@@ -20,7 +20,8 @@ typedef struct fc_hints fc_hints;
 
 typedef struct fc_hints_options {
     uint64_t bytes_max; /* Memory limit for all hints, including overhead. */
-    uint64_t age_ms;    /* Maximum age of a hint, measured from its first write. */
+    /* Maximum age of a hint, measured from the first of the missed writes that were merged into it. */
+    uint64_t age_ms;
     fc_hash_key secret; /* Key for the hash table's hash function. */
 } fc_hints_options;
 

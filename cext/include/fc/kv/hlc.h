@@ -26,9 +26,9 @@ typedef struct fc_hlc {
     uint32_t ahead_ms; /* How far an untrusted timestamp may be ahead of the wall clock. */
 } fc_hlc;
 
-/* Return the highest timestamp that is accepted from an untrusted source at Unix time `now_ms`. This is normally
- * ahead_ms past the wall clock. If the hybrid clock is already far ahead of the wall clock, it advances only by
- * counting events, so the limit is FC_HLC_LAG ticks past its last timestamp. */
+/* Return the highest timestamp to accept from an untrusted source at Unix time `now_ms`. This is normally `now_ms` plus
+ * ahead_ms. If the clock `c` is itself far ahead of `now_ms`, that would reject valid timestamps, so the limit is then
+ * FC_HLC_LAG logical ticks past the clock's last timestamp. */
 static inline uint64_t fc_hlc_latest(const fc_hlc *c, uint64_t now_ms)
 {
     uint64_t latest = (now_ms + c->ahead_ms) * FC_HLC_MS + (FC_HLC_MS - 1);
@@ -37,7 +37,8 @@ static inline uint64_t fc_hlc_latest(const fc_hlc *c, uint64_t now_ms)
     return c->last > latest ? c->last : latest;
 }
 
-/* Advance the clock to at least `time`, which must come from a trusted source such as the local disk or a peer. */
+/* Advance the clock to at least `time`. The value is not validated, so it must come from a trusted source such as the
+ * local disk or a peer. */
 static inline void fc_hlc_advance(fc_hlc *c, uint64_t time) { c->last = time > c->last ? time : c->last; }
 
 /* Allocate `count` consecutive timestamps and return the first. REQUIRES: count > 0. */
@@ -48,7 +49,8 @@ static inline uint64_t fc_hlc_next(fc_hlc *c, uint64_t now_ms, uint32_t count)
     return first;
 }
 
-/* Advance to a time from an untrusted source, such as a client. Returns 0, or FC_HLC_EFUTURE if it is implausible. */
+/* Advance the clock to at least `time`, which comes from an untrusted source such as a client. Returns 0, or
+ * FC_HLC_EFUTURE if `time` is too far in the future (see fc_hlc_latest). */
 static inline int fc_hlc_observe(fc_hlc *c, uint64_t now_ms, uint64_t time)
 {
     if (time > fc_hlc_latest(c, now_ms))

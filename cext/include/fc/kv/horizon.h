@@ -31,7 +31,7 @@
 
 typedef struct fc_horizon_peer {
     uint64_t id;
-    uint64_t known; /* This replica has all the updates that the peer had at this timestamp. */
+    uint64_t known; /* The local replica has received every update that the peer held at this timestamp. */
     uint64_t low;   /* The peer has every replica's updates up to this timestamp. */
 } fc_horizon_peer;
 
@@ -41,7 +41,7 @@ typedef struct fc_horizon {
     fc_horizon_peer peers[FC_HORIZON_PEERS];
 } fc_horizon;
 
-/* Initialize the tracker with the persisted horizon, or 0 for a new replica. */
+/* Initialize `h`. `saved` is the last result of fc_horizon_of that was persisted, or 0 for a new replica. */
 void fc_horizon_init(fc_horizon *h, uint64_t saved);
 /* Set the IDs of the other replicas. Returns false and changes nothing if there are more than FC_HORIZON_PEERS. */
 bool fc_horizon_set_peers(fc_horizon *h, const uint64_t *ids, uint32_t n);

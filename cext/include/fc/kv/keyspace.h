@@ -55,7 +55,9 @@ typedef struct fc_call {
     uint64_t index;
     /* The command blocked earlier and is now retried. It then skips keys of the wrong type instead of failing. */
     bool waited;
-    uint64_t clock_ms; /* For reads: the current time for TTL replies and key listings, if it is later than now_ms. */
+    /* For reads, the current Unix time, which now_ms may trail. TTL replies and key listings use the later of the
+     * two. */
+    uint64_t clock_ms;
     fc_memory_limits memory;
 } fc_call;
 
@@ -155,14 +157,14 @@ fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k);
 /* Sets the time against which TTLs are checked, as each write does. Before the time moves backwards, all expired keys
  * are removed, so that they cannot reappear. */
 void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms);
-/* Return a lower bound of the earliest expiry time of any stored key; UINT64_MAX if no key has one. */
+/* Returns a time before which no stored key expires, or UINT64_MAX if no key has a TTL. */
 uint64_t fc_keyspace_next_expiry(const fc_keyspace *k);
 /* Returns whether the key has expired by the wall clock time `clock_ms`, but not yet by the keyspace's own time, which
  * is that of the last write. */
 bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_ms);
 
-/* Frees expired keys and lazily deleted values for about `budget_ns`. Returns the number of expired keys removed. No
- * later write may have a timestamp before `now_ms`. */
+/* Spends about `budget_ns` on freeing expired keys and lazily deleted values. Returns the number of expired keys
+ * removed. Later writes must not have a timestamp before `now_ms`, when those keys may still have existed. */
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns);
 
 /* --- trials: tentative execution with rollback -------------------------------------------------------------------- */
@@ -176,7 +178,8 @@ void fc_keyspace_trial_rollback(fc_keyspace *k);
 
 typedef struct fc_trial_stats {
     uint64_t changes; /* Modification counter. A command that does not increase it has changed nothing. */
-    int64_t bytes;    /* Memory added since fc_keyspace_trial_begin, including the undo log. */
+    /* Growth in memory use since fc_keyspace_trial_begin, including the undo log that is kept for the rollback. */
+    int64_t bytes;
 } fc_trial_stats;
 fc_trial_stats fc_keyspace_trial_stats(const fc_keyspace *k);
 
@@ -194,7 +197,8 @@ void fc_keyspace_snapshot_end(fc_keyspace *k); /* Finishes or cancels the snapsh
  * expiry. Returns 0, or -1 during a snapshot, another checksum or tentative execution (fc_keyspace_trial_begin). End it
  * with fc_keyspace_snapshot_end. */
 int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms);
-/* Hashes about `bytes` of data. Returns true if there is more; otherwise sets *checksum. */
+/* Continues the checksum that fc_keyspace_checksum_begin started, by hashing about `bytes` of keys and values. Returns
+ * true if more remain; otherwise sets *checksum. */
 bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum);
 /* Presizes the table for `keys` keys. Does nothing unless the keyspace is empty. */
 void fc_keyspace_reserve(fc_keyspace *k, uint64_t keys);
@@ -202,14 +206,14 @@ void fc_keyspace_reserve(fc_keyspace *k, uint64_t keys);
  * loaded in order, starting with an empty keyspace. Returns 0, or -1 if the data is corrupt. *used receives the length
  * of the valid prefix. */
 int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used);
-/* Notifies the loader that snapshot chunks are missing at this point. A large value that may be incomplete is then
- * skipped. */
+/* Call this between calls of fc_keyspace_load where damaged snapshot chunks were skipped. A large value that spans
+ * several chunks is then left out if the gap may have removed part of it. */
 void fc_keyspace_load_gap(fc_keyspace *k);
 
 /* Receives one command that recreates `key`. `args` holds `argc` RESP bulk strings, without the array header. */
 typedef void (*fc_keyspace_command_fn)(void *owner, fc_slice key, uint32_t argc, fc_slice args);
-/* Emits the commands that recreate each key, then empties the keyspace. Alternating with fc_keyspace_load converts a
- * snapshot to commands one chunk at a time. */
+/* Calls `command` with the Redis commands that recreate each key, then empties the keyspace. To convert a snapshot to
+ * commands with little memory, call this after loading each chunk with fc_keyspace_load. */
 void fc_keyspace_export(fc_keyspace *k, fc_keyspace_command_fn command, void *owner);
 
 #endif

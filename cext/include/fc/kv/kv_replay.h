@@ -12,8 +12,8 @@
 typedef struct fc_kv_replay fc_kv_replay;
 
 typedef struct fc_kv_snapshot_report {
-    /* Applied write count, key count and Raft term from the snapshot's header. They are unreliable if the file's first
-     * block is damaged. */
+    /* From the snapshot's header: the number of writes applied before the snapshot, the number of keys, and the Raft
+     * term. They are unreliable if the file's first block is damaged. */
     uint64_t applied, keys, term;
     uint64_t damaged_at; /* Offset of the first damaged block. The header belongs to the block at 0. */
     uint64_t lost_bytes; /* Bytes skipped because of damage; 0 if the snapshot is intact. */

@@ -67,7 +67,9 @@ typedef enum fc_kv_read {
 /* Consistency levels for the keys with a prefix. Levels set on a connection take precedence. */
 typedef struct fc_kv_rule {
     const char *prefix;
-    int8_t read, write; /* fc_kv_read and fc_kv_write. A negative value selects the server's default. */
+    /* Read consistency (fc_kv_read) and write durability (fc_kv_write). A negative value selects the server's
+     * default. */
+    int8_t read, write;
 } fc_kv_rule;
 
 #define FC_KV_PASSWORD_MAX 512u
@@ -97,8 +99,8 @@ typedef struct fc_kv_settings {
     uint64_t memory_bytes;
     uint32_t auth_ms; /* Time within which a client must authenticate. 0: no limit. */
     uint32_t idle_ms; /* Clients that are idle for this long are disconnected. 0: never. */
-    /* Size of a log segment, increased if the largest request needs more. Writes that are waiting for the disk are
-     * limited to a quarter of it. */
+    /* Size of a write-ahead log segment. It is increased if the largest allowed request needs more. New writes are held
+     * back while pending writes exceed a quarter of this size. */
     uint64_t segment_bytes;
     /* A snapshot is taken once the log has grown by this many bytes or by the size of the last snapshot, whichever is
      * larger. */
@@ -107,8 +109,10 @@ typedef struct fc_kv_settings {
     uint32_t slowlog_threshold_us; /* Commands that take at least this long are recorded in SLOWLOG. */
     uint32_t slowlog_max_len;
     bool scripting_disabled;
-    uint32_t script_busy_ms;      /* Clients receive BUSY once a script has run this long. 0: they keep waiting. */
-    uint64_t script_memory_bytes; /* Limits a script's Lua heap and, separately, the data that it adds. 0: no limit. */
+    uint32_t script_busy_ms; /* Clients receive BUSY once a script has run this long. 0: they keep waiting. */
+    /* Limit for a script's Lua heap. The same limit applies separately to the data that it adds to the keyspace. 0: no
+     * limit. */
+    uint64_t script_memory_bytes;
     /* The server stores here the ID of the log entry that it is replaying, or zeros. Point it at shared memory to find
      * out which entry caused a crash. May be NULL. */
     volatile fc_kv_entry_id *progress;
@@ -142,7 +146,7 @@ typedef struct fc_kv_stats {
     uint32_t clients, blocked, subscribers;
     fc_keyspace_stats keyspace;
     uint64_t log_bytes, syncs, sync_ns;
-    uint64_t waiting;       /* Bytes of requests that are waiting for the log. */
+    uint64_t waiting;       /* Bytes of write requests that are waiting to be logged and applied. */
     uint64_t peers_waiting; /* Bytes queued for sending to other nodes. */
     /* Connections closed because they sent HTTP to the RESP port. */
     uint64_t http_requests;
@@ -218,7 +222,8 @@ int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *init
 /* Makes this replica skip a log entry instead of applying it. Call it before the group is opened, and on every replica.
  * Returns 0, -EINVAL or -ENOMEM. */
 int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry);
-/* Makes an open group ignore a member; see fc_raft_group_exclude. Returns 0, -ENOENT or -ENOSPC. */
+/* Makes this node ignore messages from member `id` of Raft group `number`, as if that member were down. Returns 0,
+ * -ENOENT if the group is not open, or -ENOSPC if too many members are already excluded. */
 int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id);
 /* Closes this node's replica of a group and deletes its data. The node must no longer be a voter in the group. */
 void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number);
@@ -241,7 +246,8 @@ int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements,
  * -EINVAL if `count` exceeds FC_LEADERLESS_NODES. */
 int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count);
 
-/* Overrides for a leaderless key prefix, used when the nodes' settings for it differ. */
+/* How to serve a leaderless key prefix while the nodes' settings for it differ: with other quorums than the configured
+ * ones, or with an error reply. */
 typedef struct fc_kv_prefix {
     char prefix[FC_LEADERLESS_PREFIX];
     uint32_t r, w; /* Read and write quorums; see fc_leaderless_adjust. */
@@ -249,7 +255,8 @@ typedef struct fc_kv_prefix {
     char error[512];
 } fc_kv_prefix;
 
-/* Replaces the policies for leaderless prefixes; initially there are none. Returns 0 or -ENOMEM. */
+/* Replaces all quorum and error overrides for leaderless key prefixes; initially there are none. Returns 0 or
+ * -ENOMEM. */
 int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count);
 
 typedef struct fc_kv_group {
@@ -292,7 +299,7 @@ fc_slice fc_kvserver_metadata(fc_kvserver *s);
 
 /* --- backups ------------------------------------------------------------------------------------------------------ */
 
-/* A reader for a snapshot file that was downloaded with BACKUP. */
+/* A reader for a snapshot file that was downloaded from a server with the BACKUP command. */
 typedef struct fc_kv_snapshot fc_kv_snapshot;
 
 /* Opens the snapshot file `name`. Returns 0 and sets *out, or returns -errno (-EILSEQ if the file is corrupt). */

@@ -74,14 +74,14 @@ typedef struct fc_leaderless_options {
     fc_leaderless_space spaces[FC_LEADERLESS_SPACES];
     uint32_t spaces_count;
     fc_hash_key secret; /* Hash key shared by all nodes. Changing it rewrites the stored keys at startup. */
-    /* Second secret for rotation, or zeros. Nodes that use it take part in reads and writes, but not in
-     * anti-entropy. */
+    /* A second key to accept while `secret` is being rotated, or zeros. This node exchanges reads and writes with peers
+     * that use this key, but does not run anti-entropy with them. */
     fc_hash_key alternate_secret;
     bool memory;              /* Acknowledge writes without waiting for fsync. */
     uint32_t timeout_ms;      /* Timeout for requests to other nodes. Default: 2,000. */
     uint32_t anti_entropy_ms; /* Anti-entropy interval per partition and peer. Default: 5,000. */
-    /* How far a client's timestamp may be ahead of the wall clock. Commands also wait this long after startup, so that
-     * new timestamps exceed those of the previous run. Default: 500. */
+    /* How far a client's timestamp may be ahead of the wall clock. After startup, the node also delays commands for
+     * this long, so that its new timestamps exceed all that it issued before the restart. Default: 500. */
     uint32_t ahead_ms;
     uint64_t hint_bytes;   /* Hint memory limit per unreachable node. Default: 64 MB. */
     uint64_t hint_age_ms;  /* Maximum age of a hint. Default: one hour. */

@@ -33,7 +33,7 @@ struct sockaddr;
  * 137 s. */
 #define FC_LOAD_LATENCY ((fc_hist_layout){.sub = 6, .min_log2 = 10, .max_log2 = 37})
 #define FC_LOAD_PIPELINE_MAX 1024u
-#define FC_LOAD_ERRNOS 134 /* Linux numbers its errors up to 133 */
+#define FC_LOAD_ERRNOS 134 /* Size of an array that is indexed by errno. The highest errno on Linux is 133. */
 
 typedef enum fc_load_failure {
     FC_LOAD_CONNECT,
@@ -48,10 +48,11 @@ typedef struct fc_load_options {
     const struct sockaddr *addr;
     uint32_t addr_len;
     uint32_t connections; /* Number of concurrent connections; at least 1. */
-    uint32_t pipeline;    /* requests in flight on one connection: 1..FC_LOAD_PIPELINE_MAX, 1 without keep_alive */
+    /* Maximum requests in flight per connection, from 1 to FC_LOAD_PIPELINE_MAX. Must be 1 without keep_alive. */
+    uint32_t pipeline;
     /* Whether to reuse connections. If false, each request opens its own, and its latency includes connecting. */
     bool keep_alive;
-    const char *request; /* the bytes of one whole request; copied */
+    const char *request; /* The complete HTTP request to send. The generator makes its own copy. */
     size_t request_len;
     fc_http_method method; /* Needed because a response to HEAD has no body. */
     /* Total requests per second. If 0, each connection sends as fast as responses arrive (closed loop). */
@@ -81,15 +82,16 @@ typedef struct fc_load_status {
     fc_load_phase phase;
     /* Start and end of the measurement. While it is running, end_ns is the current time. */
     uint64_t begin_ns, end_ns;
-    uint64_t window_responses;           /* Responses completed within the window. */
-    uint64_t window_bytes;               /* Bytes received within the window, including headers. */
+    uint64_t window_responses;           /* Responses completed during the measurement period. */
+    uint64_t window_bytes;               /* Bytes received during the measurement period, including headers. */
     uint64_t bytes_sent, bytes_received; /* Bytes sent and received during the whole run. */
     uint64_t in_flight;                  /* Requests that have started but not completed or failed. */
     uint64_t unsent;                     /* Fixed-rate mode only: requests that were due but never got a connection. */
-    uint64_t opened;                     /* connections established */
+    uint64_t opened;                     /* Number of connections established. */
     uint64_t closed_idle;                /* Connections that the server closed between requests. */
-    uint64_t connects_failed;            /* Failed connection attempts that no request was waiting for. */
-    uint64_t unsolicited;                /* Connections closed because of unsolicited data. */
+    /* Connection attempts that failed before a request was assigned to them, so that no request failed. */
+    uint64_t connects_failed;
+    uint64_t unsolicited; /* Connections closed because of unsolicited data. */
     const fc_load_counts *warm, *measured;
 } fc_load_status;
 

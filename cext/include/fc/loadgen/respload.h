@@ -31,13 +31,14 @@ struct sockaddr;
 
 typedef struct fc_respload_options {
     uint32_t clients;  /* Number of concurrent clients; at least 1. */
-    uint32_t pipeline; /* requests in flight of each client: 1..FC_RESPLOAD_PIPELINE_MAX */
+    uint32_t pipeline; /* Requests that each client keeps in flight, from 1 to FC_RESPLOAD_PIPELINE_MAX. */
     double reads;      /* Fraction of requests that are GET instead of SET, from 0 to 1. */
     uint64_t keys;     /* Number of distinct keys, from 1 to FC_RESPLOAD_KEYS_MAX. */
     uint32_t value_bytes;
     bool cluster;
-    bool fill;               /* Whether to write every key once before the measurement starts. */
-    fc_slice setup_commands; /* Commands sent first on each connection, such as AUTH; copied. */
+    bool fill; /* Whether to write every key once before the measurement starts. */
+    /* Commands to send first on each connection, such as AUTH. The generator makes its own copy. */
+    fc_slice setup_commands;
     uint32_t setup_replies;
     uint64_t seed;
     uint64_t warmup_ns, duration_ns;
@@ -53,7 +54,8 @@ typedef enum fc_respload_phase {
 } fc_respload_phase;
 
 typedef struct fc_respload_error {
-    char word[FC_RESPLOAD_WORD_MAX]; /* An error prefix such as "OOM", or a connection failure in lower case. */
+    /* The first word of an error reply, such as "OOM", or a lower-case name for a kind of connection failure. */
+    char word[FC_RESPLOAD_WORD_MAX];
     uint64_t count;
 } fc_respload_error;
 

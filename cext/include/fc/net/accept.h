@@ -17,8 +17,8 @@
 #include "fc/base/addr.h"
 #include "fc/net/loop.h"
 
-/* The purpose of a new file descriptor. Each value says how many descriptors must stay free for more important
- * purposes, in multiples of fc_fd_share(). A lower value therefore means a higher priority. */
+/* The purpose of a new file descriptor. A descriptor is granted only if the enum value times fc_fd_share() descriptors
+ * stay free for more important purposes. A lower value therefore means a higher priority. */
 typedef enum fc_fd_use { FC_FD_CLIENT = 4, FC_FD_UPSTREAM = 2, FC_FD_ADMIN = 1, FC_FD_PEER = 1 } fc_fd_use;
 
 /* Return the unit in which file descriptors are reserved: 1/16 of RLIMIT_NOFILE, clamped to between 1 and 1,024. */

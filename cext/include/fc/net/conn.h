@@ -35,7 +35,8 @@ typedef struct fc_transport fc_transport;
 typedef struct fc_transport_ops {
     /* Advance the handshake of an outgoing connection. Returns 0 when done, -EAGAIN or another -errno. */
     int (*connect)(fc_conn *c);
-    bool (*pull)(fc_conn *c); /* Handle a socket event. Returns whether fc_conn_recv has anything to report. */
+    /* Handle a socket event. Returns whether fc_conn_recv now has data, EOF or an error to return. */
+    bool (*pull)(fc_conn *c);
     /* Receive up to `n` bytes. Returns their number, 0 after a clean shutdown by the peer, -EAGAIN if there is no
      * input, or another -errno. */
     ssize_t (*recv)(fc_conn *c, void *p, size_t n);
