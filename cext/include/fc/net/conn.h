@@ -75,7 +75,7 @@ typedef struct fc_conn_ops {
     void (*read)(fc_conn *c); /* The connection is readable and not paused. */
     /* Called when a full output queue has shrunk to out_low bytes, so writing may resume. */
     void (*drain)(fc_conn *c);
-    void (*sent)(fc_conn *c);      /* The output queue became empty after a partial write. */
+    void (*sent)(fc_conn *c);      /* Called when the output queue becomes empty after a partial write. */
     void (*connected)(fc_conn *c); /* Called when an outgoing connection is established. */
     void (*timeout)(fc_conn *c);   /* Called when the deadline set by fc_conn_deadline expires. */
     /* Called after a connection reset or a failed write; `err` is -errno. The callback must close the connection. */
@@ -97,7 +97,8 @@ struct fc_conn {
     uint32_t out_high, out_low;
     bool readable, writable;
     bool peer_closed; /* The kernel received a FIN; unread input may precede it. */
-    bool reset;       /* The kernel reported a socket error. If reading is paused, ops->broken reports it. */
+    /* epoll reported an error on the socket. If reading is paused, the owner is notified through ops->broken. */
+    bool reset;
     bool paused, connecting, over_high, write_blocked, aborting, dead;
     /* The deadline expired while the event loop was blocked, and has been extended once so that the peer is not timed
      * out for our delay. */
@@ -148,10 +149,11 @@ static inline int fc_conn_write(fc_conn *c, fc_buf *buf, const char *p, size_t n
 int fc_conn_write_copy(fc_conn *c, const char *p, size_t n);
 /* Send as much of the queue as the socket accepts. Returns 0, or -errno if the connection is broken. */
 int fc_conn_flush(fc_conn *c);
-/* Send `n` bytes directly from the caller's memory, bypassing the output queue. Returns the number of bytes accepted,
- * or -errno. Nothing is accepted while the queue holds data or the socket is full. After a partial send, ops->sent
- * signals when to continue; any bytes already in the queue must be flushed for that to happen. With a transport such as
- * TLS, up to 16 KB of the accepted bytes may be copied to the queue. */
+/* Send up to `n` bytes directly from the caller's memory, bypassing the output queue. Returns the number of bytes
+ * accepted, or -errno. The result is 0 while the queue holds data or the socket is full.
+ *
+ * If fewer than `n` bytes were accepted, flush any queued data with fc_conn_flush, and send the rest when ops->sent is
+ * called. With a transport such as TLS, up to 16 KB of the accepted bytes may be copied to the queue. */
 ssize_t fc_conn_send(fc_conn *c, const char *p, size_t n);
 static inline bool fc_conn_full(const fc_conn *c) { return c->out.bytes >= c->out_high; }
 /* Half-close the connection: shut down the transport, if any, then send a FIN. */

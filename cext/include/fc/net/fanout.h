@@ -41,11 +41,12 @@ typedef struct fc_client_policy {
     uint32_t write_ms; /* A client that reads none of its pending output for this long is disconnected. */
     /* Maximum bytes that fc_client_send may queue for one client. Above it, the client is disconnected as too slow. */
     uint32_t queue_max;
-    /* Text message to use as both ping and pong, because browser scripts cannot see Ping frames. */
-    fc_slice ping; /* If empty, Ping frames are used. */
+    /* Text message to use as both ping and pong, because browser scripts cannot see WebSocket Ping frames. If it is
+     * empty, Ping frames are sent instead. */
+    fc_slice ping;
     /* Limit on the total bytes that this process buffers for partly received messages over 64 KB; 0 means no limit.
-     * Above it, a client is closed with FC_FANOUT_TRY_LATER: the sender of the oldest message if that is older than
-     * write_ms, otherwise the sender of the newest. */
+     * When it is exceeded, one client is disconnected with FC_FANOUT_TRY_LATER. If the oldest partial message began
+     * more than write_ms ago, its sender is chosen. Otherwise, the sender of the newest one is. */
     uint64_t incomplete_max;
     /* If set, messages already received from a client are still passed to ops->message after its connection fails. */
     bool reads_to_end;
@@ -64,7 +65,8 @@ typedef struct fc_fanout_ops {
     void (*gap)(void *owner, uint32_t slot);
     /* Handle a message on a channel registered with fc_fanout_listen. The bytes are valid during the call. */
     void (*channel_message)(void *owner, uint32_t slot, const char *p, size_t n);
-    /* Release a closed client. `code` is from the side that sent the first Close frame, or 1006 if neither did. */
+    /* Called when the client's connection has closed, so that the owner can free the client. `code` is the status code
+     * in the first Close frame that either side sent, or 1006 if there was none. */
     void (*closed)(fc_client *c, uint16_t code);
 } fc_fanout_ops;
 
@@ -75,9 +77,10 @@ typedef struct fc_fanout_stats {
     uint64_t messages; /* Messages received from clients. */
     uint64_t lagged;   /* Number of times that a client fell behind the published messages. */
     uint64_t overrun;
-    uint64_t slow;             /* Clients closed for not reading. */
-    uint64_t ping_timeouts;    /* Clients closed for not replying to a ping. */
-    uint64_t process_overruns; /* Times that the ring overwrote records before this process read them. */
+    uint64_t slow;          /* Number of clients disconnected because they read their messages too slowly. */
+    uint64_t ping_timeouts; /* Clients closed for not replying to a ping. */
+    /* Number of times that the shared ring buffer overwrote messages before this process read them. */
+    uint64_t process_overruns;
     uint32_t clients, lagging, topics, subscriptions;
 } fc_fanout_stats;
 
@@ -103,7 +106,9 @@ struct fc_client {
     /* Link in the list of recipients of the current message batch, or in the list of clients that are catching up on
      * older messages. */
     fc_client_link link;
-    uint64_t due; /* Bitmask of the current batch's records to send to this client. */
+    /* Messages are delivered in batches of up to 64. Bit i is set if this client must receive message i of the current
+     * batch. */
+    uint64_t due;
     /* Position in the shared ring buffer from which delivery resumes if this client has fallen behind. */
     uint64_t cursor;
     uint64_t ping_at_ms;
@@ -115,8 +120,8 @@ struct fc_client {
     uint32_t incomplete_bytes;
     uint16_t code;
     bool lagging, missed, pinged, closing, compresses, reading;
-    /* Writing to the client has failed. It stays open only to deliver the messages already received (see
-     * reads_to_end). */
+    /* A write to the client has failed. The connection stays open only until the messages already received from the
+     * client have been passed to the application (see reads_to_end). */
     bool broken;
 };
 
@@ -134,8 +139,9 @@ void fc_fanout_measure(fc_fanout *f, uint64_t *cells);
 /* Compress messages of at least `min_bytes` for clients that negotiated it. UINT32_MAX (the default) disables this. */
 void fc_fanout_compress(fc_fanout *f, uint32_t min_bytes);
 
-/* Open a client on an upgraded socket. `rest` is input that was read after the handshake. No callback runs until the
- * loop does. Returns 0 and takes ownership of `fd`, or returns -errno. */
+/* Start serving a WebSocket client on socket `fd`, after the upgrade. `rest` holds any bytes already read beyond the
+ * handshake. Callbacks run later from the event loop, never during this call. Returns 0 and takes ownership of `fd`, or
+ * returns -errno. */
 int fc_client_open(fc_client *c, fc_fanout *f, int fd, const fc_client_options *o, const char *rest, size_t rest_len);
 /* Send a message to one client. `byte0` is the opcode with FC_WS_FIN. Returns 0, -ENOMEM, or -EPIPE if the client is
  * closing or has exceeded queue_max. */
@@ -151,8 +157,9 @@ bool fc_client_pong(fc_client *c);
 /* Subscribe to a channel and store its current position in *from. Delivery starts only with fc_client_follow. Returns 0
  * or an error code of fc/shm/channels.h. */
 int fc_client_subscribe(fc_client *c, fc_slice channel, fc_channels_position *from);
-/* Start delivering the subscribed channel in `slot` from ring buffer position `ring`. Messages up to channel offset
- * `offset` are skipped, because the client got them from the history. */
+/* Start delivering messages of the subscribed channel in `slot` to the client. `ring` is the position in the shared
+ * ring buffer at which reading starts. `offset` is the channel's sequence number of the last message that the client
+ * already has, for example from the history; messages up to it are skipped. */
 void fc_client_follow(fc_client *c, uint32_t slot, uint64_t ring, uint64_t offset);
 /* Unsubscribe from the channel in `slot`. Returns false if the client was not subscribed. */
 bool fc_client_unsubscribe(fc_client *c, uint32_t slot);

@@ -38,21 +38,24 @@ typedef struct fc_h2_settings {
     uint32_t stream_window;     /* Receive window per stream, in bytes. */
     uint32_t connection_window; /* Receive window of the connection, in bytes. */
     uint32_t head_bytes_max;
-    uint32_t control_burst, control_rate; /* Budget for control frames: burst size and frames per second. */
+    /* Rate limit for the peer's control frames, such as PING and SETTINGS: the burst size, and frames per second. */
+    uint32_t control_burst, control_rate;
     uint32_t linger_ms; /* Write timeout for output that is still unsent when the application closes a stream. */
 } fc_h2_settings;
 
 fc_h2_settings fc_h2_settings_default(void);
 
 typedef struct fc_h2_ops {
-    /* Servers: accept a new request by opening an fc_conn over fc_h2_transport. A negative result sends REFUSED_STREAM,
-     * which lets the client retry. Called from within nghttp2; the connection's first event comes later. */
+    /* Called on a server when the client opens a stream. To accept it, pass the result of fc_h2_transport to
+     * fc_conn_open_over. Return a negative value to send REFUSED_STREAM instead, which lets the client retry. The
+     * callback runs inside nghttp2, so the new fc_conn gets no events until after it returns. */
     int (*opened)(fc_h2 *h2, fc_h2_stream *stream);
     /* Called when the stream count or the peer's limits change, and when a header block begins or ends. */
     void (*changed)(fc_h2 *h2);
     /* Called when output has been queued. The owner must call fc_conn_flush. */
     void (*flush)(fc_h2 *h2);
-    /* Called when the session has ended and its final frames are queued. The owner must flush and close. */
+    /* Called when the session has ended and its final frames are queued. The callback must flush and close the
+     * underlying connection. */
     void (*failed)(fc_h2 *h2, const char *why);
     /* Optional. Called just before a stream is reset because the application has closed it and the peer has accepted
      * none of its remaining output for linger_ms. */

@@ -52,7 +52,8 @@ typedef enum fc_http_failure {
 typedef struct fc_http_ops {
     /* Handle a request whose headers are parsed and whose body framing is known. */
     void (*request)(fc_http_req *req);
-    /* Reject an invalid request: respond with `status` and call fc_http_end. req->head may be empty; see head.error. */
+    /* Called for an invalid request. The callback must respond with `status` and call fc_http_end. If parsing failed,
+     * req->head may be empty apart from its `error` field. */
     void (*refuse)(fc_http_req *req, int status, const char *reason);
     /* Handle decoded body bytes. Take a reference to `buf` to keep them. Not called while reading is paused. */
     void (*body)(fc_http_req *req, fc_buf *buf, const char *p, size_t n);
@@ -68,7 +69,8 @@ typedef struct fc_http_ops {
 } fc_http_ops;
 
 typedef struct fc_http_settings {
-    fc_http1_limits parse; /* head_bytes_max is clamped so that the headers fit in one buffer. */
+    /* Limits of the HTTP parser. Its head_bytes_max is reduced if necessary, so that the headers fit in one buffer. */
+    fc_http1_limits parse;
     uint32_t fields_max;
     uint32_t chunk_ext_max;
     uint32_t trailer_bytes_max;
@@ -80,9 +82,11 @@ typedef struct fc_http_settings {
     uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms;
     uint32_t drain_idle_ms; /* while draining, idle connections are closed after this long without a request */
     uint32_t out_high, out_low;
-    uint32_t app_bytes;     /* Size of the application's per-request state (fc_http_app). */
-    bool h2;                /* Enables HTTP/2. */
-    fc_h2_settings streams; /* HTTP/2 settings. head_bytes_max and linger_ms are derived from the fields above. */
+    uint32_t app_bytes; /* Size of the application's per-request state (fc_http_app). */
+    bool h2;            /* Enables HTTP/2. */
+    /* HTTP/2 settings. The server overwrites their head_bytes_max with parse.head_bytes_max, and their linger_ms with
+     * write_timeout_ms. */
+    fc_h2_settings streams;
 } fc_http_settings;
 
 /* Return the default settings. */
@@ -178,7 +182,7 @@ struct fc_http_conn {
      * need it. */
     bool borrowed;
     bool in_header_block; /* An HTTP/2 header block has been partly received. */
-    fc_h2 *h2;            /* Set in state FC_HTTP_SESSION. */
+    fc_h2 *h2;            /* The connection's HTTP/2 session, while it is in state FC_HTTP_SESSION. */
     fc_addr peer;
 };
 
@@ -211,8 +215,9 @@ static inline const char *fc_http_version(const fc_http_req *req)
 }
 static inline fc_slice fc_http_slice(const fc_http_req *req, fc_span s) { return (fc_slice){req->base + s.off, s.len}; }
 
-/* Return whether the connection can be kept alive after this request, which determines the Connection header. An unread
- * body must be short enough to discard (64 KB), and the client must not be waiting for "100 Continue". */
+/* Return whether the connection can be kept alive after this request, which determines the Connection header. Among
+ * other cases, the result is false if the unread request body is too long to discard (over 64 KB), or if the client is
+ * still waiting for "100 Continue". */
 bool fc_http_can_keep_alive(const fc_http_req *req);
 /* Pause or resume reading the request body. */
 void fc_http_pause(fc_http_req *req);
@@ -234,8 +239,10 @@ void fc_http_end(fc_http_req *req, bool keep);
 /* Abort an incomplete response by resetting the connection, so that the client detects the truncation. */
 void fc_http_abort(fc_http_req *req);
 /* End the request and return its socket, which the caller then owns. *rest receives the input that followed the
- * headers, and *transport the TLS state, as from fc_conn_release. Returns -ENOMEM, or -EOPNOTSUPP for HTTP/2, for TLS
- * if `transport` is NULL, if the body is incomplete, or if the response has begun. */
+ * headers, and *transport the TLS state, as from fc_conn_release. Returns -ENOMEM if allocation fails.
+ *
+ * The request must use HTTP/1, its body must be complete, and its response must not have begun. With TLS, `transport`
+ * must not be NULL. Otherwise the result is -EOPNOTSUPP. */
 int fc_http_release(fc_http_req *req, fc_grow *rest, fc_transport **transport);
 /* Switch to tunnel mode after a 101 response. ops->body then delivers raw bytes, and ops->body_end the client's FIN. */
 void fc_http_tunnel(fc_http_req *req);

@@ -104,7 +104,8 @@ static inline uint64_t fc_loop_now_ms(const fc_loop *loop) { return loop->now_ns
  * a timeout of 0 when calling from another event loop. Returns the number of events and timers handled. */
 int fc_loop_run(fc_loop *loop, int timeout_ms, uint64_t budget_ns);
 
-/* Refresh the cached clock, now_ns. Required after long-running code and when called from outside the loop. */
+/* Refresh the loop's cached clock, now_ns. Call this after long-running code, and before using the loop from outside
+ * its callbacks. */
 void fc_loop_touch(fc_loop *loop);
 
 /* Start watching io->fd for the EPOLL* `events`. Returns 0 or -errno. */

@@ -34,10 +34,11 @@ void fc_outq_init(fc_outq *q);
 /* Discard all segments, releasing their buffers and closing their files. */
 void fc_outq_clear(fc_outq *q);
 
-/* Append the `n` bytes at `p` to the queue without copying them; `n` may be 0. `buf` contains the bytes, or is NULL for
- * static data. This function and fc_outq_push_file return 0, or -ENOMEM without taking ownership. */
+/* Append the `n` bytes at `p` to the queue without copying them; `n` may be 0. `buf` is the buffer that contains the
+ * bytes, or NULL for static data. Returns 0, or -ENOMEM without taking a reference to `buf`. */
 int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n); /* Adds a reference to `buf`, if not NULL. */
-/* Append `n` bytes of file `fd`, starting at offset `off`. On success, the queue owns the descriptor. */
+/* Append `n` bytes of file `fd`, starting at offset `off`. Returns 0 or -ENOMEM. The queue takes ownership of the
+ * descriptor only on success. */
 int fc_outq_push_file(fc_outq *q, int fd, off_t off, size_t n);
 /* Append a copy of `n` bytes, using new buffers from `pool`. Returns 0, or -ENOMEM after appending only a part. */
 int fc_outq_push_copy(fc_outq *q, fc_bufpool *pool, const char *p, size_t n);

@@ -53,8 +53,8 @@ void fc_inflater_free(fc_inflater *z); /* Accepts NULL. */
 fc_deflate_result fc_inflater_run(fc_inflater *z, const char *p, size_t n, bool last, fc_grow *out);
 
 typedef struct fc_deflate_options {
-    /* Log2 of the window size, 8 to 15. zlib uses 9 in place of 8, which is safe because its matches then reach back
-     * only 250 bytes. */
+    /* Log2 of the window size, from 8 to 15. zlib does not support 8, so 9 is used instead. Its back-references then
+     * span at most 250 bytes, which still fits the peer's 256-byte window. */
     uint8_t bits;
     uint8_t mem_level; /* zlib memLevel, from 1 to 9. */
     int8_t level;      /* zlib compression level, from 0 to 9. */

@@ -32,7 +32,7 @@
 
 /* --- results ------------------------------------------------------------------------------------------------------ */
 #define FC_HTTP1_PARTIAL (-2)
-#define FC_HTTP1_ERROR (-1) /* See head->error and head->error_at. */
+#define FC_HTTP1_ERROR (-1) /* Parsing failed. head->error has the reason, and head->error_at the byte offset. */
 
 typedef enum fc_http1_error {
     FC_HTTP1_OK = 0,

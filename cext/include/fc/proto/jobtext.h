@@ -25,8 +25,9 @@ const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job);
 
 /* Returns the buffer size that fc_jobtext_pack needs. */
 size_t fc_jobtext_packed_max(const fc_jobtext *job);
-/* Encodes the job as a msgpack array of the leading fields of fastcore_services.tasks.core.job.Job, and returns its
- * length. `now` is the enqueue time in Unix milliseconds. */
+/* Encodes the job into `out` in the broker's storage format, and returns the length. The format is a msgpack array in
+ * the field order of fastcore_services.tasks.core.job.Job, without the trailing fields that simple jobs do not use.
+ * `now` is the enqueue time in Unix milliseconds. */
 size_t fc_jobtext_pack(const fc_jobtext *job, uint64_t now, char *out);
 
 #endif

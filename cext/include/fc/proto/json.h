@@ -21,7 +21,8 @@ static inline const char *fc_json_skip_space(const char *p, const char *end)
     return p;
 }
 
-/* Scans one value of any type and stores its raw text in *value. */
+/* Scans one JSON value and stores its raw text in *value. Returns a pointer past the value, or NULL if it is
+ * invalid. */
 const char *fc_json_value(const char *p, const char *end, fc_slice *value);
 
 /* Scans the next object member. Start after the opening brace with `first` set, then continue from each returned

@@ -120,7 +120,9 @@ typedef enum fc_resp_status {
 } fc_resp_status;
 
 typedef struct fc_resp_level {
-    /* Elements remaining. For a streamed aggregate, the number still allowed by elements_max, plus one. */
+    /* Number of elements of this aggregate that remain to be parsed. A streamed aggregate declares no count, so this
+     * counts down from the element limit instead. One is added so that it never reaches 0, which would end the
+     * aggregate. */
     uint64_t left;
     uint8_t type;
     bool streamed;
@@ -138,9 +140,10 @@ typedef struct fc_resp_parser {
     uint64_t blob_left;      /* Bytes remaining in the current string or part. */
     uint64_t blob_allowance; /* Bytes by which the current streamed string may still grow within blob_max. */
     size_t seen;             /* Bytes of the incomplete line that have been scanned. */
-    size_t need;             /* After FC_RESP_MORE: minimum unconsumed bytes needed to make progress. */
-    uint64_t error_at;       /* Stream offset of the invalid byte. */
-    uint8_t error;           /* Why parsing failed, as an fc_resp_error value. */
+    /* After a result of FC_RESP_MORE, the minimum number of bytes that the next call needs to make progress. */
+    size_t need;
+    uint64_t error_at; /* Stream offset of the invalid byte. */
+    uint8_t error;     /* Why parsing failed, as an fc_resp_error value. */
     uint8_t state;
     bool attributed; /* A RESP3 attribute has been parsed, but the value that it annotates has not. */
     fc_resp_level inline_storage[FC_RESP_LEVELS_INLINE];

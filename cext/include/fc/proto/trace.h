@@ -32,15 +32,15 @@ void fc_trace_id_write(const uint8_t id[16], char *out);
 
 /* --- span records for exporters ----------------------------------------------------------------------------------- */
 
-/* A finished request. Strings are NUL-terminated and truncated to fit. Times are Unix nanoseconds. */
+/* The trace data of a finished request. Strings are NUL-terminated and truncated to fit. Times are Unix nanoseconds. */
 typedef struct fc_trace_span {
     uint8_t trace[16];
     uint64_t span, parent, client; /* IDs of the server span, the caller's span and the upstream request's span. */
     uint64_t start_ns, end_ns;     /* Start and end of the request. */
-    uint64_t upstream_start_ns;    /* Start of the last upstream attempt, or 0. */
-    uint64_t upstream_response_ns; /* Arrival of the upstream's response headers, or 0. */
+    uint64_t upstream_start_ns;    /* Time at which the last upstream attempt began, or 0 if there was none. */
+    uint64_t upstream_response_ns; /* Time at which the upstream's response headers arrived, or 0 if they did not. */
     uint64_t sent_bytes;
-    uint16_t status; /* 0 if no response was sent. */
+    uint16_t status; /* The HTTP status sent to the client, or 0 if no response was sent. */
     uint8_t tries;   /* Number of upstream attempts. */
     char version[3]; /* HTTP version: 1.0, 1.1 or 2.0. */
     bool secure, cached;

@@ -45,7 +45,7 @@ typedef enum fc_ws_opcode {
 #define FC_WS_RSV1 0x40u
 #define FC_WS_HEAD_MAX 14u
 #define FC_WS_CONTROL_MAX 125u /* Maximum control frame payload. */
-#define FC_WS_REASON_MAX 123u  /* Maximum close reason, after the 2-byte code. */
+#define FC_WS_REASON_MAX 123u  /* Maximum length in bytes of the reason text in a Close frame. */
 /* The code reported for a Close frame without a payload. It is never sent (RFC 6455 7.1.5). */
 #define FC_WS_NO_CODE 1005u
 
@@ -96,8 +96,9 @@ typedef struct fc_ws_parser {
     uint64_t frame_at;      /* Stream offset at which the current frame began. */
     uint64_t left;          /* Payload bytes of the current frame that have not been parsed yet. */
     uint64_t message_bytes; /* Sum of the payload lengths in the current message's frame headers so far. */
-    uint64_t error_at;      /* Stream offset of the invalid byte, or of its frame if compressed. */
-    uint32_t key;           /* Masking key, rotated for the next payload byte. */
+    /* Stream offset of the invalid byte. For an error in compressed data, the offset at which the frame begins. */
+    uint64_t error_at;
+    uint32_t key; /* Masking key, rotated for the next payload byte. */
     uint8_t masking, level;
     uint8_t state, error;
     uint8_t opcode;  /* Opcode of the current frame. */
@@ -112,7 +113,7 @@ typedef struct fc_ws_parser {
 typedef enum fc_ws_result {
     FC_WS_ERROR = -1,
     FC_WS_MORE = 0,    /* All input was consumed, and the parser needs more. */
-    FC_WS_DATA = 1,    /* Message data, possibly empty, to pass to fc_ws_unmask. */
+    FC_WS_DATA = 1,    /* Message data (possibly empty) was parsed. Pass the event to fc_ws_unmask. */
     FC_WS_CONTROL = 2, /* A whole control frame was parsed. Its payload is valid until the next call. */
 } fc_ws_result;
 

@@ -40,7 +40,8 @@ typedef enum fc_ws_handshake_error {
     FC_WS_HANDSHAKE_ERROR_COUNT
 } fc_ws_handshake_error;
 
-/* These functions return a handshake error's identifier, message and HTTP status (502 for client-side errors). */
+/* These functions return a handshake error's identifier, message and HTTP status. The status is 502 for errors that
+ * only occur in a server's response. */
 const char *fc_ws_handshake_error_name(fc_ws_handshake_error error);
 const char *fc_ws_handshake_error_text(fc_ws_handshake_error error);
 uint16_t fc_ws_handshake_error_status(fc_ws_handshake_error error);

@@ -32,7 +32,7 @@
 #include "fc/shm/cache.h"
 
 #define FC_AUTH_KEY_BYTES 32
-/* Maximum credential size in bytes. It exceeds what fits in request headers under the default size limit. */
+/* Maximum credential size in bytes. With default settings, the size limit for request headers is reached first. */
 #define FC_AUTH_CREDENTIAL_MAX 16384u
 /* Maximum size in bytes of a verification result, including its subject and headers. It fits in FC_BUF_SMALL. */
 #define FC_AUTH_RESULT_MAX 3072u
@@ -41,7 +41,7 @@
 
 typedef enum fc_auth_source {
     FC_AUTH_BEARER,      /* Authorization: Bearer, RFC 6750 2.1 */
-    FC_AUTH_HEADER,      /* The value of a dedicated header. */
+    FC_AUTH_HEADER,      /* The credential is the value of a configured header, such as X-API-Key. */
     FC_AUTH_QUERY,       /* A query parameter. Its value must not be percent-encoded. */
     FC_AUTH_CERTIFICATE, /* The client certificate that was verified in the TLS handshake. */
 } fc_auth_source;
@@ -80,7 +80,7 @@ typedef enum fc_auth_reason {
     FC_AUTH_AUDIENCE,
     FC_AUTH_EXPIRED,
     FC_AUTH_EARLY,    /* The `nbf` or `iat` claim is in the future. */
-    FC_AUTH_CLAIM,    /* a required claim is missing or different */
+    FC_AUTH_CLAIM,    /* A required token claim is missing or does not have the configured value. */
     FC_AUTH_UNKNOWN,  /* no such API key */
     FC_AUTH_INACTIVE, /* Token introspection (RFC 7662) reported the token as inactive. */
     FC_AUTH_REVOKED,
@@ -91,8 +91,9 @@ typedef enum fc_auth_reason {
 } fc_auth_reason;
 
 typedef struct fc_auth_result {
-    uint64_t expires_s; /* Unix time in seconds. */
-    uint64_t scopes;    /* Bitmask of granted scopes, with one bit for each scope that a route requires. */
+    uint64_t expires_s; /* Unix time in seconds at which this verification result expires. */
+    /* Bitmask of the scopes that the credential grants. Only scopes that some route requires are assigned a bit. */
+    uint64_t scopes;
     uint16_t subject_len, fields_len;
     uint8_t reason; /* An fc_auth_reason. Only FC_AUTH_OK results have a subject and headers. */
     uint8_t zero[3];
@@ -108,8 +109,8 @@ typedef struct fc_auth_wait fc_auth_wait;
 struct fc_auth_wait {
     fc_auth_pending *pending; /* NULL while not waiting. */
     fc_auth_wait *next, **link;
-    /* Completion callback. The subject and header lines follow `result` in memory, and are valid only during the
-     * call. */
+    /* Called when the credential has been verified. In memory, *result is followed by the authenticated user's ID (the
+     * subject) and the header lines for the upstream. They are valid only during the call. */
     void (*on_complete)(fc_auth_wait *wait, const fc_auth_result *result);
 };
 
@@ -131,7 +132,8 @@ struct fc_auth {
     fc_auth_pending *completed, **completed_end; /* Results to deliver in the next loop iteration. */
     bool posted;
     fc_job job;
-    void (*wake)(fc_auth *auth); /* Called when the queue becomes non-empty. */
+    /* Called to wake the verifier when the queue of unverified credentials becomes non-empty. */
+    void (*wake)(fc_auth *auth);
     /* Indexes of the authentication counters in the worker's array of metric values. */
     uint32_t cell[FC_AUTH_CELL_COUNT];
 };
@@ -161,8 +163,9 @@ void fc_auth_cancel(fc_auth_wait *wait);
 /* Dequeue the next credential that still has a waiter. Returns false if there is none. *key and *credential stay valid
  * until fc_auth_complete. */
 bool fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential);
-/* Submit the `n`-byte result for a dequeued key. Its waiters are notified in the next loop iteration. Returns false if
- * the key was not dequeued or the result is malformed. */
+/* Submit the `n`-byte verification result for the credential that fc_auth_dequeue returned with `key`. Waiting requests
+ * are notified in the next loop iteration. Returns false if no such credential was dequeued or the result is
+ * malformed. */
 bool fc_auth_complete(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *result, size_t n);
 
 #endif

@@ -55,8 +55,9 @@ fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now_ms);
 /* Decide whether the breaker admits a request. *word is its packed state, which changes only if the request is a
  * half-open trial. */
 fc_breaker_decision fc_breaker_admit(const fc_breaker_settings *s, uint64_t *word, uint64_t now_ms);
-/* Record a request's outcome and return the new state word. `trial` is whether fc_breaker_admit returned
- * FC_BREAKER_TRIAL for it. FC_OUTCOME_NONE counts as neither success nor failure. */
+/* Record a request's outcome in the circuit breaker state encoded in `word`, and return the new state. `trial` is
+ * whether fc_breaker_admit returned FC_BREAKER_TRIAL for the request. FC_OUTCOME_NONE counts as neither success nor
+ * failure. */
 uint64_t fc_breaker_record(const fc_breaker_settings *s, uint64_t word, uint64_t now_ms, bool trial,
                            fc_outcome outcome);
 /* Open a closed breaker, given its packed state `word`, and return the new packed state. Other states are unchanged. */

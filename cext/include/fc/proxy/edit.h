@@ -3,8 +3,8 @@
  * These structures are built from the configuration, are immutable, and live as long as their route table. An unused
  * feature costs one NULL check.
  *
- * Values cannot inject header lines. Literals are validated at configuration time, and dynamic parts come from parsed
- * heads, which contain no CR, LF or NUL. */
+ * A transform cannot be used to inject header lines. Constant text is validated at configuration time, and inserted
+ * values come from parsed request lines and headers, which contain no CR, LF or NUL. */
 #ifndef FC_PROXY_EDIT_H
 #define FC_PROXY_EDIT_H
 
@@ -23,15 +23,15 @@ typedef enum fc_value_kind {
     FC_VALUE_PATH,       /* The path as the client sent it. */
     FC_VALUE_QUERY,      /* The query string without '?'. */
     FC_VALUE_QUERY_TAIL, /* The query string with '?', or empty if there is none. */
-    FC_VALUE_PARAMETER,  /* A query parameter, not decoded. */
+    FC_VALUE_PARAMETER,  /* The value of a query parameter, still percent-encoded. */
     FC_VALUE_FIELD,      /* A request header. */
     FC_VALUE_COOKIE,
-    FC_VALUE_USER, /* the subject of the credential */
-    /* A token claim. It is selected by the name of the header in which authentication forwards that claim to the
-     * upstream. */
+    FC_VALUE_USER, /* The authenticated user's ID (the subject of the credential). */
+    /* The value of a token claim that is forwarded to the upstream in a header. fc_value_part.text names that
+     * header. */
     FC_VALUE_CLAIM,
-    FC_VALUE_ENDPOINT, /* The target's address. Responses only. */
-    FC_VALUE_STATUS,   /* The status code. Responses only. */
+    FC_VALUE_ENDPOINT, /* The address of the upstream endpoint. Available only in response transforms. */
+    FC_VALUE_STATUS,   /* The response's status code. Available only in response transforms. */
 } fc_value_kind;
 
 typedef struct fc_value_part {
@@ -50,10 +50,10 @@ typedef struct fc_value {
 
 typedef enum fc_edit_kind {
     FC_EDIT_REMOVE,
-    FC_EDIT_RENAME,  /* Rename to the literal in `value`. */
+    FC_EDIT_RENAME,  /* Rename the header or query parameter. fc_edit.value holds the new name, as constant text. */
     FC_EDIT_SET,     /* Replace all existing values. A header whose value expands to nothing is omitted. */
-    FC_EDIT_ADD,     /* Append, keeping existing values. */
-    FC_EDIT_DEFAULT, /* Set only if absent. */
+    FC_EDIT_ADD,     /* Add the header or query parameter, keeping any others with the same name. */
+    FC_EDIT_DEFAULT, /* Add the header or query parameter only if the message has none with that name. */
 } fc_edit_kind;
 
 typedef struct fc_edit {
@@ -63,20 +63,22 @@ typedef struct fc_edit {
     bool secure_only; /* Apply only over TLS, as for Strict-Transport-Security. */
 } fc_edit;
 
-/* What the edits apply to, which decides how names are compared. */
+/* The part of an HTTP message that a list of transforms modifies. Each part has its own rule for matching names. */
 typedef enum fc_edit_target {
-    FC_EDIT_REQUEST_HEADERS,  /* Names are compared with fc_header_name_same. */
+    FC_EDIT_REQUEST_HEADERS,  /* Names match regardless of case and kind of punctuation, so X-User equals x_user. */
     FC_EDIT_RESPONSE_HEADERS, /* Names are compared case-insensitively. */
-    FC_EDIT_QUERY,            /* Names are compared with fc_query_equals. */
+    FC_EDIT_QUERY,            /* Query parameter names are compared after URL decoding. */
 } fc_edit_target;
 
-/* A list of header or query edits. REMOVE and RENAME apply to the received message; SET, ADD and DEFAULT apply
- * afterwards. */
+/* A list of header or query transforms. REMOVE and RENAME run first, so they affect only what was received. SET, ADD
+ * and DEFAULT run on the result. */
 typedef struct fc_edits {
     const fc_edit *edits;
-    uint32_t len;         /* Number of transforms; at most FC_EDITS_MAX. */
-    uint32_t static_size; /* Upper bound on the bytes needed for names and literals. */
-    uint32_t dynamic;     /* Number of value parts whose length depends on the request. */
+    uint32_t len; /* Number of transforms; at most FC_EDITS_MAX. */
+    /* Upper bound on the bytes that these transforms add for header or parameter names and constant text. */
+    uint32_t static_size;
+    /* Number of placeholders, such as the client's IP address, that these transforms fill in for each request. */
+    uint32_t dynamic;
     fc_edit_target target;
 } fc_edits;
 
@@ -84,7 +86,7 @@ typedef struct fc_edits {
 
 typedef struct fc_origin {
     fc_slice text;  /* An origin such as "https://example.com", or the part of a pattern before '*'. */
-    fc_slice after; /* The part of a pattern after '*', which matches one or more DNS labels. */
+    fc_slice after; /* For a wildcard origin, the text after the '*'. The '*' matches one or more DNS labels. */
     bool pattern;
 } fc_origin;
 
@@ -111,7 +113,7 @@ typedef struct fc_direct_response {
     uint16_t status;
     fc_slice type; /* Content-Type, or empty to omit it. */
     fc_slice body;
-    /* Value of the Location header for a redirect. The header is omitted if this value has no parts. */
+    /* Template for the Location header of a redirect. If the template is empty, the header is omitted. */
     fc_value location;
 } fc_direct_response;
 

@@ -49,8 +49,9 @@ typedef struct fc_request_info {
     fc_cache_control cc;
     bool authorized; /* The request has an Authorization header, or its route uses authentication. */
     bool has_cookie;
-    bool has_identity;     /* A header other than Authorization and Cookie may identify the user. Set by the caller. */
-    bool has_precondition; /* If-Match or If-Unmodified-Since, which only the upstream can evaluate (4.3.2). */
+    bool has_identity; /* A header other than Authorization and Cookie may identify the user. Set by the caller. */
+    /* The request has If-Match or If-Unmodified-Since, which only the upstream can evaluate (RFC 9111 4.3.2). */
+    bool has_precondition;
 } fc_request_info;
 
 /* Extract the caching-related headers of a request. */
@@ -73,12 +74,15 @@ typedef struct fc_cache_policy {
     bool collapse;                           /* Collapse concurrent misses into one upstream request. */
     /* How long a request may wait for a concurrent request to fetch the same response. */
     uint32_t wait_ms;
-    uint64_t item_max; /* Maximum body size in bytes. */
+    uint64_t item_max; /* Size in bytes of the largest response body that is cached. */
 } fc_cache_policy;
 
-/* Return whether the upstream explicitly allowed reuse: the response has an explicit lifetime or `public`, and stays
- * fresh for some time. Other responses may be user-specific, so requests with credentials or cookies neither store nor
- * receive them. Revalidation would not help, because two users' responses can have the same validators. */
+/* Return whether the upstream explicitly allowed caching: the response has an explicit lifetime or `public`, and stays
+ * fresh for some time.
+ *
+ * Requests with credentials or cookies use the cache only for such responses, because any other response may be
+ * specific to one user. Revalidation would not detect that, since two users' responses can have the same ETag or
+ * Last-Modified. */
 bool fc_reuse_declared(const fc_response_info *reply, const fc_cache_policy *policy);
 /* Returns whether the request carries credentials or cookies that may identify a user. */
 bool fc_request_is_personal(const fc_request_info *request, const fc_cache_policy *policy);
@@ -106,7 +110,7 @@ typedef enum fc_reuse {
     FC_REUSE_FRESH,
     FC_REUSE_STALE,            /* Stale, but allowed by the request's max-stale. */
     FC_REUSE_WHILE_REVALIDATE, /* Stale, but usable while another request revalidates it. */
-    FC_REUSE_VALIDATE,         /* Must be validated with the origin first. */
+    FC_REUSE_VALIDATE,         /* The cached response must be revalidated with the origin before it is served. */
 } fc_reuse;
 
 /* Decide how a stored response may be used for a request with these directives (RFC 9111 4). */

@@ -2,8 +2,8 @@
  *
  * CGI and WSGI servers turn a name into a variable (RFC 3875 4.1.18): X-User and X_User, and with PHP or lighttpd also
  * X.User, all become HTTP_X_USER. A rule that sets or removes a request header must therefore apply to all of these
- * spellings. Folding ignores letter case and punctuation at either end, and treats any other run of punctuation as one
- * '-'.
+ * spellings. When comparing names, these functions ignore letter case and punctuation at either end, and treat any
+ * other run of punctuation as one '-'.
  *
  * Thread and process safety: pure functions.
  */

@@ -26,26 +26,27 @@
 #define FC_HEALTH_VERSION 1
 #define FC_HEALTH_CELLS_MAX (1u << 20)
 #define FC_HEALTH_STALE_MS 60000u
-/* Lease duration of the health-check leader. A round of checks takes under a second; a stopped leader is replaced after
- * this long. */
+/* How long a worker keeps the right to run health checks without renewing it. If that worker hangs, another takes over
+ * after this time. A round of checks normally takes under a second. */
 #define FC_HEALTH_LEADER_LEASE_MS 3000u
 
 enum {
-    FC_HEALTH_ESIZE = -1,    /* The cell count is invalid, or the memory is too small. */
+    FC_HEALTH_ESIZE = -1,    /* The number of health records is out of range, or the memory is too small for them. */
     FC_HEALTH_EVERSION = -2, /* Wrong magic number or layout version. */
-    FC_HEALTH_EBUSY = -3,    /* a live process kept the lock for FC_PIDLOCK_WAIT_NS */
+    /* Timed out after FC_PIDLOCK_WAIT_NS while another running process held the table's lock. */
+    FC_HEALTH_EBUSY = -3,
 };
 
 typedef struct fc_health_cell {
     uint64_t key; /* Identifies the upstream or target; 0 if this record is free. */
     uint64_t seen_ms;
     uint64_t probe, eject, breaker;
-    /* Used only in an upstream's record. `lead` is the lease of the worker that runs the health checks, and `due` is
-     * the time of the next failure-rate check. */
+    /* `lead` records which worker runs the health checks, and until when. `due` is the time at which the targets'
+     * failure rates are next checked. Both are used only in an upstream's record, not in a target's. */
     uint64_t lead, due;
     union {
-        uint64_t counts; /* Targets only: request and failure counts (see fc_outlier_count). */
-        uint64_t budget; /* Upstreams only: the retry budget. */
+        uint64_t counts; /* In a target's record, the numbers of requests (high 32 bits) and failures (low 32 bits). */
+        uint64_t budget; /* In an upstream's record, the token bucket that limits retries (fc/proxy/retry_budget.h). */
     };
     uint64_t window[FC_WINDOW_BUCKETS]; /* The breaker's rolling window. */
 } fc_health_cell;
@@ -109,7 +110,7 @@ void fc_health_breaker_record(const fc_breaker_settings *s, fc_health_cell *cell
 bool fc_health_count(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms, bool failed);
 /* Eject the target and store its previous state in *before. Returns false if it is already ejected. */
 bool fc_health_eject(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms, uint64_t *before);
-/* Undo an ejection by restoring the state that fc_health_eject saved. */
+/* Undo a target's ejection. `before` is the state from before the ejection, as reported by fc_health_eject. */
 void fc_health_uneject(fc_health_cell *cell, uint64_t now_ms, uint64_t before);
 /* Record the result of an active health check and return the new state. */
 fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now_ms, bool passed);
@@ -120,9 +121,10 @@ fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell
 bool fc_health_acquire_leader(fc_health_cell *cell, uint32_t pid, uint64_t now_ms);
 /* If process `pid` holds the lease to run active health checks, release it so that another process can take over. */
 void fc_health_resign(fc_health_cell *cell, uint32_t pid);
-/* Return true to one caller per interval, which must then evaluate the targets' failure rates. */
+/* Return whether it is time to check the targets' failure rates. Only one worker per interval gets true, and that
+ * worker must run the check. */
 bool fc_health_due(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms);
-/* Credit the retry budget for one request. */
+/* Add one request's share of tokens to the upstream's retry budget, the token bucket that limits retries. */
 void fc_health_earn(const fc_retry_budget *b, fc_health_cell *cell, uint64_t now_ms);
 /* Withdraw one retry from the budget. Returns false if it is exhausted. */
 bool fc_health_spend(const fc_retry_budget *b, fc_health_cell *cell, uint64_t now_ms);

@@ -1,9 +1,9 @@
 /* Queue of calls to user-defined Python hooks.
  *
- * A route may have a request hook and a response hook. A call carries the message head as text and optionally the whole
- * body, and the exchange is suspended until the call completes. The hook runner dequeues calls with fc_hooks_dequeue
- * and must complete each exactly once with fc_hooks_complete, even if it has been cancelled. A modified head is
- * validated by the strict HTTP parser before use.
+ * A route may have a request hook and a response hook. A call carries the start line and headers as text (the "head"),
+ * and optionally the whole body. The proxied request is suspended until the call completes. The hook runner dequeues
+ * calls with fc_hooks_dequeue and must complete each exactly once with fc_hooks_complete, even if it has been
+ * cancelled. A modified head is validated by the strict HTTP parser before use.
  *
  * Invariants
  *  1. A route without hooks costs one comparison.
@@ -26,23 +26,29 @@ typedef struct fc_hook_call fc_hook_call;
 
 /* A route's hook configuration. */
 typedef struct fc_route_hooks {
-    int32_t request, response;                    /* Hook IDs, or -1 for none. */
-    uint32_t request_body_max, response_body_max; /* Maximum body size in bytes; 0 if the hook gets only the head. */
+    /* IDs of the route's request hook and response hook; -1 if there is no such hook. */
+    int32_t request, response;
+    /* Maximum size in bytes of a body passed to each hook. If 0, the hook gets only the start line and headers. */
+    uint32_t request_body_max, response_body_max;
     bool fail_open; /* If a hook fails, forward the message unchanged instead of responding with an error. */
 } fc_route_hooks;
 
 typedef enum fc_hook_result {
     FC_HOOK_UNCHANGED,
-    FC_HOOK_CHANGED, /* The hook replaced the head, and the body if it received one. */
-    FC_HOOK_RESPOND, /* Request hooks only: respond with this head (without the final empty line) and body. */
+    FC_HOOK_CHANGED, /* The hook replaced the start line and headers. If it was given the body, it replaced that too. */
+    /* A request hook returned its own response, which is sent instead of forwarding the request. new_head holds the
+     * status line and headers without the final empty line, and new_body the body. */
+    FC_HOOK_RESPOND,
     FC_HOOK_FAILED,
 } fc_hook_result;
 
 struct fc_hook_call {
     fc_hook_call *next;
     fc_hooks *hooks;
-    void *owner;                             /* NULL once the call is cancelled. */
-    void (*on_complete)(fc_hook_call *call); /* Completion callback. The call is freed after it returns. */
+    /* The request that waits for this hook call, or NULL once the call is cancelled. */
+    void *owner;
+    /* Called when the hook has finished. `call` is freed once this callback returns. */
+    void (*on_complete)(fc_hook_call *call);
     int32_t function;
     bool response, has_body, done;
     fc_grow head, body;
@@ -72,7 +78,7 @@ void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max);
  * call->body, and then calls fc_hook_submit. Returns NULL if waiting_max calls are pending or allocation fails. */
 fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_hook_call *call), int32_t function,
                           size_t body_max);
-/* Enqueue a call whose head and body are complete. */
+/* Queue a hook call for execution, after call->head and call->body have been filled in. */
 void fc_hook_submit(fc_hook_call *call);
 /* Cancel a call, so that its callback does not run. `submitted` is whether fc_hook_submit was called. */
 void fc_hook_cancel(fc_hook_call *call, bool submitted);

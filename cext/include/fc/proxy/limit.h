@@ -15,9 +15,9 @@
  *
  * A distributed rate limit is enforced by Redis, which leases batches of units to each machine (fc/shm/allowance.h). A
  * request that finds no units left waits for more (fc/proxy/quota_queue.h). `table` then holds the last state that
- * Redis reported, for response headers, for the local fallback, and for restoring state that Redis has lost. The burst
- * is reduced by the units that accrue during one lease, so that units spent at the end of a lease plus new ones stay
- * within the configured bound.
+ * Redis reported, for response headers, for the local fallback, and for restoring state that Redis has lost. Leased
+ * units may be spent late, together with units that have accrued since. To keep that total within the configured burst,
+ * the burst is reduced by the units that accrue during one lease.
  *
  * Thread and process safety: limits are immutable and process-local; their tables are shared. */
 #ifndef FC_PROXY_LIMIT_H
@@ -29,8 +29,11 @@
 #include "fc/shm/inflight.h"
 #include "fc/shm/limiter.h"
 
-#define FC_LIMITS_MAX 16u     /* Maximum limits per route, chosen so that their state fits in a small buffer. */
-#define FC_LIMIT_PARTS_MAX 8u /* Maximum parts per key. */
+/* Maximum number of rate and concurrency limits per route. A request's results for all of them fit in a small
+ * buffer. */
+#define FC_LIMITS_MAX 16u
+/* Maximum number of request attributes, such as the client address or a header, in one limit's key. */
+#define FC_LIMIT_PARTS_MAX 8u
 #define FC_LIMIT_NAME_MAX 64u
 #define FC_LIMIT_POLICY_MAX 192u
 #define FC_LIMIT_INT_MAX 999999999999999ull /* The largest Structured Field integer (RFC 9651 3.3.1). */
@@ -60,23 +63,27 @@ typedef enum fc_limit_fallback {
 } fc_limit_fallback;
 
 typedef struct fc_limit {
-    fc_slice name;   /* Restricted to [A-Za-z0-9_.-], so it needs no escaping in headers or JSON. */
+    /* The limit's name. It contains only [A-Za-z0-9_.-], so it needs no escaping in headers or JSON. */
+    fc_slice name;
     fc_slice policy; /* This limit's item in the RateLimit-Policy header. */
-    uint64_t scope;  /* Hash of the name, key parts and quota, so that changing a limit resets its state. */
+    /* Hash of the limit's name, key definition and quota. It is mixed into every key, so that counting starts again
+     * when any of them is reconfigured. */
+    uint64_t scope;
     fc_limit_part parts[FC_LIMIT_PARTS_MAX];
     uint32_t parts_len;
     uint8_t ipv4_bits, ipv6_bits;
     bool needs_user, dry_run;
     bool send_headers;      /* Also send RateLimit headers for admitted requests. */
-    bool reject_when_full;  /* Reject requests when the table is full. */
+    bool reject_when_full;  /* Reject a request if the limiter's shared table has no space to track its key. */
     const fc_hash_key *key; /* Secret key for hashing the request values that the limit is keyed by. */
     fc_limiter *table;      /* Rate limiter state; NULL for a concurrency limit. */
     fc_gcra quota;
     uint64_t cost;
     fc_limiter *allowances; /* Quota that this machine has leased from Redis; NULL unless the limit is distributed. */
-    fc_slice shared_name;   /* The limit's name in Redis, derived from its name, key parts and quota. */
+    /* The name under which Redis stores this limit. It changes with the configured name, key definition and quota. */
+    fc_slice shared_name;
     /* How long quota fetched from Redis in advance stays valid. If 0, quota is fetched only for requests that are
-     * already waiting, and expires when the Redis `timeout` has passed since the start of the call. */
+     * already waiting, and stays valid for the configured Redis timeout, counted from the start of the fetch. */
     uint64_t lease_ns;
     fc_limit_fallback on_redis_error;
     fc_inflight *inflight;
@@ -94,16 +101,20 @@ typedef struct fc_limit_use {
     const fc_limit *limit;
     uint64_t fingerprint;
     fc_gcra_result result;
-    int64_t permit; /* The concurrency permit held, or -1. */
+    /* The permit that the request holds in a concurrency limit (from fc_inflight_acquire); negative if it holds
+     * none. */
+    int64_t permit;
     bool charged;
     bool allowance; /* The request's cost was deducted from the quota that this machine has leased from Redis. */
-    /* This limit has already been checked for the request, so the later check of dry-run limits skips it. */
+    /* This distributed limit has already admitted or rejected the request (see `result`), so it must not be checked a
+     * second time. */
     bool decided;
 } fc_limit_use;
 
 /* Clear the address bits beyond the limit's prefix length, in place. */
 void fc_limit_mask(const fc_limit *limit, fc_addr *client);
-/* Combine one hash per key part into the key's fingerprint, which is never 0. */
+/* Return the nonzero hash under which the limit tracks a request. `hashes` has one hash for each request attribute that
+ * the limit is keyed by. */
 uint64_t fc_limit_fingerprint(const fc_limit *limit, const uint64_t *hashes);
 
 /* Write CRLF-terminated RateLimit-Policy and RateLimit headers (draft-ietf-httpapi-ratelimit-headers-11). Dry-run

@@ -40,15 +40,15 @@ static inline bool fc_outlier_ejected(uint64_t word, uint64_t now_ms) { return n
 uint64_t fc_outlier_record(uint64_t word, uint64_t now_ms, bool failed);
 /* Return whether the target has reached the consecutive failure threshold and is not ejected yet. */
 bool fc_outlier_should_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
-/* Eject the target whose packed outlier state is `word`. Returns the new state, which is unchanged if it is already
- * ejected. */
+/* Eject the target whose outlier detection state is encoded in `word`, and return the new state. Returns `word`
+ * unchanged if the target is already ejected. */
 uint64_t fc_outlier_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
 /* Return how many targets may be ejected at once. The result is rounded down, so a sole target can be ejected only if
  * max_percent is 100. */
 uint32_t fc_outlier_max_ejected(const fc_outlier_settings *s, uint32_t targets);
 
-/* Return one request's increment for a packed counter, which has requests in the high 32 bits and failures in the low
- * 32. */
+/* Return the value to add to a target's counter for one request. The counter holds the number of requests in its high
+ * 32 bits, and the number of failures in its low 32 bits. */
 static inline uint64_t fc_outlier_count(bool failed) { return 1ull << 32 | failed; }
 /* Return whether a target's failure rate reaches the ejection threshold. `counts` holds its requests and failures in
  * the last interval, packed as in fc_outlier_count. */

@@ -32,12 +32,13 @@ typedef enum fc_path_result {
     FC_PATH_BAD_ESCAPE = -1,    /* '%' without two hex digits */
     FC_PATH_NUL = -2,           /* a NUL byte or %00 */
     FC_PATH_ENCODED_SLASH = -3, /* The path contains %2F, and FC_PATH_REFUSE_ENCODED_SLASH is set. */
-    FC_PATH_NOT_ABSOLUTE = -4,  /* does not begin with '/' */
+    FC_PATH_NOT_ABSOLUTE = -4,  /* The path does not begin with '/'. */
     FC_PATH_TOO_LONG = -5,      /* The path may need normalizing, but is longer than the output buffer. */
 } fc_path_result;
 
 /* Normalize the path in[0..n) into `out`, which must not overlap it. Sets *at to the length of the result, or on error
- * to the offset of the offending input byte. A plain path is scanned once and not copied. */
+ * to the offset of the offending input byte. If the result is FC_PATH_SAME, use the input, because `out` may not have
+ * been written. */
 fc_path_result fc_path_normalise(const char *in, size_t n, uint32_t flags, char *out, size_t cap, size_t *at);
 
 /* Return whether the path is absolute and needs no normalization: it has no '%', ';', backslash, NUL, "//" or "/.". The

@@ -18,23 +18,27 @@ enum {
     /* The upstream does not treat %2F as a segment separator (Express, Rails, Spring). The output has a NUL byte in its
      * place. */
     FC_VARIANT_KEEP_SLASH = 0x001,
-    /* The upstream does not decode escapes, so %61 differs from 'a' (Express). The output has '%' in place of each such
-     * escape. */
+    /* The upstream routes without decoding percent-escapes, so %61 does not match 'a' (Express). To reproduce that
+     * mismatch, fc_path_variant writes a single '%' for a character that was escaped unnecessarily. */
     FC_VARIANT_KEEP_ESCAPES = 0x002,
-    FC_VARIANT_KEEP_LEADING = 0x004, /* slashes at the start are not merged (Django) */
+    /* The upstream does not merge repeated slashes at the start of the path (Django). */
+    FC_VARIANT_KEEP_LEADING = 0x004,
     /* The upstream does not merge repeated slashes after the start of the path (Django, Falcon, Starlette). */
     FC_VARIANT_KEEP_INNER = 0x008,
-    FC_VARIANT_AUTHORITY = 0x010,    /* "//a/b" is the path "/b" on the host "a" (URL parsers) */
-    FC_VARIANT_RESOLVE_DOTS = 0x020, /* dot segments are resolved after decoding (nginx, file servers) */
-    FC_VARIANT_BACKSLASH = 0x040,    /* a backslash is a slash (IIS) */
-    FC_VARIANT_PARAMETERS = 0x080,   /* ';' and the rest of its segment are ignored (Tomcat) */
+    /* The upstream parses the path as a URL, so it reads "//a/b" as the path "/b" on the host "a". */
+    FC_VARIANT_AUTHORITY = 0x010,
+    /* The upstream resolves "." and ".." segments after percent-decoding (nginx, file servers). */
+    FC_VARIANT_RESOLVE_DOTS = 0x020,
+    FC_VARIANT_BACKSLASH = 0x040,  /* The upstream treats a backslash as a slash (IIS). */
+    FC_VARIANT_PARAMETERS = 0x080, /* The upstream ignores ';' and the rest of that path segment (Tomcat). */
     /* The upstream ignores trailing white space, as Starlette does with a final newline. */
     FC_VARIANT_TRIM = 0x100,
-    FC_VARIANT_DECODE_TWICE = 0x200, /* %252F is a slash (a decoding proxy in front of a decoding application) */
+    /* The path is decoded twice, as by a proxy and then an application, so %252F becomes a slash. */
+    FC_VARIANT_DECODE_TWICE = 0x200,
 };
 
-/* Return the FC_VARIANT_* flags that can change how this path is interpreted. The result includes
- * FC_VARIANT_RESOLVE_DOTS if any interpretation has a dot segment. */
+/* Return the upstream behaviors (FC_VARIANT_* flags) that would change how `path` is decoded. FC_VARIANT_RESOLVE_DOTS
+ * is included if any way of decoding it yields a "." or ".." segment. */
 uint32_t fc_path_variant_flags(fc_slice path);
 
 /* Decode `path` into `out` as an upstream with the FC_VARIANT_* behaviors in `variant` would, and return the length.

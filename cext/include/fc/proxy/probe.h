@@ -17,7 +17,9 @@
 #include "fc/base/base.h"
 
 typedef struct fc_probe_settings {
-    uint32_t healthy, unhealthy; /* Consecutive results needed to change state; 0 disables checks. */
+    /* Number of consecutive passed checks that mark a target healthy, and of failed checks that mark it unhealthy.
+     * Health checks are disabled if `unhealthy` is 0. */
+    uint32_t healthy, unhealthy;
 } fc_probe_settings;
 
 typedef enum fc_probe_state { FC_PROBE_UNKNOWN, FC_PROBE_HEALTHY, FC_PROBE_UNHEALTHY } fc_probe_state;
@@ -31,9 +33,9 @@ uint64_t fc_probe_record(const fc_probe_settings *s, uint64_t word, uint64_t now
 
 static inline uint32_t fc_leader_pid(uint64_t word) { return (uint32_t)word & ((1u << 22) - 1); }
 static inline uint64_t fc_leader_until_ms(uint64_t word) { return word >> 22; }
-/* Try to acquire or renew the health-check leader's lease for process `pid`, for `term_ms`. `word` is the current
- * packed lease, and `dead` is whether its holder is known to have exited. Returns the new lease, or 0 if another
- * process holds it. */
+/* Try to make process `pid` the one that runs health checks for the next `term_ms`. `word` encodes the current holder's
+ * PID and expiry time, and `dead` is whether that holder is known to have exited. Returns the new value for `word`, or
+ * 0 if another process still holds the role. */
 uint64_t fc_leader_acquire(uint64_t word, uint32_t pid, uint64_t now_ms, uint32_t term_ms, bool dead);
 
 #endif

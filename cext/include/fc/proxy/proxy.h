@@ -51,7 +51,7 @@ typedef enum fc_host_mode { FC_HOST_PRESERVE, FC_HOST_UPSTREAM, FC_HOST_LITERAL 
 typedef enum fc_hash_on {
     FC_HASH_CLIENT_IP,
     FC_HASH_PATH,
-    FC_HASH_HEADER, /* The first header named `hash_name`. */
+    FC_HASH_HEADER, /* Pick the endpoint by hashing the first request header whose name is fc_route.hash_name. */
     FC_HASH_COOKIE,
     FC_HASH_QUERY,
 } fc_hash_on;
@@ -97,7 +97,7 @@ typedef struct fc_retry_policy {
 /* The request attribute that keeps a client on the same branch of a traffic split. Each branch is a copy of the parent
  * route with a different upstream, and is not registered in the router. */
 typedef enum fc_split_on {
-    FC_SPLIT_RANDOM, /* Choose a branch at random for each request. */
+    FC_SPLIT_RANDOM, /* Choose one of the traffic split's upstreams at random for each request. */
     FC_SPLIT_CLIENT_IP,
     FC_SPLIT_USER, /* The authenticated subject. */
     FC_SPLIT_HEADER,
@@ -111,7 +111,9 @@ typedef struct fc_split_branch {
 } fc_split_branch;
 
 typedef struct fc_split {
-    fc_split_on on; /* The request attribute that selects a branch. Requests without it are assigned at random. */
+    /* The request attribute, such as a cookie, that decides which upstream of the traffic split gets a request.
+     * Requests that lack the attribute are assigned at random. */
+    fc_split_on on;
     fc_slice name;
     const fc_split_branch *shares;
     uint32_t total; /* Sum of the weights; must be positive. */
@@ -137,11 +139,14 @@ typedef struct fc_mirror {
 
 struct fc_route {
     fc_slice name;
-    fc_upstream *upstream; /* NULL if the route has a direct response or a traffic split. */
+    /* The upstream to forward to. NULL if the route responds by itself (`fixed`) or uses several upstreams
+     * (`split`). */
+    fc_upstream *upstream;
     const fc_direct_response *fixed;
     const fc_split *split;
     const fc_mirror *mirror; /* NULL disables request mirroring. */
-    /* NULL if there are no hooks. Requires fc_proxy.hooks; a response hook cannot be combined with `cache`. */
+    /* The route's request and response hooks, or NULL. They need fc_proxy.hooks to be set. A route with a response hook
+     * cannot use `cache`, because cache hits would bypass the hook. */
     const fc_route_hooks *hooks;
     const fc_coding_policy *coding; /* NULL disables compression and decompression. */
     const fc_path_part *parts;      /* Path rewrite template, or NULL to keep the path. */
@@ -163,8 +168,9 @@ struct fc_route {
     const fc_route_auth *auth;     /* NULL for a public route. */
     /* Transforms of request headers, the query and response headers; each may be NULL. */
     const fc_edits *request_edits, *query_edits, *reply_edits;
-    const fc_cache_policy *cache; /* Optional; requires fc_proxy.cache. */
-    const fc_cors *cors;          /* If NULL, the upstream's CORS headers pass through. */
+    /* The route's cache settings, or NULL to disable caching. Caching also needs fc_proxy.cache to be set. */
+    const fc_cache_policy *cache;
+    const fc_cors *cors; /* If NULL, the upstream's CORS headers pass through. */
     /* Indexes of this route's metrics in the worker's array of values: one response counter per status class (1xx to
      * 5xx, then "no response"), and the histograms of total and upstream latency. */
     uint32_t cells[FC_STATUS_CLASSES];
@@ -176,13 +182,14 @@ struct fc_route_table {
     fc_router *router;
     fc_route *routes;
     uint32_t routes_len;
-    /* Identity headers that auth providers set. Client-sent ones are stripped on all routes. */
+    /* Names of the headers in which authentication passes the user's identity to upstreams. To prevent spoofing, they
+     * are removed from client requests on all routes. */
     const fc_slice *identity_headers;
     uint32_t identity_headers_len;
     const fc_slice *secret_parameters; /* query parameters that carry credentials: their values are not logged */
     uint32_t secret_parameters_len;
     bool has_cors; /* At least one route has a CORS policy. */
-    /* Destructor for the routes and their data, called when the last reference is released. */
+    /* Frees the routes and their data. Called when the last reference to the table is released. */
     void (*release)(fc_route_table *table);
 };
 
@@ -196,11 +203,12 @@ typedef enum fc_proxy_cell {
     FC_CELL_REUSES,   /* Requests that reused a pooled upstream connection. */
     FC_CELL_STALE_RETRIES,
     FC_CELL_ENDPOINT_RETRIES,
-    FC_CELL_REFUSED,  /* Request heads that the HTTP server rejected. */
+    FC_CELL_REFUSED,  /* Counts requests that the HTTP server rejected because of their request line or headers. */
     FC_CELL_UNROUTED, /* Requests that matched no route or had an invalid path. */
     FC_CELL_CLIENT_ABORTS,
-    FC_CELL_WRITE_TIMEOUTS,    /* clients cut off for not reading */
-    FC_CELL_UPSTREAM_FAILURES, /* Gateway-generated upstream errors and truncated responses. */
+    FC_CELL_WRITE_TIMEOUTS, /* clients cut off for not reading */
+    /* Counts requests that got an error response or a truncated response because the upstream failed. */
+    FC_CELL_UPSTREAM_FAILURES,
     FC_CELL_LOG_DROPPED,
     FC_CELL_CACHE_HITS,
     FC_CELL_CACHE_MISSES,      /* Requests on cached routes that went to the origin. */
@@ -217,7 +225,7 @@ typedef enum fc_proxy_cell {
     FC_CELL_COMPRESSED,        /* Responses compressed. */
     FC_CELL_DECOMPRESSED,      /* Responses decompressed. */
     FC_CELL_DECOMPRESSED_REQUESTS,
-    FC_CELL_HOOKS, /* Hook calls. */
+    FC_CELL_HOOKS, /* Counts calls of user-defined request and response hooks. */
     FC_CELL_COUNT
 } fc_proxy_cell;
 
@@ -239,18 +247,21 @@ typedef struct fc_proxy_settings {
     uint32_t trusted_len;
     bool x_forwarded, forwarded; /* Whether to write X-Forwarded-* and Forwarded (RFC 7239). */
     bool underscores_in_headers; /* forward request headers whose names have punctuation other than '-' */
-    uint32_t hops_max;           /* Respond with 508 once `name` occurs this many times in Via. */
-    bool log_subject;            /* Include the authenticated subject in the access log. */
+    /* Respond with 508 (Loop Detected) if this proxy's name occurs this many times in the Via header. */
+    uint32_t hops_max;
+    bool log_subject;    /* Include the authenticated subject in the access log. */
     uint32_t coders_max; /* Maximum concurrent compressors and decompressors. Further bodies pass through unchanged. */
     double log_sample;   /* Fraction of requests to log, from 0 to 1. Failures are always logged. */
 } fc_proxy_settings;
 
 /* Distributed tracing settings (fc/proto/trace.h). */
 typedef struct fc_proxy_tracing {
-    bool on;           /* If false, traceparent is forwarded like any other header. */
-    bool trust;        /* Accept trace context from all clients, not only from trusted proxies. */
-    uint64_t sample;   /* Sampling probability for new traces, scaled by 2^64. */
-    fc_records *spans; /* Export queue of fc_trace_span, or NULL to only propagate context. */
+    bool on;         /* If false, traceparent is forwarded like any other header. */
+    bool trust;      /* Accept trace context from all clients, not only from trusted proxies. */
+    uint64_t sample; /* Sampling probability for new traces, scaled by 2^64. */
+    /* Queue of finished spans (fc_trace_span) to export. If NULL, trace context is forwarded but no spans are
+     * recorded. */
+    fc_records *spans;
 } fc_proxy_tracing;
 
 struct fc_proxy {
@@ -259,14 +270,18 @@ struct fc_proxy {
     fc_route_table *table;
     fc_router_scratch *scratch;
     fc_logfile *log;
-    fc_cache *cache;        /* Required if any route uses caching. */
-    fc_hooks *hooks;        /* Required if any route has hooks. */
-    fc_auth *auth;          /* Required if any route uses authentication. */
-    fc_quota_queue *quotas; /* Required if any route has a distributed rate limit. */
+    fc_cache *cache; /* The response cache. Required if any route uses caching. */
+    fc_hooks *hooks; /* Queue of calls to user-defined hooks. Required if any route has hooks. */
+    /* The credential cache and verification queue. Required if any route uses authentication. */
+    fc_auth *auth;
+    /* Queue of requests that wait for quota from Redis. Required if any route has a distributed rate limit. */
+    fc_quota_queue *quotas;
     fc_proxy_metrics metrics;
     fc_proxy_tracing tracing;
-    uint64_t random;      /* Non-cryptographic RNG state, for sampling and balancing. */
-    fc_hash_key hash_key; /* for consistent hashing: the same in all workers */
+    uint64_t random; /* Non-cryptographic RNG state, for sampling and balancing. */
+    /* Key of the hash function for consistent hashing. All workers use the same key, so that they pick the same
+     * endpoints. */
+    fc_hash_key hash_key;
     size_t name_len;
     fc_date date;
     uint32_t active;                 /* Number of proxied requests in progress. */
@@ -293,9 +308,10 @@ void fc_route_table_unref(fc_route_table *table);
 
 typedef enum fc_purge { FC_PURGE_URL, FC_PURGE_PREFIX, FC_PURGE_TAG } fc_purge;
 
-/* Invalidates the cached responses with this absolute URL, under this URL prefix (which ends with "/"), or with one of
- * these comma-separated tags, on all routes and including those being fetched. `soft` marks them stale instead. Returns
- * false, having done nothing, if `text` is malformed or too long. REQUIRES: the proxy has a cache. */
+/* Invalidate cached responses on all routes, including responses that are still being fetched. Depending on `kind`,
+ * `text` is an absolute URL, a URL prefix that ends with "/", or a comma-separated list of tags. With `soft`, the
+ * responses are only marked stale. Returns false, having done nothing, if `text` is malformed or too long. REQUIRES:
+ * the proxy has a cache. */
 bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft);
 
 #endif

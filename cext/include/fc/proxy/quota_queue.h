@@ -1,9 +1,9 @@
 /* Queue of requests that wait for a distributed rate limit to fetch units from Redis.
  *
- * Units leased from Redis are stored locally (fc/shm/allowance.h). A request that finds none left is enqueued with the
- * keys that it needs. The Redis client drains the queue (fc_quota_dequeue_all), stores the units it obtains, and
- * resumes the requests (fc_quota_complete), which then check again. While Redis is unreachable, nothing is enqueued and
- * each limit applies its fallback policy.
+ * Each request spends units of a limit's quota. A machine leases units from Redis in batches and stores them locally
+ * (fc/shm/allowance.h). A request that finds none left is enqueued with the keys that it needs. The Redis client drains
+ * the queue (fc_quota_dequeue_all), stores the units it obtains, and resumes the requests (fc_quota_complete), which
+ * then check again. While Redis is unreachable, nothing is enqueued and each limit applies its fallback policy.
  *
  * Reachability is tracked by an epoch counter in shared memory, which is odd while Redis is unreachable. Replies to
  * requests from an earlier epoch are discarded, so that a machine never spends leased units and its local fallback
@@ -34,7 +34,9 @@ typedef struct fc_quota_request {
     fc_gcra quota;
     bool reject_when_full;
     uint32_t name_at, name_len; /* Span of the limit's Redis name in fc_quota_wait.text. */
-    uint32_t text_at, text_len; /* Span of the key's values in fc_quota_wait.text, each with a 4-byte length prefix. */
+    /* Offset and length in fc_quota_wait.text of the request values that the limit is keyed by, such as the client
+     * address. Each value has a 4-byte length prefix. */
+    uint32_t text_at, text_len;
 } fc_quota_request;
 
 struct fc_quota_wait {
@@ -57,7 +59,8 @@ struct fc_quota_queue {
     uint64_t *epoch;
     uint64_t retry_ns; /* Retry delay reported to rejected clients while Redis is unreachable. */
     fc_job job;
-    void (*wake)(fc_quota_queue *queue); /* Called when the queue becomes non-empty. */
+    /* Called to wake the Redis client when the queue of waiting requests becomes non-empty. */
+    void (*wake)(fc_quota_queue *queue);
 };
 
 void fc_quota_queue_init(fc_quota_queue *queue, fc_loop *loop, uint32_t waiting_max, uint64_t *epoch);
@@ -67,8 +70,8 @@ static inline uint64_t fc_quota_epoch(const fc_quota_queue *queue)
     return __atomic_load_n(queue->epoch, __ATOMIC_ACQUIRE);
 }
 static inline bool fc_quota_unreachable(const fc_quota_queue *queue) { return fc_quota_epoch(queue) & 1; }
-/* Switch between the "Redis reachable" and "Redis unreachable" states by incrementing the shared epoch, if it still
- * equals `epoch`. Returns false if another process changed it first. */
+/* Record for all workers that Redis has become unreachable, or reachable again, by incrementing the shared counter of
+ * such changes. `epoch` is the counter's expected value. Returns false if another process changed it first. */
 bool fc_quota_advance_epoch(fc_quota_queue *queue, uint64_t epoch);
 
 /* Allocate a waiter for a request (`owner`) that needs quota from Redis; fc_quota_submit enqueues it. Returns NULL if
@@ -81,7 +84,8 @@ void fc_quota_cancel(fc_quota_wait *wait, bool submitted);
 
 /* Dequeue all waiters as a list linked by `next`. Returns NULL if the queue is empty. */
 fc_quota_wait *fc_quota_dequeue_all(fc_quota_queue *queue);
-/* Schedule a dequeued waiter's callback for the next loop iteration, after which the waiter is freed. */
+/* Resume a request that waited for quota from Redis. Its callback runs in the next loop iteration, and `wait` is then
+ * freed. `wait` must already have been dequeued. */
 void fc_quota_complete(fc_quota_wait *wait);
 
 #endif

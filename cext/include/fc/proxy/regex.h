@@ -35,10 +35,10 @@
 
 typedef enum fc_regex_op {
     FC_REGEX_BYTE = 0, /* Consume the byte `arg`. */
-    FC_REGEX_SET,      /* Consume a byte in set x. */
+    FC_REGEX_SET,      /* Consume one byte if it is in the character class whose index is the operand `x`. */
     FC_REGEX_SPLIT,    /* Branch to instructions x and y, preferring x. */
     FC_REGEX_JUMP,     /* Jump to instruction x. */
-    FC_REGEX_SAVE,     /* Store the current position in slot x. */
+    FC_REGEX_SAVE,     /* Record the input position as the start or end of a capture group, in slots[x]. */
     FC_REGEX_ASSERT,   /* Continue only if the fc_regex_assert in `arg` holds. */
     FC_REGEX_MATCH,
     FC_REGEX_OP_COUNT
@@ -67,7 +67,8 @@ typedef struct fc_regex_set {
     uint32_t bits[8];
 } fc_regex_set;
 
-/* A validated view of a program. The program's bytes must outlive it. */
+/* A compiled regular expression that fc_regex_load has validated. It points into the bytecode, which must outlive
+ * it. */
 typedef struct fc_regex {
     const fc_regex_inst *insts;
     const fc_regex_set *sets;

@@ -18,10 +18,10 @@ typedef struct fc_retry_budget {
     uint32_t burst; /* Bucket capacity, at most 4,000 retries; 0 means that retries are unlimited. */
 } fc_retry_budget;
 
-/* Credit the retry budget for one request. `word` is the packed token bucket; returns its new value. */
+/* Add the tokens that one request earns to the retry token bucket encoded in `word`, and return the updated bucket. */
 uint64_t fc_retry_earn(const fc_retry_budget *b, uint64_t word, uint64_t now_ms);
-/* Withdraw one retry from the packed token bucket *word, after refilling it for the elapsed time. Returns false if the
- * budget is exhausted. */
+/* Take one token for a retry from the token bucket encoded in *word, after refilling the bucket for the elapsed time.
+ * Returns false if no token is left. */
 bool fc_retry_spend(const fc_retry_budget *b, uint64_t *word, uint64_t now_ms);
 
 #endif

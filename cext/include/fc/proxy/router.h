@@ -42,12 +42,15 @@
  *    - cannot be checked, because the path has too many variants for its length.
  * A request with a plain path (fc_path_is_plain) and none of these headers or parameters takes one lookup.
  *
- * Lenient upstreams ignore ASCII letter case and a trailing slash, or let the last parameter be empty. Ordinary
- * requests have such readings, so only access guards count for them. The result is also FC_ROUTER_AMBIGUOUS if a rule
- * of higher precedence matches leniently and has an access guard that the selected rule lacks, unless the selected rule
- * does not forward or was written for this spelling: it names the whole path, or differs from the other rule only in
- * case or a trailing slash. This takes one more lookup, rarely two, in a second table that holds only the rules with
- * access guards.
+ * Lenient upstreams ignore ASCII letter case and a trailing slash, or let the last parameter be empty. That affects
+ * ordinary requests too, so the router checks these readings only against access guards, the guards that can deny
+ * access. The result is FC_ROUTER_AMBIGUOUS if a rule of higher precedence matches leniently and has an access guard
+ * that the selected rule lacks. For example, "/ADMIN" must not avoid the authentication on "/admin" by matching a
+ * public prefix "/".
+ *
+ * The request is still allowed if the selected rule does not forward, names the whole path, or differs from the guarded
+ * rule only in case or a trailing slash. The check takes one more lookup, rarely two, in a second table that holds only
+ * the rules with access guards.
  *
  * Cost. Each host pattern has a trie of path segments. A lookup visits each node at most once, with at most one hash
  * lookup, and follows at most one literal child and one parameter child. It skips subtrees that cannot beat the best
@@ -77,8 +80,9 @@
 
 /* --- building ----------------------------------------------------------------------------------------------------- */
 
-#define FC_ROUTER_PARAMS_MAX 16u  /* Maximum parameters per template. */
-#define FC_ROUTER_METHODS_MAX 16u /* Maximum extension methods per rule and per match. */
+#define FC_ROUTER_PARAMS_MAX 16u /* Maximum number of parameters in a path template such as "/users/{id}". */
+/* Maximum number of nonstandard HTTP methods that a rule or a lookup result can list. */
+#define FC_ROUTER_METHODS_MAX 16u
 
 /* Kinds of path pattern, in order of precedence. */
 typedef enum fc_router_kind {
@@ -107,15 +111,17 @@ typedef struct fc_router_rule {
     fc_slice program; /* Compiled pattern for FC_ROUTER_REGEX. */
     const fc_slice *hosts;
     uint32_t hosts_len; /* Number of host patterns; 0 matches any host. */
-    uint32_t methods;   /* Bitmask indexed by fc_http_method. */
+    uint32_t methods;   /* The HTTP methods that the rule matches, with one bit per fc_http_method. */
     const fc_slice *other_methods;
-    uint32_t other_methods_len; /* If this and `methods` are both 0, any method matches. */
+    /* Length of other_methods. A rule that lists no method there or in `methods` matches every method. */
+    uint32_t other_methods_len;
     const fc_router_cond *conds;
     uint32_t conds_len;
     /* Caller-defined IDs of the rule's protections, such as authentication, in ascending order. */
     const uint32_t *guards;
     uint32_t guards_len;
-    /* The subset of `guards` (protection IDs) that can deny access, in ascending order. */
+    /* IDs of the rule's access checks, such as authentication, in ascending order. Each must also be listed in
+     * `guards`. */
     const uint32_t *access_guards;
     uint32_t access_guards_len;
     bool responds; /* The route responds directly instead of forwarding. */
@@ -124,9 +130,10 @@ typedef struct fc_router_rule {
 typedef struct fc_router_limits {
     uint32_t path_max;     /* Maximum bytes in a request path, or in a query value matched by a regex. */
     uint32_t segments_max; /* Maximum path segments per rule; at most 255. */
-    uint32_t visits_max;   /* Maximum nodes, entries and regexes visited per lookup. */
-    size_t bytes_max;      /* Maximum memory for the table. */
-    fc_hash_key key;       /* Hash key; should be random. */
+    /* Limit on the work per route lookup: the total number of trie nodes, rules and regexes examined. */
+    uint32_t visits_max;
+    size_t bytes_max; /* Maximum memory for the table. */
+    fc_hash_key key;  /* Key for hashing host names and path segments; should be random. */
 } fc_router_limits;
 
 /* Default limits. path_max exceeds the HTTP parser's default URL limit, and segments_max is twice the path depth of the
@@ -175,14 +182,15 @@ typedef struct fc_router_tested {
     bool overflow; /* More names were tested than `names` can hold. */
 } fc_router_tested;
 
-/* Return whether a header with this name, in any spelling, might have changed the request's route. */
+/* Return whether the header `name` might have affected which route the request matched. Names that differ only in case
+ * or punctuation, such as X-User and x_user, count as the same. */
 bool fc_router_tested_has(const fc_router_tested *tested, fc_slice name);
 
 typedef struct fc_router_request {
     fc_http_method method_id;
     fc_slice method; /* The method name. Used only for extension methods (FC_METHOD_OTHER). */
     fc_slice host;   /* The request's host, with or without a port; empty if there is none. */
-    fc_slice path;   /* As sent by the client. */
+    fc_slice path;   /* The request path as the client sent it, before normalization. */
     fc_slice query;  /* The query string without '?'; empty if there is none. */
     const fc_http1_field *fields;
     uint32_t fields_len;
@@ -203,10 +211,13 @@ typedef struct fc_router_param {
 
 typedef enum fc_router_result {
     FC_ROUTER_FOUND = 0,
-    FC_ROUTER_NONE,      /* No rule matches; respond with 404. */
-    FC_ROUTER_METHOD,    /* Only the method does not match; respond with 405. The match lists the allowed methods. */
-    FC_ROUTER_BAD_PATH,  /* The path is invalid (see path_error); respond with 400, or 414 if it is too long. */
-    FC_ROUTER_AMBIGUOUS, /* An upstream could interpret the request differently; respond with 400. */
+    FC_ROUTER_NONE, /* No rule matches; respond with 404. */
+    /* A rule matches except for the method. Respond with 405; fc_router_match lists the allowed methods. */
+    FC_ROUTER_METHOD,
+    FC_ROUTER_BAD_PATH, /* The path is invalid (see path_error); respond with 400, or 414 if it is too long. */
+    /* An upstream might interpret the request differently than the router, which could bypass a rule; respond with
+     * 400. */
+    FC_ROUTER_AMBIGUOUS,
 } fc_router_result;
 
 typedef struct fc_router_match {
@@ -237,9 +248,10 @@ fc_router_result fc_router_find(const fc_router *r, const fc_router_request *q, 
 /* Return whether the rewritten path in q->path is safe to forward. `match` is the result of routing the original
  * request, and stays valid.
  *
- * The path is unsafe if an upstream could decode it to one with a dot segment, or to a route with a protection that
- * both the matched rule and the rule for the literal path lack. For example, "/users/{id}" with the id "1%2Fkeys" must
- * not bypass a rule for "/users/{id}/keys". */
+ * A rewrite must not let a client bypass a protection such as authentication. For example, "/users/{id}" with the id
+ * "1%2Fkeys" could reach "/users/1/keys" on an upstream that decodes %2F. The path is therefore unsafe if decoding
+ * could lead to a rule with an additional protection: one that neither the original request's rule nor the rule for the
+ * intended path ("/users/{id}") has. It is also unsafe if decoding could produce a "." or ".." segment. */
 bool fc_router_allows_rewrite(const fc_router *r, const fc_router_request *q, const fc_router_match *match,
                               fc_router_scratch *s);
 

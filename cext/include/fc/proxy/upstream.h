@@ -36,14 +36,14 @@ typedef struct fc_upstream_settings {
     double load_factor;
     uint32_t keepalive;       /* idle connections kept per endpoint */
     uint32_t connections_max; /* Maximum connections per endpoint; 0 means unlimited. */
-    uint32_t pending_max;     /* callers that may wait for a connection, per upstream */
+    uint32_t pending_max;     /* Maximum number of requests that may wait for a connection to this upstream. */
     uint32_t connect_timeout_ms;
     uint32_t idle_timeout_ms; /* How long an unused connection stays in the pool. */
     uint32_t fail_timeout_ms;
     uint32_t out_high, out_low; /* Watermarks for the request bytes queued on each connection. */
     fc_securer *securer;        /* TLS provider (fc/net/tls.h), or NULL for plaintext. Must outlive the upstream. */
-    /* Use HTTP/2 (fc/net/h2.h). Each leased connection is then a stream of a shared session. connections_max counts
-     * streams, and streams are never pooled. */
+    /* Use HTTP/2 to the upstream (fc/net/h2.h). Each request then gets a new stream on a shared connection, and
+     * connections_max limits the number of streams. */
     bool h2;
     fc_h2_settings streams;
 } fc_upstream_settings;
@@ -66,7 +66,7 @@ struct fc_endpoint {
     /* The running `OPTIONS *` liveness check, or NULL; see fc_lease_report_close. */
     struct fc_ping *ping;
     uint32_t idle_count, open, in_use;
-    uint32_t refs; /* One per connection, plus one while the upstream lists the endpoint. */
+    uint32_t refs; /* Reference count: one per connection, plus one while the endpoint belongs to its upstream. */
     int32_t index; /* Index in the balancer, or -1 once removed. */
     uint64_t down_until_ms;
     uint64_t connects, connect_failures, reuses, requests;
@@ -120,22 +120,25 @@ struct fc_upstream {
 
 typedef enum fc_lease_failure {
     FC_LEASE_NO_ENDPOINT = 1, /* No endpoint is resolved, or all have weight 0. */
-    FC_LEASE_UNREACHABLE,     /* every endpoint has been tried, and the last one refused */
+    FC_LEASE_UNREACHABLE,     /* Connecting failed, and no other endpoint is left to try. */
     /* The wait queue is full (pending_max), memory ran out, or no file descriptor became free in time. */
     FC_LEASE_BUSY,
     /* connect_timeout_ms elapsed while waiting for a free connection, or while connecting to the last untried
      * endpoint. */
     FC_LEASE_TIMEOUT,
-    /* All untried endpoints are unhealthy. They would be used only if fewer than panic_percent of all were healthy. */
+    /* Every endpoint that this request has not tried yet is unhealthy. Unhealthy endpoints are used only when the share
+     * of healthy ones falls below panic_percent. */
     FC_LEASE_UNHEALTHY,
-    FC_LEASE_BREAKER_OPEN, /* The upstream's breaker is open, or those of the remaining endpoints are. */
+    /* An open circuit breaker blocks the whole upstream, or each endpoint that could otherwise be used. */
+    FC_LEASE_BREAKER_OPEN,
 } fc_lease_failure;
 
 /* Callbacks of a lease, which represents a caller's exclusive use of a connection. */
 typedef struct fc_lease_ops {
     void (*ready)(fc_lease *lease);                        /* Called when lease->conn is connected and ready for use. */
     void (*failed)(fc_lease *lease, fc_lease_failure why); /* No connection could be acquired. */
-    /* These match fc_conn_ops, and are called while the connection is leased. */
+    /* The following callbacks receive the events of the leased connection. See the callbacks of the same names in
+     * fc_conn_ops. */
     void (*read)(fc_lease *lease);
     void (*drain)(fc_lease *lease);
     void (*sent)(fc_lease *lease);
@@ -153,20 +156,21 @@ struct fc_lease {
     uint64_t since_ms;                    /* Time at which the request began its current wait for a connection. */
     uint64_t hash;                        /* Key hash for consistent hashing. */
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */
-    /* Time at which the request began waiting for the endpoint, for measuring latency. It is 0 while the request is
-     * waiting for its client. */
+    /* Time at which the request began waiting for the endpoint, for measuring latency. It is 0 while the proxy is
+     * instead waiting for the client to send or read data. */
     uint64_t started_ns;
     uint32_t attempts;         /* Number of connections that this request has obtained or tried to open. */
     uint32_t header_list_size; /* Set by the caller: the request's header size, estimated as in RFC 9113 6.5.2. */
-    /* Set by the caller. It is 0 for an ordinary request. For a mirrored request or a client's additional concurrent
-     * HTTP/2 stream, it is the number of connected clients, from which fc_fd_extra_max computes how many upstream
-     * connections such requests may use. */
+    /* Mirrored requests, and HTTP/2 streams beyond a client's first, may only use upstream connections that other
+     * clients do not need. For such a request, the caller sets this to the number of connected clients, from which
+     * fc_fd_extra_max computes the limit. It is 0 for all other requests. */
     uint32_t extra_among;
-    /* Set by the caller for a mirrored request. At the fc_fd_extra_max connection limit, it fails with FC_LEASE_BUSY
-     * instead of waiting. */
+    /* Set by the caller for a mirrored request. If no file descriptors can be spared for mirroring (see
+     * fc_fd_extra_max), such a request fails with FC_LEASE_BUSY instead of waiting. */
     bool is_mirror;
     bool fresh; /* The lease must not reuse an idle connection. */
-    /* The connection is in addition to the one that each client may always have, so fc_fd_extra_max limits it. */
+    /* Each client is entitled to one upstream connection. This is true if the request needs a further one, for
+     * mirroring or a concurrent HTTP/2 stream. fc_fd_extra_max limits the number of those. */
     bool is_extra;
     /* Set by the caller if the request may have trailers. It then gets its own HTTP/2 connection, because nginx treats
      * request trailers as a connection error. */
@@ -174,7 +178,8 @@ struct fc_lease {
     uint8_t trials;        /* Bitmask of the half-open circuit breakers that admitted this request as a trial. */
     bool outcome_recorded; /* This attempt's outcome has been recorded. */
     const char *tls_error; /* Static message for the last TLS handshake failure, or NULL. */
-    char label[64];        /* Truncated label of the last endpoint tried; initially empty. */
+    /* Address of the last endpoint tried, such as "10.0.0.7:8080", truncated to fit. Initially empty. */
+    char label[64];
 };
 
 struct fc_upconn {
@@ -202,7 +207,7 @@ void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *op
 /* Release the leased connection. `reusable` means that it stopped exactly at a message boundary and may be pooled.
  * `latency_ns` is a sample for the balancer, or 0 if there is none. */
 void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool failed);
-/* Remove the lease from its wait queue, or close its connection. */
+/* Cancel a lease: stop waiting for an upstream connection, or close the connection if one was already obtained. */
 void fc_lease_cancel(fc_lease *lease);
 /* Exclude the leased endpoint from this request's retries. If `unreachable`, other requests also avoid it for
  * fail_timeout_ms. */
@@ -222,20 +227,22 @@ void fc_upstream_touch(fc_upstream *u);
 /* Record the outcome of the current upstream attempt for circuit breakers and outlier detection. Only the first call
  * per attempt has an effect. */
 void fc_lease_record(fc_lease *lease, fc_outcome outcome);
-/* Record a success or failure, depending on the response status. */
+/* Record the upstream's response for circuit breakers and outlier detection. It counts as a failure if `status` is one
+ * of the configured failure statuses, and otherwise as a success. */
 void fc_lease_record_status(fc_lease *lease, uint32_t status);
 /* Report that the endpoint closed the connection or reset the stream without a response. The request may have provoked
  * that, so it counts as a failure only if the endpoint then also fails an `OPTIONS *` liveness check. */
 void fc_lease_report_close(fc_lease *lease);
-/* Mark the request as waiting for its client. Stops measuring the endpoint's latency, and releases any half-open
- * circuit breaker permits so that a stalled client cannot hold them. REQUIRES a leased connection. */
+/* Call this when the proxy must wait for the client to send or read data. It stops measuring the endpoint's latency. If
+ * the request is one of a half-open circuit breaker's limited trials, it gives up that role, so that a stalled client
+ * cannot delay recovery. REQUIRES a leased connection. */
 void fc_lease_suspend(fc_lease *lease);
-/* Undo fc_lease_suspend: restart the latency measurement, and take a trial permit if a half-open circuit breaker has
- * one free. REQUIRES a leased connection. */
+/* Undo fc_lease_suspend once the request waits for the upstream again, and restart the latency measurement. If a
+ * half-open circuit breaker admits another trial request, this request becomes one. REQUIRES a leased connection. */
 void fc_lease_resume(fc_lease *lease);
 /* Return the milliseconds until the upstream's circuit breakers admit a request again, or 0 if they do now. */
 uint64_t fc_upstream_wait_ms(const fc_upstream *u);
-/* Credit the upstream's retry budget for one request. */
+/* Add one request's share of tokens to the upstream's retry budget, the token bucket that limits retries. */
 void fc_upstream_count_request(fc_upstream *u);
 /* Withdraw one retry from the budget. Returns false if it is exhausted. */
 bool fc_upstream_may_retry(fc_upstream *u);

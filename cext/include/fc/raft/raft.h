@@ -48,7 +48,7 @@ enum {
     FC_RAFT_ENOTLEADER = -2, /* This member is not the leader; see fc_raft_status.leader. */
     FC_RAFT_EFULL = -3,      /* Uncommitted entries exceed uncommitted_max. */
     FC_RAFT_EBUSY = -4,      /* A membership change, leadership transfer or new leader's no-op is pending. */
-    FC_RAFT_EMEMBERS = -5,   /* The configuration has no voter, too many members, or a duplicate. */
+    FC_RAFT_EMEMBERS = -5,   /* The configuration has no voter, has too many members, or lists a member twice. */
     FC_RAFT_EFORMAT = -6,    /* Malformed message or configuration. */
     FC_RAFT_EUNKNOWN = -7,   /* The target of a leadership transfer is invalid, or a snapshot is obsolete. */
 };
@@ -88,28 +88,31 @@ typedef struct fc_raft_state {
     uint64_t current_term, voted_for, commit_index;
     uint64_t snapshot_index, snapshot_term; /* Index and term of the last compacted entry. */
     fc_raft_members members;                /* Configuration as of snapshot_index. */
-    /* Used to detect a power loss: the machine's boot ID while the log has entries that were acknowledged before fsync.
-     * It is 1 once they are all synced, and 0 if there never were any. */
+    /* The machine's boot ID, saved while the log has entries that were acknowledged before fsync. A different ID after
+     * a restart means that those entries may be lost. The special value 1 means that all such entries have been synced,
+     * and 0 that there never were any. */
     uint64_t boot_id;
-    uint64_t loss_count; /* Number of times that this member may have lost acknowledged entries. */
+    /* Number of power failures in which this member may have lost entries that it had acknowledged. */
+    uint64_t loss_count;
     bool recovering;
-    /* How long this member must refuse to vote after hearing from the leader or restarting. It is the last leader's
-     * election_ms, or 0 if that is unknown, in which case the member uses its own. */
+    /* How long this member must refuse to vote after a message from the leader or after a restart. The value is the
+     * election timeout of the most recent leader. If it is 0 (unknown), the member uses its own election timeout. */
     uint32_t promise_ms;
 } fc_raft_state;
 
 /* Options of a member. A zero field selects its default. */
 typedef struct fc_raft_options {
     uint64_t id;
-    uint32_t heartbeat_ms;    /* Heartbeat interval. Default: 100. */
-    uint32_t election_ms;     /* Election timeout, randomized up to twice this value. Default: 1000. */
-    uint32_t message_bytes;   /* Entry bytes per message; a larger entry is sent alone. Default: 1 MB. */
+    uint32_t heartbeat_ms; /* Heartbeat interval. Default: 100. */
+    uint32_t election_ms;  /* Election timeout, randomized up to twice this value. Default: 1000. */
+    /* Maximum bytes of log entries per message; a larger entry is sent alone. Default: 1 MB. */
+    uint32_t message_bytes;
     uint32_t inflight_max;    /* Maximum unacknowledged entries per follower. Default: 65536. */
     uint64_t inflight_bytes;  /* Maximum unacknowledged bytes per follower. Default: 16 MB. */
     uint64_t uncommitted_max; /* Maximum bytes of uncommitted entries. Default: 64 MB. */
     bool lease;
-    /* ID of the current machine boot, used to detect power loss. It must be above 1 and differ after each reboot; 0
-     * makes every entry wait for fsync. */
+    /* ID of the current machine boot, used to detect power loss. Pass a value above 1 that differs after each reboot.
+     * Alternatively, pass 0 to disable the detection, in which case every entry waits for fsync. */
     uint64_t boot_id;
     /* How long a member that lost power waits for a leader to restore its log. Default: ten times the larger of
      * election_ms and promise_ms. */
@@ -126,8 +129,9 @@ typedef enum fc_raft_message_kind {
     FC_RAFT_APPEND_ENTRIES_RESPONSE,
     FC_RAFT_HEARTBEAT,
     FC_RAFT_HEARTBEAT_RESPONSE,
-    FC_RAFT_INSTALL_SNAPSHOT, /* Asks the caller to send `to` a snapshot that covers at least `index`. */
-    FC_RAFT_TIMEOUT_NOW,      /* Makes the target of a leadership transfer start an election (thesis 3.10). */
+    /* Asks the application to send member `to` a snapshot that includes the log up to at least `index`. */
+    FC_RAFT_INSTALL_SNAPSHOT,
+    FC_RAFT_TIMEOUT_NOW, /* Makes the target of a leadership transfer start an election (thesis 3.10). */
     /* Tells the recipient to discard its log, because it has committed an entry that the rest of the group lost in a
      * power failure. `index` and `log_term` identify that entry. */
     FC_RAFT_RESET_LOG,
@@ -142,7 +146,9 @@ typedef struct fc_raft_message {
         uint64_t index;
         uint64_t prev_log_index; /* AppendEntries: index of the entry that precedes the new ones. */
         uint64_t last_log_index; /* RequestVote, PreVote and their responses: the candidate's last entry. */
-        uint64_t promise_ms;     /* Heartbeat and its response: lease duration. Older versions send 0. */
+        /* In a heartbeat and its response, how long the follower must refuse to vote for another candidate. The
+         * leader's read lease relies on this. Nodes that run an older release send 0. */
+        uint64_t promise_ms;
     };
     union {
         uint64_t log_term; /* AppendEntries rejection: term of the follower's entry at `hint`. */
@@ -163,14 +169,18 @@ typedef struct fc_raft_message {
     };
     /* Heartbeat sequence number, echoed in responses; 0 if no response is needed. */
     uint64_t round;
-    fc_slice entries; /* Encoded entries of a received message. Outgoing entries are read from the log. */
+    /* The encoded log entries of a received message. Unused when sending, because fc_raft_message_write reads the
+     * entries directly from the log. */
+    fc_slice entries;
     uint32_t count;
     uint8_t kind;
-    /* In a response, the request was rejected. In a heartbeat, the recipient must still regain entries that it lost in
-     * a power failure. */
+    /* In a response, true means that the request was rejected. Heartbeats reuse the field: true tells the follower that
+     * it has not yet recovered all entries that it may have lost in a power failure. */
     bool rejected;
-    bool is_transfer; /* RequestVote: part of a leadership transfer, which overrides the leader's lease. */
-    bool unsynced;    /* AppendEntries response: the entries are written but may not be synced. */
+    /* In RequestVote, true if a leadership transfer started the election. Members may then vote even though the old
+     * leader's lease has not expired. */
+    bool is_transfer;
+    bool unsynced; /* AppendEntries response: the entries are written but may not be synced. */
 } fc_raft_message;
 
 typedef enum fc_raft_role { FC_RAFT_FOLLOWER, FC_RAFT_PRE_CANDIDATE, FC_RAFT_CANDIDATE, FC_RAFT_LEADER } fc_raft_role;
@@ -178,7 +188,8 @@ typedef enum fc_raft_role { FC_RAFT_FOLLOWER, FC_RAFT_PRE_CANDIDATE, FC_RAFT_CAN
 typedef struct fc_raft_status {
     uint64_t id, term, leader; /* `leader` is 0 if unknown. */
     uint64_t commit_index, last_log_index, snapshot_index;
-    uint64_t durable_index; /* Last index synced to the local disk. Do not persist applied state beyond it. */
+    /* Last log index synced to the local disk. The application must not persist the effects of later entries. */
+    uint64_t durable_index;
     fc_raft_role role;
     bool recovering;
 } fc_raft_status;
@@ -237,9 +248,11 @@ bool fc_raft_has_lease(const fc_raft *r, uint64_t now_ms);
 int fc_raft_change_membership(fc_raft *r, const fc_raft_members *new_config);
 /* Return the latest configuration in the log, which may be uncommitted. */
 const fc_raft_members *fc_raft_members_of(const fc_raft *r);
-/* Start a leadership transfer to voter `to`; it is aborted after election_ms. Proposals are rejected meanwhile.
- * TimeoutNow is sent only when the whole log is committed, so a caller that applies entries before it sends messages
- * knows the outcome of every proposal. Returns 0, FC_RAFT_ENOTLEADER, FC_RAFT_EUNKNOWN or FC_RAFT_EBUSY. */
+/* Start a leadership transfer to voter `to`. New proposals are rejected until the transfer completes, or is aborted
+ * after election_ms. Returns 0, FC_RAFT_ENOTLEADER, FC_RAFT_EUNKNOWN or FC_RAFT_EBUSY.
+ *
+ * The leader sends TimeoutNow only once its whole log is committed. If the caller applies committed entries before it
+ * sends messages, it can therefore reply to all pending proposals before it loses leadership. */
 int fc_raft_transfer_leadership(fc_raft *r, uint64_t to);
 /* Get the replication progress of member `id`. Returns false if this is not the leader or `id` is not a member. */
 bool fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer);
@@ -268,12 +281,15 @@ typedef struct fc_raft_save {
     fc_raft_state state;
     /* First log index to write. Previously saved entries at or after this index must be discarded. */
     uint64_t first;
-    uint64_t last;  /* Last log index to write; first - 1 if there are no entries. */
-    bool must_sync; /* Raft is waiting for the fsync. If false, the fsync may be deferred. */
+    uint64_t last; /* Last log index to write; first - 1 if there are no entries. */
+    /* If true, call fsync right after writing this batch, because Raft is waiting for it. Otherwise it may be
+     * deferred. */
+    bool must_sync;
 } fc_raft_save;
 
-/* Get the state and entries that must be persisted since the last call. Returns false if nothing changed or
- * FC_RAFT_SAVES saves are in progress. Saves must be written in order, but may be pipelined. */
+/* Fill *save with the next batch to write to disk: the state and entries that have changed since the last call. Returns
+ * false if nothing changed, or if FC_RAFT_SAVES batches are still waiting to be synced. Batches must be written in
+ * order, but one need not be synced before the next is written. */
 bool fc_raft_to_save(fc_raft *r, fc_raft_save *save);
 /* Report that the batches returned by fc_raft_to_save, up to sequence number `number`, have reached the OS page cache.
  * The call is optional for batches with `must_sync`. */
@@ -291,8 +307,8 @@ void fc_raft_compact(fc_raft *r, uint64_t index);
 /* Get the term and configuration to store with a snapshot taken at `index`.
  * REQUIRES: snapshot_index <= index <= last_log_index. */
 void fc_raft_snapshot_meta_at(const fc_raft *r, uint64_t index, uint64_t *term, fc_raft_members *members);
-/* Return whether a received snapshot should be installed: it is newer than the commit index, and the log lacks its last
- * entry. */
+/* Return whether to install a received snapshot that ends at `index` and `term`. This is the case if `index` is above
+ * the commit index, and the local log has no entry with that index and term. */
 bool fc_raft_needs_snapshot(const fc_raft *r, uint64_t index, uint64_t term);
 /* Reset the log to start after an installed snapshot. The caller must persist the snapshot atomically with the state
  * that fc_raft_to_save returns next. Returns 0, or FC_RAFT_EUNKNOWN if the snapshot is obsolete. */

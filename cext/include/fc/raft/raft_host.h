@@ -47,7 +47,7 @@
 typedef struct fc_raft_host fc_raft_host;
 typedef struct fc_raft_group fc_raft_group;
 
-/* Options of a host. A zero field selects its default. */
+/* Options of a Raft host, which runs all Raft groups of one node. A field that is zero gets its default value. */
 typedef struct fc_raft_host_options {
     uint64_t id;                               /* Nonzero node ID, fixed for the lifetime of the data directory. */
     char secret[FC_RAFT_SECRET_MAX];           /* NUL-terminated shared secret that authenticates peers. */
