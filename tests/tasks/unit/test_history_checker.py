@@ -164,7 +164,7 @@ def test_checker_reports_wrong_or_missing_result(history: HistoryBuilder) -> Non
         (True, ["start", "done"], False),
     ],
 )
-def test_checker_reports_overlapping_unique_jobs(
+def test_checker_reports_a_job_accepted_while_another_job_still_holds_the_same_unique_key(
     history: HistoryBuilder, at_end: bool, between: list[Kind], allowed: bool
 ) -> None:
     unique = {"unique": "k", "unique_for": 60, "unique_at_end": at_end}

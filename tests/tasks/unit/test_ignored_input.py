@@ -82,12 +82,12 @@ def test_job_without_retries_is_dead_lettered(app: App, error: Exception) -> Non
         assert [job.jid for job in broker.jobs("dead")] == [handle.id]
 
 
-def test_failed_job_pushed_with_retry_zero_by_another_client_is_dead_lettered(api: ControlPlane) -> None:
+def test_job_submitted_with_zero_retries_is_dead_lettered_on_failure_instead_of_discarded(api: ControlPlane) -> None:
     api.create_dead_job("a", retry=0)
     assert api.get("/jobs/a")["state"] == "dead"
 
 
-def test_track_option_set_to_1_keeps_the_job_state_for_only_one_second(app: App) -> None:
+def test_job_state_retention_of_1_is_interpreted_as_one_second_and_not_as_true(app: App) -> None:
     task = app.task(name="t", track=1)(lambda: None)
     with Broker(app) as broker:
         handle = task.enqueue()
@@ -139,7 +139,9 @@ def test_http_api_rejects_unknown_job_fields(api: ControlPlane, member: str) -> 
 
 
 @pytest.mark.parametrize("member", [{"jid": "a"}, {"at": "2030-01-01T00:00:00Z"}], ids=["jid", "at"])
-def test_schedule_rejects_job_fields_that_each_tick_would_overwrite(api: ControlPlane, member: dict[str, str]) -> None:
+def test_schedule_is_rejected_if_its_job_template_sets_a_field_that_is_generated_for_each_run(
+    api: ControlPlane, member: dict[str, str]
+) -> None:
     assert api.request("PUT", "/schedules/s", {"every": 60, "job": JOB | member}).status_code == 400
 
 

@@ -52,7 +52,7 @@ class FakeDispatcher:
         return DeferredReply(HOUR, lambda now: b"the job", b"nothing", ("q",))
 
 
-def test_job_that_becomes_due_during_a_loop_iteration_is_delivered_in_the_next_one() -> None:
+def test_job_that_becomes_due_while_the_executor_is_handling_requests_is_still_delivered() -> None:
     store, peer = FakeStore(), FakeConnection()
     executor = InlineExecutor(store, FakeDispatcher(), lambda: store.now)
     executor.start()

@@ -88,7 +88,9 @@ def test_job_fields_are_parsed_and_sent_to_worker() -> None:
         ({"custom": {"then": [{}]}}, r"in `\$\.custom\.then\[0\]`"),
     ],
 )
-def test_invalid_job_field_is_rejected_with_its_path(members: dict[str, Any], message: str) -> None:
+def test_invalid_job_field_is_rejected_with_an_error_that_names_the_field(
+    members: dict[str, Any], message: str
+) -> None:
     with pytest.raises(InvalidJobError, match=message):
         read(**members)
 
@@ -109,7 +111,7 @@ def test_malformed_job_is_rejected(text: bytes) -> None:
 
 
 @pytest.mark.parametrize(("requested", "seconds"), [(0, 1800), (1, 60), (60, 60), (86_400, 86_400), (10**9, 86_400)])
-def test_reserve_for_option_is_clamped_between_one_minute_and_one_day(requested: int, seconds: int) -> None:
+def test_requested_job_lease_duration_is_clamped_between_one_minute_and_one_day(requested: int, seconds: int) -> None:
     assert read(reserve_for=requested).reserve == seconds
 
 
@@ -226,7 +228,7 @@ def test_invalid_backoff_policy_is_rejected(spec: Any, message: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[" * 600, "]" * 600, '\\"[' * 600, "[" * 600 + "\\"], ids=range(5))
-def test_nesting_limit_is_exact_and_ignores_brackets_in_strings(text: str) -> None:
+def test_json_is_accepted_up_to_the_maximum_depth_and_brackets_in_strings_do_not_count(text: str) -> None:
     def job(depth: int) -> bytes:
         args = b"[" * (depth - 1) + b"]" * (depth - 1)
         return b'{"jid":"a","jobtype":"t","note":%b,"args":%b}' % (json.dumps(text).encode(), args)

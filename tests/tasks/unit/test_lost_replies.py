@@ -65,7 +65,9 @@ def harness() -> Iterator[Harness]:
     yield Harness()
 
 
-def test_only_leases_granted_just_before_a_broker_crash_are_released_on_restart(harness: Harness) -> None:
+def test_job_fetched_just_before_a_broker_crash_is_requeued_but_one_fetched_earlier_stays_leased(
+    harness: Harness,
+) -> None:
     worker = harness.worker()
     assert harness.claim(worker) == ["a"]
     harness.advance(S, worker)
@@ -93,7 +95,7 @@ def test_job_whose_fetch_reply_may_be_lost_is_requeued_even_if_the_broker_crashe
     assert harness.store.counts(harness.now)["leased"] == 0
 
 
-def test_worker_using_fastcore_protocol_extensions_keeps_its_job_after_a_broker_crash(harness: Harness) -> None:
+def test_fetched_job_stays_leased_after_a_broker_crash_if_its_fastcore_worker_reconnects(harness: Harness) -> None:
     assert harness.claim(harness.worker()) == ["a"]
     harness.crash()
     worker = harness.worker(fastcore=1)
@@ -177,7 +179,9 @@ def test_job_is_requeued_if_the_connection_breaks_right_after_the_fetch_reply(
     server.stop()
 
 
-def test_worker_expiry_is_retried_after_disk_full_error(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_releasing_the_jobs_of_a_timed_out_worker_is_retried_after_a_disk_full_error(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     harness.claim(harness.worker())
     with monkeypatch.context() as patched:
         patched.setattr(harness.store._db, "write", raise_disk_full)
@@ -187,7 +191,9 @@ def test_worker_expiry_is_retried_after_disk_full_error(harness: Harness, monkey
     assert harness.store.counts(harness.now)["leased"] == 0
 
 
-def test_schedule_tick_is_retried_after_disk_full_error(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_enqueueing_a_periodic_job_is_retried_after_a_disk_full_error(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     schedule = Schedule("s", Raw(b'{"jobtype":"t","args":[]}'), every=3600)
     harness.store.set_schedule(schedule, harness.now)
     due = (NOW // 3_600_000 + 1) * 3_600_000

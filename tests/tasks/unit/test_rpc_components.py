@@ -78,7 +78,7 @@ def test_grpc_server_settings_are_derived_from_broker_settings() -> None:
     assert (derived["listen"], derived["control_token"], derived["line_bytes"]) == (["0.0.0.0:7"], "t", 1 << 20)
 
 
-def test_full_message_inbox_applies_backpressure() -> None:
+def test_put_into_a_full_message_queue_waits_until_the_consumer_takes_the_messages() -> None:
     async def scenario() -> None:
         inbox = Inbox()
         large = BytesValue(value=bytes(BYTES_MAX))
@@ -98,7 +98,9 @@ def test_full_message_inbox_applies_backpressure() -> None:
     asyncio.run(scenario())
 
 
-def test_broker_connect_timeout_is_named_in_the_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timeout_while_connecting_raises_an_error_with_the_broker_address_and_the_cause(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(asyncio.BaseEventLoop, "create_connection", AsyncMock(side_effect=TimeoutError))
     with pytest.raises(ConnectionLostError, match="tcp://broker:1: timeout"):
         asyncio.run(connect(BrokerEndpoint(Address("broker", 1, "", "", None), 1 << 20), {}))

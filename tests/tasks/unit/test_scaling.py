@@ -119,7 +119,7 @@ def test_autoscaler_handles_a_job_burst_within_the_wait_target_and_then_scales_t
 
 
 class TestLoad:
-    def test_steady_demand_follows_littles_law(self) -> None:
+    def test_recommended_concurrency_under_steady_load_is_about_arrival_rate_times_job_duration(self) -> None:
         load = Load()
         for second in range(600):
             load.arrived(_ms(second), 10)
@@ -132,10 +132,10 @@ class TestLoad:
     def test_idle_queue_needs_no_worker_slots(self) -> None:
         assert wanted([(Load(), 0)], START, 0.0, 5.0) == 0
 
-    def test_backlog_with_unknown_run_time_needs_one_worker_slot(self) -> None:
+    def test_autoscaler_recommends_a_concurrency_of_one_for_a_backlog_until_job_duration_is_known(self) -> None:
         assert wanted([(Load(), 100_000)], START, 0.0, 5.0) == 1
 
-    def test_long_running_jobs_raise_service_time_estimate(self) -> None:
+    def test_jobs_that_are_still_running_increase_the_estimated_job_duration(self) -> None:
         load = Load()
         load.finished(START, 0.01, 1000)
         before = wanted([(load, 100)], START, 1.0, 5.0)
@@ -148,7 +148,7 @@ class TestLoad:
         load.finished(START, 1.0, 100)
         assert wanted([(load, 100)], START, 10.0, 30.0) > wanted([(load, 100)], START, 0.0, 30.0) > 0
 
-    def test_jobs_longer_than_wait_target_need_spare_worker_slots(self) -> None:
+    def test_autoscaler_adds_spare_capacity_if_jobs_run_longer_than_the_target_queue_wait(self) -> None:
         load = Load()
         for second in range(600):
             load.arrived(_ms(second), 2)
@@ -172,7 +172,7 @@ class TestLoad:
         assert average.at(START) == pytest.approx(20)
 
 
-def test_demand_below_one_tenth_of_a_worker_does_not_add_a_worker() -> None:
+def test_required_worker_count_is_rounded_up_unless_its_fractional_part_is_below_one_tenth() -> None:
     assert [workers(slots, 10) for slots in (0, 0.5, 2, 10.5, 12)] == [0, 0, 1, 1, 2]
 
 

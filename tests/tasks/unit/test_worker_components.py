@@ -33,7 +33,7 @@ class TestFlags:
         cpus = available_cpus().usable
         assert read().groups == (GroupConfig(pool="processes", slots=1, min_children=cpus, max_children=cpus),)
 
-    def test_queue_flag_that_names_a_pool_type_gets_its_own_group_of_worker_processes(self) -> None:
+    def test_queues_configured_for_threads_or_asyncio_get_their_own_worker_processes(self) -> None:
         args = ["--queue", "urgent", "--queue", "default", "--queue", "mail,post=threads:16", "--queue", "web=asyncio"]
         assert read("--concurrency", "3", *args).groups == (
             GroupConfig(queues=("urgent", "default"), pool="processes", min_children=3, max_children=3),
@@ -103,7 +103,7 @@ class TestFlags:
 
 
 class TestPrefetch:
-    def test_prefetch_starts_at_zero_and_grows_with_short_jobs(self) -> None:
+    def test_number_of_jobs_to_prefetch_starts_at_zero_and_grows_as_jobs_finish_quickly(self) -> None:
         prefetch = Prefetch(1)
         assert prefetch.count() == 0
         prefetch.record_run_time(10e-6)
@@ -112,7 +112,7 @@ class TestPrefetch:
             prefetch.record_run_time(10e-6)
         assert prefetch.count() == int(WINDOW_SECONDS_MIN / 10e-6)
 
-    def test_long_job_disables_prefetch(self) -> None:
+    def test_one_slow_job_after_many_fast_ones_reduces_the_prefetch_count_to_zero(self) -> None:
         prefetch = Prefetch(1)
         for _ in range(10_000):
             prefetch.record_run_time(10e-6)
@@ -140,7 +140,7 @@ def pipe() -> Iterator[JobPipe]:
         os.close(end)
 
 
-def test_recommended_workers_are_split_proportionally_between_machines() -> None:
+def test_recommended_worker_count_is_split_between_machines_in_proportion_to_their_current_workers() -> None:
     assert ScaleReply(workers=12, active=4).share(4) == 12
     assert ScaleReply(workers=12, active=4).share(1) == 3
     assert ScaleReply(workers=12, active=2).share(3) == 12, (
@@ -228,7 +228,9 @@ def test_sighup_during_shutdown_does_not_shorten_the_grace_period() -> None:
         assert supervisor._kill_at == deadline
 
 
-def test_heartbeat_must_flush_until_every_report_with_jobs_is_delivered(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_heartbeat_indicates_pending_job_updates_until_the_broker_has_acknowledged_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     broker_responds = threading.Event()
     client = Mock(beat=lambda rss_kb: ("", []), report=lambda *_: broker_responds.wait())
     monkeypatch.setattr("fastcore.tasks._worker.heartbeat.Client", Mock(return_value=client))

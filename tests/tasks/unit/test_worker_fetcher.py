@@ -10,7 +10,7 @@ from fastcore.tasks._worker.prefetch import Prefetch
 from tests.support.waiting import eventually
 
 
-def test_fetching_resumes_when_the_supervisor_releases_prefetched_jobs_without_notification(
+def test_fetcher_resumes_without_being_woken_when_another_process_empties_its_prefetch_buffer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(fetcher, "Client", Mock())

@@ -326,7 +326,7 @@ def read_request(client: socket.socket, body_bytes: int) -> bytes:
     return b"".join(chunks)
 
 
-def test_a_large_body_arrives_whole() -> None:
+def test_large_request_body_reaches_the_server_intact() -> None:
     got = []
 
     def script(client: socket.socket) -> None:
@@ -340,7 +340,7 @@ def test_a_large_body_arrives_whole() -> None:
 
 
 @pytest.mark.parametrize("close", [True, False])
-def test_response_before_end_of_upload_reconnects_without_failure(close: bool) -> None:
+def test_load_generator_reconnects_without_counting_an_error_if_the_server_responds_mid_upload(close: bool) -> None:
     """The server does not read the rest of the body, so the connection cannot carry a second request."""
 
     def refuse(client: socket.socket) -> bool:
@@ -385,7 +385,9 @@ BEHAVIOURS: dict[str, bytes | None] = {
 
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.sampled_from(sorted(BEHAVIOURS)), min_size=1, max_size=12), st.booleans())
-def test_counts_match_random_sequence_of_server_behaviours(script: list[str], keepalive: bool) -> None:
+def test_report_counts_every_response_and_error_from_a_randomly_failing_server(
+    script: list[str], keepalive: bool
+) -> None:
     # Precede each step with a success, to avoid the 100 ms back-off after a connection without a response.
     script = [step for pair in zip(["responses"] * len(script), script, strict=True) for step in pair]
     with serving(lambda n, head: BEHAVIOURS[script[n]]) as server:

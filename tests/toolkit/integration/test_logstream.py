@@ -105,7 +105,7 @@ def test_logging_to_a_stalled_output_does_not_block_under_gevent_monkey_patching
 
 
 @pytest.mark.full
-def test_logging_to_a_full_pipe_does_not_block_even_without_permission_to_reopen_it(
+def test_logging_to_a_full_pipe_does_not_block_even_if_the_pipe_cannot_be_reopened_as_non_blocking(
     start: Start, output: StalledOutput
 ) -> None:
     os.fchmod(output.fd, 0)
@@ -153,7 +153,7 @@ def test_slow_reader_receives_all_buffered_lines_before_the_process_exits(
 
 
 @pytest.mark.full
-def test_log_reader_too_slow_to_drain_the_buffer_still_receives_the_last_lines(
+def test_older_lines_are_dropped_at_exit_so_that_a_slow_log_reader_receives_the_final_lines(
     start: Start, output: StalledOutput
 ) -> None:
     output.resume(pause=0.02, size=4096)  # This reads at most half of the backlog before the process must exit.
@@ -386,7 +386,7 @@ def test_streams_support_the_standard_file_interface(start: Start, tmp_path: Pat
     assert (status, (tmp_path / "log").read_text()) == (0, "new")
 
 
-def test_size_based_rotation_includes_lines_that_are_still_buffered(
+def test_buffered_lines_count_toward_the_file_size_that_triggers_log_rotation(
     start: Start, output: StalledOutput, tmp_path: Path
 ) -> None:
     code = """
@@ -406,7 +406,9 @@ def test_size_based_rotation_includes_lines_that_are_still_buffered(
 
 
 @pytest.mark.parametrize("kind", ["pipe", "file"])
-def test_write_larger_than_the_buffers_reaches_a_healthy_output(start: Start, tmp_path: Path, kind: str) -> None:
+def test_write_larger_than_the_log_buffers_loses_no_lines_if_the_pipe_or_file_is_not_stalled(
+    start: Start, tmp_path: Path, kind: str
+) -> None:
     code = """
         logstream.install(burst_wait=60)  # The result must not depend on the machine's load.
         print("\\n".join(f"{number:0999}" for number in range(7000)))
@@ -422,7 +424,7 @@ def test_write_larger_than_the_buffers_reaches_a_healthy_output(start: Start, tm
 @pytest.mark.parametrize(
     ("first", "second", "expected"), [("w", "a", "external\nb\n"), ("w", "w", "b\nternal\n"), ("a", "w", "b\nternal\n")]
 )
-def test_handlers_of_one_file_keep_their_own_offset_and_mode(
+def test_two_logging_handlers_for_the_same_file_do_not_share_their_file_offset_or_append_mode(
     start: Start, output: StalledOutput, tmp_path: Path, first: str, second: str, expected: str
 ) -> None:
     code = f"""
@@ -446,7 +448,7 @@ def test_logging_does_not_block_when_stderr_is_redirected_to_a_full_stdout_pipe(
     output.wait_for(b"hello\n")
 
 
-def test_line_that_failed_on_a_broken_pipe_is_not_written_to_the_next_redirect_target(
+def test_line_lost_to_a_broken_pipe_does_not_reappear_after_stdout_is_redirected_to_a_file(
     start: Start, output: StalledOutput, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)

@@ -140,7 +140,9 @@ def test_server_attributes_are_exposed_only_in_resp3(connect: Connect) -> None:
     client.connection_pool.release(connection)
 
 
-def test_decode_responses_returns_str_except_for_dump(connect: Connect) -> None:
+def test_decode_responses_option_decodes_replies_to_str_but_leaves_the_dump_command_reply_as_bytes(
+    connect: Connect,
+) -> None:
     client = connect(decode_responses=True)
     client.set("k", "ä☃")
     assert client.get("k") == "ä☃"
@@ -200,7 +202,7 @@ def test_subscriber_receives_published_messages(connect: Connect) -> None:
         assert wait_message(pubsub)["type"] == "unsubscribe"
 
 
-def test_invalidation_push_between_replies_reaches_handler(server: int) -> None:
+def test_client_tracking_invalidation_between_two_replies_is_passed_to_the_push_handler(server: int) -> None:
     """Client tracking: an invalidation comes on the connection that is used for commands."""
     pool = redis.ConnectionPool(connection_class=Connection, host="127.0.0.1", port=server, protocol=3)
     other = redis.Redis(host="127.0.0.1", port=server)

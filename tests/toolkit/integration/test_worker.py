@@ -374,7 +374,9 @@ def test_body_shorter_than_content_length_closes_connection(fastcore_server: Gun
     fastcore_server.wait_for(r"sent more than its Content-Length of 5")
 
 
-def test_non_string_header_error_omits_the_value(fastcore_server: Gunicorn, client: Client) -> None:
+def test_non_string_response_header_logs_a_type_error_without_revealing_the_header_value(
+    fastcore_server: Gunicorn, client: Client
+) -> None:
     client.get("/bad_field?bytes")
     fastcore_server.wait_for("TypeError: .* must be a str")
     assert "b'a'" not in fastcore_server.log_text()
@@ -430,7 +432,7 @@ def test_curl_can_upload_and_download(fastcore_server: Gunicorn, tmp_path: Path)
 
 
 @pytest.mark.full
-def test_wsgi_errors_follow_a_rotated_error_log(tmp_path: Path) -> None:
+def test_wsgi_errors_stream_writes_to_the_new_file_after_log_rotation(tmp_path: Path) -> None:
     log, address = tmp_path / "errors", ("127.0.0.1", free_ports(1)[0])
     server = Gunicorn(APP, "--error-logfile", str(log), bind="{}:{}".format(*address))
 
@@ -483,7 +485,7 @@ def test_scheme_headers_from_untrusted_peers_are_ignored() -> None:
 @pytest.mark.full
 @pytest.mark.skipif(not Path("/proc/net/if_inet6").exists(), reason="needs IPv6")
 @pytest.mark.parametrize("proxy", ["127.0.0.1", "::ffff:127.0.0.1"])
-def test_ipv4_proxy_is_trusted_on_a_dual_stack_listener(proxy: str) -> None:
+def test_forwarded_proto_header_from_a_trusted_ipv4_proxy_is_honored_on_a_dual_stack_listener(proxy: str) -> None:
     with Gunicorn(APP, "--forwarded-allow-ips", proxy, "-b", "[::]:0") as server:
         port = int(server.wait_for(r"\[::\]:(\d+)")[0][1])
         with Client(("127.0.0.1", port)) as client:
@@ -525,7 +527,7 @@ def test_worker_connections_setting_limits_accepted_connections() -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize(("connections", "is_raised"), [(1000, False), (2000, True)])
-def test_file_limit_is_raised_if_worker_connections_is_above_its_default(
+def test_open_file_limit_is_increased_only_if_more_connections_than_the_default_are_configured(
     tmp_path: Path, connections: int, is_raised: bool
 ) -> None:
     config = tmp_path / "config.py"

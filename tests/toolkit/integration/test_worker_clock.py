@@ -17,7 +17,9 @@ def server() -> Iterator[Gunicorn]:
         yield running
 
 
-def test_blocking_wsgi_application_is_logged_with_its_duration_and_keeps_the_connection(server: Gunicorn) -> None:
+def test_request_that_blocks_the_event_loop_is_logged_with_its_full_duration_and_is_not_disconnected(
+    server: Gunicorn,
+) -> None:
     with Client(server.address) as client:
         assert client.get(f"/blocking/logged?{BLOCK}").startswith(b"HTTP/1.1 200")
         assert client.get("/hello").startswith(b"HTTP/1.1 200")

@@ -105,7 +105,7 @@ def gate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return pipe
 
 
-def test_old_workers_serve_while_new_ones_are_still_being_imported(gate: Path) -> None:
+def test_old_worker_keeps_serving_during_reload_until_its_replacement_has_imported_the_app(gate: Path) -> None:
     with Gunicorn("gated_app:app", "--graceful-timeout", "60") as server:
         (old,) = server.pids()
         os.mkfifo(gate)
@@ -120,7 +120,7 @@ def test_old_workers_serve_while_new_ones_are_still_being_imported(gate: Path) -
             assert body_of(client.get("/pid")) != str(old).encode()
 
 
-def test_second_sigterm_stops_worker_without_waiting_for_replacement(gate: Path) -> None:
+def test_extra_sigterm_during_reload_stops_the_old_worker_before_its_replacement_is_ready(gate: Path) -> None:
     with Gunicorn("gated_app:app", "--graceful-timeout", "60") as server:
         (old,) = server.pids()
         os.mkfifo(gate)

@@ -207,7 +207,9 @@ def test_close_handshake_reports_code_from_either_side(fanout: Fanout) -> None:
     disconnect(peer, other)
 
 
-def test_session_exception_closes_with_1011(fanout: Fanout, capsys: pytest.CaptureFixture[str]) -> None:
+def test_exception_in_a_message_handler_closes_the_websocket_with_code_1011(
+    fanout: Fanout, capsys: pytest.CaptureFixture[str]
+) -> None:
     peer = Peer(fanout)
     peer.session.on_message = lambda data: 1 // 0
     peer.sock.send(peer.encoder.text("x"))
@@ -260,7 +262,7 @@ def test_unresponsive_and_slow_clients_are_closed(fanout: Fanout) -> None:
     assert (fanout.stats()["ping_timeouts"], fanout.stats()["slow"]) == (1, 1)
 
 
-def test_slow_client_is_notified_of_ring_buffer_overrun_and_continues(fanout: Fanout) -> None:
+def test_slow_client_that_misses_overwritten_messages_is_reported_and_still_receives_new_ones(fanout: Fanout) -> None:
     peer = Peer(fanout)
     peer.subscribe("news")
     for _ in range(1000):
@@ -291,7 +293,7 @@ def test_gap_in_publication_offsets_invokes_the_gap_callback(fanout: Fanout) -> 
     disconnect(peer)
 
 
-def test_listener_receives_messages_from_another_process(fanout: Fanout) -> None:
+def test_channel_listener_receives_messages_published_by_another_process(fanout: Fanout) -> None:
     received: list[bytes] = []
     slot = fanout.listen("\0workers", received.append)
     child = os.fork()

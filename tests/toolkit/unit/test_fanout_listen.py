@@ -9,7 +9,7 @@ from fastcore.reactor import Reactor
 from fastcore.shm import Region
 
 
-def test_unlisten_stops_delivery_until_next_listen() -> None:
+def test_channel_listener_does_not_receive_messages_published_while_it_is_unregistered() -> None:
     reactor = Reactor()
     reactor.start()
     channels = Channels(Region(8 << 20), ring=1 << 16, channels=64)

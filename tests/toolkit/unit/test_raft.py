@@ -116,7 +116,7 @@ def restart(group: Group, id: int, **options: float) -> None:
 
 
 @pytest.mark.parametrize("seconds_since_restart", [0, 1], ids=["restart_during_the_lease", "restart_before_the_lease"])
-def test_followers_with_a_shorter_election_timeout_wait_for_the_leader_lease_to_expire(
+def test_no_election_starts_before_the_leader_lease_expires_even_if_followers_have_shorter_timeouts(
     seconds_since_restart: int,
 ) -> None:
     group = Group(THREE, lease=True, election=2)
@@ -141,7 +141,7 @@ def test_leader_keeps_leadership_when_its_heartbeat_interval_exceeds_the_followe
     assert {member.status()[2:4] for member in group.members.values()} == {(before.term, before.id)}
 
 
-def test_follower_withholds_vote_during_lease_even_after_its_term_advances() -> None:
+def test_follower_refuses_to_vote_while_the_leader_lease_is_valid_even_in_a_newer_term() -> None:
     group = Group(THREE, lease=True)
     status = group.leader().status()
     follower, rival = THREE.keys() - {status.id}

@@ -91,7 +91,7 @@ def test_setting_a_key_purges_at_most_16_expired_items_while_len_purges_all():
     assert cache.stats().expirations == 1000
 
 
-def test_set_replaces_expired_key_when_many_items_have_expired():
+def test_setting_a_key_that_has_expired_but_is_not_yet_purged_stores_the_new_value():
     cache = ttl_cache(maxsize=1000, ttl=1)
     cache.update({key: key for key in range(100)})
     cache.timer.tick()
@@ -184,7 +184,7 @@ def test_large_value_evicts_multiple_items():
     )
 
 
-def test_overwriting_a_key_with_a_larger_value_can_report_its_old_value_as_evicted():
+def test_overwriting_a_key_with_a_value_that_fills_the_cache_calls_on_evict_for_its_old_value_too():
     evictions = []
     cache = LRUCache(10, getsizeof=lambda value: value, on_evict=lambda *args: evictions.append(args))
     cache.update([("a", 4), ("b", 6)])
@@ -383,7 +383,7 @@ CHANGES = {
 @pytest.mark.parametrize("operation", OPERATIONS.values(), ids=OPERATIONS)
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 @pytest.mark.parametrize("name", ["a", "c", "z"])
-def test_cache_stays_consistent_when_key_eq_modifies_it(make, operation, change, name):
+def test_cache_is_not_corrupted_by_a_key_whose_eq_method_modifies_the_cache(make, operation, change, name):
     cache = make(200)
     cache.update([(Key(key), key) for key in "abcdef"])
     armed = [True]
@@ -751,7 +751,7 @@ def test_operations_do_not_leak_memory():
     assert int(done.stdout) < 1 << 20
 
 
-def test_program_output_is_identical_with_cachetools():
+def test_sample_program_prints_the_same_output_with_fastcore_cache_as_with_cachetools():
     outputs = [
         subprocess.run(
             [sys.executable, "-m", "tests.support.toolkit.cache_program", module],

@@ -107,7 +107,7 @@ def test_only_one_caller_at_a_time_can_claim_a_missing_or_stale_key_for_recomput
     assert cache.find(b"k", now=18).value == b"v"
 
 
-def test_tag_invalidation_applies_to_existing_entries_and_in_progress_fills(cache: SharedCache) -> None:
+def test_invalidating_a_tag_invalidates_stored_values_and_values_still_being_computed(cache: SharedCache) -> None:
     assert cache.set(b"a", b"1", tags=["red", b"round"])
     assert cache.set(b"b", b"2", tags=["blue", "round"])
     cache.invalidate_tag(b"red")
@@ -130,7 +130,7 @@ def test_tag_invalidation_applies_to_existing_entries_and_in_progress_fills(cach
     assert cache.set(b"c", b"3", tags=(str(i) for i in range(255)))
 
 
-def test_any_of_255_tags_invalidates_an_entry_and_tags_beyond_16_count_toward_its_size() -> None:
+def test_entry_is_invalidated_by_any_of_its_tags_and_only_16_tags_are_exempt_from_its_size_limit() -> None:
     cache = SharedCache(capacity=1 << 20, item_max=4000, tag_slots=1 << 16)
     tags = [str(i) for i in range(255)]
     for tag in tags:
@@ -217,7 +217,7 @@ def test_streamed_value_is_visible_only_after_commit(cache: SharedCache) -> None
         sharedcache.Writer()
 
 
-def test_forked_child_cannot_use_parents_writer(cache: SharedCache) -> None:
+def test_forked_child_cannot_continue_or_commit_a_streaming_write_started_by_its_parent(cache: SharedCache) -> None:
     writer = cache.writer(b"k")
     pid = os.fork()
     if pid == 0:
@@ -379,7 +379,7 @@ def test_forked_child_shares_cache_with_parent(cache: SharedCache) -> None:
     assert cache.stats().hits == 2
 
 
-def test_stopped_lock_holder_does_not_block_other_processes() -> None:
+def test_cache_operations_do_not_hang_while_a_process_suspended_by_sigstop_holds_the_lock() -> None:
     """Send SIGSTOP to a writer while it holds the shard's lock. Reads must continue and writes must time out."""
     cache = SharedCache(capacity=1 << 20, shards=1, wait=0.02)
     cache.set(b"k", b"old")

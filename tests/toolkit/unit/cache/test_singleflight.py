@@ -71,7 +71,7 @@ def test_concurrent_threads_share_one_call():
 
 
 @greenlets
-def test_greenlets_share_one_call_without_blocking_hub():
+def test_greenlets_requesting_the_same_key_share_one_call_without_blocking_the_event_loop():
     flights, work = SingleFlight(), BlockingCall(Event)
     greenlets = [gevent.spawn(flights.run, "a", work) for _ in range(N)]
     work.begun.wait(10)
@@ -346,7 +346,7 @@ def test_get_or_compute_calls_overridden_setitem():
     assert cache["a"] == 2
 
 
-def test_cache_stays_consistent_under_concurrent_threads():
+def test_concurrent_reads_writes_and_deletes_from_threads_do_not_corrupt_the_cache():
     """The keys are compared in Python, so a thread switch can interrupt any lookup."""
 
     class Key:

@@ -136,7 +136,7 @@ def test_semicolon_separated_quotas_are_parsed() -> None:
     assert [(limiter.quota.burst, limiter.name) for limiter in limits.limiters] == [(10, "api 0"), (1000, "api 1")]
 
 
-def test_quota_converts_to_exact_integer_ratio() -> None:
+def test_quota_converts_to_a_whole_number_of_requests_per_whole_number_of_nanoseconds() -> None:
     assert Quota(100, 60).as_ratio() == (100, 60 * 10**9)
     assert Quota(0.1).as_ratio() == (1, 10**10)
     assert Quota(2.5, 0.5).as_ratio() == (5, 10**9)
@@ -270,7 +270,7 @@ def test_limiters_share_state_only_if_their_shared_memory_section_name_and_size_
     assert limiter.counts().capacity * 655 + 36 == CAPACITY
 
 
-def test_region_cannot_be_closed_while_limiter_uses_it() -> None:
+def test_shared_memory_region_cannot_be_closed_while_a_limiter_uses_it() -> None:
     region = Region(1 << 23)
     limiter = RateLimiter(1, region=region)
     with pytest.raises(BufferError, match="in use"):
@@ -338,7 +338,7 @@ def test_str_and_int_subclass_keys_equal_their_base_values() -> None:
     assert limiter.peek("other", now=5).remaining == 2
 
 
-def test_limit_is_exact_across_threads() -> None:
+def test_concurrent_threads_together_are_allowed_exactly_as_many_requests_as_the_burst_size() -> None:
     limiter = RateLimiter(1, 3600, 5000)
     admitted: list[int] = []
     threads = [

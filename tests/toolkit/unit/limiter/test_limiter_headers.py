@@ -75,7 +75,7 @@ def test_headers_report_remaining_quota_and_wait_time() -> None:
     ]
 
 
-def test_retry_after_is_the_longest_wait_and_is_omitted_if_waiting_is_needless_or_futile() -> None:
+def test_retry_after_is_the_longest_wait_and_is_omitted_if_the_request_is_allowed_now_or_never() -> None:
     gcra = Gcra(Quota(1, 60, 2))
     _, allowed = gcra.decide(0, 0)
     soon, late, never = gcra.peek(60_000_000_001, 0, 1), gcra.peek(120 * 10**9, 0, 2), gcra.peek(0, 0, 3)

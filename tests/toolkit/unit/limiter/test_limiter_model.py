@@ -59,7 +59,9 @@ def test_limiter_results_match_model(shared: bool, quota: tuple[int, int, int], 
 
 
 @given(quota=quotas, script=steps)
-def test_no_interval_admits_more_than_burst_plus_rate(quota: tuple[int, int, int], script: list) -> None:
+def test_requests_allowed_in_any_interval_never_exceed_burst_plus_rate_times_duration(
+    quota: tuple[int, int, int], script: list
+) -> None:
     exact = quota_of(*quota)
     limiter = RateLimiter(exact.rate, exact.period, exact.burst, capacity=100)
     now, log = BEGIN, []

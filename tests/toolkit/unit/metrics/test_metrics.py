@@ -282,7 +282,7 @@ def test_per_process_metric_slots_are_limited_and_reused_after_a_process_exits()
         os.close(fd)
 
 
-def test_next_process_becomes_leader_after_leader_exits() -> None:
+def test_another_process_takes_over_metrics_reporting_when_the_reporting_process_exits() -> None:
     metrics = Metrics()
     assert not metrics.is_leader()
     ready, go = os.pipe(), os.pipe()

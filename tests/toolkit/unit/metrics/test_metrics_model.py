@@ -91,7 +91,9 @@ def test_values_and_exported_text_match_model(history: list[tuple[str, dict[str,
     st.integers(0, 20),
     st.floats(0, 1),
 )
-def test_quantile_is_upper_bound_within_bucket_precision(values: list[int], sub: int, min_log2: int, q: float) -> None:
+def test_histogram_quantile_never_underestimates_and_overestimates_by_at_most_the_bucket_resolution(
+    values: list[int], sub: int, min_log2: int, q: float
+) -> None:
     layout = Layout(sub, min_log2, 41)
     histogram = Metrics(series_max=1, slots_max=1).histogram("x", unit="", layout=layout)
     for value in values:

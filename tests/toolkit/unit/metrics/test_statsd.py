@@ -89,7 +89,7 @@ def test_flush_batches_lines_within_datagram_size_limit(server: socket.socket) -
     sender.close()
 
 
-def test_only_leader_process_sends_metrics(server: socket.socket) -> None:
+def test_only_one_of_the_processes_that_share_a_metrics_registry_sends_to_statsd(server: socket.socket) -> None:
     metrics = Metrics()
     counter = metrics.counter("hits")
     ready, go = os.pipe(), os.pipe()

@@ -20,7 +20,7 @@ HUGE = 1_073_741_816
     ],
     ids=["hard-limit", "ceiling", "nr-open", "never-lowered"],
 )
-def test_soft_file_descriptor_limit_is_raised_within_bounds(
+def test_soft_file_descriptor_limit_is_increased_without_exceeding_the_hard_or_kernel_limit(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, before: tuple[int, int], nr_open: int, after: tuple[int, int]
 ) -> None:
     limits = {resource.RLIMIT_NOFILE: before}

@@ -36,6 +36,6 @@ print("fine")
 """
 
 
-def test_freed_stack_chunks_are_cached_for_reuse_up_to_the_limit() -> None:
+def test_freed_python_frame_stack_memory_is_kept_for_reuse_in_a_bounded_cache() -> None:
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False)
     assert done.stdout == "fine\n", done.stderr

@@ -209,7 +209,7 @@ def test_close_delimited_body_ends_at_eof() -> None:
     assert parser.closed and parser.feed(b"more") == []
 
 
-def test_pipelined_responses_are_framed_by_their_request_methods() -> None:
+def test_parser_uses_the_method_of_each_pipelined_request_to_decide_if_its_response_has_a_body() -> None:
     parser = ResponseParser()
     for method in ("HEAD", "GET", "HEAD"):
         parser.expect(method)
@@ -343,7 +343,9 @@ def test_nonconforming_request_is_accepted_only_with_allow_option(name: str, dat
         ("allow_obs_fold", b"HTTP/1.1 200 OK\r\nContent-Length:\r\n 0\r\n\r\n"),
     ],
 )
-def test_nonconforming_response_is_accepted_with_allow_option(name: str, data: bytes) -> None:
+def test_nonconforming_response_is_accepted_if_the_parser_is_configured_to_tolerate_the_violation(
+    name: str, data: bytes
+) -> None:
     parser = ResponseParser(**{name: True})  # type: ignore[arg-type]
     assert [k for k, *_ in respond(parser, "GET", data)] == ["response", "end"]
     assert isinstance(parser.parse_head(data), Response)

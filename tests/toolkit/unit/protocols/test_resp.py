@@ -107,7 +107,7 @@ def test_error_reply_is_returned_not_raised(wire: bytes) -> None:
         assert error.args == ("ERR no�",)
 
 
-def test_reply_error_callback_builds_error_replies() -> None:
+def test_error_reply_is_converted_by_the_user_supplied_callback() -> None:
     assert type(read(b"-no\r\n", replyError=RuntimeError)) is RuntimeError
     assert read(b"-no\r\n", replyError=lambda text: text.upper()) == "NO"
 
@@ -142,7 +142,7 @@ def test_reader_keeps_failing_after_a_protocol_error() -> None:
         assert reader.len() == 0
 
 
-def test_protocol_error_callback_builds_raised_exception() -> None:
+def test_malformed_reply_raises_the_exception_returned_by_the_protocol_error_callback() -> None:
     with pytest.raises(RuntimeError):
         read(b"x", protocolError=RuntimeError)
     with pytest.raises(LookupError):
@@ -690,7 +690,7 @@ def test_encode_rejects_invalid_values() -> None:
         encode("\ud800")
 
 
-def test_encode_rejects_list_with_inconsistent_length() -> None:
+def test_encode_rejects_a_list_whose_len_differs_from_its_actual_number_of_items() -> None:
     class WrongLengthList(list):
         def __len__(self) -> int:
             return 3

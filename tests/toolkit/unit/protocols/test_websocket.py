@@ -415,7 +415,7 @@ def test_streamed_text_is_split_at_character_boundaries(rsv1):
     assert b"".join(piece.data for piece in raw) == text.encode()
 
 
-def test_text_message_events_compare_equal_whether_they_hold_str_or_bytes():
+def test_text_event_holding_a_str_equals_one_holding_the_same_text_as_utf8_bytes():
     for text in ("plain", GREEK, "é"):
         as_str, as_bytes = (
             feed(client_frame(1, text))[0],
@@ -612,7 +612,7 @@ def test_failed_batch_does_not_corrupt_compression_context():
     assert parser.feed(encoder.text(text + "and")) == [Text(text + "and")]
 
 
-def test_prepared_frame_is_shared_between_encoders():
+def test_encoders_with_compatible_compression_settings_reuse_one_frame_for_a_broadcast_message():
     text = "the same for all " * 9
     message = PreparedMessage(text)
     negotiated = [None, Deflate(), Deflate(server_no_context_takeover=True), Deflate(server_max_window_bits=9)]

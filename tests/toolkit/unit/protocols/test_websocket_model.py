@@ -101,7 +101,9 @@ def parse_with_fastcore(pieces, **options) -> tuple[list[tuple], tuple[str, int]
     st.sampled_from(["server", "client", "either"]),
     st.booleans(),
 )
-def test_events_errors_and_offsets_match_model(stream, offsets, role, decode):
+def test_parser_gives_the_same_events_and_errors_as_the_reference_model_however_input_is_split(
+    stream, offsets, role, decode
+):
     options = {"role": role, "max_frame_bytes": 130, "max_message_bytes": 200, "decode_text": decode}
     want = Reader(role, 130, 200).read(stream)
     assert parse_with_fastcore([stream], **options) == want
@@ -110,7 +112,7 @@ def test_events_errors_and_offsets_match_model(stream, offsets, role, decode):
 
 
 @given(streams(), st.lists(st.integers(0, 4000), max_size=8))
-def test_streamed_parts_concatenate_to_assembled_messages(stream, offsets):
+def test_joining_partial_message_events_gives_the_same_messages_as_reassembly_by_the_parser(stream, offsets):
     want, _ = parse_with_fastcore([stream], role="either")
     for decode in (False, True):
         parser, joined, message = FrameParser("either", assemble=False, decode_text=decode), [], b""

@@ -32,7 +32,7 @@ def test_least_connections_respects_weights_and_rotates_on_ties():
     assert [idle.pick() for _ in range(6)] == [0, 1, 2, 0, 1, 2]
 
 
-def test_p2c_prefers_faster_target_until_latency_decays():
+def test_power_of_two_choices_avoids_a_slow_target_until_its_latency_estimate_has_decayed():
     balancer = Balancer("p2c_ewma", equal_weights(2), tau=1.0)
     for target, latency in ((0, 100 * MS), (1, 1 * MS)):
         balancer.started(target)
@@ -43,7 +43,7 @@ def test_p2c_prefers_faster_target_until_latency_decays():
     assert {balancer.pick(now_ns=8 * S) for _ in range(20)} == {0}, "the latency of target 0 must have decayed"
 
 
-def test_p2c_counts_requests_in_flight_and_weights():
+def test_power_of_two_choices_distributes_concurrent_requests_in_proportion_to_target_weights():
     balancer = Balancer("p2c_ewma", {"a": 1, "b": 3})
     for target in (0, 1):
         balancer.started(target)
@@ -67,7 +67,7 @@ def test_latency_estimate_of_a_target_rises_immediately_and_decays_slowly():
     assert 400 * MS < balancer.latency_ns(0, now_ns=3 * S) < 500 * MS
 
 
-def test_p2c_avoids_target_that_fails_fast():
+def test_power_of_two_choices_avoids_a_failing_target_despite_its_low_latency():
     balancer = Balancer("p2c_ewma", equal_weights(2))
     for target, failed in ((0, True), (1, False)):
         balancer.started(target)
@@ -75,7 +75,7 @@ def test_p2c_avoids_target_that_fails_fast():
     assert {balancer.pick(now_ns=S) for _ in range(20)} == {1}
 
 
-def test_p2c_sends_one_request_at_a_time_to_a_target_never_measured():
+def test_power_of_two_choices_sends_one_request_at_a_time_to_a_target_with_unknown_latency():
     balancer = Balancer("p2c_ewma", equal_weights(2))
     balancer.started(1)
     balancer.finished(1, now_ns=S, latency_ns=MS)
@@ -84,7 +84,7 @@ def test_p2c_sends_one_request_at_a_time_to_a_target_never_measured():
     assert {balancer.pick(now_ns=S) for _ in range(20)} == {1}
 
 
-def test_latency_is_unchanged_when_clock_goes_backwards():
+def test_latency_estimate_of_a_target_is_unchanged_when_the_clock_goes_backwards():
     balancer = Balancer("p2c_ewma", equal_weights(2))
     balancer.started(0)
     balancer.finished(0, now_ns=5 * S, latency_ns=MS)

@@ -128,7 +128,7 @@ def test_bounded_load_caps_requests_per_target(weights, keys, factor):
         assert balancer.active(picked) <= -(-factor * n * weights[picked] // sum(weights)) + 1e-9
 
 
-def test_bounded_load_keeps_the_first_choice_target_while_it_is_below_its_cap():
+def test_bounded_load_hashing_sends_most_keys_to_the_same_target_as_plain_consistent_hashing():
     plain, bounded = (Balancer("consistent_hash", named([1] * 10), load_factor=f) for f in (None, 1.25))
     same = 0
     for key in KEYS[:5000]:
@@ -138,7 +138,7 @@ def test_bounded_load_keeps_the_first_choice_target_while_it_is_below_its_cap():
     assert same > 4500
 
 
-def test_p2c_balances_equal_targets_evenly():
+def test_power_of_two_choices_spreads_requests_evenly_over_targets_of_equal_weight_and_latency():
     balancer = Balancer("p2c_ewma", named([1] * 8), seed=3)
     counts = Counter()
     now = 1

@@ -41,7 +41,7 @@ def test_merge_slashes_collapses_repeated_slashes(path, normal):
     assert normalise(path, merge_slashes=True) == normal
 
 
-def test_normalized_path_is_returned_without_copying():
+def test_path_that_is_already_normalized_is_returned_as_the_same_object():
     path = b"/api/v1/.hidden/%C3%A9"
     assert normalise(path) is path
 

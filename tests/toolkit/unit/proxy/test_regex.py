@@ -211,7 +211,7 @@ def test_corrupt_compiled_regex_is_rejected_or_runs_safely(data):
     machine.run(pikevm.SEARCH, b"abcd abdx")
 
 
-def test_truncated_program_and_invalid_mode_are_rejected():
+def test_regex_vm_rejects_truncated_bytecode_and_an_unknown_match_mode():
     program = regex.compile("a(b)").program
     for n in range(len(program)):
         with pytest.raises(ValueError, match="invalid regex program"):

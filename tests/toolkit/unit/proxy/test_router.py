@@ -130,7 +130,7 @@ def test_priority_overrides_specificity():
     assert route_index(router, "/a/b") == 1
 
 
-def test_next_best_route_matches_when_conditions_fail():
+def test_request_falls_back_to_a_less_specific_route_if_a_header_or_query_condition_is_not_met():
     router = table(
         {"prefix": "/"}, {"path": "/a", "headers": {"X-Beta": "1"}}, {"template": "/{x}", "query": {"q": True}}
     )
@@ -197,7 +197,7 @@ def test_405_lists_the_methods_of_all_routes_that_match_the_path():
     assert router.match("GET", "h", "/b").outcome == "none"
 
 
-def test_alternative_path_encodings_cannot_bypass_a_route():
+def test_path_disguised_by_dot_segments_or_percent_encoding_matches_its_real_route_or_is_rejected():
     router = table({"prefix": "/"}, {"prefix": "/admin"})
     for path in (
         "/x/../admin",
@@ -257,7 +257,9 @@ def rule_of(text):
         ("regex /u/[^/]+/.*", [], ["/U/7/a"], ["/u/7"]),
     ],
 )
-def test_letter_case_and_trailing_slash_cannot_bypass_an_access_guard(protected, opened, rejected, accepted):
+def test_changing_the_letter_case_or_trailing_slash_of_a_path_cannot_bypass_access_control(
+    protected, opened, rejected, accepted
+):
     rules = [{**rule_of(protected), "access_guards": "a"}, *map(rule_of, opened), {"prefix": "/"}]
     for router in (table(*rules), table(*reversed(rules))):
         assert {path: router.match("GET", "h", path).outcome for path in rejected + accepted} == {
@@ -279,7 +281,7 @@ def test_letter_case_and_trailing_slash_cannot_bypass_an_access_guard(protected,
         ({}, {"forwards": False}, "found"),
     ],
 )
-def test_path_in_different_letter_case_is_flagged_ambiguous_only_if_it_could_bypass_access_control(
+def test_upper_case_variant_of_a_protected_path_is_rejected_only_if_it_could_bypass_access_control(
     protected, fallback, outcome
 ):
     router = table({"prefix": "/admin", "access_guards": "a", **protected}, {"prefix": "/", **fallback})
@@ -402,7 +404,7 @@ def test_routes_that_differ_in_one_match_condition_are_not_rejected_as_duplicate
     )
 
 
-def test_build_fails_when_worst_case_match_exceeds_node_visit_limit():
+def test_building_a_router_fails_if_one_lookup_could_visit_too_many_tree_nodes_and_rules():
     deep = [{"template": "/" + "/".join(f"{{p{i}}}" if n >> i & 1 else "a" for i in range(6))} for n in range(64)]
     router = table(*deep)
     assert router.stats["visits_worst"] == 127 + 64  # a binary tree of depth 6 and its 64 rules
@@ -421,7 +423,7 @@ def test_adding_a_route_fails_when_the_table_exceeds_its_size_limit():
             builder.add(index=n, path=f"/{n}")
 
 
-def test_router_can_only_be_created_by_a_builder_and_works_after_the_builder_is_freed():
+def test_router_cannot_be_instantiated_directly_and_stays_usable_after_its_builder_is_freed():
     with pytest.raises(TypeError, match="RouterBuilder"):
         Router()
     builder = RouterBuilder()

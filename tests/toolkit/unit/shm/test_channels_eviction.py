@@ -24,7 +24,7 @@ def is_complete(channels: Channels, channel: str) -> bool:
 
 @pytest.mark.parametrize("anonymous", [False, True])
 @pytest.mark.parametrize("flooded_channels", [1, 3000])
-def test_flooding_publisher_does_not_evict_the_history_of_smaller_publishers(
+def test_publisher_that_floods_channels_does_not_evict_the_history_of_low_volume_publishers(
     channels: Channels, anonymous: bool, flooded_channels: int
 ) -> None:
     victims = [f"user-{n}" for n in range(10)]
@@ -36,7 +36,7 @@ def test_flooding_publisher_does_not_evict_the_history_of_smaller_publishers(
     assert sum(is_complete(channels, victim) for victim in victims) >= 8
 
 
-def test_anonymous_publishers_count_as_one_publisher_for_history_eviction(channels: Channels) -> None:
+def test_flood_from_many_anonymous_clients_does_not_evict_the_history_of_other_publishers(channels: Channels) -> None:
     publish(channels, "from-server", 250, "")
     publish(channels, "from-user", 250, "ann")
     for n in range(3000):
@@ -45,7 +45,7 @@ def test_anonymous_publishers_count_as_one_publisher_for_history_eviction(channe
     assert is_complete(channels, "from-user")
 
 
-def test_expired_publications_are_evicted_before_those_of_the_largest_publisher(channels: Channels) -> None:
+def test_expired_messages_are_evicted_from_history_before_unexpired_ones(channels: Channels) -> None:
     publish(channels, "large", 500, "")
     for n in range(450):
         channels.publish("short-lived", b"x" * 900, history=1000, ttl=0.001, publisher=f"user-{n}")

@@ -34,7 +34,7 @@ def in_child(fn) -> None:
     assert os.waitpid(pid, 0)[1] == 0
 
 
-def test_same_section_name_returns_same_memory(region: Region) -> None:
+def test_requesting_a_named_section_of_shared_memory_twice_returns_the_same_memory(region: Region) -> None:
     first = region.section("first", 100)
     assert len(first) == 100 and bytes(first) == bytes(100) and not first.readonly
     first[:5] = b"hello"
@@ -193,7 +193,7 @@ def test_region_survives_exec_only_if_inheritable(region: Region) -> None:
         assert view == b"exec"
 
 
-def test_region_stays_consistent_when_killed_during_section_creation() -> None:
+def test_killing_processes_while_they_allocate_shared_memory_leaves_no_overlapping_allocations() -> None:
     rng = random.Random(5)
     regions = [Region(1 << 20) for _ in range(12)]
     for number, region in enumerate(regions):

@@ -115,7 +115,7 @@ def test_disk_rejects_missing_or_invalid_directory(tmp_path: Path) -> None:
         disk.__init__(tmp_path)
 
 
-def test_closing_file_during_concurrent_read_is_safe(disk: Disk) -> None:
+def test_read_racing_with_file_close_returns_correct_data_or_raises_value_error(disk: Disk) -> None:
     disk.write("a", b"x" * 1000)
     for _ in range(50):
         file = disk.open("a")
@@ -191,7 +191,7 @@ def test_injected_faults_raise_and_are_counted() -> None:
     assert (stats.writes, stats.syncs, stats.faults) == (4, 1, 3)
 
 
-def test_simulated_disk_flip_inverts_one_bit() -> None:
+def test_simulated_disk_can_corrupt_a_file_by_flipping_a_chosen_bit() -> None:
     disk = SimDisk()
     disk.write("a", b"abc")
     disk.flip("a", 9)

@@ -54,7 +54,9 @@ def test_make_directory_syncs_every_parent(tmp_path: Path, synced: list[Path], e
     assert {tmp_path, tmp_path / "a", tmp_path / "a/b"} <= set(synced)
 
 
-def test_create_keeps_and_syncs_an_existing_file(tmp_path: Path, synced: list[Path]) -> None:
+def test_creating_a_file_that_already_exists_fsyncs_it_without_overwriting_it(
+    tmp_path: Path, synced: list[Path]
+) -> None:
     durable.create(tmp_path / "file", b"first")
     synced.clear()
     durable.create(tmp_path / "file", b"second")
@@ -78,7 +80,7 @@ def test_write_through_a_symlink_replaces_its_target(tmp_path: Path, synced: lis
 
 
 @pytest.mark.parametrize("number", [errno.ECONNRESET, errno.EIO], ids=errno.errorcode.get)
-def test_os_error_raised_inside_the_with_block_propagates_without_an_added_filename(
+def test_os_error_raised_by_the_caller_during_an_atomic_file_replacement_propagates_unchanged(
     tmp_path: Path, number: int
 ) -> None:
     error = OSError(number, os.strerror(number))
@@ -98,7 +100,7 @@ def test_write_error_names_the_target_file(tmp_path: Path, size: int) -> None:
     assert run_in_child(write_beyond_the_limit) == 0 and not list(tmp_path.iterdir())
 
 
-def test_special_file_is_not_replaced(tmp_path: Path) -> None:
+def test_write_refuses_to_replace_a_named_pipe(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     with pytest.raises(OSError, match="regular file"):
         durable.write(tmp_path / "pipe", b"new")
@@ -134,7 +136,7 @@ def test_file_permissions_are_copied_before_any_data_is_written(tmp_path: Path, 
         pytest.param(0o733, (NOBODY, NOBODY), 0o400, True, id="unreadable_directory"),
     ],
 )
-def test_write_by_non_root_user_preserves_file_mode_or_fails_leaving_the_file_unchanged(
+def test_write_by_a_non_root_user_keeps_the_file_permissions_whether_it_succeeds_or_fails(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     directory_mode: int,
@@ -167,7 +169,9 @@ def test_write_by_non_root_user_preserves_file_mode_or_fails_leaving_the_file_un
 @pytest.mark.parametrize(
     ("failing", "contents"), [(stat.S_ISREG, b"old"), (stat.S_ISDIR, b"new")], ids=["file", "directory"]
 )
-def test_failed_sync_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing, contents: bytes) -> None:
+def test_failed_fsync_raises_os_error_with_the_path_and_leaves_no_temporary_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing, contents: bytes
+) -> None:
     def fsync(fd: int) -> None:
         if failing(os.fstat(fd).st_mode):
             raise OSError(errno.ENOSPC, "No space left on device")
@@ -200,7 +204,7 @@ def test_replacing_a_bind_mounted_file_fails_with_a_helpful_error(tmp_path: Path
         pytest.param((1234, 0), 0o664, False, id="owner"),
     ],
 )
-def test_file_with_owner_outside_the_user_namespace_is_replaced_only_if_no_access_is_lost(
+def test_write_that_cannot_keep_the_file_owner_in_a_user_namespace_fails_if_a_user_would_lose_access(
     tmp_path: Path, owner: tuple[int, int], mode: int, is_replaced: bool
 ) -> None:
     unshare = ["unshare", "--user", "--map-root-user"]

@@ -26,7 +26,7 @@ def test_running_a_command_converts_its_arguments_to_bytes_and_rejects_invalid_o
         Keyspace(seed=b"short")
 
 
-def test_caller_supplied_time_controls_key_expiry_and_log_index_sets_key_version() -> None:
+def test_keys_expire_by_the_supplied_clock_and_their_version_is_the_log_index_of_their_last_write() -> None:
     keys = Keyspace()
     keys.run("set", "k", "v", "px", 10, now=1000)
     assert keys.index == keys.version("k") == 1
@@ -47,7 +47,7 @@ def test_memory_limit_rejects_set_but_allows_get_and_del() -> None:
     assert keys.run("set", "k", "v") == b"+OK\r\n"
 
 
-def test_snapshot_excludes_writes_made_after_streaming_has_started() -> None:
+def test_snapshot_excludes_writes_made_after_its_first_chunk_was_read() -> None:
     keys, other = Keyspace(), Keyspace()
     for n in range(1000):
         keys.run("set", n, "before")

@@ -82,7 +82,7 @@ def test_incremental_backup_copies_only_new_tables(store, root, tmp_path):
             assert copy.keyspace("users").get(b"last") == last
 
 
-def test_backups_of_diverged_stores_keep_different_sstables_with_the_same_file_number_apart(
+def test_backups_do_not_deduplicate_sstables_with_equal_name_and_size_but_different_contents(
     store, root, tmp_path, monkeypatch
 ):
     """The tables have equal numbers, keys and sizes. Only their values differ, outside the hashed tail."""
@@ -212,7 +212,7 @@ def test_missing_backup_non_empty_restore_target_and_held_lock_each_raise_an_err
     backup(store, root)
 
 
-def test_backup_can_be_restored_into_the_root_of_a_new_volume(store, root, tmp_path):
+def test_backup_can_be_restored_into_a_mount_point_that_contains_only_lost_and_found(store, root, tmp_path):
     fill(store, 0, 10)
     backup(store, root)
     with SmallDisk(tmp_path / "volume", 16 << 20) as disk:
@@ -249,7 +249,7 @@ def test_partly_restored_store_does_not_open_and_restore_can_be_run_again(store,
         assert content(path)["users"] == [(b"last", b"10")]
 
 
-def test_second_restore_into_the_same_directory_is_refused(store, root, tmp_path):
+def test_restore_is_refused_while_another_restore_into_the_same_directory_is_running(store, root, tmp_path):
     fill(store, 0, 10)
     backup(store, root)
     refusals = []

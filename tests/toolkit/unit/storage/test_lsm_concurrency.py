@@ -174,7 +174,7 @@ def test_writes_made_while_group_commit_is_deferred_share_one_fsync() -> None:
         assert store.stats().log.syncs == before + 20
 
 
-def test_synced_writes_complete_while_group_commit_is_deferred() -> None:
+def test_explicit_sync_does_not_hang_while_the_store_postpones_fsyncs_to_batch_writes() -> None:
     with Store(SimDisk(1), threaded=True) as store, gevent.Timeout(10):
         store.hold()
         store.put(b"a", b"", sync=True)
@@ -260,7 +260,7 @@ def test_no_writes_are_lost_when_memtables_fill_up() -> None:
 
 
 @pytest.mark.parametrize("greenlets", [0, 100])
-def test_throttled_writers_sleep_for_the_accumulated_write_delay(greenlets: int) -> None:
+def test_write_throttling_delays_add_up_whether_there_is_one_writer_or_many(greenlets: int) -> None:
     """Delays add up across writers, so many greenlets are throttled to the same rate as one thread."""
     disk = SimDisk(1)
     options = {**SMALL, "segment_bytes": 32 << 20, "memtable_bytes": 1 << 20, "memtables_max": 16}

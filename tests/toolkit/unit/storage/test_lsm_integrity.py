@@ -91,7 +91,7 @@ def test_online_verification_detects_corrupt_table(tmp_path):
 
 
 @pytest.mark.parametrize("seed", range(100))
-def test_flipped_bit_is_harmless_or_detected_and_repaired(seed):
+def test_bit_flip_in_a_store_file_either_changes_no_data_or_is_detected_and_repaired(seed):
     disk, expected = make_store(seed % 7)
     rng = random.Random(seed)
     names = sorted(

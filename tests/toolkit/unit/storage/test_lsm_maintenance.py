@@ -101,7 +101,7 @@ def test_checkpoint_on_another_filesystem_fails_with_exdev(tmp_path: Path) -> No
     assert caught.value.errno == errno.EXDEV
 
 
-def test_checkpoint_on_simulated_disk_creates_subdirectory() -> None:
+def test_checkpoint_on_a_simulated_disk_copies_the_store_into_a_new_subdirectory() -> None:
     disk = SimDisk(1)
     store = Store(disk, **SMALL)
     fill(store, 100)
@@ -277,7 +277,7 @@ def run_background_work(store: Store) -> None:
             pass
 
 
-def test_urgent_write_succeeds_on_full_disk() -> None:
+def test_write_rejected_by_a_full_disk_succeeds_when_retried_with_the_urgent_flag() -> None:
     store = Store(SimDisk(1, capacity=1_000_000), segment_bytes=64 << 10)
     run_background_work(store)
     with pytest.raises(DiskFullError):

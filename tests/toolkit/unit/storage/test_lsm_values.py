@@ -259,7 +259,7 @@ def test_snapshot_is_unaffected_by_writes_and_compaction(store: Store) -> None:
         Snapshot()
 
 
-def test_snapshot_covers_all_keyspaces(store: Store) -> None:
+def test_snapshot_of_one_keyspace_can_read_other_keyspaces_as_of_the_same_moment(store: Store) -> None:
     users = store.keyspace("users")
     users.put(b"a", b"1")
     with store.snapshot() as snapshot, users.snapshot() as users_snapshot:

@@ -287,7 +287,7 @@ def test_append_blocks_when_buffer_is_full(tmp_path: Path) -> None:
     log.close()
 
 
-def test_keyboard_interrupt_aborts_wait() -> None:
+def test_keyboard_interrupt_ends_the_wait_for_a_stalled_fsync() -> None:
     """The test forks because it needs a main thread without a gevent hub."""
     pid = os.fork()
     if pid == 0:
@@ -416,7 +416,7 @@ def test_sync_failure_is_raised_in_all_waiters() -> None:
         in_thread(lambda: log.append(b"x", sync=True))
 
 
-def test_full_disk_allows_urgent_append_and_recovers_after_truncation() -> None:
+def test_full_disk_accepts_only_appends_flagged_urgent_until_log_truncation_frees_space() -> None:
     log = Log(SimDisk(1, capacity=6 * 4096), **SMALL)
     with pytest.raises(DiskFullError) as caught:
         while True:
@@ -435,7 +435,7 @@ def test_full_disk_allows_urgent_append_and_recovers_after_truncation() -> None:
         Log(SimDisk(capacity=1000), **SMALL)
 
 
-def test_corrupt_log_opens_only_with_salvage() -> None:
+def test_corrupt_log_opens_only_in_salvage_mode_which_reads_the_records_before_the_damage() -> None:
     disk = SimDisk(1)
     with Log(disk, **SMALL) as log:
         positions = [log.append(b"x" * 100, sync=True) for _ in range(10)]
@@ -468,7 +468,7 @@ def test_corruption_after_open_is_detected_on_read() -> None:
     log.append(b"x", sync=True)
 
 
-def test_unknown_version_or_unrelated_files_raise_format_error(tmp_path: Path) -> None:
+def test_opening_a_directory_with_an_unknown_log_version_or_unrelated_files_raises_format_error(tmp_path: Path) -> None:
     header = b"fcwal999" + bytes(20)
     (tmp_path / "0000000000000000.wal").write_bytes(header + crc32c_mask(crc32c(header)).to_bytes(4, "little"))
     (tmp_path / "notes.txt").write_bytes(b"mine")

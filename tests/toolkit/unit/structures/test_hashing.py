@@ -57,7 +57,7 @@ def test_siphash_matches_cpython():
     assert [siphash13(text) for text in texts] == list(map(int, reference))
 
 
-def test_siphash_depends_on_key_and_length():
+def test_siphash_result_changes_with_the_secret_key_and_with_the_input_length():
     assert siphash13(b"a", b"k" * 16) != siphash13(b"a", b"l" * 16)
     assert len({siphash13(bytes(n)) for n in range(100)}) == 100
     assert siphash13(memoryview(b"xay")[1:2]) == siphash13(bytearray(b"a")) == hash64(b"a") == model.siphash13(b"a")
@@ -287,7 +287,7 @@ def test_different_hash_seed_maps_keys_to_different_nodes():
         assert [one.lookup(key) for key in keys] != [other.lookup(key) for key in keys]
 
 
-def test_maglev_matches_load_balancer_consistent_hash():
+def test_maglev_table_and_consistent_hash_load_balancer_map_each_key_to_the_same_node():
     names = sorted(NODES, key=lambda name: hash64(name.encode()))
     balancer, table = Balancer("consistent_hash", dict.fromkeys(names, 1)), Maglev(NODES)
     for i in range(2000):
@@ -297,7 +297,7 @@ def test_maglev_matches_load_balancer_consistent_hash():
         assert names[balancer.pick(key_hash=hash64(b"k%d" % i), available=without)] == second
 
 
-def test_reentrant_node_change_leaves_ring_consistent():
+def test_hash_ring_is_not_corrupted_if_user_code_changes_its_nodes_in_the_middle_of_a_call():
     ring = Ring(["a", "b"])
 
     def keys():
@@ -365,7 +365,7 @@ def test_fraction_of_keys_per_node_is_within_documented_bounds(kind, bound):
 
 
 @pytest.mark.parametrize("kind", [Ring, Maglev, Rendezvous])
-def test_bounded_load_spreads_hot_key_within_load_factor(kind):
+def test_bounded_load_hashing_spreads_a_hot_key_so_that_no_node_exceeds_its_load_limit(kind):
     placement = kind(WEIGHTED)
     bounded = BoundedLoad(placement, 1.25)
     preferred = placement.lookup("hot")
@@ -380,7 +380,7 @@ def test_bounded_load_spreads_hot_key_within_load_factor(kind):
     assert bounded.total == 2
 
 
-def test_bounded_load_tracks_added_and_removed_nodes():
+def test_bounded_load_hashing_keeps_correct_load_counts_when_nodes_are_added_or_removed():
     ring = Ring(["a", "b"])
     bounded = BoundedLoad(ring, factor=1)
     held = [bounded.acquire(f"k{i}") for i in range(10)]

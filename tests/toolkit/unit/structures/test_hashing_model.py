@@ -103,7 +103,7 @@ def test_removing_node_preserves_order_of_remaining_replicas(kind, nodes, data):
     st.lists(st.integers(0, 3), min_size=1, max_size=120),
     st.sampled_from([1.0, 1.1, 1.25, 2.0]),
 )
-def test_bounded_load_matches_model_and_respects_bound(kind, nodes, keys, factor):
+def test_bounded_load_hashing_picks_the_same_nodes_as_the_reference_model_and_overloads_none(kind, nodes, keys, factor):
     placement, plain = (make(nodes) for make in KINDS[kind])
     bounded, reference = BoundedLoad(placement, factor), model.Bounded(plain.nodes_for, nodes, factor)
     if len(placement.lookup_n(b"", 99)) < len(nodes):

@@ -24,7 +24,7 @@ def index():
 @pytest.mark.parametrize(
     "id", [0, 7, 2**40, 2**64 - 1, "jid", "", "x" * 255, "ünïcödé", b"jid", b"", b"\0\xff", bytes(255)]
 )
-def test_index_returns_a_job_id_with_the_same_value_and_python_type_as_it_was_added(index, id):
+def test_job_id_keeps_its_value_and_python_type_when_read_back_from_the_index(index, id):
     assert id not in index
     assert index.get(id) is None
     index.add(id, "mail", priority=3, run_at=1_764_000_000_123)
@@ -47,7 +47,7 @@ def test_str_bytes_and_int_ids_are_distinct(index):
     assert ("1" in index, b"1" in index, 1 in index) == (False, True, True)
 
 
-def test_job_id_of_a_builtin_subclass_equals_the_same_builtin_value(index):
+def test_job_id_given_as_a_str_or_int_subclass_is_stored_as_a_plain_str_or_int(index):
     class Jid(str):
         __slots__ = ()
 
@@ -206,7 +206,7 @@ def test_delayed_high_priority_job_does_not_block_due_jobs(index):
     assert ids(index.claim("q", now=1000)) == ["urgent later"]
 
 
-def test_next_run_at_time_is_exact_for_near_and_far_times(index):
+def test_index_reports_the_exact_time_at_which_the_next_job_is_due_however_distant(index):
     assert index.next_run_at("q") is None
     far = 1_764_000_000_001
     for distance in (0, 1, 10, 60_000, 10**12):
@@ -218,7 +218,7 @@ def test_next_run_at_time_is_exact_for_near_and_far_times(index):
     assert index.next_run_at("q") is None
 
 
-def test_moved_jobs_with_equal_priority_and_run_time_keep_their_insertion_order(index):
+def test_insertion_order_still_breaks_ties_after_jobs_change_queue_priority_or_due_time(index):
     for id in "abc":
         index.add(id, "q", run_at=5)
     index.move("a", run_at=9)
@@ -324,7 +324,7 @@ def test_queues_argument_accepts_str_or_any_iterable(index):
         ({"order": 1}, TypeError),
     ],
 )
-def test_claim_with_invalid_arguments_removes_nothing(index, arguments, error):
+def test_claiming_jobs_with_invalid_arguments_raises_and_leaves_them_in_the_index(index, arguments, error):
     index.add("a", "q")
     with pytest.raises(error):
         index.claim("q", **{"now": 0, **arguments})
@@ -398,7 +398,7 @@ def test_paused_queue_yields_no_jobs_until_resumed(index):
     assert sorted(index.queues()) == ["other", "q"]
 
 
-def test_page_cursor_survives_additions_and_removals(index):
+def test_pagination_continues_after_the_cursor_even_if_jobs_are_added_or_removed_between_pages(index):
     for i in range(25):
         index.add(f"j{i:02}", "q", run_at=i)
     jobs, cursor = index.page("q", limit=10)
@@ -414,7 +414,7 @@ def test_page_cursor_survives_additions_and_removals(index):
 
 
 @pytest.mark.parametrize("cursor", [b"", b"x", b"x" * 10, b"x" * 20, b"\xff" * 19])
-def test_invalid_page_cursor_raises_or_returns_empty_page(index, cursor):
+def test_invalid_pagination_cursor_never_returns_any_jobs(index, cursor):
     index.add("a", "q")
     try:
         assert index.page("q", after=cursor) == ([], None)

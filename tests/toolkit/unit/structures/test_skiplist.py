@@ -158,7 +158,7 @@ def test_all_methods_reject_invalid_key(first: Any, bad: Any, error: type[Except
 
 
 @pytest.mark.parametrize("bad", [None, object(), [1], {1}, 1j, ((1,),), (None,), float("nan"), 2**64])
-def test_invalid_first_key_does_not_set_key_type(bad: Any) -> None:
+def test_key_type_is_inferred_from_the_first_inserted_key_and_not_from_a_rejected_one(bad: Any) -> None:
     s: SkipList[Any, int] = SkipList()
     with pytest.raises((TypeError, ValueError, OverflowError)):
         s[bad] = 1
@@ -284,7 +284,7 @@ def test_reference_cycles_are_collected() -> None:
     del deep
 
 
-def test_copy_module_rejects_skiplist() -> None:
+def test_copying_a_skiplist_raises_type_error() -> None:
     with pytest.raises(TypeError):
         copy.copy(SkipList({1: 2}))
 
@@ -321,7 +321,7 @@ def test_operations_do_not_leak_memory(region: Region) -> None:
     shared.close()
 
 
-def test_shared_list_reader_sees_writers_changes(region: Region) -> None:
+def test_reader_of_a_skiplist_in_shared_memory_sees_the_changes_of_the_writer(region: Region) -> None:
     with (
         SharedSkipList(region, "list", 1 << 20, key=str, writer=True) as w,
         SharedSkipList(region, "list", 1 << 20, key=str) as r,

@@ -114,7 +114,7 @@ TestSkipListMatchesModel = SkipListMachine.TestCase
 @pytest.mark.parametrize("kind", sorted(KINDS))
 @settings(max_examples=40, deadline=None)
 @given(data=st.data())
-def test_shared_list_keys_round_trip_in_sorted_order(kind: str, data: st.DataObject) -> None:
+def test_skiplist_in_shared_memory_returns_the_inserted_items_sorted_by_key(kind: str, data: st.DataObject) -> None:
     spec, keys = KINDS[kind]
     pairs = data.draw(st.dictionaries(keys, st.binary(max_size=20), max_size=40))
     with Region(1 << 20) as region, SharedSkipList(region, "list", 1 << 17, key=spec, writer=True) as shared:

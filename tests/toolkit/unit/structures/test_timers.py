@@ -50,7 +50,7 @@ def test_advance_with_limit_leaves_remaining_items_due():
     assert wheel.advance(4) == [9]
 
 
-def test_advancing_one_timer_at_a_time_keeps_the_remaining_timers_if_a_callback_raises():
+def test_callback_exception_loses_no_other_timers_if_due_timers_are_fetched_one_at_a_time():
     wheel = TimerWheel()
     called = []
 
@@ -151,7 +151,7 @@ def test_timer_is_never_early_and_less_than_one_tick_late():
             assert all(deadline > now - tick * (1 + 1e-6) for deadline in pending)
 
 
-def test_integer_nanosecond_deadlines_are_exact():
+def test_timer_with_an_integer_deadline_fires_at_exactly_that_nanosecond():
     now = 1_764_000_000_123_456_789
     wheel = TimerWheel(now=now, tick=1)
     wheel.set(now + 1, "one")
@@ -199,7 +199,7 @@ def test_non_numeric_time_raises_type_error(when):
     assert (timer.deadline, len(wheel)) == (1, 1)
 
 
-def test_exception_in_float_conversion_propagates():
+def test_exception_while_converting_a_time_argument_to_float_reaches_the_caller():
     class Raises:
         def __float__(self):
             raise KeyError("mine")
@@ -269,7 +269,7 @@ def test_clear_cancels_timers_and_keeps_current_time():
     assert wheel.advance(6) == [0]
 
 
-def test_distant_timer_fires_after_at_most_ten_wakeups():
+def test_event_loop_wakes_up_early_at_most_ten_times_for_a_timer_far_in_the_future():
     wheel = TimerWheel(now=0, tick=1)
     wheel.set(987_654_321_987, "far")
     woken = 0
@@ -360,7 +360,7 @@ def test_item_finalizer_can_modify_wheel_during_clear():
     assert len(wheel) == 0
 
 
-def test_finalizer_sees_disarmed_timers_during_wheel_deallocation():
+def test_finalizer_cannot_cancel_or_reset_timers_while_their_timer_wheel_is_being_freed():
     seen = []
 
     class MutatesWheel:
