@@ -134,7 +134,7 @@ def test_credential_revoked_during_verification_is_not_cached(
     assert reason(engine.settled[0][1]) == "revoked"
 
 
-def test_verifier_exception_gives_unavailable_result_that_is_not_cached(
+def test_exception_during_credential_verification_reports_auth_as_unavailable_and_is_not_cached(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker, engine = service()
@@ -192,7 +192,7 @@ def test_credential_is_accepted_even_if_caching_it_fails(monkeypatch: pytest.Mon
     assert reason(engine.settled[0][1]) == "ok"
 
 
-def test_changing_auth_memory_setting_on_reload_keeps_existing_cache(caplog: pytest.LogCaptureFixture) -> None:
+def test_reload_that_changes_the_auth_cache_size_keeps_the_existing_cache(caplog: pytest.LogCaptureFixture) -> None:
     region = Region()
     service(region)[0]._dispatch(0, KEY, b"key")
     worker, _ = service(region, TEXT.replace("memory: 1MB", "memory: 2MB"))
@@ -200,7 +200,7 @@ def test_changing_auth_memory_setting_on_reload_keeps_existing_cache(caplog: pyt
     assert "keep their size" in caplog.text
 
 
-def test_cache_tags_and_subjects_have_bounded_length() -> None:
+def test_long_token_is_hashed_to_a_short_cache_tag_and_overlong_subject_is_rejected() -> None:
     assert len(tag("token", "p", b"x" * 10_000)) < 64
     with pytest.raises(CredentialError):
         subject_bytes("x" * 1000)

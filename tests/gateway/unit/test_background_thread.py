@@ -33,7 +33,7 @@ def test_results_are_delivered_on_the_gevent_hub_in_submission_order() -> None:
     thread.stop()
 
 
-def test_gevent_hub_runs_during_job_and_no_result_is_delivered_after_stop() -> None:
+def test_background_thread_does_not_block_gevent_and_delivers_no_results_once_stopped() -> None:
     started = gevent.event.Event()
     wakeup = gevent.get_hub().loop.async_()
     wakeup.start(started.set)

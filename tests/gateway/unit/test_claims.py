@@ -133,7 +133,7 @@ def test_claim_value_cannot_inject_header_lines(text: str) -> None:
     assert all(0x20 <= byte < 0x7F for byte in encoded[:-2])
 
 
-def test_distinct_subjects_stay_distinct_after_encoding() -> None:
+def test_different_sub_claims_stay_different_after_percent_encoding() -> None:
     encoded = [subject_bytes(text) for text in ("a", " a", "a ", "  a", "%20a", " ", "a b")]
     assert len(set(encoded)) == len(encoded)
     assert encoded[1:3] == [b"%20a", b"a%20"] and encoded[6] == b"a b"

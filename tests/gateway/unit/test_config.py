@@ -51,7 +51,7 @@ def test_empty_mapping_gives_the_defaults() -> None:
     assert load("{}").settings == Gateway()
 
 
-def test_settings_are_immutable() -> None:
+def test_assigning_to_a_loaded_setting_raises_an_error() -> None:
     with pytest.raises(Exception, match="frozen"):
         load(MINIMAL).settings.timeouts.header = 1
 

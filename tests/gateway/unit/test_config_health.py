@@ -34,7 +34,7 @@ def test_health_tracking_is_disabled_by_default() -> None:
     assert (route.attempts, route.retry, route.first_byte_timeout) == (2, Retry(on=("reset",)), 60.0)
 
 
-def test_every_health_and_retry_setting_is_passed_to_engine() -> None:
+def test_every_health_and_retry_setting_is_converted_to_the_matching_proxy_option() -> None:
     gateway = settings(
         """\
 health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 500ms, healthy: 4, unhealthy: 5}
@@ -63,7 +63,7 @@ health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 5
     assert (route.attempts, route.first_byte_timeout) == (4, 1.5)
 
 
-def test_config_defaults_match_engine_defaults() -> None:
+def test_outlier_breaker_and_retry_budget_defaults_are_the_same_in_the_config_and_the_proxy_library() -> None:
     gateway = settings("outlier: {}\n    breaker: {}\n    retries: {budget: {}}")
     assert engine_health(gateway.upstreams["u"]) == Health(
         outlier=Outlier(), breaker=Breaker(), budget=RetryBudget(), panic_percent=30
@@ -75,7 +75,7 @@ def test_route_timeout_can_exceed_global_timeout() -> None:
     assert route.first_byte_timeout == 300.0
 
 
-def test_status_codes_expands_classes_and_removes_duplicates() -> None:
+def test_status_code_list_expands_patterns_like_2xx_and_removes_duplicates() -> None:
     assert status_codes(["503", "2xx", "503"]) == (*range(200, 300), 503)
     assert status_codes([]) == ()
 

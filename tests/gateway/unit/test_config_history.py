@@ -78,7 +78,7 @@ def test_world_readable_history_directory_is_rejected(tmp_path: Path) -> None:
         History(directory)
 
 
-def test_change_lock_blocks_second_process_until_released(history: History) -> None:
+def test_only_one_process_at_a_time_can_hold_the_lock_for_changing_the_config(history: History) -> None:
     lock = history.lock_changes()
     read, write = os.pipe()
     pid = os.fork()
@@ -116,7 +116,7 @@ def test_config_digest_is_independent_of_hash_seed() -> None:
     assert digests == {f"{compiled().digest}\n"}
 
 
-def test_empty_config_reports_the_same_settings_with_or_without_a_file_name() -> None:
+def test_empty_config_file_gives_the_same_settings_as_no_config_file() -> None:
     described = handle_request("describe", "", "g.yaml", None)
     assert described and described == handle_request("describe", "", None, None)
 
@@ -135,7 +135,7 @@ def test_unchanged_routes_reuse_their_objects_across_config_versions() -> None:
     assert pickle.loads(pickle.dumps(after)) == after  # noqa: S301
 
 
-def test_compile_errors_have_locations_and_are_capped_at_100() -> None:
+def test_invalid_config_reports_at_most_100_errors_with_their_line_and_column() -> None:
     with pytest.raises(InvalidSettingsError, match=r"g.yaml:6:16: routes\[2\].upstream: unknown upstream 'nobody'"):
         compiled("  - {path: /c, upstream: nobody}\n")
     many = "".join(f"  - {{path: /c{n}, upstream: nobody}}\n" for n in range(150))
@@ -163,7 +163,7 @@ def test_changes_that_need_new_workers_are_detected(more: str, names: list[str])
     assert changes_needing_new_workers(settings(TEXT), settings(more + TEXT.replace("/b", "/other"))) == names
 
 
-def test_empty_history_index_raises_error_and_deleting_it_recovers(tmp_path: Path) -> None:
+def test_config_history_with_an_empty_index_file_raises_until_the_file_is_deleted(tmp_path: Path) -> None:
     history = History(tmp_path / "history")
     (history.directory / "index.json").touch()
     with pytest.raises(OSError, match=r"delete it .*index\.json"):
@@ -172,7 +172,7 @@ def test_empty_history_index_raises_error_and_deleting_it_recovers(tmp_path: Pat
     assert history.entries() == []
 
 
-def test_config_text_can_be_read_from_history_saved_by_a_release_with_other_module_paths(history: History) -> None:
+def test_config_text_is_readable_from_history_even_if_its_pickle_refers_to_a_renamed_module(history: History) -> None:
     # Pickle protocol 3 stores the module path without a length, so it can be replaced in place.
     saved = pickle.dumps(compiled(), 3).replace(Compiled.__module__.encode(), b"moved.module", 1)
     (history.directory / "1.settings").write_bytes(saved)

@@ -187,14 +187,14 @@ def test_missing_or_wrong_token_gets_401_except_on_public_endpoints(given: str |
         assert api.simulate_get(path, headers=headers).status_code == 200, path
 
 
-def test_valid_token_is_accepted_with_case_insensitive_scheme() -> None:
+def test_admin_token_is_accepted_whether_or_not_the_word_bearer_is_capitalized() -> None:
     api = client(TEXT + "control_token: tops3cret\n")
     for scheme in ("Bearer", "bearer"):
         headers = {"Host": "localhost", "Authorization": f"{scheme} tops3cret"}
         assert api.simulate_get("/config", headers=headers).status_code == 200
 
 
-def test_readyz_shows_reasons_only_with_token() -> None:
+def test_readyz_explains_why_the_gateway_is_not_ready_only_to_authenticated_clients() -> None:
     running = service(TEXT + "control_token: tops3cret\n")
     running.reasons = ("upstream hello: no address",)
     api = client(stub=running)

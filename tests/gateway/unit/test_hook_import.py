@@ -29,7 +29,9 @@ def test_hook_module_may_print_and_start_threads_during_import(
 
 
 @pytest.mark.parametrize(("ending", "errors"), [("run = print", 0), ("os._exit(3)", 1)])
-def test_process_forked_by_a_hook_module_is_killed_and_not_awaited(tmp_path: Path, ending: str, errors: int) -> None:
+def test_checking_a_hook_module_kills_any_process_that_the_module_forks_on_import(
+    tmp_path: Path, ending: str, errors: int
+) -> None:
     pid_file = tmp_path / "pid"
     (tmp_path / "forking.py").write_text(
         "import os, pathlib, time\nif not (pid := os.fork()):\n    time.sleep(120)\n    os._exit(0)\n"

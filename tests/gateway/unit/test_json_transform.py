@@ -72,7 +72,7 @@ def test_rename_changes_member_names_and_overwrites_existing_ones() -> None:
     assert edited({"a": 1, "b": 2}, rename={"/a": "b"}) == {"b": 1}
 
 
-def test_set_creates_or_replaces_values_and_rejects_impossible_pointers() -> None:
+def test_set_operation_creates_or_replaces_values_but_fails_past_the_end_of_an_array_or_inside_a_string() -> None:
     result = edited(user(), set={"/id": 8, "/new/deep": [1], "/tags/-": "c", "/tags/0": None, "/a~1b/~0": True})
     assert (result["id"], result["new"], result["tags"], result["a/b"]) == (
         8,
@@ -86,12 +86,12 @@ def test_set_creates_or_replaces_values_and_rejects_impossible_pointers() -> Non
         edited(user(), set={"/name/first/x": 1})
 
 
-def test_operations_apply_in_order_project_remove_rename_set() -> None:
+def test_json_transform_first_selects_then_removes_then_renames_then_sets_members() -> None:
     result = edited(user(), project=["/id", "/mail"], remove=["/id"], rename={"/mail": "id"}, set={"/x": 1})
     assert result == {"id": "a@x", "x": 1}
 
 
-def test_set_value_is_not_shared_between_array_elements() -> None:
+def test_set_operation_gives_each_array_element_its_own_copy_of_the_value() -> None:
     assert edited([{}, {}], set={"/list": [], "/0/list/-": 1}) == [{"list": [1]}, {"list": []}]
 
 
@@ -118,7 +118,7 @@ def test_untouched_values_keep_their_original_json_text() -> None:
 @given(
     st.recursive(st.floats(allow_nan=False, allow_infinity=False) | st.text(), lambda x: st.dictionaries(st.text(), x))
 )
-def test_document_without_the_named_member_is_unchanged(value: Any) -> None:
+def test_removing_a_nonexistent_member_leaves_the_json_document_unchanged(value: Any) -> None:
     for ensure_ascii in (False, True):
         document = json.dumps(value, ensure_ascii=ensure_ascii, separators=(",", ":")).encode()
         assert transformed(document, remove="/no such member") == document
@@ -168,7 +168,7 @@ def test_nesting_is_limited_to_512_levels() -> None:
 @pytest.mark.parametrize(
     "changes", [{"set": {"/a": "x" * 1000}}, {"rename": {"/b": "x" * 1000}}], ids=["set", "rename"]
 )
-def test_transform_that_grows_every_element_of_a_large_array_gives_413(changes: dict[str, Any]) -> None:
+def test_request_gets_413_if_the_json_transform_would_make_its_body_too_large(changes: dict[str, Any]) -> None:
     assert "x" * 1000 in str(forwarded('[{"b":0}]', max_bytes=10, **changes))
     assert forwarded("[" + '{"b":0},' * 10_000 + "{}]", **changes) == 413
 
@@ -199,7 +199,7 @@ def test_amount_of_python_code_executed_does_not_grow_with_document_size() -> No
         ({"set": {"/role": "guest"}}, '{"role":"","Role":"admin"}'),
     ],
 )
-def test_request_is_rejected_if_a_transformed_member_appears_in_another_letter_case(
+def test_request_gets_400_if_a_json_key_differs_only_in_letter_case_from_a_key_named_in_the_transform(
     changes: dict[str, Any], document: str
 ) -> None:
     assert forwarded(document, **changes) == 400
@@ -217,7 +217,7 @@ def test_request_is_rejected_if_a_transformed_member_appears_in_another_letter_c
         ({"project": "/id", "set": {"/role": 0}}, '{"ID":1,"Role":1}', '{"role":0}'),
     ],
 )
-def test_json_keys_that_no_transform_touches_are_accepted_in_any_letter_case(
+def test_json_keys_that_differ_only_in_letter_case_are_accepted_if_they_cannot_bypass_the_transform(
     changes: dict[str, Any], document: str, result: str
 ) -> None:
     assert forwarded(document, **changes) == result
@@ -281,9 +281,7 @@ def test_set_operation_stores_the_value_at_the_json_pointer(value: Any, parts: l
 
 
 @given(JSON, PATHS)
-def test_projecting_a_document_onto_a_json_pointer_keeps_the_value_at_that_pointer(
-    value: Any, parts: list[str]
-) -> None:
+def test_value_listed_among_the_json_members_to_keep_is_preserved_unchanged(value: Any, parts: list[str]) -> None:
     original = lookup(value, parts)
     ancestors = [lookup(value, parts[:n]) for n in range(len(parts))]
     if original and all(isinstance(step[0], dict) for step in ancestors):

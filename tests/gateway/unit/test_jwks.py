@@ -167,7 +167,7 @@ def cooperative_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("cooperative_sockets")
-def test_fetcher_returns_response_body(serve: Any) -> None:
+def test_fetching_a_jwks_url_requests_json_and_returns_the_response_body(serve: Any) -> None:
     def app(environ: dict[str, Any], start_response: Any) -> list[bytes]:
         assert "json" in environ["HTTP_ACCEPT"]
         start_response("200 OK", [])

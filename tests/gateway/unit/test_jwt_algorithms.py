@@ -58,7 +58,7 @@ def test_unknown_algorithm_is_rejected(alg: str) -> None:
 
 
 @pytest.mark.parametrize("alg", ["ES256", "ES384", "ES512"])
-def test_zero_wrong_length_and_der_ecdsa_signatures_are_rejected(alg: str) -> None:
+def test_ecdsa_signature_is_rejected_if_it_is_all_zeros_has_the_wrong_length_or_is_der_encoded(alg: str) -> None:
     """CVE-2022-21449: r = s = 0. RFC 7518, 3.4: the signature is R and S of fixed length, not ASN.1."""
     from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -110,7 +110,7 @@ def test_kid_with_injection_payload_matches_no_key(kid: str) -> None:
     assert reason(token("HS256", SECRET, {"kid": "a"}), verifier) == "ok"
 
 
-def test_token_with_kid_is_checked_only_against_keys_with_that_kid_or_none() -> None:
+def test_token_with_kid_is_not_verified_with_keys_that_have_a_different_kid() -> None:
     named, other, plain = (rsa_key(number) for number in (0, 1, 2))
     verifier = jwt_verifier(
         keys.from_pem(pem(named), "RS256", "a"),

@@ -117,7 +117,7 @@ def test_malformed_token_is_rejected(credential: bytes) -> None:
     assert reason(credential) == "malformed"
 
 
-def test_baseline_tokens_of_the_malformed_token_tests_are_valid() -> None:
+def test_hand_built_tokens_are_accepted_when_they_are_well_formed() -> None:
     assert reason(GOOD) == "ok"
     assert reason(resigned(SPARE_HEADER, SPARE_PAYLOAD)) == "ok"
     assert reason(raw(HEADER, PAYLOAD[:-1] + b',"x":[{"a":1},{"a":1}]}')) == "ok"

@@ -42,7 +42,7 @@ def problems(limits: str, more: str = "") -> list[str]:
 # --- Settings ---------------------------------------------------------------------------------------------------------
 
 
-def test_rate_limit_settings_are_converted_to_engine_limits() -> None:
+def test_rate_limit_settings_are_converted_to_limit_objects_and_assigned_to_routes() -> None:
     settings = load(ROUTES).settings
     assert settings is not None
     assert settings.rate_limits["one"].limit("one") == Limit("one", rate=100, period=60, burst=20, by=("ip",))
@@ -168,7 +168,7 @@ routes:
         assert line.startswith(f"g.yaml:{text}")
 
 
-def test_too_many_limits_or_key_parts_are_rejected() -> None:
+def test_config_rejects_more_than_16_default_rate_limits_or_a_limit_keyed_by_more_than_8_attributes() -> None:
     names = ", ".join(f"l{i}" for i in range(LIMITS_MAX + 1))
     limits = "\n".join(f"  l{i}: {{rate: 1}}" for i in range(LIMITS_MAX + 1))
     assert [line for line in problems(limits, f"default_rate_limits: [{names}]") if "at most 16" in line]
@@ -205,7 +205,7 @@ def test_limit_gets_separate_counters_when_its_name_quota_or_key_changes() -> No
     )
 
 
-def test_engine_rejects_invalid_limits(region: Region) -> None:
+def test_limits_constructor_raises_value_error_for_invalid_rate_limit_definitions(region: Region) -> None:
     for invalid, match in [
         (Limit("a b", rate=1), "invalid limit name"),
         (Limit("", rate=1), "invalid limit name"),
@@ -234,7 +234,7 @@ def test_reopening_the_shared_rate_limit_table_with_another_capacity_does_not_re
     region.close()  # This fails if the table still references the region.
 
 
-def test_reset_rejects_unknown_limit_invalid_key_and_concurrency_limit(region: Region) -> None:
+def test_resetting_a_quota_fails_for_an_unknown_limit_an_invalid_key_or_a_concurrency_limit(region: Region) -> None:
     limits = Limits(region, [Limit("a", rate=1, by=("ip", "host")), Limit("c", max_concurrent=1)])
     assert limits.reset("a", {"ip": "192.0.2.1", "host": "A.test"}) is False
     with pytest.raises(KeyError):
@@ -250,7 +250,7 @@ def test_reset_rejects_unknown_limit_invalid_key_and_concurrency_limit(region: R
         limits.reset("c", {})
 
 
-def test_key_table_is_not_created_without_rate_limits(region: Region) -> None:
+def test_no_shared_memory_is_allocated_for_rate_limits_if_none_are_configured(region: Region) -> None:
     metrics = Metrics(region)
     metrics.claim()
     settings = load("{}").settings

@@ -43,7 +43,7 @@ def test_route_shadowed_by_several_routes_together_is_reported_as_unreachable() 
     assert "routes[0] or routes[1]" in warning
 
 
-def test_warning_is_given_when_a_template_route_captures_the_path_of_a_rate_limited_route() -> None:
+def test_config_warns_if_a_route_with_a_path_parameter_shadows_a_rate_limited_route() -> None:
     errors, [warning] = check("template: '/t/{id}'", "path: /t/admin, rate_limits: [strict]")
     assert not errors and "requests for /t/admin itself go to routes[0]" in warning
 
@@ -73,6 +73,8 @@ def test_reachable_route_is_not_reported_as_unreachable(first: str, second: str)
     ("route", "message"),
     [("regex: '/a%20b'", "matches the decoded path"), ("path: /, rewrite: {add_prefix: /a/..}", "dot segment")],
 )
-def test_unusable_route_path_setting_is_a_config_error(route: str, message: str) -> None:
+def test_percent_encoding_in_a_route_regex_or_dot_segment_in_a_rewrite_is_a_config_error(
+    route: str, message: str
+) -> None:
     [error], _ = check(route)
     assert message in error

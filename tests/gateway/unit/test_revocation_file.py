@@ -31,7 +31,9 @@ def test_load_returns_only_unexpired_revocations(path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_torn_line_is_skipped_and_other_records_load(path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_partially_written_line_is_skipped_and_other_revocations_are_loaded(
+    path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     file = RevocationFile(str(path))
     file.append(b"\x01", 10, 20)
     with path.open("a") as stream:
@@ -93,7 +95,9 @@ def test_append_during_compaction_is_kept(path: Path, monkeypatch: pytest.Monkey
     assert file.load(0) == [RevocationRecord("02", 0, 9)]
 
 
-def test_torn_line_does_not_prevent_compaction(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partially_written_line_does_not_prevent_compaction_of_the_revocation_file(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(revocation_file, "EXPIRED_LINES_MAX", 0)
     path.write_bytes(b"torn\xff")
     file = RevocationFile(str(path))

@@ -14,7 +14,7 @@ def make_revocations(capacity: int = 1 << 16) -> Revocations:
     return Revocations(SharedCache(capacity=capacity, shards=1, tag_slots=1), index)
 
 
-def test_revocation_tags_differ_by_kind_provider_and_value() -> None:
+def test_revocations_of_different_token_ids_subjects_tokens_or_providers_have_distinct_lookup_keys() -> None:
     marks = {tag(kind, name, value) for kind in ("jti", "sub", "token") for name in ("a", "b") for value in ("x", "y")}
     assert len(marks) == 12
     # This collision is harmless: provider names cannot contain NUL.
@@ -53,7 +53,7 @@ def test_ecdsa_signature_malleability_does_not_evade_revocation() -> None:
     assert token_tag(first) == token_tag(second) != token_tag(token("ES256", sub="bob"))
 
 
-def test_full_table_raises_instead_of_evicting_revocations() -> None:
+def test_adding_to_a_full_revocation_table_raises_and_evicts_nothing() -> None:
     revoked = make_revocations(1 << 16)
     marks = [tag("jti", "p", str(number)) for number in range(1000)]
     added = []

@@ -53,7 +53,9 @@ def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 @pytest.mark.timeout(2 * SECONDS)
 @pytest.mark.parametrize("seed", seeds(DEFAULT_RUNS))
-def test_history_is_linearizable(seed: int, runs: dict[str, Run], request: pytest.FixtureRequest) -> None:
+def test_client_operations_are_linearizable_under_randomly_injected_faults(
+    seed: int, runs: dict[str, Run], request: pytest.FixtureRequest
+) -> None:
     directory, future = runs[request.node.name]
     with repeatable(seed, directory / "history"):
         result = future.result()

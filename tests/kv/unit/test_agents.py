@@ -135,7 +135,7 @@ def test_wiped_node_rejoins_under_a_new_id(seconds):
         assert world.latest().nodes[node].alias == 2 and len(world.running[node].host.open) == 5
 
 
-def test_second_machine_with_the_node_number_of_a_live_node_does_not_evict_it():
+def test_new_node_configured_with_the_same_number_as_a_running_member_joins_without_replacing_it():
     world = World(4)
     world.start_cluster(3, groups=4)
     settle(world)

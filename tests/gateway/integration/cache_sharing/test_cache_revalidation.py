@@ -102,7 +102,9 @@ def test_entry_purged_during_revalidation_is_fetched_again(site: Site, origin: O
 
 
 @pytest.mark.parametrize("tag", ["from-200", "from-304"])
-def test_renewed_entry_is_purged_by_old_and_new_tags(site: Site, origin: Origin, tag: str) -> None:
+def test_revalidated_entry_can_be_purged_by_a_cache_tag_from_the_original_response_or_from_the_304(
+    site: Site, origin: Origin, tag: str
+) -> None:
     origin.headers = (SHARED, 'ETag: "1"', "Cache-Tag: from-200")
     site.fill("/x")
     origin.handler = lambda request: not_modified("Cache-Tag: from-304")
@@ -114,7 +116,9 @@ def test_renewed_entry_is_purged_by_old_and_new_tags(site: Site, origin: Origin,
 
 
 @pytest.mark.parametrize("lines", [(), ('If-None-Match: "1"',)], ids=["unconditional", "conditional"])
-def test_cookie_set_by_304_reaches_only_its_client(site: Site, origin: Origin, lines: tuple[str, ...]) -> None:
+def test_set_cookie_in_a_304_is_sent_only_to_the_client_that_triggered_the_revalidation(
+    site: Site, origin: Origin, lines: tuple[str, ...]
+) -> None:
     origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
     site.request("/x")
     origin.handler = lambda request: f"HTTP/1.1 304 Not Modified\r\n{SHARED}\r\nSet-Cookie: s=1\r\n\r\n".encode()
@@ -172,7 +176,9 @@ def test_response_that_has_expired_on_arrival_is_not_shared(site: Site, origin: 
     assert b"session=ann" not in site.request("/x", "Cache-Control: max-stale").body
 
 
-def test_response_without_freshness_lifetime_is_revalidated_only_by_its_etag(site: Site, origin: Origin) -> None:
+def test_no_cache_response_is_revalidated_with_if_none_match_but_not_if_modified_since(
+    site: Site, origin: Origin
+) -> None:
     origin.headers = ("Cache-Control: no-cache", 'ETag: "1"', JANUARY)
     site.request("/x")
     forwarded = json.loads(site.request("/x").body)

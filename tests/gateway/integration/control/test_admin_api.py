@@ -74,7 +74,9 @@ def test_every_mutating_admin_request_is_audited(gateway: Gateway, audit: Path) 
     assert audit.stat().st_mode & 0o777 == 0o600
 
 
-def test_audit_log_follows_rotation_and_falls_back_to_server_log(gateway: Gateway, audit: Path) -> None:
+def test_audit_file_is_recreated_after_rotation_and_entries_go_to_the_server_log_if_it_is_unwritable(
+    gateway: Gateway, audit: Path
+) -> None:
     assert post_json(gateway, "/drain", {"on": False}) == 200
     audit.rename(audit.with_suffix(".1"))
     assert post_json(gateway, "/drain", {"on": False}) == 200

@@ -456,7 +456,7 @@ def test_no_request_fails_during_repeated_reloads(gateway: Gateway, targets: dic
 
 
 @pytest.mark.full
-def test_history_directory_survives_restart_and_must_be_private(
+def test_config_history_survives_a_restart_and_startup_fails_if_other_users_can_read_it(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Any
 ) -> None:
     """The directory must have mode 0700 because configurations contain secrets."""
@@ -484,7 +484,7 @@ def test_history_directory_survives_restart_and_must_be_private(
 
 
 @pytest.mark.full
-def test_startup_removes_history_directory_of_killed_gateway(
+def test_startup_removes_the_temporary_config_history_left_by_a_killed_gateway(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Path
 ) -> None:
     gateway = start_gateway(ROUTES.format(**targets))

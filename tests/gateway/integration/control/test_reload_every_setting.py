@@ -262,7 +262,7 @@ def settings_along(node: Any, path: str) -> Iterator[str]:
             node = node[int(part) if isinstance(node, tuple) else part]
 
 
-def test_every_setting_has_a_valid_test_value(placeholders: dict[str, str]) -> None:
+def test_reload_test_cases_are_valid_configs_and_cover_every_gateway_setting(placeholders: dict[str, str]) -> None:
     values = {**placeholders, **addresses(), "own": placeholders["dir"]}
     covered: set[str] = set()
     problems = []
@@ -276,7 +276,7 @@ def test_every_setting_has_a_valid_test_value(placeholders: dict[str, str]) -> N
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_sampled_settings_can_be_changed_by_reload_under_traffic(
+def test_representative_subset_of_settings_can_be_changed_by_reload_while_requests_are_served(
     tmp_path: Path, placeholders: dict[str, str], method: str
 ) -> None:
     by_path = {change.path: change for change in CHANGES}

@@ -205,6 +205,6 @@ def test_truncated_upstream_response_ends_with_grpc_unavailable(
         assert (response.body, response.trailers["grpc-status"], response.reset) == (b"hello", "14", None)
 
 
-def test_stream_that_grpcio_resets_does_not_open_the_breaker(gateway: Gateway) -> None:
+def test_non_grpc_requests_rejected_by_a_grpc_upstream_do_not_open_the_circuit_breaker(gateway: Gateway) -> None:
     with Client(gateway.connect()) as client:
         assert [client.get("/test.Guarded/NotGrpc").status for _ in range(3)] == [502] * 3

@@ -144,7 +144,7 @@ def test_trailers_are_forwarded_both_ways(client: Client) -> None:
     assert response.trailers == {"x-sum": "6"}  # Authorization is not allowed in trailers (RFC 9110, section 6.5.1).
 
 
-def test_bodiless_interim_and_close_delimited_responses_are_translated(
+def test_bodiless_1xx_and_close_delimited_http1_responses_are_translated_to_http2(
     shared: Gateway, upstreams: dict[str, RawUpstream]
 ) -> None:
     responses = iter(

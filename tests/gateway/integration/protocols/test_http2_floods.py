@@ -107,7 +107,9 @@ def cpu_seconds(pid: int) -> float:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_flooding_client_is_disconnected_at_bounded_cost(gateway: Gateway, upstream: RawUpstream, kind: str) -> None:
+def test_client_that_floods_http2_frames_is_disconnected_before_it_uses_much_cpu_time(
+    gateway: Gateway, upstream: RawUpstream, kind: str
+) -> None:
     failed = gateway.metrics()["http2_failures_total"]
     requests_before = gateway.metrics()["requests_total"]
     cpu_before = cpu_seconds(gateway.worker)

@@ -187,7 +187,9 @@ def test_upstream_connection_is_not_reused_after_extra_bytes_or_close(
             assert target.ended()
 
 
-def test_body_after_head_response_closes_upstream_connection(gateway: Gateway, scripted: RawUpstream) -> None:
+def test_upstream_connection_is_closed_if_the_response_to_a_head_request_has_a_body(
+    gateway: Gateway, scripted: RawUpstream
+) -> None:
     with gateway.connect() as client:
         client.send(get("/scripted", method="HEAD"))
         with scripted.accept() as target:
@@ -218,7 +220,9 @@ def test_unsolicited_bytes_close_idle_upstream_connection(gateway: Gateway, scri
             assert client.read_response().body == b"fresh"
 
 
-def test_upstream_connection_is_not_reused_after_early_response(gateway: Gateway, scripted: RawUpstream) -> None:
+def test_upstream_connection_is_not_reused_if_the_response_arrives_before_the_request_body_ends(
+    gateway: Gateway, scripted: RawUpstream
+) -> None:
     """The target would read the next request as the rest of the unfinished body."""
     with gateway.connect() as client:
         client.send(get("/scripted"))

@@ -415,7 +415,7 @@ def test_missing_untrusted_or_expired_client_certificate_is_rejected(
     assert eventually(lambda: gateway.metrics()["tls_failures_total"] >= 3)
 
 
-def test_certificate_provider_checks_allowlist_and_sets_identity_headers(
+def test_client_certificate_auth_admits_only_allowed_names_and_forwards_the_identity_in_headers(
     start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream
 ) -> None:
     pki.issue("alice", "alice.client.test", common_name="alice")

@@ -137,7 +137,7 @@ def test_request_rejected_by_one_limit_is_not_charged_to_others(gateway: Gateway
     assert count(gateway, "narrow", "refused") >= 10
 
 
-def test_rejection_by_per_user_limit_refunds_earlier_limits(gateway: Gateway) -> None:
+def test_request_rejected_by_a_per_user_limit_consumes_no_quota_of_the_routes_other_limits(gateway: Gateway) -> None:
     with gateway.connect() as client:
         client.send(get("/user"))
         assert parsed(client.read_response(), "RateLimit")["wide"]["r"] == 4
@@ -175,7 +175,9 @@ def test_body_of_rejected_request_is_not_parsed_as_a_request(gateway: Gateway) -
 # --- Keys -------------------------------------------------------------------------------------------------------------
 
 
-def test_ip_key_uses_network_prefix_of_address_from_trusted_proxy(gateway: Gateway) -> None:
+def test_per_ip_limit_groups_clients_by_subnet_and_uses_x_forwarded_for_only_from_trusted_proxies(
+    gateway: Gateway,
+) -> None:
     def forwarded_for(*addresses: str, source: str = TRUSTED) -> list[int]:
         return statuses(gateway, *[get("/network", f"X-Forwarded-For: {a}") for a in addresses], source=source)
 
@@ -374,7 +376,7 @@ def test_binary_upgrade_keeps_rate_limit_usage(start_gateway: Callable[..., Gate
 
 
 @pytest.mark.parametrize("policy", ["admit", "refuse"])
-def test_new_key_is_handled_as_on_table_full_specifies_when_the_rate_limit_table_is_full(
+def test_full_rate_limit_table_admits_or_rejects_requests_with_new_keys_as_configured(
     start_gateway: Callable[..., Gateway], serving: RawUpstream, policy: str
 ) -> None:
     limit = f"  keyed: {{rate: 2, period: 1h, by: 'header:k', on_table_full: {policy}}}"
@@ -449,7 +451,7 @@ def test_four_workers_together_never_exceed_rate_limit(
     assert count(gateway, "k", "refused") == sum(refused)
 
 
-def test_rate_assertion_helper_fails_when_too_many_requests_were_admitted() -> None:
+def test_check_bound_helper_raises_if_admitted_requests_exceed_the_rate_limit() -> None:
     with pytest.raises(AssertionError, match="the bound is"):
         check_bound([(i * 1000, i * 1000 + 1) for i in range(30)], 200, 20)
 

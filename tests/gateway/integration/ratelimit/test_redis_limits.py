@@ -93,7 +93,9 @@ def test_quota_reserved_in_advance_admits_many_requests_per_redis_query(gateways
     assert gateway.metrics()["limit_redis_requests_total"] < 100
 
 
-def test_advertised_burst_excludes_the_quota_reserved_from_redis_in_advance(gateways: Callable[..., Gateway]) -> None:
+def test_burst_in_the_ratelimit_policy_header_excludes_quota_prefetched_from_redis(
+    gateways: Callable[..., Gateway],
+) -> None:
     gateway = gateways("k: {rate: 100, period: 100s, burst: 10, send_headers: always, shared: true, lease: 3500ms}")
     assert parsed(gateway.request(get("/")), "RateLimit-Policy")["k"]["fastcore-burst"] == 7
 
@@ -184,7 +186,7 @@ def test_hanging_redis_falls_back_to_local_limit(gateways: Callable[..., Gateway
 
 
 @pytest.mark.full
-def test_requests_waiting_when_redis_times_out_follow_error_policy(
+def test_requests_waiting_for_redis_are_admitted_on_timeout_if_the_limit_is_set_to_fail_open(
     gateways: Callable[..., Gateway], redis_server: RedisServer
 ) -> None:
     gateway = gateways("k: {rate: 1, period: 1h, shared: true, on_redis_error: admit}", timeout="200ms", workers=1)

@@ -194,7 +194,7 @@ def test_mirrored_request_is_dropped_when_mirror_stops_reading(
     assert gateway.resident(gateway.worker) - before < 16 << 20
 
 
-def test_client_disconnect_drops_mirrored_request_only_if_incomplete(route: Route) -> None:
+def test_client_disconnect_cancels_mirroring_only_if_the_request_was_not_fully_received(route: Route) -> None:
     gateway, primary, shadow = route.gateway, route.primary, Recorder(route.shadow)
     aborts = gateway.metrics()["client_aborts_total"]
     with gateway.connect() as wire:

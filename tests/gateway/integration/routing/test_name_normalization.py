@@ -139,7 +139,7 @@ def test_cgi_variables_and_spoofed_proxy_headers_are_dropped_even_if_underscores
 @pytest.mark.parametrize(
     "name", ["Transfer_Encoding", "Content_Length", "Transfer--Encoding", "content---length", "Content.Length_"]
 )
-def test_lookalike_of_content_length_or_transfer_encoding_header_gets_400(
+def test_content_length_or_transfer_encoding_header_spelled_with_other_punctuation_gets_400(
     proxy: Proxy, lenient_proxy: Proxy, name: str
 ) -> None:
     for gateway in (proxy.gateway, lenient_proxy.gateway):
@@ -245,7 +245,7 @@ def test_equivalent_spellings_of_a_rate_limit_key_share_one_quota(proxy: Proxy, 
     assert [proxy.gateway.request(request).status for request in requests] == [200, 200, 429, 429]
 
 
-def test_request_trailers_are_not_forwarded_if_routing_depends_on_many_headers(proxy: Proxy) -> None:
+def test_all_request_trailers_are_dropped_if_a_route_uses_too_many_headers_to_check_for_spoofing(proxy: Proxy) -> None:
     lines = [f"{name.upper()}: {name}" for name in "abcdef"]
     request = get("/many", *lines, "Transfer-Encoding: chunked", method="POST") + b"0\r\nG: g\r\n\r\n"
     assert proxy.forward(request).trailers == []

@@ -120,7 +120,9 @@ def test_traffic_split_serves_responses_from_both_upstreams_when_caching_is_enab
     assert set(count_by_upstream(gateway, 50, "/cached")) == {b"old", b"new"}
 
 
-def test_raising_weight_never_moves_clients_back_to_old_upstream(start_gateway: Callable[..., Gateway]) -> None:
+def test_clients_assigned_to_an_upstream_stay_on_it_when_its_weight_is_raised(
+    start_gateway: Callable[..., Gateway],
+) -> None:
     old, new = RawUpstream(), RawUpstream()
     for upstream, name in ((old, b"old"), (new, b"new")):
 

@@ -62,7 +62,7 @@ routes:
     )
 
 
-def test_log_schema_is_parsed_from_protocol_document() -> None:
+def test_documented_access_log_schema_has_25_fields_and_the_common_error_codes() -> None:
     assert len(SCHEMA) == 25
     assert {
         "bad_request",

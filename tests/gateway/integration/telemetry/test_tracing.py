@@ -203,7 +203,9 @@ def test_trace_headers_pass_unchanged_when_tracing_is_disabled(
 # --- Spans ------------------------------------------------------------------------------------------------------------
 
 
-def test_spans_have_the_right_parents(gateway: Gateway, target: RawUpstream, collector: Collector) -> None:
+def test_server_span_is_a_child_of_the_incoming_traceparent_and_the_parent_of_the_client_span(
+    gateway: Gateway, target: RawUpstream, collector: Collector
+) -> None:
     gateway.request(get("/span?secret=1", TRACEPARENT, "Host: shop.test:81"))
     server, client = collector.wait_for_spans("/span")
     assert {server.trace_id.hex(), client.trace_id.hex()} == {TRACE}
@@ -263,7 +265,9 @@ def test_long_span_attributes_are_truncated(gateway: Gateway, collector: Collect
     assert found[0][1]["server.address"] == "h" * 63
 
 
-def test_every_sampled_request_is_counted_in_span_metrics(gateway: Gateway, collector: Collector) -> None:
+def test_span_metrics_match_the_number_of_server_spans_that_the_collector_received(
+    gateway: Gateway, collector: Collector
+) -> None:
     eventually(lambda: (f := gateway.metrics())["spans_total"] == f["spans_sent_total"] > 0)
     metrics = gateway.metrics()
     servers = [span for span, _, _ in collector.spans if span.kind == Span.SPAN_KIND_SERVER]

@@ -160,7 +160,9 @@ def test_compression_is_negotiated_per_request_on_http1_and_http2(gateway: Gatew
         b"HTTP/1.1 304 Not Modified\r\nContent-Type: text/html\r\n\r\n",
     ],
 )
-def test_ineligible_response_is_not_compressed(gateway: Gateway, origin: Origin, reply: bytes) -> None:
+def test_response_is_not_compressed_if_it_is_too_small_or_its_status_or_headers_rule_out_compression(
+    gateway: Gateway, origin: Origin, reply: bytes
+) -> None:
     origin.response = reply
     response = fetch(gateway)
     assert response["content-encoding"] in (None, "zstd")
@@ -183,7 +185,9 @@ def test_compression_weakens_etag_and_removes_range_and_digest_headers(gateway: 
     assert fetch(gateway)["etag"] == 'W/"v1"'
 
 
-def test_errors_are_compressed_but_head_and_http10_responses_are_not(gateway: Gateway, origin: Origin) -> None:
+def test_404_response_is_compressed_but_responses_to_head_and_http10_requests_are_not(
+    gateway: Gateway, origin: Origin
+) -> None:
     origin.response = build_response(TEXT, *HTML_HEADERS, status="404 Not Found")
     assert fetch(gateway)["content-encoding"] == "br"
     origin.response = build_response(TEXT, *HTML_HEADERS)

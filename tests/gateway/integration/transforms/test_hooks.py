@@ -251,7 +251,9 @@ def test_failing_hook_gives_500(gateway: Gateway, origin: Origin, path: str) -> 
 
 
 @pytest.mark.parametrize("path", ["passing", "passing-body", "passing-response"])
-def test_failing_hook_is_skipped_when_on_failure_setting_is_pass(gateway: Gateway, origin: Origin, path: str) -> None:
+def test_request_succeeds_despite_a_failing_hook_if_the_route_is_set_to_ignore_hook_failures(
+    gateway: Gateway, origin: Origin, path: str
+) -> None:
     body = os.urandom(50_000)
     for sent in (post(f"/{path}/", body), chunked(f"/{path}/", body[:9], body[9:]), chunked(f"/{path}/")):
         assert gateway.request(sent).body == b"ok"
@@ -298,7 +300,7 @@ def test_waiting_hook_does_not_block_other_requests(gateway: Gateway, origin: Or
 
 
 @pytest.mark.parametrize("path", ["pause", "pause-response", "look"])
-def test_client_disconnect_during_hook_releases_request(
+def test_client_disconnect_during_a_hook_does_not_leave_the_request_in_flight(
     gateway: Gateway, origin: Origin, gate: socket.socket, path: str
 ) -> None:
     origin.response = build_response(b"ok", gate_header(gate))
@@ -378,7 +380,9 @@ def test_hook_sees_authenticated_user(start_gateway: Callable[..., Gateway], ori
     issuer.close()
 
 
-def test_json_transforms_combine_with_hooks(start_gateway: Callable[..., Gateway], origin: Origin) -> None:
+def test_json_transforms_run_after_the_request_hook_and_before_the_response_hook(
+    start_gateway: Callable[..., Gateway], origin: Origin
+) -> None:
     """Request hooks run before the JSON transform, and response hooks after it."""
     gateway = start_gateway(
         f"hooks: {{directory: {HOOKS_DIRECTORY}}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\nroutes:\n"
@@ -428,7 +432,7 @@ def test_invalid_hook_settings_are_rejected(route: str, message: str) -> None:
     assert len(problems) == 1 and message in problems[0], problems
 
 
-def test_invalid_hook_header_error_omits_the_value() -> None:
+def test_error_for_an_invalid_header_names_the_header_without_revealing_its_value() -> None:
     with pytest.raises(ValueError, match="Authorization") as error:
         Headers().add("Authorization", "hunter2\n")
     assert "hunter2" not in str(error.value)

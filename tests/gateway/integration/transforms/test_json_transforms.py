@@ -100,7 +100,7 @@ def returned(gateway: Gateway, origin: Origin, response: bytes, path: str = "/re
     ],
     ids=lambda value: str(value)[:40],
 )
-def test_request_body_is_transformed_or_rejected_depending_on_content_and_headers(
+def test_json_transform_edits_valid_json_requests_and_rejects_unsupported_bodies_and_content_types(
     gateway: Gateway, origin: Origin, body: bytes, headers: list[str], expected: bytes | int
 ) -> None:
     assert forwarded(gateway, origin, body, *headers) == expected
@@ -150,7 +150,9 @@ def test_non_json_response_gives_500_if_it_contains_a_field_that_the_route_must_
     assert returned(gateway, origin, build_response(b"<ok/>", header), "/projected") == 500
 
 
-def test_range_header_is_not_forwarded_and_206_response_is_rejected(gateway: Gateway, origin: Origin) -> None:
+def test_route_that_transforms_json_responses_strips_the_range_header_and_rejects_206_responses(
+    gateway: Gateway, origin: Origin
+) -> None:
     origin.response = build_response(DOCUMENT, JSON, "Accept-Ranges: bytes", "Content-Digest: sha-256=:AA==:")
     response = gateway.request(get("/response", "Range: bytes=0-0,1-", 'If-Range: "v1"'))
     assert origin.request is not None and (origin.request["range"], origin.request["if-range"]) == (None, None)

@@ -196,7 +196,7 @@ def test_slow_target_applies_backpressure_to_decompression(
     assert gateway.metrics()["decompressed_requests_total"] == 1
 
 
-def test_early_response_or_target_reset_ends_decompression(
+def test_request_decompression_stops_if_the_target_responds_or_resets_during_the_upload(
     start_gateway: Callable[..., Gateway], make_upstream: Any
 ) -> None:
     upstream = make_upstream()
@@ -261,7 +261,9 @@ def test_target_reset_during_decompression_gives_502_not_400(
             assert wire.read_response().status == 502
 
 
-def test_final_chunk_is_sent_once_if_target_drains_after_request_ends(start_gateway: Callable[..., Gateway]) -> None:
+def test_terminating_chunk_of_a_decompressed_request_is_sent_only_once_to_a_target_that_reads_slowly(
+    start_gateway: Callable[..., Gateway],
+) -> None:
     """A Unix socket has a small, fixed buffer. For one of the sizes, the body's last block is the one that fills it."""
     with tempfile.TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX) as listener:
         listener.bind(f"{directory}/s")

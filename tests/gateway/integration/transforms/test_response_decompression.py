@@ -166,7 +166,9 @@ def test_concatenated_gzip_members_are_all_decompressed(gateway: Gateway, origin
         ),
     ],
 )
-def test_ineligible_response_is_not_decompressed(gateway: Gateway, origin: Origin, reply: bytes) -> None:
+def test_response_is_not_decompressed_if_its_encoding_is_unsupported_or_its_body_must_not_be_changed(
+    gateway: Gateway, origin: Origin, reply: bytes
+) -> None:
     origin.response = reply
     response = fetch(gateway, None)
     assert response.fields.all("content-encoding") and not response["vary"]

@@ -373,7 +373,7 @@ def test_admin_api_lists_static_response_routes(gateway: Gateway) -> None:
     assert next(route for route in routes if route.get("exact") == "/gone")["respond"]["status"] == 410
 
 
-def test_invalid_header_transform_error_omits_the_value() -> None:
+def test_error_for_an_invalid_header_transform_does_not_reveal_the_header_value() -> None:
     edit = proxy.Edit("set", "Authorization", (proxy.Part("literal", "hunter2\n"),))
     route = proxy.Route("r", None, fixed=proxy.FixedResponse(200), request_edits=(edit,))
     with pytest.raises(ValueError, match="CR, LF or NUL") as error:

@@ -158,7 +158,7 @@ def test_concurrency_limit_falls_when_latency_rises(gateway: Gateway, backend: B
             thread.join(SECONDS)
 
 
-def test_adaptive_minimum_above_maximum_is_rejected() -> None:
+def test_adaptive_concurrency_config_is_rejected_if_its_minimum_exceeds_its_maximum() -> None:
     text = "upstreams: {u: {targets: ['127.0.0.1:1'], adaptive: {minimum: 9, maximum: 3}}}\n"
     (problem,) = load_settings("g.yaml", text=text).problems
     assert "minimum <= initial <= maximum" in str(problem)

@@ -325,7 +325,9 @@ def test_rejection_by_an_http2_upstream_does_not_open_the_breaker(start_gateway:
 
 
 @pytest.mark.full
-def test_many_rejected_requests_do_not_close_the_shared_http2_connection(start_gateway: Callable[..., Gateway]) -> None:
+def test_http2_upstream_connection_stays_open_when_the_upstream_resets_many_streams(
+    start_gateway: Callable[..., Gateway],
+) -> None:
     with contextlib.closing(Http2Target(serve_http2)) as target:
         gateway = start_gateway(
             f"upstreams: {{u: {{targets: ['{target.address}'], http2: true}}}}\nroutes: [{{path: /, upstream: u}}]"

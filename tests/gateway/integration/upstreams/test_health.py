@@ -190,7 +190,9 @@ def test_breaker_opens_by_failure_percentage(start_gateway: Start, targets: Any)
     assert send_requests(gateway, 8) == [500] * 5 + [503] * 3
 
 
-def test_target_breaker_leaves_other_targets_in_use(start_gateway: Start, targets: Any) -> None:
+def test_open_circuit_breaker_of_one_target_does_not_stop_traffic_to_other_targets(
+    start_gateway: Start, targets: Any
+) -> None:
     good, bad = group = targets(2)
     bad.status = "500 No"
     gateway = start_gateway(settings(group, "target_breaker: {failures: 2, open: 1m}"), workers=2)
@@ -202,7 +204,9 @@ def test_target_breaker_leaves_other_targets_in_use(start_gateway: Start, target
 
 
 @pytest.mark.full
-def test_half_open_trial_request_expires_after_its_worker_is_killed(start_gateway: Start, targets: Any) -> None:
+def test_half_open_breaker_allows_a_new_trial_request_after_the_worker_handling_the_first_is_killed(
+    start_gateway: Start, targets: Any
+) -> None:
     (target,) = targets(1)
     more = "breaker: {failures: 1, open: 300ms, half_open_requests: 1, half_open_timeout: 2s}"
     gateway = start_gateway(settings([target], more), workers=2)
@@ -244,7 +248,9 @@ def test_client_disconnect_releases_half_open_trial_request_slot(start_gateway: 
 
 
 @pytest.mark.full
-def test_half_open_trial_request_is_retried_after_stale_connection(start_gateway: Start, targets: Any) -> None:
+def test_trial_request_of_a_half_open_breaker_is_retried_if_the_target_closes_the_pooled_connection(
+    start_gateway: Start, targets: Any
+) -> None:
     """The retry on a new connection counts as the same trial."""
     (target,) = targets(1)
     more = "retries: {attempts: 1}\n    breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
@@ -297,7 +303,9 @@ def test_upstream_error_is_forwarded_when_breaker_prevents_retry(start_gateway: 
 
 
 @pytest.mark.full
-def test_hanging_target_is_retried_elsewhere_and_ejected(start_gateway: Start, targets: Any) -> None:
+def test_hanging_target_is_ejected_and_its_requests_are_retried_on_other_targets(
+    start_gateway: Start, targets: Any
+) -> None:
     *_, slow = group = targets(3)
     slow.hold = True
     more = "{retries: {attempts: 2, on: [reset, timeout], per_try_timeout: 700ms}, outlier: {failures: 3, ejection: 1m}"
@@ -345,7 +353,9 @@ def test_tcp_health_check_detects_closed_port(start_gateway: Start, targets: Any
 
 
 @pytest.mark.full
-def test_another_worker_takes_over_health_checks_after_kill(start_gateway: Start, targets: Any) -> None:
+def test_another_worker_takes_over_health_checks_when_the_worker_running_them_is_killed(
+    start_gateway: Start, targets: Any
+) -> None:
     _, bad = group = targets(2)
     gateway = start_gateway(settings(group, CHECKS), workers=2)
     leader = next(iter(worker_views(gateway).values()))["checker_pid"]
@@ -360,7 +370,9 @@ def test_another_worker_takes_over_health_checks_after_kill(start_gateway: Start
 
 
 @pytest.mark.full
-def test_all_targets_unhealthy_gives_503_only_if_panic_mode_is_off(start_gateway: Start, targets: Any) -> None:
+def test_requests_go_to_unhealthy_targets_if_none_is_healthy_or_get_503_if_that_fallback_is_disabled(
+    start_gateway: Start, targets: Any
+) -> None:
     group = targets(2)
     for target in group:
         target.check = "503 No"

@@ -276,7 +276,9 @@ def test_between_bytes_timeout_aborts_response(short_gateway: Gateway, targets: 
     assert (line["status"], line["error"]) == (200, "response_truncated")
 
 
-def test_between_bytes_timeout_allows_slow_but_steady_response(client: Wire, targets: dict[str, RawUpstream]) -> None:
+def test_slow_response_does_not_time_out_as_long_as_bytes_keep_arriving(
+    client: Wire, targets: dict[str, RawUpstream]
+) -> None:
     client.send(get("/one/slow"))
     with targets["one"].accept() as target:
         target.read_request()
@@ -382,7 +384,7 @@ def open_pooled_connection(client: Wire, upstream: RawUpstream) -> Wire:
 
 @pytest.mark.parametrize("how", ["close", "reset"])
 @pytest.mark.parametrize("method", ["GET", "HEAD", "OPTIONS", "DELETE", "QUERY"])
-def test_idempotent_request_is_retried_after_stale_connection(
+def test_idempotent_request_is_retried_if_the_target_closes_the_pooled_connection(
     client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], method: str, how: str
 ) -> None:
     stale = open_pooled_connection(client, targets["pool"])
@@ -408,7 +410,7 @@ def test_idempotent_request_is_retried_after_stale_connection(
     ],
     ids=["POST", "empty POST", "PUT with its body sent", "PUT with its last chunk sent", "unknown method"],
 )
-def test_stale_connection_gives_502_if_retry_is_unsafe(
+def test_request_that_is_unsafe_to_resend_gets_502_if_the_target_closes_the_pooled_connection(
     client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], request_bytes: bytes
 ) -> None:
     stale = open_pooled_connection(client, targets["pool"])

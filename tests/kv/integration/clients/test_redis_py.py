@@ -102,7 +102,7 @@ def test_xadd_wakes_all_clients_blocked_in_xread(kv: KvProcess, client: "redis.R
         assert all(added in str(future.result()) for future in waiting)
 
 
-def test_blocked_client_ignores_keys_of_another_type(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blpop_stays_blocked_when_its_key_is_created_with_a_non_list_type(kv: KvProcess, client: "redis.Redis") -> None:
     with kv.client() as first, kv.client() as second, ThreadPoolExecutor(2) as pool:
         list_item = pool.submit(first.blpop, ["a", "b"], SECONDS)
         eventually(lambda: client.info()["blocked_clients"] == 1, "the client to block")
@@ -162,7 +162,9 @@ def test_blpop_skips_disconnected_client(kv: KvProcess, client: "redis.Redis") -
     assert client.lrange("q", 0, -1) == ["x"]
 
 
-def test_client_info_and_command_introspection_work(kv: KvProcess, client: "redis.Redis") -> None:
+def test_redis_py_can_list_and_kill_clients_and_query_server_and_command_metadata(
+    kv: KvProcess, client: "redis.Redis"
+) -> None:
     client.client_setname("me")
     (info,) = [entry for entry in client.client_list() if entry["name"] == "me"]
     assert info["lib-name"].startswith("redis-py") and int(info["id"]) == client.client_id()

@@ -73,7 +73,9 @@ def bootstrap(node: KvProcess, *options: str) -> int:
     return main(["kv", "bootstrap", "-c", str(node.file), *options])
 
 
-def test_empty_nodes_wait_until_they_are_bootstrapped_once(make_cluster: Callable[..., KvCluster], capsys: Any) -> None:
+def test_new_nodes_wait_for_the_bootstrap_command_and_a_second_bootstrap_is_refused(
+    make_cluster: Callable[..., KvCluster], capsys: Any
+) -> None:
     cluster = make_cluster(settings=SMALL + LEADERLESS, start=False)
     cluster.launch()
     assert_is_waiting(cluster.nodes[1])
@@ -170,7 +172,9 @@ def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Cal
 
 
 @pytest.mark.full
-def test_node_that_formed_its_own_cluster_refuses_key_commands(make_cluster: Callable[..., KvCluster]) -> None:
+def test_node_whose_cluster_id_differs_from_that_of_its_peers_refuses_reads_and_writes(
+    make_cluster: Callable[..., KvCluster],
+) -> None:
     cluster = make_cluster(settings=SMALL + LEADERLESS)
     keys, node = write_keys(cluster, "key", 5), cluster.nodes[1]
     node.kill()
@@ -192,7 +196,7 @@ def test_node_that_formed_its_own_cluster_refuses_key_commands(make_cluster: Cal
 
 
 @pytest.mark.full
-def test_first_node_with_a_wiped_disk_acknowledges_no_writes_alone_and_rejoins_its_cluster(
+def test_node_that_created_the_cluster_rejoins_after_a_disk_wipe_instead_of_accepting_writes_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The nodes are set up with `kv init` and `kv join`, so the first one's settings name no other node."""

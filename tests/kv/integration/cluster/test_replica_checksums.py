@@ -24,7 +24,7 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
     cluster.stop()
 
 
-def test_replica_checksums_match_with_write_level_local_and_expiring_keys(cluster: KvCluster) -> None:
+def test_replica_checksums_match_while_keys_expire_and_writes_are_replicated_asynchronously(cluster: KvCluster) -> None:
     cluster.wait_until_balanced()
     leader, stop = cluster.leader(), threading.Event()
 

@@ -202,7 +202,7 @@ def test_per_prefix_consistency_level_applies_if_any_key_of_the_request_has_the_
 
 
 @pytest.mark.full
-def test_a_follower_with_smaller_limits_stores_and_applies_large_entries(tmp_path: Path) -> None:
+def test_follower_applies_a_log_entry_that_exceeds_its_own_request_size_limit(tmp_path: Path) -> None:
     """The value exceeds the follower's limits on requests and replies, and the size of its log segments."""
     size = 20 << 20
     cluster = KvCluster(tmp_path, settings="limits: {request: 24MB, segment: 1MB}\n", start=False)

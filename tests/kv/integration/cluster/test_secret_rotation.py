@@ -44,7 +44,9 @@ def writes_to_all_replicas(node: KvProcess) -> bool:
             return False
 
 
-def test_rolling_secret_rotation_keeps_the_cluster_healthy_and_its_keys(cluster: KvCluster, tmp_path: Path) -> None:
+def test_cluster_stays_healthy_and_loses_no_data_while_the_peer_secret_is_rotated_node_by_node(
+    cluster: KvCluster, tmp_path: Path
+) -> None:
     for node in cluster.running:
         eventually(
             lambda node=node: "leaderless_joining_partitions 0\n" in node.get("/metrics"),

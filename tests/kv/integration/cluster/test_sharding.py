@@ -57,7 +57,7 @@ def count(client: "RedisCluster") -> int:
     return sum(client.dbsize(target_nodes=node) for node in client.get_primaries())
 
 
-def test_replies_from_different_groups_are_in_request_order(cluster: KvCluster) -> None:
+def test_pipelined_replies_from_different_shards_are_in_request_order(cluster: KvCluster) -> None:
     node = cluster.nodes[1]
     with node.client() as plain:
         local = []
@@ -82,7 +82,7 @@ def test_replies_from_different_groups_are_in_request_order(cluster: KvCluster) 
                 )
 
 
-def test_long_pipeline_across_groups_returns_correct_replies(client: "RedisCluster") -> None:
+def test_long_pipeline_that_spans_several_shards_returns_replies_in_request_order(client: "RedisCluster") -> None:
     """Most replies are ready out of order. The cost of reordering one must not grow with the length of the pipeline."""
     node = client.get_primaries()[0]
     names = [name for name in (f"long{number}" for number in range(100_000)) if client.get_node_from_key(name) == node]
@@ -163,7 +163,7 @@ def test_rpush_wakes_a_blocked_client_in_a_sharded_cluster(cluster: KvCluster, c
     assert [list(reply) for reply in served] == [["queue", "job"]]
 
 
-def test_graceful_shutdown_of_a_node_fails_no_write(cluster: KvCluster) -> None:
+def test_all_writes_succeed_while_a_node_shuts_down_gracefully(cluster: KvCluster) -> None:
     """The node transfers its leaderships, and keeps running until it has redirected its writers."""
     stop, counts = threading.Event(), dict[str, int]()
 

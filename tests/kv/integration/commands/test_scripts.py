@@ -113,7 +113,9 @@ def test_script_results_match_redis(client: "redis.Redis", real: "redis.Redis") 
 
 
 @pytest.mark.parametrize("number", ["1798194185171391", "2^53", "-100000000000000", "0.1", "1/3", "1e17", "1e300"])
-def test_number_arguments_keep_every_digit(client: "redis.Redis", real: "redis.Redis", number: str) -> None:
+def test_lua_numbers_passed_to_redis_call_lose_no_precision(
+    client: "redis.Redis", real: "redis.Redis", number: str
+) -> None:
     script = f"""
         redis.call('del', 'z', 'c')
         redis.call('set', 'n', {number})
@@ -126,7 +128,9 @@ def test_number_arguments_keep_every_digit(client: "redis.Redis", real: "redis.R
         assert client.eval(script, 0) == real.eval(script, 0)
 
 
-def test_pattern_matching_agrees_with_redis(client: "redis.Redis", real: "redis.Redis") -> None:
+def test_lua_string_pattern_functions_return_the_same_results_as_in_redis(
+    client: "redis.Redis", real: "redis.Redis"
+) -> None:
     script = """
         local function show(...)
             local parts = {...}
@@ -432,7 +436,7 @@ def test_script_kill_aborts_the_enclosing_transaction_but_not_other_pipelined_co
     assert client.mget("before", "inside", "after") == ["1", None, "1"]
 
 
-def test_busy_error_during_a_script_discards_the_transaction_of_another_client(
+def test_exec_aborts_the_transaction_while_the_server_is_busy_with_another_clients_script(
     kv: KvProcess, client: "redis.Redis"
 ) -> None:
     with Pending(kv, ("MULTI",), ("INCR", "n")) as other:
@@ -469,7 +473,7 @@ def test_a_crash_during_a_script_leaves_the_earlier_data_intact(kv: KvProcess, c
         assert again.llen("q") == 10_000
 
 
-def test_script_writes_survive_a_restart_with_different_settings(tmp_path: Path) -> None:
+def test_script_writes_are_recovered_at_restart_without_running_the_scripts_again(tmp_path: Path) -> None:
     """Nothing that a script depended on exists at the restart: its cache, its addresses, its limits, or Lua itself."""
     allocating = "local t={} for i=1,500000 do t[i]={i} end return redis.call('incr',KEYS[1])"
     padded = [f"return {number} --" + "x" * 1_900_000 for number in range(12)]
@@ -516,7 +520,9 @@ def test_script_writes_survive_a_restart_with_different_settings(tmp_path: Path)
 
 @pytest.mark.full
 @pytest.mark.parametrize("level", ["flushed", "quorum", "local", "memory"])
-def test_scripts_work_at_each_write_level_during_snapshots(tmp_path: Path, level: str) -> None:
+def test_script_writes_made_during_snapshots_survive_a_restart_at_every_durability_level(
+    tmp_path: Path, level: str
+) -> None:
     script = """
         local n = redis.call('incr', 'n')
         redis.call('hset', 'hash', n % 5000, n .. ARGV[1])

@@ -282,7 +282,9 @@ def ports(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 @pytest.mark.parametrize(
     "session", [part.strip() for part in SESSIONS.split("\n\n")], ids=lambda session: session.split()[0]
 )
-def test_replies_to_command_sequence_match_redis(ports: tuple[int, int], session: str) -> None:
+def test_sequences_of_server_commands_get_the_same_reply_bytes_as_from_redis(
+    ports: tuple[int, int], session: str
+) -> None:
     kv_port, redis_port = ports
     sent = b"".join(map(request, [*session.splitlines(), "RESET", "QUIT"]))
     assert exchange(kv_port, sent) == exchange(redis_port, sent)

@@ -47,7 +47,9 @@ def run_only(cluster: KvCluster, *running: int) -> None:
         os.killpg(node.process.pid, signal.SIGCONT if number in running else signal.SIGSTOP)
 
 
-def test_http_request_whose_path_looks_like_a_leaderless_key_closes_the_connection(cluster: KvCluster) -> None:
+def test_redis_port_disconnects_an_http_client_even_if_its_url_path_matches_a_leaderless_key_prefix(
+    cluster: KvCluster,
+) -> None:
     with socket.create_connection(("127.0.0.1", cluster.nodes[1].port), SECONDS) as sock:
         sock.sendall(b"POST /page HTTP/1.1\r\n\r\nPING\r\n")
         assert sock.recv(100) == b""
@@ -124,7 +126,7 @@ def test_writes_on_both_sides_of_a_partition_are_merged(cluster: KvCluster) -> N
     eventually(lambda: three.get("cart:7") == b"both", "the value that resolves the conflict")
 
 
-def test_leaderless_keys_work_in_pipelines_but_reject_transactions_and_other_types(cluster: KvCluster) -> None:
+def test_leaderless_keys_work_in_pipelines_but_not_in_transactions_or_list_commands(cluster: KvCluster) -> None:
     """Replies stay in request order when leaderless commands are mixed with other commands."""
     client = next(iter(cluster.nodes.values())).client()
     with client.pipeline(transaction=False) as pipe:

@@ -56,7 +56,7 @@ def wait_for_reply(node: KvProcess, expected: str, *command: Any) -> None:
     assert expected in send(node, *command)
 
 
-def test_node_missing_a_leaderless_prefix_rejects_its_keys_until_its_config_is_corrected(cluster: KvCluster) -> None:
+def test_node_rejects_keys_under_a_prefix_that_only_its_peers_configure_as_leaderless(cluster: KvCluster) -> None:
     one, two, _ = cluster.nodes.values()
     restart(one, "leaderless: []\n")
     message = (

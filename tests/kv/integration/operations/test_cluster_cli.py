@@ -64,7 +64,7 @@ def test_status_reports_a_healthy_cluster_as_text_and_json(live: InProcessCluste
     assert {group["number"] for group in output["groups"]} == {0, 1, 2}
 
 
-def test_remove_drains_a_node_and_rejects_unknown_or_required_nodes(
+def test_remove_command_removes_a_node_unless_it_is_unknown_or_too_few_nodes_would_remain(
     live: InProcessCluster, control: str, capsys: Any
 ) -> None:
     assert run("remove", "--control", control, "9") == 1
@@ -83,7 +83,9 @@ def test_status_fails_when_the_control_plane_is_unreachable(capsys: Any) -> None
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-def test_init_writes_settings_and_refuses_an_existing_node(tmp_path: Path, capsys: Any, host: str) -> None:
+def test_init_writes_a_config_file_and_refuses_a_directory_that_is_already_initialized(
+    tmp_path: Path, capsys: Any, host: str
+) -> None:
     assert run("init", "--dir", str(tmp_path / "a"), "--host", host) == 0
     out = capsys.readouterr().out
     file = tmp_path / "a" / "kv.yaml"

@@ -25,7 +25,7 @@ assert metrics.counter("fastcore_log_lines_dropped").value == 5000 - kept > 0
 """
 
 
-def test_dropped_events_are_counted_as_dropped_log_lines() -> None:
+def test_log_events_dropped_by_the_c_extension_are_counted_as_dropped_log_lines() -> None:
     # No operation of a node produces thousands of events quickly, so this calls the unexported C function.
     table = subprocess.check_output(["nm", kvserver.__file__], text=True)
     symbols = {name: int(address, 16) for address, name in re.findall(r"(?m)^(\w+) [tT] (\w+)$", table)}

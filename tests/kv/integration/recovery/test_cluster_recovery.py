@@ -161,7 +161,7 @@ def test_lost_machine_is_replaced_by_joining_a_new_node_and_removing_the_old_one
     assert_recovers(cluster, first)
 
 
-def test_removed_node_rejoins_after_its_directory_is_moved_away(cluster: KvCluster, tmp_path: Path) -> None:
+def test_removed_node_rejoins_when_restarted_without_its_old_data_directory(cluster: KvCluster, tmp_path: Path) -> None:
     first, third = cluster.nodes[1], cluster.nodes[3]
     assert_recovers(cluster, first)
     assert kv(first, "remove", "3") == 1, "the number of replicas must be lowered first"
@@ -226,7 +226,7 @@ def test_node_marked_as_failed_rejoins_when_it_is_started(cluster: KvCluster) ->
     assert_recovers(cluster, first)
 
 
-def test_node_with_a_wrong_peer_secret_joins_once_it_is_corrected(cluster: KvCluster, tmp_path: Path) -> None:
+def test_node_joins_only_after_its_wrong_peer_secret_is_corrected(cluster: KvCluster, tmp_path: Path) -> None:
     first = cluster.nodes[1]
     first.post("/cluster/replicas", {"replicas": 4})
     wait_for_advice(first, "only 3 usable node(s)", "Add nodes")

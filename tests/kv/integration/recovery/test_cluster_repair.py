@@ -197,7 +197,7 @@ def test_log_entry_that_crashes_every_replica_is_skipped_on_all_replicas_or_none
 
 
 @pytest.mark.full
-def test_repair_refuses_to_skip_a_log_entry_on_a_replica_that_can_apply_it(
+def test_repair_refuses_the_skip_entry_flag_if_the_replica_can_apply_that_log_entry(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = start(groups=1)
@@ -255,7 +255,9 @@ def test_surviving_node_can_start_a_new_cluster_after_quorum_is_lost(start: Star
 
 
 @pytest.mark.full
-def test_forcing_a_new_cluster_reports_the_groups_that_the_surviving_node_lacks(start: Start) -> None:
+def test_repair_with_force_new_cluster_reports_shards_as_lost_if_the_surviving_node_has_no_replica(
+    start: Start,
+) -> None:
     cluster = start(settings="replicas: 2\n", groups=6)
     survivor = cluster.nodes[1]
     assert_replicas_match(cluster)
@@ -280,7 +282,9 @@ def test_forcing_a_new_cluster_reports_the_groups_that_the_surviving_node_lacks(
 
 
 @pytest.mark.full
-def test_forced_new_cluster_uses_the_newest_surviving_replica_of_each_raft_group(start: Start, tmp_path: Path) -> None:
+def test_cluster_rebuilt_from_several_data_directories_uses_the_newest_replica_of_each_raft_group(
+    start: Start, tmp_path: Path
+) -> None:
     cluster = start(4, groups=8)
     outdated, second, third, _ = cluster.nodes.values()
     assert_replicas_match(cluster)
@@ -329,7 +333,9 @@ def test_node_with_damaged_cluster_metadata_is_replaced_only_with_the_replace_fl
 
 
 @pytest.mark.full
-def test_repair_refuses_to_replace_a_node_of_a_two_node_cluster(start: Start, tmp_path: Path) -> None:
+def test_repair_refuses_to_replace_one_of_two_nodes_because_the_other_would_have_no_quorum(
+    start: Start, tmp_path: Path
+) -> None:
     cluster = start(2)
     good, bad = cluster.nodes.values()
     cluster.stop()
@@ -352,7 +358,7 @@ def store_poison(cluster: KvCluster, *keys: str) -> None:
 
 
 @pytest.mark.full
-def test_failed_node_that_applied_a_log_entry_skipped_by_the_others_must_be_replaced(
+def test_offline_node_must_be_replaced_if_it_applied_a_log_entry_that_repair_discarded_on_its_peers(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = start(groups=1)
@@ -388,7 +394,7 @@ def test_failed_node_that_applied_a_log_entry_skipped_by_the_others_must_be_repl
 
 
 @pytest.mark.full
-def test_repair_skips_two_crashing_log_entries_although_one_replica_is_damaged(
+def test_repair_can_skip_two_log_entries_that_crash_the_server_even_if_one_node_also_has_a_corrupt_log(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = start(groups=1)
@@ -412,7 +418,7 @@ def test_repair_skips_two_crashing_log_entries_although_one_replica_is_damaged(
 
 
 @pytest.mark.full
-def test_forcing_a_new_cluster_recovers_from_a_metadata_log_entry_that_no_replica_can_apply(start: Start) -> None:
+def test_repair_with_force_new_cluster_recovers_from_an_invalid_metadata_log_entry_on_every_node(start: Start) -> None:
     cluster = start(groups=1)
     first, *others = cluster.nodes.values()
     assert_replicas_match(cluster)
@@ -429,7 +435,7 @@ def test_forcing_a_new_cluster_recovers_from_a_metadata_log_entry_that_no_replic
 
 
 @pytest.mark.full
-def test_node_forced_into_a_new_cluster_keeps_serving_when_old_members_return(start: Start) -> None:
+def test_node_repaired_with_force_new_cluster_keeps_serving_while_its_former_peers_are_running(start: Start) -> None:
     cluster = start(groups=1)
     survivor, *old = cluster.nodes.values()
     assert_replicas_match(cluster)

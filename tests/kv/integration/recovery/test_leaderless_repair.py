@@ -141,7 +141,7 @@ def test_key_that_a_damaged_store_lost_is_not_deleted_on_the_other_nodes(start: 
         eventually(lambda node=node: {key: call(node, "GET", key) for key in values} == values, "all keys")
 
 
-def test_starting_a_repaired_node_with_another_clusters_data_deletes_no_leaderless_keys(
+def test_no_leaderless_keys_are_lost_when_a_node_rejoins_with_a_repaired_directory_from_another_cluster(
     start: Start, tmp_path: Path
 ) -> None:
     cluster, other_cluster = start(WRITE_TO_ALL), start(WRITE_TO_ALL)

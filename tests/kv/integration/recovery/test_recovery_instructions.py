@@ -88,7 +88,7 @@ def test_legacy_cluster_without_a_cluster_id_is_migrated_by_backup_and_restore(m
         assert client.lrange("list", 0, -1) == ["a", "b"] and client.hgetall("hash") == {"field": "1"}
 
 
-def test_standalone_directory_moves_to_a_cluster_and_back_by_backup_and_restore(make: Make, tmp_path: Path) -> None:
+def test_switching_between_standalone_and_cluster_mode_requires_backup_and_restore(make: Make, tmp_path: Path) -> None:
     standalone = make()
     with standalone.client() as client:
         client.set("key", "kept")
@@ -177,7 +177,7 @@ def test_standalone_node_with_a_failed_disk_keeps_acknowledged_writes_after_a_re
         assert client.get("key") == "kept" and client.set("other", "accepted")
 
 
-def test_failed_snapshot_and_repair_succeed_once_disk_space_is_freed(make: Make, tmp_path: Path) -> None:
+def test_snapshot_and_repair_fail_on_a_full_disk_and_succeed_once_space_is_freed(make: Make, tmp_path: Path) -> None:
     with SmallDisk(tmp_path / "disk", 128 << 20) as disk:
         node = make(data=disk.path)
         try:

@@ -84,7 +84,7 @@ def append_entry(path: Path, *commands: bytes) -> int:
         return log.append(bytes(16) + b"".join(encoded), sync=True)
 
 
-def test_suggested_repair_of_a_damaged_log_recovers_all_undamaged_writes(node: KvProcess) -> None:
+def test_repair_command_printed_for_a_damaged_log_recovers_all_undamaged_writes(node: KvProcess) -> None:
     segment = flip_byte(node.data, "*.wal", b"value-15-")
     log, before = failed_start(node), contents(node.data)
     repaired = follow_advice(log)
@@ -141,7 +141,7 @@ def test_repair_reports_an_unknown_command_and_keeps_later_log_entries(node: KvP
     assert "secret" not in report and count_keys(node.data) == 21
 
 
-def test_repair_can_be_rerun_after_it_failed_during_its_second_replay_of_the_log(node: KvProcess) -> None:
+def test_repair_can_be_rerun_after_it_failed_while_replaying_the_log(node: KvProcess) -> None:
     flip_byte(node.data, "*.wal", b"value-15-")
     damage.fail_second_replay(node.data, b"value-16-")
     assert "Done." in run_repair(node.data)
@@ -149,7 +149,9 @@ def test_repair_can_be_rerun_after_it_failed_during_its_second_replay_of_the_log
 
 
 @pytest.mark.full
-def test_repair_without_enough_memory_drops_no_entries(node: KvProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repair_that_runs_out_of_memory_fails_without_discarding_log_entries(
+    node: KvProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
     flip_byte(node.data, "*.copy", b"value-3-")
     with damage.open_log(node.data) as log:
         for number in range(UNAPPLIABLE_MAX + 1):
@@ -197,7 +199,9 @@ def test_repair_can_be_interrupted_at_any_step(
     assert pending > 5
 
 
-def test_repair_refuses_directories_of_other_formats_without_modifying_them(node: KvProcess, tmp_path: Path) -> None:
+def test_repair_refuses_and_leaves_unchanged_a_non_kv_directory_or_data_from_an_incompatible_version(
+    node: KvProcess, tmp_path: Path
+) -> None:
     with lsm.Store(tmp_path / "store") as store:
         store.put(b"key", b"value")
     (tmp_path / "empty").mkdir()

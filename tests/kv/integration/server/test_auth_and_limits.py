@@ -50,7 +50,9 @@ def exchange(kv: KvProcess, sent: bytes) -> bytes:
         (b"AUTH heron\r\nPING\r\n", b"+OK\r\n+PONG\r\n"),
     ],
 )
-def test_commands_and_large_requests_require_the_correct_password(kv: KvProcess, sent: bytes, reply: bytes) -> None:
+def test_client_must_authenticate_before_it_can_run_commands_or_send_large_requests(
+    kv: KvProcess, sent: bytes, reply: bytes
+) -> None:
     assert exchange(kv, sent).startswith(reply)
 
 

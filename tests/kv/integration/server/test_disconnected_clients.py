@@ -42,7 +42,7 @@ def test_second_pipelined_blocking_command_of_a_disconnected_client_pops_no_elem
         assert client.lrange("jobs0", 0, -1) == ["second"]
 
 
-def test_half_closed_client_gets_earlier_replies_and_does_not_block(kv: KvProcess) -> None:
+def test_blpop_from_a_half_closed_client_ends_the_connection_after_pending_replies_are_sent(kv: KvProcess) -> None:
     for _ in range(REPETITIONS):
         with connect(kv) as worker, worker.makefile("rb") as replies:
             worker.sendall(b"SET key 1\r\nBLPOP nothing 0\r\nSET after 1\r\n")
@@ -59,7 +59,7 @@ def test_disconnect_is_noticed_when_the_input_buffer_is_full(kv: KvProcess) -> N
     wait_until_alone(kv)
 
 
-def test_pipeline_that_fills_the_input_buffer_continues_after_the_blocking_command(kv: KvProcess) -> None:
+def test_commands_that_fill_the_input_buffer_while_blpop_waits_are_executed_once_it_returns(kv: KvProcess) -> None:
     with connect(kv) as worker, worker.makefile("rb") as replies, kv.client() as client:
         received = client.info()["total_net_input_bytes"]
         worker.sendall(b"BLPOP later 0\r\n" + b"PING\r\n" * 174_763)

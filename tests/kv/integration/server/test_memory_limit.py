@@ -120,7 +120,9 @@ def test_replicas_reject_the_same_commands_as_their_leader(tmp_path: Path) -> No
 
 
 @pytest.mark.full
-def test_costly_pipeline_is_split_across_log_entries_and_too_costly_transaction_is_rejected(tmp_path: Path) -> None:
+def test_pipeline_that_scans_too_much_data_is_split_across_log_entries_but_such_a_transaction_is_rejected(
+    tmp_path: Path,
+) -> None:
     node = KvProcess(tmp_path)
     try:
         with node.client() as client:

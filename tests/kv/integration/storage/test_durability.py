@@ -159,7 +159,7 @@ def test_transaction_is_atomic_across_a_crash(kv: KvProcess) -> None:
         assert a + b == 1000 and b > 100
 
 
-def test_memory_mode_keeps_keys_across_a_graceful_restart(tmp_path: Path) -> None:
+def test_keys_written_only_to_memory_survive_a_graceful_restart(tmp_path: Path) -> None:
     kv = KvProcess(tmp_path, "write: memory\n")
     with kv.client() as client:
         client.mset({f"k{i}": i for i in range(1000)})

@@ -104,7 +104,7 @@ def test_node_without_a_snapshot_refuses_to_start_if_its_log_is_missing(start: S
 
 
 @pytest.mark.full
-def test_node_in_memory_mode_refuses_to_start_if_its_snapshot_is_missing(start: Start) -> None:
+def test_node_that_persists_keys_only_in_snapshots_refuses_to_start_if_its_snapshot_is_missing(start: Start) -> None:
     node = start("write: memory\n")
     node.stop()
     next(node.data.glob("*.copy")).unlink()
@@ -126,7 +126,7 @@ def test_missing_node_identity_file_does_not_discard_the_log(start: Start) -> No
 
 
 @pytest.mark.full
-def test_following_the_error_message_recovers_a_node_without_identity_file_or_snapshot(start: Start) -> None:
+def test_node_that_lost_its_identity_file_recovers_its_keys_with_the_fix_that_its_error_suggests(start: Start) -> None:
     node = start()
     node.kill()
     (node.data / "node").unlink()
@@ -166,7 +166,9 @@ def test_truncation_of_a_torn_log_tail_is_logged(start: Start, clustered: bool, 
 
 
 @pytest.mark.full
-def test_following_the_error_message_recovers_from_a_damaged_or_missing_leaderless_store(start: Start) -> None:
+def test_node_with_a_damaged_or_missing_leaderless_store_starts_after_the_fix_that_its_error_suggests(
+    start: Start,
+) -> None:
     node = start(LEADERLESS, prefix="cart:")
     node.stop()
     next((node.data / "available").glob("MANIFEST-*")).unlink()
@@ -229,7 +231,7 @@ def test_node_with_a_full_disk_runs_scripts_that_only_delete(tmp_path: Path) -> 
             node.kill()
 
 
-def test_node_collected_in_reference_cycle_unlocks_its_directory(tmp_path: Path) -> None:
+def test_garbage_collecting_a_node_in_a_reference_cycle_unlocks_its_data_directory(tmp_path: Path) -> None:
     gc.collect()  # The next collection then clears objects in creation order, starting with the node.
     cycle: list[object] = [Node(tmp_path, request_bytes=1 << 16, segment_bytes=1 << 20)]
     cycle.append(cycle)

@@ -54,7 +54,9 @@ def test_zero_content_length_is_forwarded_both_ways(client: Wire, upstream: RawU
 CHUNKED = b"3;ext=1\r\nabc\r\n10\r\n0123456789abcdef\r\n0\r\nX-Sum: 7\r\nContent-Length: 9\r\nHost: evil\r\nX_Forwarded_For: 1\r\n\r\n"
 
 
-def test_chunked_request_forwards_only_safe_trailers(client: Wire, upstream: RawUpstream) -> None:
+def test_request_trailers_are_forwarded_except_for_framing_routing_and_forwarding_fields(
+    client: Wire, upstream: RawUpstream
+) -> None:
     forwarded, _ = exchange(
         client, upstream, b"POST /c HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: CHUNKED\r\n\r\n" + CHUNKED
     )
@@ -137,7 +139,9 @@ def test_http10_request_without_host_is_forwarded_with_empty_host(client: Wire, 
     assert forwarded["x-forwarded-host"] is None
 
 
-def test_connection_close_is_honored_but_not_forwarded(client: Wire, upstream: RawUpstream) -> None:
+def test_connection_close_header_closes_the_client_connection_and_is_not_forwarded(
+    client: Wire, upstream: RawUpstream
+) -> None:
     forwarded, response = exchange(client, upstream, get("/", "Connection: close"))
     assert forwarded["connection"] is None, "the client's Connection header must not be forwarded"
     assert response["connection"] == "close"

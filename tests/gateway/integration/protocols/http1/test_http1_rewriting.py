@@ -39,7 +39,7 @@ def test_hop_by_hop_headers_are_removed_both_ways(client: Wire, upstream: RawUps
         ("X-Forwarded-Port", "444"), ("X-Real-IP", "10.0.0.9"),
     ],
 )  # fmt: skip
-def test_connection_header_cannot_remove_essential_headers(
+def test_connection_header_cannot_remove_host_credential_content_type_or_forwarding_headers(
     gateway: Gateway, upstream: RawUpstream, name: str, value: str
 ) -> None:
     lines = [f"Connection: {name}"] + ([f"{name}: {value}"] if name != "Host" else [])
@@ -181,7 +181,9 @@ def test_405_lists_allowed_methods(client: Wire) -> None:
     assert response.problem["status"] == 405
 
 
-def test_unmatched_request_gets_404_problem_and_is_logged(client: Wire, gateway: Gateway) -> None:
+def test_request_that_matches_no_route_gets_404_with_a_json_error_body_and_is_logged(
+    client: Wire, gateway: Gateway
+) -> None:
     client.send(get("/nowhere", "X-Nothing-Else: 1") * 2)
     for _ in range(2):
         response = client.read_response()
