@@ -58,11 +58,13 @@ def test_any_difference_in_the_data_changes_the_checksum() -> None:
     ],
     ids=["string", "set", "hash", "sorted-set", "list", "expired-key"],
 )
-def test_checksum_ignores_encoding_and_expired_keys(direct: list[Any], indirect: list[Any]) -> None:
+def test_checksum_does_not_depend_on_the_in_memory_representation_or_on_expired_keys(
+    direct: list[Any], indirect: list[Any]
+) -> None:
     assert checksum(build(*direct), NOW + 5) == checksum(build(*indirect), NOW + 5)
 
 
-def test_checksum_covers_the_data_at_its_start_despite_concurrent_writes() -> None:
+def test_checksum_ignores_writes_made_while_it_is_being_computed() -> None:
     keys, collections, rng = KeyCommands(SEED), CollectionCommands(SEED), random.Random(SEED)
     large = [("RPUSH", "L", *MANY), ("SADD", "S", *MANY), ("HSET", "H", *PAIRS), ("ZADD", "Z", *PAIRS)]
 
@@ -116,7 +118,7 @@ def test_checksum_mismatch_is_reported_until_the_replica_matches_or_is_removed()
 
 
 @pytest.mark.parametrize(("interval", "requests"), [(10, 3), (0, 0)])
-def test_leader_requests_one_checksum_per_interval(interval: int, requests: int) -> None:
+def test_leader_starts_a_replica_checksum_comparison_once_per_configured_interval(interval: int, requests: int) -> None:
     host = Mock()
     checksums = Checksums(host)
     checksums.interval = interval

@@ -34,14 +34,14 @@ def test_sort_rejects_by_and_get_patterns_that_would_load_too_much_data(options:
 
 
 @pytest.mark.parametrize("command", [["SUNIONSTORE", "d"], ["SINTERSTORE", "d"], ["ZUNIONSTORE", "d", 1000]], ids=str)
-def test_set_command_that_lists_the_same_large_set_many_times_is_rejected(command: list[str]) -> None:
+def test_command_that_repeats_the_key_of_a_large_set_many_times_is_rejected(command: list[str]) -> None:
     keyspace = Keyspace()
     keyspace.run("SADD", "set", "x" * (1 << 20))
     assert (keyspace.run(*command, *["set"] * 1000) or b"").startswith(b"-ERR too many repetitions")
 
 
 @pytest.mark.parametrize("command", [["SDIFFSTORE", "d"], ["ZDIFFSTORE", "d", 51]], ids=str)
-def test_difference_of_a_large_set_and_many_small_ones_is_allowed(command: list[str]) -> None:
+def test_subtracting_many_small_sets_from_a_large_set_is_not_rejected_as_too_expensive(command: list[str]) -> None:
     keyspace = Keyspace()
     keyspace.run("SADD", "large", *range(1000))
     for i in range(50):

@@ -55,7 +55,7 @@ def test_dead_node_or_lagging_replica_degrades_the_cluster() -> None:
         assert list(format_status(view))[-1] == "The cluster is degraded."
 
 
-def test_clock_skew_is_a_warning() -> None:
+def test_clock_skew_is_reported_as_a_warning_and_the_cluster_stays_healthy() -> None:
     view = cluster(node(1), node(2), node(3, clock_offset=-86400))
     assert "Warning: Clock skew: the clock of node 3 is 86,400.0 s behind the cluster's median." in format_status(view)
     assert assess_health(view) == "healthy"

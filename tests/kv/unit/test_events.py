@@ -24,7 +24,7 @@ def test_events_of_one_raft_group_are_logged_in_order(caplog: pytest.LogCaptureF
     assert caplog.messages == ["group 1: elected", "groups 1-2: deposed", "group 1: elected"]
 
 
-def test_event_lines_over_the_limit_are_dropped_and_counted_but_errors_are_kept(
+def test_excess_log_lines_are_suppressed_and_counted_unless_they_are_errors(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     log_events([(INFO, None, str(i)) for i in range(LINES_MAX + 5)] + [(logging.ERROR, None, "failed")])

@@ -132,7 +132,7 @@ def test_checker_finds_the_first_violation_in_a_long_history(seed: int) -> None:
     assert key == last.key and first_violation(found) is late
 
 
-def test_queue_model_rejects_wrong_pop_and_push_replies() -> None:
+def test_queue_history_with_a_wrong_pop_or_push_reply_is_not_linearizable() -> None:
     history = [
         op("push", 1, 1, 0, 2),
         op("push", 2, 2, 0, 2),

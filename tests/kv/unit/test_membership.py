@@ -104,7 +104,7 @@ def test_indirect_probes_prevent_false_failures_over_broken_links():
     assert net.deaths == [] and all(member.health <= 1 for member in net.members.values())
 
 
-def test_probing_a_dead_member_does_not_worsen_local_health():
+def test_member_does_not_consider_itself_unhealthy_when_its_probes_of_a_dead_peer_fail():
     """The indirect probes return nacks, which show that the prober itself is working."""
     net = network(1, 6)
     net.stop(6)
@@ -143,7 +143,7 @@ def test_node_resuming_from_a_pause_does_not_immediately_declare_suspected_peers
     assert {update.node for update in dead if update.state == DEAD} == {2, 3}
 
 
-def test_suspicion_of_a_new_incarnation_restarts_the_timeout():
+def test_suspicion_timeout_restarts_when_a_member_is_suspected_again_with_a_higher_incarnation():
     member = single_member()
     member.step(0, Ping(2, 7, [make_update(2), make_update(3, SUSPECT, 0, (2, 4, 5, 6))], 1), ("h2", 1))
     for tenths in range(35):
@@ -165,7 +165,7 @@ def test_delayed_gossip_about_a_dead_member_does_not_re_add_it_after_it_was_purg
     assert 3 not in member.members
 
 
-def test_member_refutes_its_own_death_unless_it_has_left():
+def test_member_refutes_gossip_that_it_is_dead_unless_it_has_left_the_cluster():
     member = single_member(incarnation=5)
     actions = member.step(0, Ping(2, 7, [make_update(2), make_update(1, DEAD, 9)], 1), ("h2", 1))
     assert member.members[1] == make_update(1, incarnation=10) and member.health == 1

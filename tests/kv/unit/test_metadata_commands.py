@@ -54,7 +54,7 @@ def test_invalid_metadata_command_is_rejected_with_a_reason(command, reason):
 @pytest.mark.parametrize(
     "new", [Node(4, "10.0.0.1", 6382), Node(4, "10.0.0.4", 6382, alias=1)], ids=["address", "number"]
 )
-def test_new_node_with_the_address_or_number_of_an_old_one_replaces_it(new):
+def test_joining_node_replaces_an_existing_node_with_the_same_address_or_node_number(new):
     cluster = apply(small_cluster(), Join(new))
     assert [node.id for node in cluster.nodes.values() if node.failed and node.replaced] == [1]
     assert apply(cluster, Join(NODES[0])).nodes[1] == NODES[0]
@@ -89,7 +89,7 @@ def test_every_hash_slot_belongs_to_exactly_one_group():
     assert [slot for first, last in ranges for slot in range(first, last + 1)] == list(range(SLOTS))
 
 
-def test_failed_node_that_may_have_applied_a_skipped_log_entry_must_be_removed_before_rejoining():
+def test_failed_node_cannot_rejoin_if_it_may_have_applied_a_log_entry_that_other_replicas_skipped():
     cluster = small_cluster()
     for command in Move(1, 0, (1, 2), (3,)), Fail(3), SkipEntry(1, 9, 2, (1, 2)), Move(1, 1, (1, 2)):
         cluster = apply(cluster, command)

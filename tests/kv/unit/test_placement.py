@@ -202,7 +202,7 @@ events = st.lists(
 
 @settings(max_examples=40, deadline=None)
 @given(st.integers(3, 8), st.integers(1, 4), st.integers(0, 2**32), events.filter(lambda drawn: len(drawn) <= 6))
-def test_rebalancing_keeps_every_quorum_and_terminates(nodes, zones, seed, scenario):
+def test_rebalancing_finishes_without_any_raft_group_losing_its_quorum(nodes, zones, seed, scenario):
     """At most one node is down at a time, so every group must have a majority throughout."""
     world = World(initial_metadata([node(i, i % zones) for i in range(1, nodes + 1)], groups=16, replicas=3), seed)
     for kind, number in scenario:

@@ -26,7 +26,7 @@ def reconcile(me: Node, *others: Node) -> list[PrefixPolicy]:
     ],
     ids=["missing", "n", "kind"],
 )
-def test_only_the_node_whose_key_prefix_config_differs_from_the_majority_refuses_to_serve_it(
+def test_key_prefix_is_refused_only_by_the_node_whose_config_differs_from_the_majority(
     own: tuple[Leaderless, ...], described: str
 ) -> None:
     odd, two, three = make_node(1, *own), make_node(2, REGISTER), make_node(3, REGISTER)
@@ -40,7 +40,7 @@ def test_two_nodes_that_configure_a_key_prefix_differently_both_refuse_to_serve_
     assert reconcile(one, two)[0].refusal and reconcile(two, one)[0].refusal
 
 
-def test_prefix_uses_the_largest_read_and_write_quorums_configured_on_any_node() -> None:
+def test_key_prefix_uses_the_largest_read_and_write_quorums_if_node_configs_differ() -> None:
     nodes = make_node(1, REGISTER), make_node(2, replace(REGISTER, r=2)), make_node(3, replace(REGISTER, w=3))
     assert reconcile(*nodes) == [PrefixPolicy("a:", 2, 3)]
 

@@ -20,7 +20,7 @@ def fail_to_build(directory: Path, **variables: str) -> str:
     return done.stderr
 
 
-def test_missing_headers_are_reported_together_with_their_packages(tmp_path: Path) -> None:
+def test_build_error_lists_the_missing_c_headers_and_the_apt_packages_that_provide_them(tmp_path: Path) -> None:
     error = fail_to_build(tmp_path, CPATH=hide_headers(tmp_path, "lua5.1/lua.h", "nghttp2/nghttp2.h"))
     assert "missing C headers: nghttp2/nghttp2.h, lua5.1/lua.h." in error
     assert "apt-get install libnghttp2-dev liblua5.1-0-dev\n" in error
@@ -44,7 +44,7 @@ def test_unknown_build_type_is_an_error(tmp_path: Path) -> None:
     assert "must be 'full' or 'toolkit', not 'tools'" in fail_to_build(tmp_path, FASTCORE_BUILD="tools")
 
 
-def test_declared_system_libraries_match_the_compiled_modules() -> None:
+def test_setup_py_lists_exactly_the_modules_that_link_to_each_system_library() -> None:
     """A partial build links only the libraries that SYSTEM_LIBRARIES in setup.py lists for its modules."""
     script = (
         "import json, runpy\n"

@@ -43,7 +43,9 @@ def test_service_serves_a_request_with_only_core_dependencies(
 
 @pytest.mark.full
 @pytest.mark.parametrize("package_type", ["regular", "namespace"])
-def test_project_with_its_own_apps_package_works(installation: Installation, package_type: str, tmp_path: Path) -> None:
+def test_users_package_named_apps_does_not_conflict_with_fastcore(
+    installation: Installation, package_type: str, tmp_path: Path
+) -> None:
     """Many Django projects have a top-level package named `apps`."""
     (tmp_path / "apps/shop").mkdir(parents=True)
     if package_type == "regular":

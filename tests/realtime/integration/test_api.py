@@ -95,7 +95,7 @@ class TestQueries:
         assert (after.offset, after.publications) == (0, []) and after.epoch != top.epoch
         assert_error(108, api.history, cent.HistoryRequest(channel="quiet:x"))
 
-    def test_presence_channels_and_info_report_connected_clients(
+    def test_connected_clients_are_reported_by_the_presence_channels_and_info_endpoints(
         self, server: RealtimeProcess, api: cent.Client
     ) -> None:
         tokens = [signed(sub=user, info={"name": user.title()}) for user in ("ann", "ann", "bob")]
@@ -182,14 +182,18 @@ class TestClients:
         assert whitelisted.command("presence_stats", channel="x")
         whitelisted.close()
 
-    def test_anonymous_client_is_selected_by_client_id(self, server: RealtimeProcess, api: cent.Client) -> None:
+    def test_server_api_can_subscribe_an_anonymous_client_by_its_client_id(
+        self, server: RealtimeProcess, api: cent.Client
+    ) -> None:
         with server.connect() as client, server.connect() as other:
             api.subscribe(cent.SubscribeRequest(user="", client=client.connect_result["client"], channel="mine"))
             assert client.push()["channel"] == "mine"
             other.subscribe("mine")
             assert_error(107, api.disconnect, cent.DisconnectRequest(user=""))
 
-    def test_refresh_updates_connection_info_in_presence(self, server: RealtimeProcess, api: cent.Client) -> None:
+    def test_server_api_refresh_call_updates_the_client_info_shown_in_presence(
+        self, server: RealtimeProcess, api: cent.Client
+    ) -> None:
         with server.connect(token=signed(sub="eve", info={"mood": "good"})) as client:
             client.subscribe("seen")
             api.refresh(cent.RefreshRequest(user="eve", info={"mood": "bad"}, expire_at=0))
@@ -198,7 +202,9 @@ class TestClients:
                 lambda: [item.conn_info for item in api.presence(request).presence.values()] == [{"mood": "bad"}]
             )
 
-    def test_refresh_pushes_new_ttl_to_client(self, server: RealtimeProcess, api: cent.Client) -> None:
+    def test_changing_a_connections_expiry_through_the_api_sends_the_new_ttl_to_the_client(
+        self, server: RealtimeProcess, api: cent.Client
+    ) -> None:
         with server.connect(token=signed(600, sub="fay")) as client:
             api.refresh(cent.RefreshRequest(user="fay", info={"mood": "fine"}))  # This leaves the expiry unchanged.
             api.refresh(cent.RefreshRequest(user="fay", expire_at=int(time.time()) + 60))

@@ -134,7 +134,7 @@ class TestTokens:
             token = signed(sub="ann", expire_at=expire_at, **claims)
             assert token_outcome(server, command, token) == (4401 if command == "collab" else 110)
 
-    def test_expired_server_side_subscription_fails_the_connect(self, server: RealtimeProcess) -> None:
+    def test_connect_fails_if_the_token_contains_an_expired_subscription(self, server: RealtimeProcess) -> None:
         assert connect_outcome(server, token=signed(sub="ann", subs={"$news": {"expire_at": 1}})) == 110
 
     @pytest.mark.parametrize("user", ["bob", None])
@@ -187,7 +187,7 @@ class TestWebhooks:
 
 class TestChannelPermissions:
     @pytest.mark.parametrize("command", ["publish", "history", "presence", "presence_stats"])
-    def test_permission_for_all_clients_does_not_cover_private_or_user_limited_channels(
+    def test_private_and_user_limited_channels_stay_restricted_when_a_command_is_allowed_for_all_clients(
         self, server: RealtimeProcess, command: str
     ) -> None:
         with server.connect(token=signed(sub="ann")) as client:
@@ -211,7 +211,9 @@ class TestChannelPermissions:
 
 class TestServerApi:
     @pytest.mark.parametrize("path", ["/api/info", "//api/info", "///api/info", "/%2Fapi/info", "/%61pi/info"])
-    def test_every_spelling_of_a_server_api_path_requires_the_api_key(self, server: RealtimeProcess, path: str) -> None:
+    def test_api_key_check_cannot_be_bypassed_with_a_non_canonical_url_path(
+        self, server: RealtimeProcess, path: str
+    ) -> None:
         assert status(server, "POST", path, {"Content-Type": "application/json"}, b"{}") == 401
 
     @pytest.mark.parametrize(
@@ -227,7 +229,7 @@ class TestServerApi:
         ],
         ids=str,
     )
-    def test_server_api_request_that_cannot_take_effect_is_an_error(
+    def test_server_api_rejects_missing_contradictory_or_unsupported_parameters(
         self, server: RealtimeProcess, method: str, request_: Any, code: int
     ) -> None:
         assert server.call(method, request_).get("error", {}).get("code") == code

@@ -153,7 +153,9 @@ class TestNpm:
         other.call("subscribe")
         assert client.wait("disconnected")["code"] == 3500  # Using another user's token ends the connection.
 
-    def test_server_side_subscriptions_deliver_and_recover(self, server: RealtimeProcess, npm: NpmClients) -> None:
+    def test_server_side_subscriptions_deliver_publications_including_those_missed_while_offline(
+        self, server: RealtimeProcess, npm: NpmClients
+    ) -> None:
         claims = {"channels": ["given"], "subs": {"kept:given": {"info": {"role": "reader"}, "data": {"hi": 1}}}}
         with contextlib.closing(Relay(server.port)) as relay:
             url = server.url.replace(str(server.port), str(relay.port))
@@ -211,7 +213,7 @@ class TestNpm:
         server.api("publish", channel="epoch", data="newer")
         assert subscription.data(1) == ["newer"]
 
-    def test_cache_mode_sends_latest_publication_to_new_subscriber(
+    def test_new_subscriber_receives_the_latest_publication_if_the_recovery_mode_is_cache(
         self, server: RealtimeProcess, npm: NpmClients
     ) -> None:
         for price in (1, 2, 3):

@@ -94,7 +94,7 @@ class TestCluster(EngineContract):
             assert client.push()["pub"] == {"data": 2, "offset": 1}
 
     @pytest.mark.full
-    def test_slot_migration_loses_no_publications_when_rollback_detection_is_off(
+    def test_redis_slot_migration_loses_no_publications_if_data_loss_detection_is_off(
         self, cluster: RedisCluster, tmp_path_factory: pytest.TempPathFactory
     ) -> None:
         settings = f"redis: {{urls: '{cluster.url}', cluster: true, detect_rollbacks: false}}\n"

@@ -110,7 +110,9 @@ def test_channels_without_publications_leave_only_short_lived_redis_keys(
 @pytest.mark.parametrize(
     "frame", [b"\x03" * 100_000, awareness_message([b"\x01\x01\x04null"] * 100_000)], ids=["messages", "awareness"]
 )
-def test_editor_frame_with_too_many_items_is_rejected(embedded: RealtimeProcess, frame: bytes) -> None:
+def test_editor_is_disconnected_for_too_many_yjs_messages_or_entries_in_one_frame(
+    embedded: RealtimeProcess, frame: bytes
+) -> None:
     with connect(f"ws://127.0.0.1:{embedded.port}/collab/room") as ws, pytest.raises(ConnectionClosed) as closed:
         ws.send(frame)
         ws.send(b"\0\0\1\0")

@@ -46,7 +46,7 @@ def flood(server: RealtimeProcess, user: str, publications: list[tuple[str, str]
 
 @pytest.mark.parametrize("kind", FLOODS)
 @pytest.mark.parametrize(("attacker", "victim"), [("eve", ""), ("", "ann")])
-def test_flood_from_reconnecting_client_does_not_evict_history(
+def test_publication_flood_from_one_client_does_not_evict_the_history_of_other_publishers(
     server: RealtimeProcess, kind: str, attacker: str, victim: str
 ) -> None:
     data = f"{kind} {attacker}"
@@ -65,7 +65,7 @@ def test_history_traffic_does_not_evict_idempotency_keys(server: RealtimeProcess
     assert server.api("publish", channel="keyed", data=1, idempotency_key="b") == first
 
 
-def test_publication_that_the_history_cannot_store_is_refused(server: RealtimeProcess) -> None:
+def test_publication_too_large_for_the_channel_history_is_rejected(server: RealtimeProcess) -> None:
     with pytest.raises(OSError, match=r"limit is \d+ bytes.*memory\.history"):
         server.api("publish", channel="oversized", data="x" * 300_000)
     assert server.api("publish", channel="oversized", data="x" * 300_000, skip_history=True) == {}

@@ -414,7 +414,7 @@ UNUSUAL_PAYLOADS: dict[str, tuple[str, str]] = {
 
 
 @pytest.mark.parametrize("name", UNUSUAL_PAYLOADS)
-def test_unusual_json_payload_reaches_subscribers_as_parsable_json(
+def test_json_edge_cases_published_by_a_client_reach_subscribers_as_valid_json(
     server: RealtimeProcess, healthy_client: Client, name: str
 ) -> None:
     sent, read = UNUSUAL_PAYLOADS[name]

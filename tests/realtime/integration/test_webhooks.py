@@ -204,7 +204,7 @@ class TestStalledWebhook:
             eventually(lambda: server.api("info")["nodes"][0]["num_clients"] == 1, "only one client is connected")
             assert server.api("presence_stats", channel="impatient")["num_clients"] == 0
 
-    def test_control_commands_wait_for_client_command_in_progress(
+    def test_server_api_commands_for_a_client_run_after_that_clients_current_command_finishes(
         self, server: RealtimeProcess, webhooks: WebhookBackend
     ) -> None:
         with server.connect(token=signed(sub="eve")) as client:

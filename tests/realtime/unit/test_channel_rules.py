@@ -71,7 +71,7 @@ def test_channel_gets_options_of_its_namespace(rules: Rules) -> None:
         ("personal#google:42", "google:42", 0),
     ],
 )
-def test_subscribing_without_token_follows_namespace_and_user_rules(
+def test_permission_to_subscribe_without_a_token_depends_on_the_channel_and_the_user(
     rules: Rules, channel: str, user: str, expected: int
 ) -> None:
     assert rules.allows("subscribe", channel, rules.options(channel), user, False) == (expected == 0)
@@ -89,7 +89,9 @@ FLAGS = (False, True)
 
 
 @pytest.mark.parametrize("action", ["publish", "history", "presence", "join_leave"])
-def test_permissions_match_every_combination_of_allow_settings(rules: Rules, action: Action) -> None:
+def test_channel_access_is_correct_for_all_combinations_of_client_subscriber_and_anonymous_permissions(
+    rules: Rules, action: Action
+) -> None:
     setting = "presence" if action == "join_leave" else action
     others = {name: True for name in ChannelOptions.model_fields if name.startswith("allow_")}
     for for_client, for_subscriber, for_anonymous in itertools.product(FLAGS, repeat=3):

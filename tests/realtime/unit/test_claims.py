@@ -77,7 +77,7 @@ def test_subscription_token_must_match_channel_user_and_client() -> None:
         assert channel_token({**token, "client": "c"}, channel, user, client) is None
 
 
-def test_subscription_grant_overrides_namespace_options() -> None:
+def test_override_claim_takes_precedence_over_the_configured_channel_options() -> None:
     options = ChannelOptions(presence=True)
     assert grant({}).applied_to(options) is options
     changed = grant({"override": {"presence": {"value": False}, "join_leave": None}}).applied_to(options)
@@ -85,7 +85,9 @@ def test_subscription_grant_overrides_namespace_options() -> None:
 
 
 @given(st.dictionaries(st.sampled_from(NAMES), ANYTHING))
-def test_arbitrary_claims_give_valid_json_or_raise_value_error(claims: dict[str, Any]) -> None:
+def test_parsing_arbitrary_token_claims_returns_well_formed_fields_or_raises_value_error(
+    claims: dict[str, Any],
+) -> None:
     for parse in (identity, webhook_identity, grant):
         try:
             parsed: Identity | Grant = parse(claims)  # type: ignore[operator]

@@ -41,7 +41,7 @@ def test_idempotency_keys_of_different_channels_do_not_collide() -> None:
     assert [table.publish("bc", "a"), table.publish("c", "ab"), table.publish("k" * 100_000)] == [1, 2, 3]
 
 
-def test_full_table_rejects_new_keys_without_evicting_old_ones() -> None:
+def test_full_idempotency_table_rejects_new_keys_without_evicting_old_ones() -> None:
     table, accepted = Table(), 0
     with pytest.raises(EngineError, match=r"memory\.idempotency"):
         for number in range(CAPACITY):

@@ -43,7 +43,7 @@ def test_commands_with_arbitrary_payloads_are_parsed_in_order(
 
 
 @given(st.binary(max_size=40) | st.text(alphabet='{}[]",:\\ud8019\n id', max_size=40).map(str.encode))
-def test_arbitrary_bytes_parse_or_raise_value_error(data: bytes) -> None:
+def test_parsing_arbitrary_bytes_returns_commands_or_raises_value_error(data: bytes) -> None:
     try:
         commands = read_commands(data)
     except ValueError:
@@ -84,7 +84,7 @@ def test_invalid_json_payload_is_rejected(data: bytes) -> None:
         validate_json(data)
 
 
-def test_replies_errors_and_pushes_encode_as_expected() -> None:
+def test_replies_errors_and_pushes_are_encoded_in_the_centrifugo_json_format() -> None:
     assert json.loads(reply(7, "publish")) == {"id": 7, "publish": {}}
     assert json.loads(error_reply(7, 111, "slow down", True)) == {
         "id": 7,

@@ -34,7 +34,7 @@ def test_channel_rate_tracks_publications_and_decays_to_zero() -> None:
     assert not rates.channels()
 
 
-def test_number_of_channels_with_tracked_rates_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_publication_rates_are_tracked_for_a_limited_number_of_channels(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("fastcore_services.realtime.metrics.CHANNELS_MAX", 10)
     rates = Rates()
     for number in range(100):

@@ -81,7 +81,7 @@ def test_full_presence_table_rejects_the_client_and_stays_consistent(presence_by
     engine.stop()
 
 
-def test_presence_count_memory_suffices_if_the_server_grows_from_one_worker_to_eight() -> None:
+def test_presence_counters_allocated_for_one_worker_have_capacity_for_the_clients_of_eight() -> None:
     settings = Realtime.model_validate({"workers": 1, "memory": {"presence": SIZE}})
     counts = PresenceCounts(Region(1 << 22), counts_bytes(settings))
     clients = 8 * SIZE // 200  # Eight full presence tables.
@@ -91,7 +91,7 @@ def test_presence_count_memory_suffices_if_the_server_grows_from_one_worker_to_e
     counts.close()
 
 
-def test_replacement_worker_removes_the_presence_of_every_dead_workers_clients() -> None:
+def test_starting_worker_removes_presence_entries_left_by_crashed_workers() -> None:
     region, on_orphan = Region(1 << 20), MagicMock()
 
     def work(user: str, dies_while_counting: bool) -> EmbeddedEngine:
@@ -113,7 +113,7 @@ def test_replacement_worker_removes_the_presence_of_every_dead_workers_clients()
         successor.stop()
 
 
-def test_presence_counts_catch_up_after_a_suspended_worker_releases_the_shared_lock(
+def test_presence_count_updates_are_deferred_while_another_worker_holds_the_lock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(presence_counts, "LOCK_SECONDS", 0.001)

@@ -236,7 +236,7 @@ def test_partly_failed_subscribe_is_rolled_back_and_can_be_retried() -> None:
     harness.node.stop()
 
 
-def test_client_is_disconnected_when_work_queue_overflows() -> None:
+def test_client_is_disconnected_when_too_many_commands_are_queued_for_its_session() -> None:
     harness = Harness(True)
     harness.subscribe("a")
     harness.settle()
@@ -248,7 +248,7 @@ def test_client_is_disconnected_when_work_queue_overflows() -> None:
     harness.node.stop()
 
 
-def test_client_requesting_a_large_reply_is_disconnected_while_slow_clients_exhaust_the_reply_memory(
+def test_client_requesting_a_large_reply_is_disconnected_if_unread_replies_already_use_too_much_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     large = b'"%s"' % (b"x" * (2 << 20))
@@ -272,7 +272,7 @@ def test_client_requesting_a_large_reply_is_disconnected_while_slow_clients_exha
     assert "history" in third.client.received[-1]
 
 
-def test_node_without_collab_ignores_collab_commands_and_replies_to_queries() -> None:
+def test_node_with_collaborative_editing_disabled_treats_collab_requests_as_no_ops() -> None:
     harness = Harness(may_block=False)
     try:
         harness.node.send_command("collab_refresh", user="ann", expire_at=0)

@@ -10,7 +10,7 @@ from fastcore_services.realtime.data.user_index import UserIndex
 
 
 @given(st.lists(st.integers(0, 5)))
-def test_index_matches_model_after_random_adds_and_removes(numbers: list[int]) -> None:
+def test_index_returns_each_users_sessions_after_random_adds_and_removes(numbers: list[int]) -> None:
     """Each number toggles one session in the index. Three sessions share each user."""
     sessions: list[Any] = [SessionLike(user=f"user {number // 3}") for number in range(6)]
     users, added = UserIndex(), set[Any]()

@@ -186,7 +186,7 @@ class CacheContract:
         cache[1] = cache
         assert "..." in repr(cache)
 
-    def test_missing_hook_is_called_only_by_getitem(self):
+    def test_dunder_missing_is_called_by_getitem_but_not_by_get_pop_or_setdefault(self):
         class Default(self.Cache):
             def __missing__(self, key):
                 self[key] = key
@@ -200,7 +200,7 @@ class CacheContract:
             cache.pop(5)
         assert cache.setdefault(6, 7) == 7
 
-    def test_missing_hook_can_return_value_without_storing_it(self):
+    def test_dunder_missing_can_return_a_value_that_is_too_large_to_cache(self):
         class Default(self.Cache):
             def __missing__(self, key):
                 with contextlib.suppress(ValueError):
@@ -211,7 +211,7 @@ class CacheContract:
         assert [cache[key] for key in (1, 2, 3)] == [1, 2, 3]
         assert (list(cache), cache.currsize) == ([2], 2)
 
-    def test_default_missing_hook_raises_key_error(self):
+    def test_default_dunder_missing_method_raises_key_error(self):
         with pytest.raises(KeyError):
             self.Cache(maxsize=1).__missing__(5)
 
@@ -471,7 +471,7 @@ class CacheContract:
         double.cache_clear()
         assert len(cache) == 0
 
-    def test_cached_decorator_returns_oversized_value(self):
+    def test_cached_decorator_returns_a_value_that_is_too_large_to_cache(self):
         function = cachetools.cached(self.Cache(maxsize=1, getsizeof=len))(lambda text: text)
         assert [function("long"), function("long"), function("s")] == ["long", "long", "s"]
 
@@ -503,7 +503,7 @@ class LRUContract(CacheContract):
     """Additional tests for LRUCache, whose iterators behave like those of dict."""
 
     @pytest.mark.parametrize("change", [lambda c: c.__delitem__(0), lambda c: c.__setitem__(9, 9), lambda c: c.clear()])
-    def test_size_change_during_iteration_raises(self, change):
+    def test_changing_the_item_count_during_iteration_raises_runtime_error(self, change):
         cache = self.Cache(maxsize=10)
         cache.update({key: key for key in range(5)})
         iterator = iter(cache)
@@ -728,7 +728,7 @@ class TTLContract(CacheContract):
         assert len(cache) == 0
         assert expired == [(1, 1), (2, 2)]
 
-    def test_overridden_methods_see_same_time_within_one_call(self):
+    def test_timer_is_frozen_while_get_calls_overridden_contains_and_getitem(self):
         times = []
 
         class Recording(self.Timed):

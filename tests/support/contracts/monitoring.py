@@ -58,7 +58,9 @@ class MonitoringContract:
 
     @pytest.mark.full
     @pytest.mark.parametrize("value", ["vector(1)", "vector(1) > 1"], ids=["always", "never"])
-    def test_rule_tests_detect_alert_that_always_or_never_fires(self, value: str, tmp_path: Path) -> None:
+    def test_promtool_tests_fail_if_an_alert_is_changed_to_fire_always_or_never(
+        self, value: str, tmp_path: Path
+    ) -> None:
         rules = self.rules()
         write_rules(tmp_path / "alerts.yaml", [{**rule, "expr": value, "for": "0s"} for rule in rules])
         (tmp_path / "alerts_test.yaml").write_text((self.directory / "alerts_test.yaml").read_text())

@@ -86,7 +86,7 @@ history_queries = st.tuples(st.none() | st.integers(0, 12), st.integers(1, 5), s
 
 
 class EngineContract:
-    def test_history_matches_reference_model(self, machines: Machines) -> None:
+    def test_random_publishes_and_history_queries_match_a_reference_implementation(self, machines: Machines) -> None:
         @settings(max_examples=15)
         @given(st.lists(publications | history_queries, max_size=25))
         def check(steps: list[tuple[Any, ...]]) -> None:
@@ -194,7 +194,9 @@ class EngineContract:
             last.api("publish", channel="gone", data=3)
             assert next(client.publications("gone")) == {"data": 3, "offset": 2}
 
-    def test_channel_without_history_deduplicates_but_assigns_no_offsets(self, machines: Machines) -> None:
+    def test_channel_without_history_drops_duplicate_publications_and_assigns_no_offsets(
+        self, machines: Machines
+    ) -> None:
         with machines[0].connect() as client:
             assert "epoch" not in client.subscribe("plain:x")
             last = machines[-1]
@@ -242,14 +244,16 @@ class EngineContract:
                 client.command("unsubscribe", channel="counted")
             assert machines[-1].api("presence_stats", channel="counted") == {"num_clients": 0, "num_users": 0}
 
-    def test_unsubscribe_with_empty_channel_ends_all_subscriptions(self, machines: Machines) -> None:
+    def test_unsubscribe_with_an_empty_channel_name_ends_all_of_the_users_subscriptions(
+        self, machines: Machines
+    ) -> None:
         with machines[0].connect(token=signed(sub="zoe", channels=["assigned"])) as client:
             client.subscribe("chosen")
             machines[-1].api("unsubscribe", user="zoe", channel="")
             ended = {push["channel"]: push["unsubscribe"]["code"] for push in (client.push(), client.push())}
             assert ended == {"assigned": 2000, "chosen": 2000}
 
-    def test_control_commands_reach_clients_on_all_workers(self, machines: Machines) -> None:
+    def test_server_api_subscribe_and_disconnect_reach_clients_on_all_workers(self, machines: Machines) -> None:
         first, last = machines[0], machines[-1]
         clients = [machine.connect(token=signed(sub="eve")) for machine in machines for _ in range(2)]
         for client in clients:

@@ -70,7 +70,7 @@ def test_http_api_manages_jobs_queues_and_schedules_end_to_end(broker: BrokerPro
         assert broker.counts() == {}
 
 
-def test_http_api_reports_a_later_chain_step_as_pending(broker: BrokerProcess) -> None:
+def test_http_api_reports_a_chained_job_as_pending_while_it_waits_for_the_previous_job(broker: BrokerProcess) -> None:
     last = {"jid": "last", "jobtype": "t", "args": []}
     broker.post("/jobs", {**last, "jid": "first", "custom": {"then": [last]}})
     assert broker.get("/jobs/last") == {"jid": "last", "state": "pending", "waits_for": "first"}
@@ -80,7 +80,7 @@ def test_http_api_reports_a_later_chain_step_as_pending(broker: BrokerProcess) -
     broker.request("DELETE", "/jobs/first")
 
 
-def test_hostile_http_api_input_values_do_not_affect_the_store(broker: BrokerProcess) -> None:
+def test_malicious_input_causes_no_internal_error_and_leaves_the_store_available(broker: BrokerProcess) -> None:
     """Each request may fail or succeed, but neither as an internal error nor by taking the store down."""
     strings = ["a\\u0000b", "a\0b", "\\ud800", *(random.Random(0).randbytes(n).hex() for n in (200, 40_000))]
     values = ["1e999", "-1e308", "9" * 400, "null", *("[" * depth + "]" * depth for depth in (505, 960, 3000))]

@@ -218,7 +218,7 @@ def test_hello_requires_correct_password_hash(start: Callable[..., BrokerProcess
     assert "sesame" not in json.dumps(broker.get("/config"))
 
 
-def test_job_is_dead_after_last_retry_and_mutate_requeues_it(broker: BrokerProcess) -> None:
+def test_job_is_dead_after_its_last_retry_and_the_faktory_mutate_command_can_requeue_it(broker: BrokerProcess) -> None:
     with broker.connect("w") as peer:
         peer.push("a", retry=1, custom={"backoff": {"kind": "fixed", "delay": 0}})
         for _ in range(2):

@@ -78,7 +78,7 @@ def serve(broker: BrokerProcess) -> Iterator[Callable[..., RpcServer]]:
         server.process.wait()
 
 
-def test_job_of_killed_grpc_worker_is_requeued_as_crash(
+def test_killing_a_grpc_worker_requeues_its_job_and_increments_the_jobs_crash_count(
     broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client]
 ) -> None:
     server = serve()

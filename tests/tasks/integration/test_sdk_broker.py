@@ -84,7 +84,7 @@ def worker(app: App) -> Iterator[Client]:
     assert not thread.is_alive()
 
 
-def test_handle_get_returns_result_or_raises_job_failure(app: App, worker: Client) -> None:
+def test_waiting_for_a_job_returns_its_result_or_raises_job_failed_error(app: App, worker: Client) -> None:
     @app.task(track=True)
     def add(a: int, b: int = 2) -> int:
         return a + b
@@ -138,7 +138,7 @@ def test_waiting_for_results_does_not_delay_enqueue(app: App, worker: Client, mo
     assert sorted(got) == list(range(10))
 
 
-def test_retry_failure_and_snooze_rerun_job_with_higher_fencing_token(app: App, worker: Client) -> None:
+def test_job_gets_a_higher_fencing_token_each_time_it_is_retried_or_snoozed(app: App, worker: Client) -> None:
     tokens = []
 
     @app.task(track=True, retry=2, backoff=0)
@@ -187,7 +187,7 @@ def test_workflows_pass_results_and_propagate_failures(app: App, worker: Client)
             flow.enqueue().get(SECONDS)
 
 
-def test_unique_task_rejects_equivalent_job(app: App) -> None:
+def test_unique_task_rejects_a_second_job_with_the_same_arguments(app: App) -> None:
     @app.task(unique_for=60)
     def once(a: int, *, b: int = 0) -> None: ...
 

@@ -353,7 +353,7 @@ def test_call_times_out_when_broker_does_not_reply(serve: Callable[..., FakeBrok
         client.call("PUSH")
 
 
-def test_stalled_upload_times_out(serve: Callable[..., FakeBroker]) -> None:
+def test_call_times_out_if_the_broker_stops_reading_the_request(serve: Callable[..., FakeBroker]) -> None:
     done = threading.Event()
 
     def stop_reading(connection: ServerConnection) -> None:

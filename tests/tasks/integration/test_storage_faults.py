@@ -60,7 +60,9 @@ def test_repair_of_missing_manifest_keeps_all_jobs(broker: BrokerProcess) -> Non
 
 
 @pytest.mark.full
-def test_repair_that_loses_a_leased_job_leaves_a_working_broker(broker: BrokerProcess) -> None:
+def test_broker_starts_and_warns_after_storage_repair_drops_the_corrupt_record_of_a_leased_job(
+    broker: BrokerProcess,
+) -> None:
     with broker.connect() as producer:
         producer.push("lost", queue="other", args=["only in the push"])
     with broker.connect("worker") as worker:
@@ -72,7 +74,7 @@ def test_repair_that_loses_a_leased_job_leaves_a_working_broker(broker: BrokerPr
     eventually(lambda: "job lost is missing from the store" in "".join(broker.log), "the warning")
 
 
-def test_log_tail_truncation_after_kill_is_logged(broker: BrokerProcess) -> None:
+def test_broker_warns_when_it_discards_a_corrupt_final_wal_record_after_a_crash(broker: BrokerProcess) -> None:
     broker.kill()
     segment = flip_bit_in(broker.data, b"job-19")
     broker.start()
@@ -82,7 +84,7 @@ def test_log_tail_truncation_after_kill_is_logged(broker: BrokerProcess) -> None
 
 
 @pytest.mark.full
-def test_read_only_broker_has_all_jobs_after_fixing_disk_and_restarting(tmp_path: Path) -> None:
+def test_failed_fsync_makes_the_broker_read_only_and_a_restart_recovers_all_accepted_jobs(tmp_path: Path) -> None:
     shim, flag = tmp_path / "failing_sync.so", tmp_path / "failing"
     source = Path(tasks.__path__[0]) / "failing_sync.c"
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", shim, source], check=True)
@@ -103,7 +105,7 @@ def test_read_only_broker_has_all_jobs_after_fixing_disk_and_restarting(tmp_path
 
 
 @pytest.mark.full
-def test_broker_killed_on_full_disk_starts_drains_and_recovers(tmp_path: Path) -> None:
+def test_broker_restarted_on_a_full_disk_delivers_its_jobs_and_later_accepts_new_ones(tmp_path: Path) -> None:
     def accepts(jid: str) -> bool:
         try:
             with broker.connect() as producer:

@@ -61,7 +61,9 @@ def test_unannotated_values_round_trip(value: Any, keyword: Any, codec: str | No
 
 @settings(max_examples=RUNS)
 @given(ANNOTATED_VALUES, ANNOTATED_VALUES, CODECS)
-def test_annotated_values_round_trip(value: Any, keyword: Any, codec: str | None) -> None:
+def test_task_with_type_annotations_receives_and_returns_values_unchanged(
+    value: Any, keyword: Any, codec: str | None
+) -> None:
     assert_round_trip(jobs.echo_annotated, value, keyword, codec)
 
 
@@ -73,7 +75,7 @@ def test_results_pass_unchanged_through_workflows(one: Any, two: Any, first: str
     assert received == describe([[one, two], two])
 
 
-def test_unannotated_decimal_argument_reaches_the_task_as_a_number() -> None:
+def test_decimal_argument_keeps_its_type_without_a_type_annotation() -> None:
     assert describe(jobs.double.enqueue(Decimal("9.50")).get(SECONDS)) == describe(Decimal("19.00"))
 
 

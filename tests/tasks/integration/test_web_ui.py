@@ -82,7 +82,7 @@ def test_ui_lists_pauses_and_limits_queues(browser: Browser, broker: BrokerProce
 
 
 @pytest.mark.full
-def test_ui_shows_retries_and_discards_dead_jobs(browser: Browser, broker: BrokerProcess) -> None:
+def test_dead_jobs_can_be_viewed_retried_and_discarded_in_the_ui(browser: Browser, broker: BrokerProcess) -> None:
     create_dead_job(broker, "a", "b", "c", args=["teal", 123456789012345678901])
     navigate(browser, "jobs/dead")
     browser.wait_for("no such colour")

@@ -157,7 +157,7 @@ def test_metrics_track_queue_depth_latency_and_job_counts() -> None:
     )
 
 
-def test_audit_log_records_admin_changes_without_token(tmp_path: Path) -> None:
+def test_audit_log_records_admin_changes_and_never_contains_the_bearer_token(tmp_path: Path) -> None:
     trail = tmp_path / "audit"
     api = ControlPlane(f"audit_log: {trail}\ncontrol_token: tops3cret\n")
     bearer = {"Authorization": "Bearer tops3cret"}
@@ -179,7 +179,7 @@ def test_audit_log_records_admin_changes_without_token(tmp_path: Path) -> None:
     assert "tops3cret" not in trail.read_text()
 
 
-def test_metrics_aggregate_queues_beyond_label_limit() -> None:
+def test_excess_queues_share_one_metric_label_when_there_are_too_many_queues() -> None:
     api = ControlPlane()
     for number in range(1000):
         api.push(str(number), queue=f"q{number:03}")

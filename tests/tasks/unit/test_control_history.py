@@ -19,7 +19,7 @@ def advance(api: ControlPlane, seconds: float) -> None:
     api.history.sample()
 
 
-def test_sample_contains_gauges_and_rates_since_previous_sample(api: ControlPlane) -> None:
+def test_statistics_sample_contains_current_job_counts_and_rates_since_the_previous_sample(api: ControlPlane) -> None:
     for number in range(6):
         api.push(f"j{number}", queue="a")
     api.push("b", queue="b", at="2027-01-16T08:00:00Z")
@@ -43,7 +43,7 @@ def test_sample_contains_gauges_and_rates_since_previous_sample(api: ControlPlan
     assert api.get("/statistics?queue=a")["wait"][1] is None, "no job was fetched in this interval"
 
 
-def test_longer_time_span_has_coarser_resolution(api: ControlPlane) -> None:
+def test_statistics_for_a_longer_time_span_have_a_longer_sample_interval(api: ControlPlane) -> None:
     for number in range(25):
         api.push(f"j{number}", queue="a")
         advance(api, 1)
@@ -74,7 +74,7 @@ def test_time_series_is_created_and_removed_with_its_queue(api: ControlPlane) ->
     assert api.get("/statistics?queue=b")["pushed"] == [1.0], "pushes before the removal must not be counted again"
 
 
-def test_totals_include_queues_beyond_the_metric_label_cardinality_limit(
+def test_total_job_count_includes_queues_that_have_no_time_series_of_their_own(
     api: ControlPlane, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(time_series, "LABELS_MAX", 2)
@@ -85,7 +85,7 @@ def test_totals_include_queues_beyond_the_metric_label_cardinality_limit(
     assert len(api.get("/statistics/depths")["ready"]) == 2
 
 
-def test_queue_depths_are_downsampled_at_aligned_times(api: ControlPlane) -> None:
+def test_queue_depth_series_has_one_sample_at_each_multiple_of_five_seconds(api: ControlPlane) -> None:
     for number in range(30):
         advance(api, 1)
         if number == 12:

@@ -6,7 +6,7 @@ from fastcore_services.tasks.store.interface import QueueStats
 NOW = 1_800_000_000_000
 
 
-def test_steady_load_needs_the_worker_count_from_littles_law_plus_headroom() -> None:
+def test_worker_estimate_under_steady_load_is_arrival_rate_times_run_time_plus_headroom() -> None:
     demand = DemandEstimator()
     for second in range(300):  # Ten jobs per second, 2 s each, without a backlog.
         queue = QueueStats(name="q", leased=20, done=10 * second, service_seconds=2.0)
@@ -18,7 +18,7 @@ def test_steady_load_needs_the_worker_count_from_littles_law_plus_headroom() -> 
     assert demand.scale_reply([queue], now, 5.0, 10)["workers"] in (2, 3)
 
 
-def test_backlog_raises_demand_and_removed_queue_has_none() -> None:
+def test_worker_estimate_rises_with_a_backlog_and_is_zero_for_a_removed_queue() -> None:
     demand = DemandEstimator()
     for second in range(60):
         demand.sample(

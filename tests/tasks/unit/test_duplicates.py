@@ -133,7 +133,9 @@ def test_job_enqueuing_own_id_raises_error_that_suggests_snooze(app: App, broker
     assert len(errors) == 2 and "raise Snooze(seconds)" in errors[0]
 
 
-def test_chord_callback_does_not_run_if_member_is_rejected(task: Any, broker: Broker, ran: list[Any]) -> None:
+def test_chord_callback_does_not_run_if_one_of_the_chords_jobs_could_not_be_enqueued(
+    task: Any, broker: Broker, ran: list[Any]
+) -> None:
     task.options(id="x").enqueue_in(3600, "other")
     with pytest.raises(BulkEnqueueError, match="use another id") as caught:
         chord([task.job(1), task.options(id="x").job(2)], task.job()).enqueue()
@@ -158,7 +160,7 @@ def push(broker: Broker, command: str, jobs: Any) -> Any:
     return reply if command == "PUSH" else {jid: text.split()[0] for jid, text in json.loads(reply or b"").items()}
 
 
-def test_duplicate_push_gets_duplicate_reply_if_client_supports_protocol_extensions(broker: Broker) -> None:
+def test_repeated_job_id_is_reported_as_a_duplicate_to_clients_with_protocol_extensions(broker: Broker) -> None:
     a, b = {"jid": "a", **JOB}, {"jid": "b", **JOB}
     assert [push(broker, "PUSH", a) for _ in range(2)] == [b"OK", b"DUPLICATE"]
     assert push(broker, "PUSHB", [a, {"jid": "c", **JOB}]) == {"a": "DUPLICATE"}
@@ -166,7 +168,9 @@ def test_duplicate_push_gets_duplicate_reply_if_client_supports_protocol_extensi
     assert [(job.jid, job.args) for job in broker.jobs()] == [("a", []), ("c", []), ("b", [1])]
 
 
-def test_duplicate_push_by_faktory_client_fails_only_if_ignoring_it_would_lose_a_job(broker: Broker) -> None:
+def test_faktory_push_with_a_used_id_succeeds_unless_a_dead_or_different_running_job_has_that_id(
+    broker: Broker,
+) -> None:
     broker._client.supports_extensions = False
     a = {"jid": "a", **JOB}
     assert [push(broker, "PUSH", a), push(broker, "PUSH", a), push(broker, "PUSHB", [a])] == [b"OK", b"OK", {}]
@@ -202,15 +206,13 @@ def ready(api: ControlPlane) -> int:
     return api.get("/status")["jobs"]["ready"]
 
 
-def test_http_response_lists_duplicates(api: ControlPlane) -> None:
+def test_bulk_enqueue_over_http_returns_the_indexes_of_duplicate_jobs(api: ControlPlane) -> None:
     response = api.request("POST", "/jobs", [{"jid": jid, **JOB} for jid in "aba"]).json
     assert response == {"created": 2, "jids": ["a", "b", "a"], "errors": {}, "duplicates": [2]}
 
 
 @pytest.mark.parametrize("remedy", ["retry", "delete"])
-def test_posting_the_id_of_a_dead_job_returns_409_and_retrying_or_deleting_it_lets_it_run(
-    api: ControlPlane, remedy: str
-) -> None:
+def test_reusing_the_id_of_a_dead_job_returns_409_with_a_remedy_that_works(api: ControlPlane, remedy: str) -> None:
     api.create_dead_job("invoice-7")
     response = api.request("POST", "/jobs", {"jid": "invoice-7", **JOB})
     assert response.status_code == 409 and remedy in response.json["detail"]
@@ -242,7 +244,7 @@ def test_reusing_an_idempotency_key_for_a_different_request_returns_422(api: Con
     assert ready(api) == 2
 
 
-def test_idempotency_key_applies_to_every_post(api: ControlPlane) -> None:
+def test_idempotency_key_deduplicates_requests_that_create_a_batch_or_run_a_schedule(api: ControlPlane) -> None:
     api.request("PUT", "/schedules/s", {"every": 60, "job": JOB})
     for path in ("/batches", "/schedules/s/run"):
         assert post(api, {}, path, path).json == post(api, {}, path, path).json
@@ -268,7 +270,7 @@ def test_request_rejected_by_a_full_queue_can_be_retried_with_the_same_idempoten
 
 
 @pytest.mark.parametrize("body", [JOB, {"jid": "a", **JOB}], ids=["random id", "chosen id"])
-def test_retry_after_a_crash_before_the_response_creates_no_second_job(
+def test_idempotent_post_creates_no_second_job_when_retried_after_a_broker_crash(
     api: ControlPlane, monkeypatch: pytest.MonkeyPatch, body: Any
 ) -> None:
     swap = api.store.swap_idempotency_record

@@ -66,7 +66,7 @@ def test_fencing_tokens_increase_across_power_cuts(disk: SimDisk) -> None:
     assert tokens == sorted(set(tokens))
 
 
-def test_failed_writes_leave_jobs_unchanged(disk: SimDisk) -> None:
+def test_operations_whose_disk_write_fails_leave_the_stored_jobs_unchanged(disk: SimDisk) -> None:
     harness = open_harness(disk)
     for jid in "abc":
         harness.push(jid)

@@ -108,21 +108,21 @@ def test_no_job_is_claimed_if_client_disconnects_before_fetch_blocks(broker: Bro
     assert broker.commands.claimed == 0
 
 
-def test_no_job_is_claimed_if_client_disconnects_as_fetch_wakes(broker: Broker) -> None:
+def test_no_job_is_leased_if_the_client_disconnects_just_before_its_blocked_fetch_resumes(broker: Broker) -> None:
     broker.store.before_wakeup = broker.disconnect_client
     broker.commands.proceed.set()
     broker.run_pending()
     assert broker.commands.claimed == 0
 
 
-def test_job_is_released_if_client_disconnects_during_claim(broker: Broker) -> None:
+def test_job_is_requeued_if_the_client_disconnects_while_the_job_is_being_leased(broker: Broker) -> None:
     broker.commands.on_claim = broker.disconnect_client
     broker.commands.proceed.set()
     broker.run_pending()
     assert broker.store.released == [Released("a", 7)]
 
 
-def test_job_is_not_released_when_the_connection_closes_after_the_reply(broker: Broker) -> None:
+def test_fetch_is_not_undone_if_the_client_disconnects_after_the_job_was_sent(broker: Broker) -> None:
     broker.commands.proceed.set()
     broker.run_pending()
     broker.disconnect_client()

@@ -60,7 +60,7 @@ def test_checker_reports_acknowledged_job_that_never_completed(history: HistoryB
     assert history.evaluate().problems == ["a is lost: its push was acknowledged, but it never completed"]
 
 
-def test_chain_step_counts_as_lost_only_after_predecessor_completed(history: HistoryBuilder) -> None:
+def test_checker_reports_a_chained_job_as_lost_only_after_the_previous_job_completed(history: HistoryBuilder) -> None:
     history.add("push")
     history.add("push", "next", after=("a",))
     history.add("start", token=1)

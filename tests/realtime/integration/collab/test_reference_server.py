@@ -62,7 +62,7 @@ def test_edit_inside_a_surrogate_pair_gives_every_editor_the_same_text(results: 
 
 
 @pytest.mark.parametrize("script", VALUE_SCRIPTS)
-def test_unusual_yjs_value_reaches_other_editors_unchanged(results: Results, script: str) -> None:
+def test_edge_case_values_in_a_yjs_document_reach_other_editors_unchanged(results: Results, script: str) -> None:
     assert results.errors[script] is None
 
 
@@ -71,7 +71,7 @@ def test_random_histories_give_the_same_documents_as_the_reference_server(result
     assert not failures, f"{len(failures)} of {len(SEEDS)} histories differ:\n" + "\n".join(failures[:3])
 
 
-def test_every_random_edit_history_triggers_a_compaction(results: Results) -> None:
+def test_randomly_generated_edit_histories_are_long_enough_to_exercise_compaction(results: Results) -> None:
     with contextlib.closing(sqlite3.connect(results.database)) as database:
         compacted = {name for (name,) in database.execute("SELECT name FROM rooms JOIN snapshots ON room = id")}
     assert compacted >= {f"history-{seed}" for seed in SEEDS}

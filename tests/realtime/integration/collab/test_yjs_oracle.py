@@ -55,7 +55,9 @@ def test_shuffled_and_repeated_updates_give_the_same_document(histories: list[li
         assert downloaded_result == relayed_result == expected, f"FASTCORE_SEED={seed}"
 
 
-def test_no_corrupted_update_that_the_server_accepts_breaks_yjs(histories: list[list[bytes]]) -> None:
+def test_yjs_can_still_load_a_document_after_the_server_receives_corrupted_updates(
+    histories: list[list[bytes]],
+) -> None:
     documents = []
     for seed, updates in zip(SEEDS, histories, strict=True):
         rng, hostile = random.Random(seed), []

@@ -49,7 +49,7 @@ def test_history_spanning_several_redis_pages_is_returned_completely(
     assert [publication["offset"] for publication in publications] == list(range(1, COUNT + 1))[expected]
 
 
-def test_concurrent_history_recoveries_all_succeed(server: RealtimeProcess) -> None:
+def test_many_clients_can_recover_missed_publications_at_the_same_time(server: RealtimeProcess) -> None:
     epoch = server.api("history", channel="large")["epoch"]
     request = {"channel": "large", "recoverable": True, "recover": True, "offset": COUNT - 4, "epoch": epoch}
     with contextlib.ExitStack() as stack:
@@ -60,7 +60,7 @@ def test_concurrent_history_recoveries_all_succeed(server: RealtimeProcess) -> N
         assert [len(client._line()["subscribe"]["publications"]) for client in clients] == [4] * len(clients)
 
 
-def test_worker_resubscribes_after_missing_more_publications_than_the_buffer_holds(
+def test_client_must_resubscribe_if_its_worker_missed_more_publications_than_it_can_buffer(
     server: RealtimeProcess, redis: RedisServer
 ) -> None:
     with Client(server.url, {}, max_size=None) as client:

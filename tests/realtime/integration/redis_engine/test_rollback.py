@@ -94,7 +94,7 @@ def test_history_recovery_fails_after_redis_loses_recent_writes(
 
 
 @pytest.mark.full
-def test_history_recovery_fails_after_a_fastcore_kv_node_is_restored(tmp_path: Path) -> None:
+def test_client_cannot_resume_from_a_publication_lost_by_restoring_a_kv_backup(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         node = KvProcess(tmp_path)
         stack.callback(node.stop)
@@ -114,7 +114,7 @@ def test_history_recovery_fails_after_a_fastcore_kv_node_is_restored(tmp_path: P
 
 
 @pytest.mark.full
-def test_fastcore_kv_cluster_requires_rollback_detection_to_be_off(tmp_path: Path) -> None:
+def test_publishing_through_a_fastcore_kv_cluster_fails_unless_data_loss_detection_is_off(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         cluster = KvCluster(tmp_path)
         stack.callback(cluster.stop)

@@ -46,7 +46,7 @@ def test_opening_a_truncated_sqlite_database_fails_and_preserves_its_write_ahead
     assert (crashed / "collab.sqlite-wal").stat().st_size
 
 
-def test_store_opens_after_an_interrupted_first_start_that_only_created_the_database(tmp_path: Path) -> None:
+def test_store_opens_if_its_directory_contains_only_an_empty_database_file(tmp_path: Path) -> None:
     (tmp_path / "collab.sqlite").touch()
     assert read_updates(tmp_path) == []
 

@@ -85,7 +85,7 @@ def test_out_of_order_update_survives_compaction_and_is_broadcast_once_its_prede
     assert worker.text() in ("ab12345", "12345ab")
 
 
-def test_reconnecting_editor_adds_nothing_to_the_store(start: Start) -> None:
+def test_resyncing_an_editor_that_has_no_new_edits_stores_and_broadcasts_nothing(start: Start) -> None:
     ann, worker = Typist(), start()
     for update in (ann.write("hello"), ann.delete(1, 3)):
         worker.write("room", update)
@@ -107,7 +107,7 @@ def test_stored_update_whose_broadcast_failed_is_broadcast_by_another_worker(sta
     assert worker.text() in ("abc", "cab")
 
 
-def test_whole_document_is_broadcast_if_an_update_is_compacted_before_it_was_broadcast(start: Start) -> None:
+def test_update_whose_broadcast_failed_still_reaches_editors_after_the_document_is_compacted(start: Start) -> None:
     ann, worker, compactor = Typist(), start(), start(compact_after=1)
     worker.broken_room = "room"
     with pytest.raises(TimeoutError):
@@ -259,7 +259,7 @@ def test_number_of_rooms_is_limited(start: Start) -> None:
     assert (worker.text("one"), worker.text("two")) == ("a", "")
 
 
-def test_out_of_order_update_too_large_to_buffer_is_accepted_once_its_predecessors_arrive(
+def test_update_rejected_by_a_full_reorder_buffer_can_be_resent_after_the_earlier_updates(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(document_cache, "PENDING_MAX", 1)
@@ -316,7 +316,7 @@ def test_unused_documents_expire(start: Start, monkeypatch: pytest.MonkeyPatch) 
     assert (worker.text("left"), worker.text("open")) == ("", "open")
 
 
-def test_snapshot_and_log_that_pycrdt_encoded_are_readable(start: Start, tmp_path: Path) -> None:
+def test_documents_stored_by_earlier_versions_that_used_pycrdt_are_readable(start: Start, tmp_path: Path) -> None:
     """Earlier versions merged documents with pycrdt, and stored its output in the same tables."""
     ann = Typist()
     ann.write("héllo 😀 ")

@@ -171,7 +171,7 @@ def test_invalid_collab_settings_are_reported(tmp_path: Path) -> None:
         assert any(words in problem for problem in problems), problems
 
 
-def test_awareness_ids_of_departed_clients_count_towards_the_limit_until_they_expire() -> None:
+def test_removed_awareness_states_count_toward_the_connections_client_id_limit_until_they_expire() -> None:
     awareness = Awareness(1000)
     entries = [Entry(client_id, 1, state) for client_id in range(1000) for state in (b"{}", b"null")]
     assert len(awareness.apply(entries, ANN, 0)) == 2 * 64

@@ -73,7 +73,7 @@ def test_check_json_accepts_the_same_inputs_as_json_loads(text: str) -> None:
         check_json(text.encode())
 
 
-def test_yjs_update_with_only_new_changes_is_not_reencoded() -> None:
+def test_yjs_update_keeps_its_original_bytes_if_none_of_its_changes_were_applied_before() -> None:
     """The update uses a non-canonical encoding: a padded varint and unsorted deletions."""
     data = b"\x81\0" + update_of(TEXT, deleted=b"\1\1\2\2\1\0\1")[1:]
     assert apply(Document(), data) == Change(data, [])
@@ -100,7 +100,7 @@ def test_diff_contains_only_the_changes_that_an_editor_lacks() -> None:
     assert text_of(first, second) == text_of(document.diff({}))
 
 
-def test_update_with_a_clock_gap_is_pending_until_the_gap_is_filled() -> None:
+def test_out_of_order_update_is_buffered_until_the_preceding_update_arrives() -> None:
     ann, document = Typist(), Document()
     first, second = ann.write("a"), ann.write("b")
     assert apply(document, second) == Change(b"", [second])
@@ -110,7 +110,7 @@ def test_update_with_a_clock_gap_is_pending_until_the_gap_is_filled() -> None:
     assert document.pending == set()
 
 
-def test_nesting_of_shared_types_is_limited_across_updates() -> None:
+def test_yjs_nesting_limit_cannot_be_bypassed_by_sending_several_updates() -> None:
     document, chain = Document(), nested_types(DEPTH_MAX + 2)
     apply(document, update_of(*chain[:500]))
     before = document.diff({})
@@ -126,7 +126,7 @@ def test_out_of_order_yjs_items_beyond_the_nesting_limit_are_dropped_when_their_
     assert document.pending == set()
 
 
-def test_rolling_back_an_update_makes_the_updates_that_depend_on_it_pending_again() -> None:
+def test_buffered_update_stays_buffered_if_applying_its_predecessor_is_rolled_back() -> None:
     ann, document = Typist(), Document()
     first, second = ann.write("a"), ann.write("b")
     apply(document, second)
@@ -158,7 +158,7 @@ def test_compaction_garbage_collects_the_content_of_deleted_yjs_containers() -> 
     )
 
 
-def test_compaction_changes_nothing_if_a_yjs_insertion_straddles_the_boundary_of_a_deleted_container() -> None:
+def test_compaction_leaves_the_document_unchanged_if_a_yjs_items_neighbors_have_different_parents() -> None:
     document, between_two_types = Document(), b"\xc4\1\2\1\1" + block(b"x")
     update = update_of(*nested_types(2), TEXT, between_two_types, deleted=deletion(1, 0, 1))
     apply(document, update)

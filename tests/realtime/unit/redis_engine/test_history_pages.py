@@ -13,7 +13,9 @@ from fastcore_services.realtime.engine.redis.engine import PAGE_BYTES, RedisEngi
     [(False, b"new"), (True, b"new"), (False, b"old")],
     ids=["removed", "removed_during_reverse_read", "expired"],
 )
-def test_history_read_fails_if_its_remaining_pages_were_removed(reverse: bool, second_epoch: bytes) -> None:
+def test_paginated_history_read_fails_if_the_history_is_removed_between_pages(
+    reverse: bool, second_epoch: bytes
+) -> None:
     engine = RedisEngine.__new__(RedisEngine)
     engine._topics = topics = MagicMock()
     first_page = [b"9", b"old", [bytes(PAGE_BYTES)], b"9" if reverse else b"1"]

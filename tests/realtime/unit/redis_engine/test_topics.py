@@ -114,7 +114,7 @@ def reconnect(topics: Topics, link: Link) -> Callable[[Any], object]:
     return on_reply
 
 
-def test_pubsub_messages_before_the_stream_position_is_known_are_ignored(
+def test_pubsub_messages_are_ignored_until_redis_has_returned_the_channels_current_offset(
     topics: Topics, link: Link, ring: Ring
 ) -> None:
     opening = gevent.spawn(topics.open, "news", 60_000)
@@ -176,7 +176,7 @@ def test_redis_messages_are_ignored_if_malformed_or_for_an_unsubscribed_channel(
     assert not ring.calls
 
 
-def test_channel_without_clients_is_unsubscribed(
+def test_worker_unsubscribes_from_a_redis_channel_that_has_no_clients_left(
     topics: Topics, link: Link, ring: Ring, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "SWEEP_SECONDS", 0.002)
@@ -191,7 +191,7 @@ def test_channel_without_clients_is_unsubscribed(
     open_topic(topics, link)  # Opening the channel subscribes again.
 
 
-def test_subscriptions_without_clients_are_dropped_when_the_topic_limit_is_exceeded(
+def test_unused_redis_subscriptions_are_dropped_when_too_many_channels_are_open(
     topics: Topics, link: Link, ring: Ring, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "OPENED_MAX", 10)
@@ -213,7 +213,7 @@ def test_history_metadata_of_an_idle_channel_does_not_expire_while_it_has_subscr
     assert lifetime > 2 * module.RENEW_SECONDS * 1000
 
 
-def test_subscribe_raises_engine_error_if_channel_lock_times_out() -> None:
+def test_lock_timeout_during_subscribe_is_raised_as_engine_error() -> None:
     engine, client = RedisEngine.__new__(RedisEngine), MagicMock()
     engine._topics = MagicMock()
     client.subscribe.side_effect = TimeoutError("the lock is held")

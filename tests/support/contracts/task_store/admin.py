@@ -85,7 +85,9 @@ class Admin(Contract):
         assert (stats.pushed, stats.done, stats.failed) == (5, 1, 1)
         assert (stats.oldest, stats.paused, stats.limit, stats.service_seconds) == (NOW, False, None, 2.0)
 
-    def test_service_time_uses_run_time_reported_by_worker(self, harness: StoreHarness) -> None:
+    def test_queue_stats_use_the_run_time_reported_by_the_worker_instead_of_the_lease_duration(
+        self, harness: StoreHarness
+    ) -> None:
         """With prefetching, the lease duration overstates a job's run time."""
         for number in range(10):
             harness.push(str(number))

@@ -93,7 +93,7 @@ class Lifecycle(Contract):
         assert harness.counts() == {"ready": 1, "leased": 1}
         assert harness.fetch_jid() == "b"
 
-    def test_next_due_time_reflects_ready_and_delayed_jobs(self, harness: StoreHarness) -> None:
+    def test_store_reports_when_the_next_job_in_the_given_queues_can_be_fetched(self, harness: StoreHarness) -> None:
         assert harness.fetch() is None and harness.store.next_due(["default"], harness.now) is None
         harness.push("a")
         due = harness.store.next_due(["other", "default"], harness.now)
@@ -223,7 +223,7 @@ class Lifecycle(Contract):
         assert {jid: error.code for jid, error in refused.items()} == {"f": "STALE"}
         assert harness.counts() == {"ready": 2, "retries": 1, "leased": 1}
 
-    def test_job_fetched_by_a_timed_out_worker_is_requeued_when_the_worker_disconnects(
+    def test_job_fetched_after_a_heartbeat_timeout_is_still_requeued_when_its_worker_disconnects(
         self, harness: StoreHarness
     ) -> None:
         old = harness.connect("other")

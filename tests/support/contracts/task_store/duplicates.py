@@ -126,7 +126,9 @@ class Duplicates(Contract):
         harness.ack(dead.jid)
         assert harness.fetch_jids() == (["end"] if kind == "step" else [])
 
-    def test_idempotency_record_is_swapped_atomically_and_expires(self, harness: StoreHarness) -> None:
+    def test_idempotency_record_supports_compare_and_swap_survives_a_restart_and_expires(
+        self, harness: StoreHarness
+    ) -> None:
         def swap(expected: bytes | None, record: bytes | None) -> bytes | None:
             return harness.store.swap_idempotency_record("k", expected, record, harness.now + 100 * S, harness.now)
 

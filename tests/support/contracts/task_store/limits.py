@@ -30,7 +30,9 @@ class Limits(Contract):
         harness.release(got[-1])
         assert harness.fetch("a", "b") is not None and harness.fetch("a", "b") is None
 
-    def test_long_running_job_keeps_counting_toward_limits(self, harness: StoreHarness) -> None:
+    def test_long_running_job_keeps_counting_toward_concurrency_limits_as_other_jobs_finish(
+        self, harness: StoreHarness
+    ) -> None:
         harness.store.limit_queue("default", Limit("default", concurrency=3))
         harness.push("long", custom=limited("k", concurrency=2))
         assert harness.fetch_jid() == "long"

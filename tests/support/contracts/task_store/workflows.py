@@ -417,7 +417,7 @@ class Workflows(Contract):
         harness.advance(0)
         assert harness.fetch() is None
 
-    def test_updated_schedule_catches_up_missed_runs_only_if_its_timing_is_unchanged(
+    def test_changing_when_a_schedule_runs_discards_missed_runs_but_other_edits_keep_them(
         self, harness: StoreHarness
     ) -> None:
         raw = msgspec.Raw(job("t"))

@@ -123,7 +123,7 @@ def test_calls_wait_during_a_database_outage_and_errors_hide_database_details(
 
 
 @pytest.mark.full
-def test_job_result_is_never_reported_as_unknown_with_several_brokers(deployment: Deployment) -> None:
+def test_job_state_is_never_unknown_when_producer_and_worker_use_different_brokers(deployment: Deployment) -> None:
     first, second = deployment.broker(), deployment.broker()
     deployment.worker(first.port, "--concurrency", "2")
     deployment.enqueue_to(second.port)
@@ -186,7 +186,7 @@ def test_each_job_runs_once_while_brokers_behind_haproxy_restart(deployment: Dep
 
 
 @pytest.mark.full
-def test_result_get_waits_for_jobs_enqueued_in_a_transaction_and_later_chain_steps(
+def test_result_can_be_awaited_before_a_transactional_or_chained_job_reaches_its_queue(
     deployment: Deployment, database: PostgresServer
 ) -> None:
     broker = deployment.broker()

@@ -90,7 +90,7 @@ def test_jobs_are_enqueued_only_when_transaction_commits(harness: StoreHarness, 
     assert harness.counts() == {"leased": 3}
 
 
-def test_inbox_larger_than_one_batch_is_drained_in_order(
+def test_thousands_of_jobs_enqueued_in_one_transaction_reach_their_queue_in_order(
     harness: StoreHarness, application: Application, server: PostgresServer
 ) -> None:
     connection = application.connect()
@@ -113,7 +113,9 @@ def test_sql_push_rejects_malformed_job(harness: StoreHarness, application: Appl
             application.push_texts(connection, text)
 
 
-def test_rejected_inbox_job_is_dead_lettered_with_reason(harness: StoreHarness, application: Application) -> None:
+def test_invalid_job_enqueued_by_sql_is_dead_lettered_with_the_reason(
+    harness: StoreHarness, application: Application
+) -> None:
     connection = application.connect()
     harness.store.open_group(Group("over", harness.now), harness.now)
     harness.store.commit_group("over", harness.now)
@@ -131,7 +133,9 @@ def test_rejected_inbox_job_is_dead_lettered_with_reason(harness: StoreHarness, 
     assert unnamed.startswith("inbox-") and "printable" in str(reasons[unnamed])
 
 
-def test_only_current_leader_drains_inbox(harness: StoreHarness, application: Application) -> None:
+def test_only_the_current_leader_moves_jobs_enqueued_by_sql_to_their_queues(
+    harness: StoreHarness, application: Application
+) -> None:
     other = StoreHarness(harness.open_store, "other")
     connection = application.connect()
     application.push(connection, "a")
@@ -229,13 +233,15 @@ def api(harness: StoreHarness, application: Application) -> ControlPlane:
     return api
 
 
-def test_committed_job_can_be_cancelled_over_http(harness: StoreHarness, api: ControlPlane) -> None:
+def test_job_enqueued_by_sql_can_be_cancelled_over_http_before_it_reaches_its_queue(
+    harness: StoreHarness, api: ControlPlane
+) -> None:
     assert api.request("POST", "/jobs/a/cancel", {}).json == {"jid": "a", "state": "cancelled"}
     harness.advance(1)
     assert harness.fetch_jids() == []
 
 
-def test_http_api_does_not_report_a_committed_job_as_missing(api: ControlPlane) -> None:
+def test_http_api_reports_a_job_enqueued_by_sql_as_pending_before_it_reaches_its_queue(api: ControlPlane) -> None:
     assert api.get("/why?jid=a")["state"] == "pending"
     assert api.request("DELETE", "/jobs/a").status_code == 409
 
@@ -260,7 +266,7 @@ def test_get_job_is_consistent_when_state_changes_during_request(
 
 
 @pytest.mark.parametrize("obstacle", ["closed batch", "dead job"])
-def test_rejected_inbox_job_survives_a_broker_failure_after_any_commit(
+def test_rejected_job_enqueued_by_sql_is_dead_lettered_once_despite_a_broker_crash(
     harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch, obstacle: str
 ) -> None:
     connection = application.connect()
@@ -312,7 +318,7 @@ def test_dead_lettered_job_is_retried_with_all_its_arguments(
     assert job is not None and {name: job["custom"].get(name) for name in arguments} == arguments
 
 
-def test_job_enqueued_by_sql_joins_its_batch_even_if_the_batch_closes_before_the_broker_sees_it(
+def test_batch_callback_waits_for_a_job_enqueued_by_sql_just_before_the_batch_is_committed(
     harness: StoreHarness, application: Application
 ) -> None:
     harness.store.open_group(Group("g", harness.now, success=b'{"jid":"end","jobtype":"t","args":[]}'), harness.now)

@@ -51,7 +51,9 @@ def test_database_schema_of_a_newer_version_is_refused(server: PostgresServer) -
         PostgresStore(server.dsn, schema="newer")
 
 
-def test_invalid_schema_user_or_isolation_level_is_reported(server: PostgresServer) -> None:
+def test_opening_the_store_fails_with_an_invalid_schema_name_database_user_or_isolation_level(
+    server: PostgresServer,
+) -> None:
     with pytest.raises(ValueError, match=r"schema: 'a\.b' must be 1 to 63 letters"):
         PostgresStore(server.dsn, schema="a.b")
     with pytest.raises(StoreUnavailableError, match="nobody"):
@@ -110,7 +112,7 @@ def intercept_result(harness: StoreHarness, function: str, callback: Callable[[]
     connections.run = run_slowly
 
 
-def test_jobs_are_requeued_when_claim_result_is_lost(harness: StoreHarness) -> None:
+def test_jobs_are_requeued_if_the_database_leases_them_but_its_reply_is_lost(harness: StoreHarness) -> None:
     def breaks() -> None:
         raise StoreUnavailableError("the connection broke")
 
@@ -220,7 +222,9 @@ def test_job_fetched_by_a_second_worker_while_the_first_releases_it_belongs_to_t
     assert sorted(harness.fetch_jids()) == ["a", "b"]
 
 
-def test_lease_that_expires_during_database_outage_is_retried(harness: StoreHarness, server: PostgresServer) -> None:
+def test_job_whose_lease_expires_during_a_database_outage_is_scheduled_for_retry(
+    harness: StoreHarness, server: PostgresServer
+) -> None:
     harness.push("a", reserve_for=60)
     harness.fetch_jid()
     harness.advance(59)

@@ -139,7 +139,7 @@ def pass_time(seconds: int, *harnesses: StoreHarness, beating: StoreHarness | No
             beating.store.beat(beating.worker, beating.now)
 
 
-def test_worker_fetches_sends_heartbeats_and_acknowledges_on_three_brokers(brokers: Brokers) -> None:
+def test_worker_can_use_different_brokers_for_fetching_heartbeats_and_acknowledging(brokers: Brokers) -> None:
     fetches, beats, acks = harnesses = [brokers.new("w") for _ in range(3)]
     fetches.push("a", custom={"limit": {"key": "k", "concurrency": 1}})
     fetches.push("b", custom={"limit": {"key": "k", "concurrency": 1}})
@@ -232,7 +232,7 @@ def test_worker_signals_and_worker_list_are_shared_between_brokers(brokers: Brok
     assert (worker.state, worker.connections, worker.queues, worker.jobs) == ("quiet", 2, {"default"}, {"a"})
 
 
-def test_signal_does_not_apply_to_a_later_process_with_the_same_worker_id(brokers: Brokers) -> None:
+def test_terminate_request_does_not_apply_to_a_new_process_that_reuses_the_worker_id(brokers: Brokers) -> None:
     harness = brokers.new("other")
     harness.store.hello("w", {"pid": 1}, harness.now)
     harness.store.signal_worker("w", "terminate")

@@ -53,7 +53,7 @@ def test_security_definer_functions_are_not_public(broker: StoreHarness, server:
     assert functions == []
 
 
-def test_schema_upgrade_revokes_the_push_privilege_from_every_role(
+def test_schema_upgrade_revokes_public_access_to_the_sql_push_function(
     server: PostgresServer, analyst: "psycopg.Connection[Any]", monkeypatch: pytest.MonkeyPatch
 ) -> None:
     previous_release = migrations.known_migrations()[:2]

@@ -143,7 +143,7 @@ def test_only_one_concurrent_transaction_with_the_same_job_id_creates_the_job(
         assert sorted(pool.map(enqueue, range(4))) == [False, False, False, True]
 
 
-def test_job_is_dead_lettered_if_a_job_with_the_same_id_dies_before_the_commit(
+def test_job_enqueued_in_a_transaction_is_dead_lettered_if_a_dead_job_has_its_id_at_commit(
     harness: StoreHarness, connection: Any
 ) -> None:
     make_task(App(schema="fastcore")).options(id="a").enqueue_with(connection)

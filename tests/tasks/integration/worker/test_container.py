@@ -60,7 +60,7 @@ def test_orphaned_subprocesses_of_jobs_are_reaped_and_jobs_keep_their_exit_statu
 
 @pytest.mark.full
 @pytest.mark.usefixtures("use_broker")
-def test_restarted_worker_survives_sigusr1_and_finishes_its_job_on_sigterm(
+def test_worker_in_a_restarted_container_survives_sigusr1_and_finishes_its_job_on_sigterm(
     container: Container, broker: BrokerProcess
 ) -> None:
     (health,) = free_ports(1)

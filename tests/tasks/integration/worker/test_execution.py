@@ -112,7 +112,9 @@ def test_sighup_replaces_child_without_interrupting_its_job(start: Start, tmp_pa
     eventually(lambda: worker.children() == {second}, "the old child to exit")
 
 
-def test_child_is_replaced_after_max_jobs(broker: BrokerProcess, start: Start) -> None:
+def test_child_process_is_replaced_after_running_its_maximum_number_of_jobs(
+    broker: BrokerProcess, start: Start
+) -> None:
     jobs.quick.enqueue_many([(n,) for n in range(5)])
     worker = start(*SINGLE_PROCESS, "--max-jobs", "3")
     wait_until_empty(broker)

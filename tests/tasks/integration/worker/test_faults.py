@@ -36,7 +36,7 @@ start = pytest.fixture(worker_factory)
 
 
 class TestKilled:
-    def test_only_running_job_is_repeated_when_child_is_killed(
+    def test_only_the_interrupted_job_runs_again_after_a_child_process_is_killed(
         self, broker: BrokerProcess, start: Start, tmp_path: Path
     ) -> None:
         gate = tmp_path / "gate"
@@ -64,7 +64,9 @@ class TestKilled:
         assert "about to crash" in details["backtrace"]
         assert any("in crash" in line for line in details["backtrace"]), "the backtrace must include the task"
 
-    def test_child_is_replaced_on_a_python_without_memfd_and_pidfd(self, start: Start, tmp_path: Path) -> None:
+    def test_killed_child_process_is_replaced_even_if_python_lacks_memfd_and_pidfd_support(
+        self, start: Start, tmp_path: Path
+    ) -> None:
         """conda-forge builds CPython against an old glibc, so these functions are missing there."""
         before = (
             "import os, signal; vars(os).pop('memfd_create', None); vars(os).pop('pidfd_open', None); "
@@ -144,7 +146,7 @@ class TestOneChild:
         worker.wait_for_line("default True")
 
 
-def test_child_that_stops_fetching_is_replaced(start: Start) -> None:
+def test_child_process_that_stops_fetching_jobs_is_replaced(start: Start) -> None:
     worker = start(
         *SINGLE_PROCESS, before="from fastcore.tasks._worker import child_handle; child_handle.STUCK_SECONDS = 2"
     )
@@ -206,7 +208,9 @@ def test_all_jobs_run_when_broker_is_killed_under_load(tmp_path: Path) -> None:
     own_broker.stop()
 
 
-def test_broker_flag_replaces_the_apps_url_and_fails_over(broker: BrokerProcess, start: Start) -> None:
+def test_worker_tries_each_broker_url_from_the_command_line_instead_of_the_apps_url(
+    broker: BrokerProcess, start: Start
+) -> None:
     (closed,) = free_ports(1)
     worker = start(
         *SINGLE_PROCESS, f"--broker=tcp://127.0.0.1:{closed}", f"--broker=tcp://127.0.0.1:{broker.port}", port=closed

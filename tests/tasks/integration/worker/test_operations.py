@@ -99,7 +99,9 @@ def probe():
     own_broker.stop()
 
 
-def test_terminate_request_from_broker_replaces_child(broker: BrokerProcess, start: Start) -> None:
+def test_child_process_is_replaced_when_the_broker_requests_its_termination(
+    broker: BrokerProcess, start: Start
+) -> None:
     worker = start(*SINGLE_PROCESS, "--heartbeat-timeout", "3s")
     jobs.quick.enqueue(1)
     worker.wait_for_line("quick 1")
@@ -112,7 +114,9 @@ def test_terminate_request_from_broker_replaces_child(broker: BrokerProcess, sta
     worker.wait_for_log("exited: the broker requested its termination")
 
 
-def test_children_are_replaced_while_the_health_port_is_flooded(broker: BrokerProcess, start: Start) -> None:
+def test_connection_flood_on_the_health_port_does_not_prevent_starting_child_processes(
+    broker: BrokerProcess, start: Start
+) -> None:
     (port,) = free_ports(1)
     worker = start(*SINGLE_PROCESS, "--max-jobs", "1", "--health", f"127.0.0.1:{port}")
     eventually(lambda: get(port, "/readyz")[0] == 200)
@@ -146,7 +150,7 @@ def test_worker_starts_only_as_many_processes_as_its_file_limit_allows(broker: B
     wait_until_empty(broker)
 
 
-def test_job_metrics_include_exited_children(broker: BrokerProcess, start: Start) -> None:
+def test_job_metrics_include_jobs_run_by_child_processes_that_have_exited(broker: BrokerProcess, start: Start) -> None:
     (port,) = free_ports(1)
     jobs.quick.enqueue_many([(n,) for n in range(10)])
     jobs.call_exit.options(retry=0).enqueue()
@@ -173,7 +177,9 @@ class TestLoadFailure:
         assert worker.wait() == 78
         assert "broken.py" in worker.text and "NameError: name 'nonsense' is not defined" in worker.text
 
-    def test_old_children_keep_running_if_app_fails_to_reload(self, start: Start, tmp_path: Path) -> None:
+    def test_existing_child_processes_keep_running_if_the_changed_app_fails_to_import(
+        self, start: Start, tmp_path: Path
+    ) -> None:
         program = tmp_path / "shop.py"
         text = "from tests.support.tasks.worker_jobs import *\n@app.task\ndef probe():\n    note({!r})\n"
         program.write_text(text.format("old"))
@@ -212,7 +218,9 @@ def test_check_flag_lists_tasks_and_reports_missing_app(broker: BrokerProcess) -
 
 
 @pytest.mark.full
-def test_autoscaling_adds_children_for_backlog(broker: BrokerProcess, start: Start) -> None:
+def test_autoscaling_starts_more_child_processes_when_many_jobs_are_waiting(
+    broker: BrokerProcess, start: Start
+) -> None:
     worker = start("--autoscale", "0:4", "--target-wait", "2s")
     jobs.nap.enqueue_many([(0.05,)] * 300)
     eventually(lambda: len(worker.children()) > 2, "more than two children")

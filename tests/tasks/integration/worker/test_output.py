@@ -84,5 +84,5 @@ def test_burst_on_standard_error_loses_no_lines(run_job: RunJob) -> None:
     assert output.data.count(b"#") == 999 * 7000
 
 
-def test_flushed_incomplete_line_is_forwarded(run_job: RunJob) -> None:
+def test_job_output_without_a_trailing_newline_appears_once_it_is_flushed(run_job: RunJob) -> None:
     run_job("print('\\rprogress 10%', end='', file=sys.stderr, flush=True)").wait_for(b"\rprogress 10%")

@@ -429,7 +429,7 @@ def test_chord_is_sent_as_batch_with_callbacks(app: App) -> None:
     assert [(job["args"], job["custom"]["bid"]) for job in json.loads(jobs)] == [([n], "b-1") for n in (1, 2)]
 
 
-def test_chain_in_chord_is_one_batch_member_with_tracked_steps(app: App) -> None:
+def test_chain_in_a_chord_is_sent_as_one_job_and_every_step_has_result_tracking_enabled(app: App) -> None:
 
     @app.task
     def load(path: str) -> None: ...
@@ -522,7 +522,7 @@ def test_enqueue_middleware_wraps_and_modifies_each_job(app: App, transport: Rec
     assert seen == ["before work", "after", "before work", "before work", "after", "after"]
 
 
-def test_run_middleware_nests_in_order_and_sees_exceptions(app: App) -> None:
+def test_middleware_wraps_task_execution_in_registration_order_and_receives_its_exceptions(app: App) -> None:
     seen: list[Any] = []
 
     @app.around_run

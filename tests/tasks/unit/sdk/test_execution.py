@@ -48,7 +48,7 @@ def to_wire(outcome: Any) -> dict[str, Any]:
 # --- outcomes ---
 
 
-def test_result_is_reported_only_for_tracked_and_workflow_jobs(app: App) -> None:
+def test_result_is_sent_to_the_broker_only_with_result_tracking_or_in_a_batch_or_chain(app: App) -> None:
     @app.task
     def add(a: int, b: int) -> int:
         return a + b
@@ -58,7 +58,7 @@ def test_result_is_reported_only_for_tracked_and_workflow_jobs(app: App) -> None
         assert to_wire(execute(app, received("add", 1, 2, custom=custom))) == {"jid": "j1", "token": 7, "result": 3}
 
 
-def test_unserializable_result_fails_tracked_job_without_retry(app: App) -> None:
+def test_unserializable_result_fails_the_job_permanently_if_the_result_must_be_stored(app: App) -> None:
     app.task(name="thing")(object)
     assert isinstance(execute(app, received("thing")), Done)
     outcome = execute(app, received("thing", custom={"track": 60}))
@@ -172,7 +172,7 @@ def test_context_exposes_id_attempt_token_deadline_and_cancellation(app: App) ->
     assert seen["attempt"] == 3 and 1700 < seen["left"] <= 1800
 
 
-def test_progress_is_throttled_and_broker_errors_are_ignored(app: App) -> None:
+def test_progress_reports_are_throttled_and_failing_to_send_them_does_not_fail_the_job(app: App) -> None:
     sent: list[dict[str, Any]] = []
 
     class Broker:
@@ -268,7 +268,7 @@ def test_async_tasks_run_concurrently_under_gevent() -> None:
     assert ran.stdout == "['0', '1', '2']\n", ran.stderr
 
 
-def test_async_jobs_have_separate_contexts_and_only_cancellation_by_the_caller_propagates(app: App) -> None:
+def test_async_jobs_have_separate_contexts_and_raise_cancelled_error_only_if_the_caller_cancels(app: App) -> None:
     @app.task
     async def add(a: int, b: int) -> int:
         await asyncio.sleep(0)

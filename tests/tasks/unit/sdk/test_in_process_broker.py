@@ -91,7 +91,9 @@ def test_waiting_for_job_that_can_never_run_raises_with_reason(app: App, broker:
         assert app.tasks["probe"].options(queue="elsewhere").enqueue().get() == 1
 
 
-def test_task_that_advances_clock_delays_other_jobs_and_can_time_out(app: App, seen: list[float]) -> None:
+def test_task_that_simulates_a_long_run_with_the_fake_clock_delays_other_jobs_and_can_time_out(
+    app: App, seen: list[float]
+) -> None:
 
     @app.task(every=60, tz="UTC")
     def tick() -> None:
@@ -180,7 +182,7 @@ def test_broker_works_from_async_tasks_and_threads(app: App, broker: Broker) -> 
     assert broker.run_until_idle() == 400
 
 
-def test_app_broker_and_clock_are_restored_on_exit(app: App) -> None:
+def test_leaving_the_test_broker_context_restores_the_apps_original_broker_and_clock(app: App) -> None:
     before = app.broker, app.clock, app.timer
     with pytest.raises(ZeroDivisionError), Broker(app):
         assert app.broker is not before[0]

@@ -102,7 +102,7 @@ def test_datetime_parsed_from_a_string_keeps_its_utc_offset_when_passed_to_a_tas
     assert received == invoice and received.issued.utcoffset() == timedelta(hours=2)
 
 
-def test_unknown_str_subclass_arrives_as_str() -> None:
+def test_str_subclass_reaches_the_task_as_plain_str_unless_the_parameter_is_annotated_with_it() -> None:
     received = Receiver().send({SafeString("key"): SafeString("<b>")})
     assert describe(received) == describe({"key": "<b>"})
     assert type(Receiver(SafeString).send(SafeString("<b>"))) is SafeString
@@ -188,7 +188,7 @@ def test_enqueue_error_names_an_argument_that_has_the_wrong_type_or_would_lose_d
     assert broker.jobs == []
 
 
-def test_deepest_allowed_values_round_trip() -> None:
+def test_values_at_the_maximum_nesting_depth_survive_serialization() -> None:
     assert Receiver().send(nested(200)) == nested(200)
     value: Any = ()
     for _ in range(99):
@@ -204,7 +204,7 @@ def test_unsupported_type_is_accepted_after_registration() -> None:
         receiver.app.register_type(Numbers)
 
 
-def test_two_classes_with_one_name_are_not_confused() -> None:
+def test_value_is_refused_rather_than_decoded_as_another_class_with_the_same_name() -> None:
     first, second = (create_model("Twin", number=(int, ...)) for _ in range(2))
     receiver, outcomes = Receiver(first | second), set()
     for cls in (first, second):
@@ -247,7 +247,7 @@ def test_msgpack_result_is_decoded_when_the_job_is_looked_up_by_id_alone() -> No
         assert jobs.identity.handle(jid).get() == b"\0"
 
 
-def test_custom_codec_preserves_types_or_raises_serialization_error() -> None:
+def test_custom_codec_preserves_argument_types_and_rejects_unsupported_ones() -> None:
     codecs = {
         "json": Codec(lambda value: json.dumps(value).encode(), json.loads),
         "lossy": Codec(msgspec.json.encode, msgspec.json.decode),
@@ -332,7 +332,9 @@ def test_malformed_type_tag_fails_the_job(tag: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", ["dataclass", "model"])
-def test_decoding_allows_new_optional_field_but_not_missing_or_removed_field(kind: str) -> None:
+def test_queued_argument_decodes_after_a_class_change_unless_a_field_was_removed_or_a_required_one_added(
+    kind: str,
+) -> None:
     def version(**fields: Any) -> Any:
         if kind == "model":
             return create_model("Order", **{name: (int, default) for name, default in fields.items()})
@@ -383,7 +385,7 @@ def test_repr_of_a_job_masks_secrets(codec: str | None) -> None:
         assert "$fastcore-secret:**********'" in repr(job)
 
 
-def test_unknown_class_is_not_mistaken_for_another_class_of_the_same_name() -> None:
+def test_decoding_fails_if_the_worker_only_knows_a_class_of_the_same_name_from_another_module() -> None:
     billing, shipping = (enum.Enum("Status", "OPEN", module=module) for module in ("billing", "shipping"))
     job = Receiver(billing).wire(billing.OPEN)
     assert "does not know" in Receiver(shipping | None).run(job).message
@@ -412,12 +414,12 @@ class Booking(msgspec.Struct):
         self.day = date.fromisoformat(self.day)
 
 
-def test_struct_that_cannot_be_restored_is_refused_at_enqueue() -> None:
+def test_enqueue_rejects_a_struct_whose_post_init_would_prevent_decoding_it() -> None:
     with pytest.raises(SerializationError, match=r"argument 'value'.*__post_init__"):
         Receiver(Booking).wire(Booking("2026-01-31"))
 
 
 @pytest.mark.parametrize(("name", "state"), [("bytearray", 10**8), ("Fraction", ["1e100000"])])
-def test_small_tagged_payload_cannot_allocate_huge_value(name: str, state: Any) -> None:
+def test_small_payload_that_would_decode_to_a_huge_value_fails_the_job(name: str, state: Any) -> None:
     failure = Receiver().run({"args": [{"$fastcore": name, "value": state}], "custom": {"typed": True}})
     assert isinstance(failure, Failed) and f"cannot decode this {name}" in failure.message.replace("fractions.", "")
