@@ -108,7 +108,7 @@ static void test_concurrency_limit_does_not_grow_while_underused(void)
     CHECK(fc_adaptive_limit(&a) < 10 && a.limit >= 3 && a.inflight == 0);
 }
 
-static void test_probe_measures_baseline_latency_at_minimum_limit(void)
+static void test_limiter_periodically_lowers_concurrency_to_the_minimum_to_measure_baseline_latency(void)
 {
     fc_adaptive_options o = options();
     o.probe_ns = 10 * S;
@@ -148,7 +148,7 @@ int main(void)
     test_concurrency_limit_is_updated_by_the_latency_gradient_formula();
     test_adaptive_concurrency_limit_follows_the_capacity_of_the_server();
     test_concurrency_limit_does_not_grow_while_underused();
-    test_probe_measures_baseline_latency_at_minimum_limit();
+    test_limiter_periodically_lowers_concurrency_to_the_minimum_to_measure_baseline_latency();
     test_concurrency_limit_stays_within_its_bounds_for_random_input();
     return check_done("test_adaptive");
 }

@@ -27,7 +27,7 @@ static const struct {
     {15, {0x11A8B03399E99354ull, 0xD9C3CF970FEC087Eull}}, {63, {0x4A83502F77D15051ull, 0x7CBD3F979A063E50ull}},
 };
 
-static void test_hash128_matches_openssl(void)
+static void test_128_bit_siphash_matches_values_computed_by_openssl(void)
 {
     const fc_hash_key key = {0x0706050403020100ull, 0x0F0E0D0C0B0A0908ull};
     unsigned char bytes[64];
@@ -42,7 +42,7 @@ static void test_hash128_matches_openssl(void)
 
 int main(void)
 {
-    test_hash128_matches_openssl();
+    test_128_bit_siphash_matches_values_computed_by_openssl();
     const fc_hash_key zero = {0, 0}, other = {1, 0};
     for (size_t i = 0; i < FC_ARRAY_LEN(CPYTHON); i++) {
         const char *text = CPYTHON[i].text;

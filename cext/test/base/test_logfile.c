@@ -112,7 +112,7 @@ static void test_failed_reopen_keeps_old_file(void)
     CHECK(!fc_logfile_open(file, 4096) && errno == ENOENT);
 }
 
-static void test_full_disk_counts_drops_and_still_accepts_lines(void)
+static void test_log_on_a_full_disk_keeps_accepting_lines_and_counts_them_as_dropped(void)
 {
     fc_logfile *log = fc_logfile_open("/dev/full", 4096);
     CHECK(log && fc_logfile_put(log, "lost\n", 5) && fc_logfile_put(log, "lost\n", 5));
@@ -161,7 +161,7 @@ int main(void)
     test_lines_that_do_not_fit_the_buffer_are_dropped();
     test_reopen_writes_to_new_file_after_rotation();
     test_failed_reopen_keeps_old_file();
-    test_full_disk_counts_drops_and_still_accepts_lines();
+    test_log_on_a_full_disk_keeps_accepting_lines_and_counts_them_as_dropped();
     rmdir(dir);
     test_logs_sharing_pipe_do_not_interleave_lines();
     return check_done("test_logfile");

@@ -141,7 +141,7 @@ static void test_idle_queue_accumulates_no_fair_share_credit(void)
     fc_jobindex_free(ix);
 }
 
-static void test_strict_order_prefers_first_listed_queue(void)
+static void test_strict_queue_order_takes_jobs_from_the_first_listed_queue_regardless_of_job_priority(void)
 {
     fc_jobindex *ix = new_index(100, 16);
     uint32_t queues[3] = {queue(ix, "a"), queue(ix, "b"), 77};
@@ -192,7 +192,7 @@ static void test_invalid_arguments_leave_index_unchanged(void)
     CHECK(fc_jobindex_new(&o) == NULL);
 }
 
-static void test_memory_is_limited_and_reclaimed(void)
+static void test_job_index_rejects_jobs_at_its_memory_limit_and_reuses_the_memory_of_dropped_queues(void)
 {
     fc_jobindex_options o = FC_JOBINDEX_OPTIONS;
     o.max_bytes = FC_JOBINDEX_BYTES_MIN;
@@ -287,9 +287,9 @@ int main(void)
     test_low_priority_jobs_do_not_starve();
     test_fair_scheduling_claims_jobs_in_proportion_to_queue_weights();
     test_idle_queue_accumulates_no_fair_share_credit();
-    test_strict_order_prefers_first_listed_queue();
+    test_strict_queue_order_takes_jobs_from_the_first_listed_queue_regardless_of_job_priority();
     test_invalid_arguments_leave_index_unchanged();
-    test_memory_is_limited_and_reclaimed();
+    test_job_index_rejects_jobs_at_its_memory_limit_and_reuses_the_memory_of_dropped_queues();
     test_dropped_queue_is_purged_incrementally();
     test_index_stays_consistent_with_500k_jobs();
     return check_done("test_jobindex");

@@ -206,7 +206,7 @@ static void test_zero_copy_scans_are_consistent_during_inserts(void)
     fc_skiplist_close(&s.l);
 }
 
-static void test_shared_list_checks_format_lock_and_buffer_size(void)
+static void test_shared_skiplist_rejects_a_format_mismatch_a_second_writer_and_a_short_read_buffer(void)
 {
     void *memory = make_memory();
     fc_skiplist a, b;
@@ -414,7 +414,7 @@ static void test_reader_sees_consistent_data_while_writers_are_killed(void)
 
 int main(void)
 {
-    test_shared_list_checks_format_lock_and_buffer_size();
+    test_shared_skiplist_rejects_a_format_mismatch_a_second_writer_and_a_short_read_buffer();
     test_reader_threads_see_consistent_data_during_writes(false);
     test_reader_threads_see_consistent_data_during_writes(true);
     test_zero_copy_scans_are_consistent_during_inserts();

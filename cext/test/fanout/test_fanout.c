@@ -124,7 +124,7 @@ static void test_publication_batch_uses_one_send_per_client(void)
     teardown(peers, CLIENTS);
 }
 
-static void test_delayed_publications_are_delivered_together_when_the_shortest_delay_ends(void)
+static void test_batched_publications_are_all_sent_when_the_earliest_delivery_deadline_is_reached(void)
 {
     peer p;
     fc_channels_position where;
@@ -171,7 +171,7 @@ static void test_reply_queue_limit_closes_only_non_reading_client(void)
     CHECK(p.code == FC_FANOUT_SLOW);
 }
 
-static void test_paused_client_delivers_messages_after_resume(void)
+static void test_messages_from_a_client_are_held_while_reading_is_paused_and_handled_when_it_resumes(void)
 {
     peer p;
     setup(1 << 20);
@@ -361,7 +361,7 @@ static void test_subscribers_are_notified_when_their_process_misses_messages_in_
     teardown(peers, 2);
 }
 
-static void test_resubscribed_client_skips_earlier_publications_without_a_gap_being_reported(void)
+static void test_publications_from_before_a_client_resubscribed_are_neither_delivered_nor_reported_as_missed(void)
 {
     peer p;
     fc_channels_position where;
@@ -384,7 +384,7 @@ static void test_resubscribed_client_skips_earlier_publications_without_a_gap_be
     teardown(&p, 1);
 }
 
-static void test_slow_client_buffers_at_most_one_frame(void)
+static void test_server_queues_at_most_one_frame_for_a_subscriber_that_does_not_read(void)
 {
     enum { CLIENTS = 1000 };
     setup(64 << 20);
@@ -415,16 +415,16 @@ static void test_slow_client_buffers_at_most_one_frame(void)
 int main(void)
 {
     test_publication_batch_uses_one_send_per_client();
-    test_delayed_publications_are_delivered_together_when_the_shortest_delay_ends();
+    test_batched_publications_are_all_sent_when_the_earliest_delivery_deadline_is_reached();
     test_reply_queue_limit_closes_only_non_reading_client();
-    test_paused_client_delivers_messages_after_resume();
+    test_messages_from_a_client_are_held_while_reading_is_paused_and_handled_when_it_resumes();
     test_close_frames_and_protocol_errors_set_close_code();
     test_closing_broken_socket_releases_client();
     test_closing_lagging_client_does_not_spin_loop();
     test_write_timeout_closes_only_stalled_client();
     test_client_that_sends_no_pong_is_closed_unless_reading_from_it_is_paused();
     test_subscribers_are_notified_when_their_process_misses_messages_in_the_ring_buffer();
-    test_resubscribed_client_skips_earlier_publications_without_a_gap_being_reported();
-    test_slow_client_buffers_at_most_one_frame();
+    test_publications_from_before_a_client_resubscribed_are_neither_delivered_nor_reported_as_missed();
+    test_server_queues_at_most_one_frame_for_a_subscriber_that_does_not_read();
     return check_done("test_fanout");
 }

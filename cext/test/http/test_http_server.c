@@ -168,7 +168,7 @@ static void test_unread_body_closes_connection_only_if_long(void)
     stop();
 }
 
-static void test_expect_continue_gets_100_or_connection_close(void)
+static void test_expect_header_gets_100_continue_if_the_handler_reads_the_body_and_connection_close_otherwise(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
@@ -185,7 +185,7 @@ static void test_expect_continue_gets_100_or_connection_close(void)
     stop();
 }
 
-static void test_pausing_body_applies_backpressure(void)
+static void test_client_upload_stalls_while_the_handler_pauses_reading_the_request_body(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
@@ -275,7 +275,7 @@ static void test_pipelining_pauses_while_output_queue_is_full(void)
     stop();
 }
 
-static void test_pipelining_resumes_when_flush_empties_queue(void)
+static void test_paused_pipelined_requests_are_served_once_the_queued_responses_are_sent(void)
 {
     fc_http_settings s = small_settings();
     s.out_high = 15000; /* Two responses reach this, but the socket accepts all of them at once. */
@@ -374,7 +374,7 @@ static void test_handler_is_called_to_send_more_when_the_full_output_queue_drain
     stop();
 }
 
-static void test_header_body_and_idle_timeouts_close_connection(void)
+static void test_connection_is_closed_on_header_timeout_body_timeout_or_idle_timeout(void)
 {
     fc_http_settings s = small_settings();
     s.header_timeout_ms = 40;
@@ -561,15 +561,15 @@ int main(void)
     test_large_headers_are_accepted_up_to_buffer_size();
     test_bodies_are_read_unless_oversized_or_malformed();
     test_unread_body_closes_connection_only_if_long();
-    test_expect_continue_gets_100_or_connection_close();
-    test_pausing_body_applies_backpressure();
+    test_expect_header_gets_100_continue_if_the_handler_reads_the_body_and_connection_close_otherwise();
+    test_client_upload_stalls_while_the_handler_pauses_reading_the_request_body();
     test_half_closed_client_receives_responses();
     test_pipelining_pauses_while_output_queue_is_full();
-    test_pipelining_resumes_when_flush_empties_queue();
+    test_paused_pipelined_requests_are_served_once_the_queued_responses_are_sent();
     test_non_reading_client_hits_write_timeout();
     test_slow_reader_does_not_time_out();
     test_handler_is_called_to_send_more_when_the_full_output_queue_drains();
-    test_header_body_and_idle_timeouts_close_connection();
+    test_connection_is_closed_on_header_timeout_body_timeout_or_idle_timeout();
     test_body_below_minimum_rate_times_out();
     test_invalid_headers_get_error_status_and_close();
     test_client_disconnect_fails_pending_request();

@@ -288,7 +288,7 @@ static void value_is_not_resurrected_after_tombstone_purge(fc_crdt_kind kind)
 
 /* A replica has purged two increments and their deletion. Delayed messages restore the first with its deletion, then
  * deliver the second, which must also count as deleted. */
-static void delayed_increment_from_before_the_tombstone_purge_cutoff_does_not_undo_a_delete(void)
+static void increment_made_before_a_delete_is_ignored_even_if_it_arrives_after_tombstones_are_purged(void)
 {
     pair p = begin();
     fc_grow second;
@@ -339,7 +339,7 @@ int main(void)
         merge_is_idempotent_commutative_and_associative(kind);
         value_is_not_resurrected_after_tombstone_purge(kind);
     }
-    delayed_increment_from_before_the_tombstone_purge_cutoff_does_not_undo_a_delete();
+    increment_made_before_a_delete_is_ignored_even_if_it_arrives_after_tombstones_are_purged();
     register_keeps_the_latest_write();
     concurrent_writes_are_kept_as_siblings();
     set_add_wins_over_concurrent_remove();

@@ -66,7 +66,7 @@ static void test_random_key_ranges_match_model(void)
     calls_free(&c);
 }
 
-static void test_keyrange_options_work_with_and_without_index(void)
+static void test_keyrange_command_gives_the_same_replies_before_and_after_the_key_index_is_built(void)
 {
     calls c = calls_new(2);
     run(&c, "mset user:1 a user:2 b users c");
@@ -91,6 +91,6 @@ static void test_keyrange_options_work_with_and_without_index(void)
 int main(void)
 {
     test_random_key_ranges_match_model();
-    test_keyrange_options_work_with_and_without_index();
+    test_keyrange_command_gives_the_same_replies_before_and_after_the_key_index_is_built();
     return check_done("keyspace_keyrange");
 }

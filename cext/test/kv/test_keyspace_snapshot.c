@@ -158,7 +158,7 @@ static void test_snapshot_ignores_later_writes(uint64_t seed, int busy, size_t p
 }
 
 /* The before-change hook runs twice: before the edit, and again when the empty key is removed. */
-static void test_snapshot_keeps_large_collection_emptied_by_one_command(void)
+static void test_snapshot_contains_all_members_of_a_large_sorted_set_that_is_emptied_after_the_snapshot_began(void)
 {
     calls c = calls_new(1), loaded = calls_new(2);
     char text[64];
@@ -182,7 +182,7 @@ static void test_snapshot_keeps_large_collection_emptied_by_one_command(void)
 
 int main(void)
 {
-    test_snapshot_keeps_large_collection_emptied_by_one_command();
+    test_snapshot_contains_all_members_of_a_large_sorted_set_that_is_emptied_after_the_snapshot_began();
     test_snapshot_ignores_later_writes(1, 0, 1 << 20, false);
     test_snapshot_ignores_later_writes(2, 50, 500, false);
     test_snapshot_ignores_later_writes(3, 500, 2000, false);

@@ -112,7 +112,7 @@ static void test_random_dict_operations_match_model(bool has_values, uint32_t na
             ;
 }
 
-static void test_backward_scan_finds_all_members_present_throughout(void)
+static void test_backward_scan_visits_every_unchanged_member_while_others_are_added_and_removed(void)
 {
     char space[400];
     dict *d = dict_new(false, &keys[0]);
@@ -143,6 +143,6 @@ int main(void)
     test_random_dict_operations_match_model(true, 300, 0, 20000);
     test_random_dict_operations_match_model(false, NAMES, 0, 60000);
     test_random_dict_operations_match_model(true, NAMES, 300, 60000);
-    test_backward_scan_finds_all_members_present_throughout();
+    test_backward_scan_visits_every_unchanged_member_while_others_are_added_and_removed();
     return check_done("kv_dict");
 }

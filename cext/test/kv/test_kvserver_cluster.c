@@ -177,7 +177,7 @@ static bool eventually_replies(const char *text, const char *expected)
     return false;
 }
 
-static void test_flushall_under_backpressure_waits_or_reports_skipped_shards(void)
+static void test_flushall_waits_while_the_write_backlog_is_full_and_returns_an_error_if_it_fills_midway(void)
 {
     replicas = 1;
     nodes[1].disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
@@ -233,7 +233,7 @@ int main(void)
         stop(id, false);
     for (uint64_t id = 1; id <= NODES; id++)
         fc_disk_close(nodes[id].disk);
-    test_flushall_under_backpressure_waits_or_reports_skipped_shards();
+    test_flushall_waits_while_the_write_backlog_is_full_and_returns_an_error_if_it_fills_midway();
     fc_loop_free(loop);
     return check_done("kvserver_cluster");
 }

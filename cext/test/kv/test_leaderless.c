@@ -26,7 +26,7 @@ static void test_registers_support_get_set_and_expiry(void)
     CHECK(strstr(RUN(0, "SET", "r:a", "x", "NX"), "-ERR SET NX and XX are not supported"));
 }
 
-static void test_counter_set_and_multi_key_commands_reply_like_redis(void)
+static void test_commands_on_counters_on_sets_and_on_multiple_keys_reply_like_redis(void)
 {
     CHECK(is(RUN(0, "INCR", "c:a"), ":1\r\n") && is(RUN(0, "DECRBY", "c:a", "5"), ":-4\r\n"));
     CHECK(is(RUN(0, "INCRBY", "c:a", "x"), "-ERR value is not an integer or out of range\r\n"));
@@ -80,18 +80,18 @@ static void test_conflicting_values_are_kept_until_a_write_with_their_causal_con
              "-ERR invalid causal context: it must be the first element of a SIBLINGS reply\r\n"));
 }
 
-static void test_standalone_node_serves_commands_and_purges_tombstones(void)
+static void test_single_node_cluster_serves_commands_and_keeps_no_tombstones_for_deleted_keys(void)
 {
     start_cluster(1, 1);
     test_registers_support_get_set_and_expiry();
-    test_counter_set_and_multi_key_commands_reply_like_redis();
+    test_commands_on_counters_on_sets_and_on_multiple_keys_reply_like_redis();
     test_conflicting_values_are_kept_until_a_write_with_their_causal_context_replaces_them();
     run_for(2000);
     CHECK(keys_of(0) == 0); /* All keys were deleted, and a single replica need not keep tombstones. */
     stop_cluster();
 }
 
-static void test_open_rejects_overlapping_prefixes_and_invalid_quorums(void)
+static void test_opening_a_leaderless_store_fails_if_configured_key_prefixes_overlap_or_a_quorum_is_invalid(void)
 {
     fc_leaderless_error detail;
     fc_leaderless *a;
@@ -269,7 +269,7 @@ static void test_writes_of_an_isolated_node_with_a_wrong_clock_reach_the_other_r
 }
 
 /* The other replicas would treat a write that is older than their horizon as deleted. */
-static void test_write_on_a_restarted_partitioned_node_survives_after_all_clocks_are_set_back(void)
+static void test_write_to_an_isolated_node_is_not_lost_if_all_clocks_were_set_back_while_it_was_down(void)
 {
     start_cluster(8, 3);
     set_clocks(3, DAY_MS);
@@ -301,7 +301,7 @@ static void test_one_wrong_clock_does_not_delete_values_that_have_not_expired(vo
     stop_cluster();
 }
 
-static void test_sole_replica_does_not_expire_values_until_peers_confirm_its_clock(void)
+static void test_isolated_node_whose_clock_is_a_day_ahead_does_not_expire_the_only_copy_of_a_value(void)
 {
     settings.spaces[0].quorum.n = 1;
     start_cluster(11, 3);
@@ -325,7 +325,7 @@ static void test_sole_replica_does_not_expire_values_until_peers_confirm_its_clo
     choose_settings();
 }
 
-static void test_hybrid_clock_far_ahead_of_wall_time_accepts_a_timestamp_slightly_after_its_own(void)
+static void test_hybrid_clock_ahead_of_wall_time_rejects_only_timestamps_far_ahead_of_its_own_time(void)
 {
     fc_hlc clock = {.last = (uint64_t)DAY_MS * FC_HLC_MS, .ahead_ms = 500};
     CHECK(fc_hlc_observe(&clock, 0, clock.last + 1000) == 0);
@@ -354,7 +354,7 @@ static void test_unresponsive_peer_does_not_starve_anti_entropy(void)
 
 /* Different secrets put keys in different Merkle leaves, so anti-entropy would wrongly delete keys older than the
  * horizon. */
-static void test_rolling_secret_change_loses_no_keys(void)
+static void test_changing_the_cluster_secret_one_node_at_a_time_loses_no_keys(void)
 {
     const fc_hash_key old = settings.secret, new = {3, 4};
     settings.alternate_secret = new;
@@ -417,7 +417,7 @@ static void test_reads_are_not_stale_after_a_quorum_change(void)
     check_no_stale_reads_after_change((fc_quorum){3, 2, 2}, (fc_quorum){3, 1, 3});
 }
 
-static void test_partitioned_node_accepts_writes_after_restart_with_old_format_data_or_lower_quorums(void)
+static void test_isolated_node_accepts_writes_after_restart_if_its_quorums_were_lowered_or_never_saved(void)
 {
     start_cluster(13, 3);
     split_network((uint32_t[NODES]){1, 0, 0});
@@ -443,7 +443,7 @@ static void test_standalone_node_serves_after_replica_count_changes(void)
     choose_settings();
 }
 
-static void test_crdt_kind_of_a_prefix_can_change_only_on_a_node_without_keys(void)
+static void test_crdt_type_configured_for_a_key_prefix_cannot_change_once_the_node_stores_such_keys(void)
 {
     start_cluster(15, 3);
     stop(0, false);
@@ -499,7 +499,7 @@ static void test_nodes_keep_serving_after_corrupted_peer_messages(void)
     stop_cluster();
 }
 
-static void test_set_with_pxat_1_expires_the_key_on_all_replicas(void)
+static void test_set_with_an_expiry_time_in_the_past_expires_the_key_on_all_replicas(void)
 {
     start_cluster(2, 3);
     CHECK(is(RUN(0, "SET", "R:a", "old"), "+OK\r\n"));
@@ -534,7 +534,7 @@ static void test_command_in_flight_reaches_its_quorum_when_replicas_are_reordere
     }
 }
 
-static void test_read_in_flight_is_forwarded_after_the_coordinator_drops_its_partition(void)
+static void test_pending_read_succeeds_even_if_its_coordinator_stops_being_a_replica_of_the_key(void)
 {
     const fc_slice get[] = {text_of("GET"), text_of("R:a")};
     response reply = {0};
@@ -552,27 +552,27 @@ static void test_read_in_flight_is_forwarded_after_the_coordinator_drops_its_par
 int main(void)
 {
     choose_settings();
-    test_open_rejects_overlapping_prefixes_and_invalid_quorums();
-    test_standalone_node_serves_commands_and_purges_tombstones();
+    test_opening_a_leaderless_store_fails_if_configured_key_prefixes_overlap_or_a_quorum_is_invalid();
+    test_single_node_cluster_serves_commands_and_keeps_no_tombstones_for_deleted_keys();
     test_replicas_converge_after_a_network_partition();
     test_keys_are_rebalanced_when_nodes_join_and_leave();
     test_restoring_an_old_disk_does_not_resurrect_deleted_keys();
     test_new_node_can_join_after_clocks_that_were_ahead_are_corrected();
     test_writes_of_an_isolated_node_with_a_wrong_clock_reach_the_other_replicas();
-    test_write_on_a_restarted_partitioned_node_survives_after_all_clocks_are_set_back();
+    test_write_to_an_isolated_node_is_not_lost_if_all_clocks_were_set_back_while_it_was_down();
     test_one_wrong_clock_does_not_delete_values_that_have_not_expired();
-    test_sole_replica_does_not_expire_values_until_peers_confirm_its_clock();
-    test_hybrid_clock_far_ahead_of_wall_time_accepts_a_timestamp_slightly_after_its_own();
+    test_isolated_node_whose_clock_is_a_day_ahead_does_not_expire_the_only_copy_of_a_value();
+    test_hybrid_clock_ahead_of_wall_time_rejects_only_timestamps_far_ahead_of_its_own_time();
     test_unresponsive_peer_does_not_starve_anti_entropy();
-    test_rolling_secret_change_loses_no_keys();
+    test_changing_the_cluster_secret_one_node_at_a_time_loses_no_keys();
     test_reads_are_not_stale_after_a_quorum_change();
-    test_partitioned_node_accepts_writes_after_restart_with_old_format_data_or_lower_quorums();
+    test_isolated_node_accepts_writes_after_restart_if_its_quorums_were_lowered_or_never_saved();
     test_standalone_node_serves_after_replica_count_changes();
-    test_crdt_kind_of_a_prefix_can_change_only_on_a_node_without_keys();
+    test_crdt_type_configured_for_a_key_prefix_cannot_change_once_the_node_stores_such_keys();
     test_read_error_names_the_setting_when_nodes_disagree_on_the_replica_count();
     test_nodes_keep_serving_after_corrupted_peer_messages();
-    test_set_with_pxat_1_expires_the_key_on_all_replicas();
+    test_set_with_an_expiry_time_in_the_past_expires_the_key_on_all_replicas();
     test_command_in_flight_reaches_its_quorum_when_replicas_are_reordered();
-    test_read_in_flight_is_forwarded_after_the_coordinator_drops_its_partition();
+    test_pending_read_succeeds_even_if_its_coordinator_stops_being_a_replica_of_the_key();
     return check_done("leaderless");
 }

@@ -3,7 +3,7 @@
 #include "fc/kv/quorum.h"
 #include "test/support/check.h"
 
-static void quorum_status_follows_success_and_failure_counts(void)
+static void quorum_is_reached_with_enough_successes_and_fails_once_too_few_replicas_remain(void)
 {
     const fc_quorum usual = {3, 2, 2}, quick = {3, 1, 1};
     CHECK(fc_quorum_validate(usual) == NULL && fc_quorum_overlaps(usual));
@@ -83,7 +83,7 @@ static void tombstone_purge_cutoff_advances_only_after_all_peers_have_synced(voi
 
 int main(void)
 {
-    quorum_status_follows_success_and_failure_counts();
+    quorum_is_reached_with_enough_successes_and_fails_once_too_few_replicas_remain();
     quorum_read_flags_stale_replicas_for_repair();
     tombstone_purge_cutoff_advances_only_after_all_peers_have_synced();
     return check_done("quorum");

@@ -64,7 +64,7 @@ static void test_events_are_delivered_only_while_watched(void)
     fc_loop_free(loop);
 }
 
-static void test_watcher_removed_during_batch_is_not_called(void)
+static void test_watcher_removed_by_another_callback_in_the_same_loop_iteration_is_not_called(void)
 {
     fc_loop *loop = fc_loop_new(1 << 20);
     int a[2], b[2];
@@ -209,7 +209,7 @@ static void test_all_jobs_posted_by_threads_complete(void)
 int main(void)
 {
     test_events_are_delivered_only_while_watched();
-    test_watcher_removed_during_batch_is_not_called();
+    test_watcher_removed_by_another_callback_in_the_same_loop_iteration_is_not_called();
     test_tasks_run_once_and_can_requeue_themselves();
     test_expired_timer_makes_loop_fd_readable();
     test_all_jobs_posted_by_threads_complete();

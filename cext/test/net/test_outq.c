@@ -38,7 +38,7 @@ static int temp_file(size_t n, unsigned seed)
     return fd;
 }
 
-static void test_random_output_segments_are_sent_in_order(void)
+static void test_output_queue_sends_a_random_mix_of_buffers_and_file_ranges_in_order(void)
 {
     int pair[2];
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
@@ -142,7 +142,7 @@ static void test_send_reports_truncated_file_and_closed_peer(void)
 
 int main(void)
 {
-    test_random_output_segments_are_sent_in_order();
+    test_output_queue_sends_a_random_mix_of_buffers_and_file_ranges_in_order();
     test_clear_releases_buffers_and_files();
     test_send_reports_truncated_file_and_closed_peer();
     return check_done("test_outq");

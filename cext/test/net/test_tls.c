@@ -257,7 +257,7 @@ static void test_paused_reader_applies_backpressure_without_loss(void)
 }
 
 /* Records that arrive while OpenSSL still holds an earlier one are read without a further epoll event. */
-static void test_buffered_records_are_read_after_resume(void)
+static void test_tls_records_that_arrive_while_reading_is_paused_are_delivered_when_it_resumes(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     pair p;
@@ -316,7 +316,7 @@ static void test_tls_key_updates_do_not_block_the_event_loop(void)
     finish(&p);
 }
 
-static void test_file_segments_are_sent_and_truncated_file_fails(void)
+static void test_file_range_is_sent_over_tls_and_a_range_past_the_end_of_the_file_fails(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     char path[] = "/tmp/fastcore-test-XXXXXX", block[4096];
@@ -626,10 +626,10 @@ int main(void)
     make_identity(&expired_id, "expired", "DNS:server.test", &authority, -60);
     test_bidirectional_data_arrives_intact();
     test_paused_reader_applies_backpressure_without_loss();
-    test_buffered_records_are_read_after_resume();
+    test_tls_records_that_arrive_while_reading_is_paused_are_delivered_when_it_resumes();
     test_write_event_does_not_cancel_a_scheduled_read();
     test_tls_key_updates_do_not_block_the_event_loop();
-    test_file_segments_are_sent_and_truncated_file_fails();
+    test_file_range_is_sent_over_tls_and_a_range_past_the_end_of_the_file_fails();
     test_client_sees_eof_only_after_close_notify();
     test_session_tickets_do_not_make_connection_readable();
     test_client_verifies_server_name_expiry_and_issuer();

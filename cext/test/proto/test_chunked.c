@@ -51,7 +51,7 @@ static void expect(const guard *g, const char *text, fc_chunk result, size_t use
     }
 }
 
-static void test_valid_bodies_decode_at_any_split(const guard *g)
+static void test_valid_chunked_bodies_decode_wherever_the_input_is_split(const guard *g)
 {
     expect(g, "0\r\n\r\n", FC_CHUNK_LAST, 3, "");
     expect(g, "5\r\nhello\r\n0\r\n\r\n", FC_CHUNK_LAST, 13, "hello");
@@ -92,7 +92,7 @@ static void test_malformed_bodies_report_error_offset(const guard *g)
     expect(g, "00000000000000001\r\n", FC_CHUNK_ERROR, 16, "");
 }
 
-static void test_extension_over_limit_is_rejected(const guard *g)
+static void test_chunk_extension_over_the_length_limit_is_rejected(const guard *g)
 {
     static decoded out;
     const char *text = "1;abcdefgh\r\nx\r\n1;abcdefgh\r\ny\r\n0\r\n";
@@ -134,9 +134,9 @@ static void test_chunk_size_is_written_in_hex(const guard *g)
 int main(void)
 {
     guard g = guard_make(4096);
-    test_valid_bodies_decode_at_any_split(&g);
+    test_valid_chunked_bodies_decode_wherever_the_input_is_split(&g);
     test_malformed_bodies_report_error_offset(&g);
-    test_extension_over_limit_is_rejected(&g);
+    test_chunk_extension_over_the_length_limit_is_rejected(&g);
     test_decoder_consumes_nothing_after_end_or_error();
     test_chunk_size_is_written_in_hex(&g);
     guard_free(&g);

@@ -81,7 +81,7 @@ static void test_decoding_restores_input_with_any_buffer_size(fc_coding coding)
     }
 }
 
-static void test_gzip_members_are_concatenated(void)
+static void test_consecutive_gzip_members_decode_to_their_concatenated_contents(void)
 {
     size_t a = encoded(FC_CODING_GZIP, "hello ", 6, coded), b = encoded(FC_CODING_GZIP, "world", 5, coded + a);
     const char *p = coded;
@@ -94,7 +94,7 @@ static void test_gzip_members_are_concatenated(void)
 }
 
 /* Highly compressed input must be decoded one output buffer at a time. */
-static void test_output_is_limited_to_buffer_size(fc_coding coding)
+static void test_highly_compressed_input_is_decoded_one_output_buffer_at_a_time(fc_coding coding)
 {
     memset(input, 0, SIZE);
     size_t n = encoded(coding, input, SIZE, coded), total = 0;
@@ -138,9 +138,9 @@ int main(void)
 {
     for (fc_coding coding = FC_CODING_GZIP; coding < FC_CODING_COUNT; coding++) {
         test_decoding_restores_input_with_any_buffer_size(coding);
-        test_output_is_limited_to_buffer_size(coding);
+        test_highly_compressed_input_is_decoded_one_output_buffer_at_a_time(coding);
         test_corrupt_or_trailing_data_is_rejected(coding);
     }
-    test_gzip_members_are_concatenated();
+    test_consecutive_gzip_members_decode_to_their_concatenated_contents();
     return check_done("decoder");
 }

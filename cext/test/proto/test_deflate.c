@@ -126,7 +126,7 @@ static void test_context_takeover_shrinks_repeated_message(void)
 }
 
 /* 10 KB that inflate to 10 MB must fail without allocating more than the limit. */
-static void test_decompression_bomb_stops_at_limit(void)
+static void test_inflating_a_decompression_bomb_stops_at_the_output_size_limit(void)
 {
     static char zeros[1 << 20];
     fc_deflate_options options = FC_DEFLATE_OPTIONS;
@@ -172,7 +172,7 @@ int main(void)
     test_rfc_examples_inflate_and_corrupt_data_fails();
     test_messages_round_trip_with_all_window_sizes();
     test_context_takeover_shrinks_repeated_message();
-    test_decompression_bomb_stops_at_limit();
+    test_inflating_a_decompression_bomb_stops_at_the_output_size_limit();
     test_out_of_range_options_are_rejected();
     reset_buffers(0);
     return check_done("test_deflate");

@@ -66,7 +66,7 @@ static void test_reference_decoders_restore_encoded_input(fc_coding coding, int 
     }
 }
 
-static void test_flushed_output_is_decodable_before_end(void)
+static void test_flushed_encoder_output_can_be_decoded_before_the_stream_is_finished(void)
 {
     fc_encoder *e = fc_encoder_new(FC_CODING_GZIP, 6);
     size_t at = encode(e, "hello", 5, 0, FC_ENCODE_FLUSH);
@@ -142,7 +142,7 @@ int main(void)
     test_reference_decoders_restore_encoded_input(FC_CODING_GZIP, 6);
     test_reference_decoders_restore_encoded_input(FC_CODING_BR, 0);
     test_reference_decoders_restore_encoded_input(FC_CODING_BR, 4);
-    test_flushed_output_is_decodable_before_end();
+    test_flushed_encoder_output_can_be_decoded_before_the_stream_is_finished();
     test_accept_encoding_selects_preferred_coding();
     return check_done("encoder");
 }

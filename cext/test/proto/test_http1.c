@@ -199,7 +199,7 @@ static void test_known_header_and_method_names_map_to_ids(void)
     CHECK(!fc_http_list_has("", 0, "close", 5));
 }
 
-static void test_request_is_split_into_components(void)
+static void test_request_is_parsed_into_method_path_query_authority_and_headers(void)
 {
     parsed r;
     const char *t = "\r\nGET /a/b?c=d?e HTTP/1.1\r\nHost:\t ex.org:81 \t\r\nEmpty:\r\nX-Y:  a b\x80\xff\tc  \r\n\r\n";
@@ -339,7 +339,7 @@ static void test_invalid_host_is_rejected(void)
     }
 }
 
-static void test_ambiguous_framing_is_rejected(void)
+static void test_message_with_an_ambiguous_body_length_is_rejected(void)
 {
     static const struct {
         const char *field;
@@ -441,7 +441,7 @@ static void test_size_and_header_count_limits_are_enforced(void)
     }
 }
 
-static void test_each_lenient_flag_allows_only_its_own_protocol_deviation(void)
+static void test_each_lenient_parsing_flag_tolerates_only_the_http_violation_that_it_names(void)
 {
     parsed r;
     expect_valid(REQUEST, FC_HTTP1_LENIENT_BARE_LF, "\nGET / HTTP/1.1\nHost: a\r\nX: y\n\n", &r);
@@ -557,13 +557,13 @@ int main(void)
     test_unclosed_ipv6_authority_is_rejected_without_overread();
     page = guard_make(4096);
     test_known_header_and_method_names_map_to_ids();
-    test_request_is_split_into_components();
+    test_request_is_parsed_into_method_path_query_authority_and_headers();
     test_request_headers_determine_framing_and_keep_alive();
     test_malformed_request_reports_error_offset();
     test_invalid_host_is_rejected();
-    test_ambiguous_framing_is_rejected();
+    test_message_with_an_ambiguous_body_length_is_rejected();
     test_size_and_header_count_limits_are_enforced();
-    test_each_lenient_flag_allows_only_its_own_protocol_deviation();
+    test_each_lenient_parsing_flag_tolerates_only_the_http_violation_that_it_names();
     test_response_status_and_framing_are_validated();
     test_trailer_parser_checks_field_syntax_but_not_the_content_length_value();
     guard_free(&page);

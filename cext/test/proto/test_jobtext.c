@@ -14,7 +14,7 @@ static bool equals(fc_slice slice, const char *text)
     return slice.n == strlen(text) && memcmp(slice.p, text, slice.n) == 0;
 }
 
-static void test_simple_job_is_parsed_with_defaults(void)
+static void test_job_json_is_parsed_and_omitted_fields_get_their_defaults(void)
 {
     fc_jobtext job;
     const char *text = "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[1]} ,";
@@ -34,7 +34,7 @@ static void test_simple_job_is_parsed_with_defaults(void)
 }
 
 /* These jobs must be left to the Python parser. */
-static void test_fast_parser_declines_invalid_or_complex_job(void)
+static void test_c_parser_leaves_jobs_with_invalid_json_or_unsupported_fields_to_the_python_parser(void)
 {
     static const char *const others[] = {
         "",
@@ -67,7 +67,7 @@ static void test_fast_parser_declines_invalid_or_complex_job(void)
     }
 }
 
-static void test_job_packs_to_expected_msgpack(void)
+static void test_parsed_job_is_serialized_to_the_expected_msgpack_bytes(void)
 {
     fc_jobtext job;
     char out[512];
@@ -84,8 +84,8 @@ static void test_job_packs_to_expected_msgpack(void)
 
 int main(void)
 {
-    test_simple_job_is_parsed_with_defaults();
-    test_fast_parser_declines_invalid_or_complex_job();
-    test_job_packs_to_expected_msgpack();
+    test_job_json_is_parsed_and_omitted_fields_get_their_defaults();
+    test_c_parser_leaves_jobs_with_invalid_json_or_unsupported_fields_to_the_python_parser();
+    test_parsed_job_is_serialized_to_the_expected_msgpack_bytes();
     return check_done("jobtext");
 }

@@ -168,7 +168,7 @@ static void test_all_reply_types_are_parsed(const guard *g)
     expect_valid(g, "*2\r\n*1\r\n*0\r\n>1\r\n_\r\n", "*2(*1(*0() ) >1(_ ) ) / ");
 }
 
-static void test_attributes_do_not_count_as_elements(const guard *g)
+static void test_resp3_attributes_do_not_count_as_elements_of_the_enclosing_aggregate(const guard *g)
 {
     expect_valid(g, "|1\r\n+ttl\r\n:5\r\n+v\r\n", "|1(+'ttl' :5 ) +'v' / ");
     expect_valid(g, "|0\r\n+v\r\n", "|0() +'v' / ");
@@ -290,7 +290,7 @@ static void test_nested_huge_arrays_fail_at_depth_limit(void)
     fc_resp_free(&r);
 }
 
-static void test_large_blob_is_delivered_in_parts(void)
+static void test_large_bulk_string_is_returned_in_parts_as_its_bytes_arrive(void)
 {
     fc_resp_limits limits = FC_RESP_LIMITS;
     fc_resp_parser r;
@@ -416,7 +416,7 @@ static void test_writer_encodes_resp2_and_resp3(void)
     fc_resp_out_free(&out);
 }
 
-static void test_writer_fails_without_overflow_when_full(const guard *g)
+static void test_resp_writer_fails_instead_of_overflowing_a_full_buffer(const guard *g)
 {
     char *end = g->base + g->capacity;
     for (size_t capacity = 0; capacity < 400; capacity++) { /* The guard page catches writes past the buffer. */
@@ -435,7 +435,7 @@ static void test_writer_fails_without_overflow_when_full(const guard *g)
     fc_resp_out_free(&out);
 }
 
-static void test_encoded_command_has_predicted_size(void)
+static void test_computed_command_size_equals_the_number_of_bytes_written(void)
 {
     fc_resp_arg args[12] = {{.p = "SET", .n = 3}, {.p = "", .n = 0}};
     for (size_t i = 2; i < 12; i++)
@@ -452,16 +452,16 @@ int main(void)
 {
     guard g = guard_make(4096);
     test_all_reply_types_are_parsed(&g);
-    test_attributes_do_not_count_as_elements(&g);
+    test_resp3_attributes_do_not_count_as_elements_of_the_enclosing_aggregate(&g);
     test_streamed_values_are_parsed_and_validated(&g);
     test_malformed_reply_reports_error_offset(&g);
     test_reply_over_limits_is_rejected(&g);
     test_nested_huge_arrays_fail_at_depth_limit();
-    test_large_blob_is_delivered_in_parts();
+    test_large_bulk_string_is_returned_in_parts_as_its_bytes_arrive();
     test_double_parsing_matches_strtod();
     test_writer_encodes_resp2_and_resp3();
-    test_writer_fails_without_overflow_when_full(&g);
-    test_encoded_command_has_predicted_size();
+    test_resp_writer_fails_instead_of_overflowing_a_full_buffer(&g);
+    test_computed_command_size_equals_the_number_of_bytes_written();
     guard_free(&g);
     return check_done("test_resp");
 }

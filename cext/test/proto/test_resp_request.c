@@ -156,7 +156,7 @@ static void test_inline_commands_follow_redis_quoting(const guard *g)
 }
 
 /* Also checks that an incomplete large argument is not rescanned. */
-static void test_argument_array_grows_on_demand_and_is_freed(void)
+static void test_argument_array_grows_for_a_large_command_and_shrinks_for_the_next_one(void)
 {
     enum { MANY = 100000 };
     fc_resp_request_limits limits = FC_RESP_REQUEST_LIMITS;
@@ -184,7 +184,7 @@ int main(void)
     test_multibulk_requests_are_parsed_and_validated(&g);
     test_request_over_limits_is_rejected(&g);
     test_inline_commands_follow_redis_quoting(&g);
-    test_argument_array_grows_on_demand_and_is_freed();
+    test_argument_array_grows_for_a_large_command_and_shrinks_for_the_next_one();
     guard_free(&g);
     return check_done("test_resp_request");
 }

@@ -53,7 +53,7 @@ static void test_delimiter_is_found_at_every_position(const guard *g, fc_scan_le
 }
 
 /* Searches random texts that span several windows, both sequentially and from random offsets. */
-static void test_random_searches_match_reference(const guard *g, fc_scan_level level)
+static void test_delimiter_search_in_random_input_agrees_with_the_reference(const guard *g, fc_scan_level level)
 {
     static char text[2000];
     unsigned seed = 7;
@@ -87,7 +87,7 @@ int main(void)
         if (levels[i] > fc_scan_best())
             continue;
         test_delimiter_is_found_at_every_position(&g, levels[i]);
-        test_random_searches_match_reference(&g, levels[i]);
+        test_delimiter_search_in_random_input_agrees_with_the_reference(&g, levels[i]);
     }
     guard_free(&g);
     return check_done("test_scan");

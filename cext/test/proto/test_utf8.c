@@ -63,7 +63,7 @@ static void check_against_model(const char *text, size_t n)
 }
 
 /* Tries all values of the first two bytes, and boundary values of the other two. */
-static void test_all_leading_byte_pairs_match_reference(void)
+static void test_utf8_validator_agrees_with_the_reference_for_all_values_of_the_first_two_bytes(void)
 {
     static const uint8_t edges[] = {0x00, 0x7f, 0x80, 0x8f, 0x90, 0x9f, 0xa0, 0xbf, 0xc0, 0xff};
     for (unsigned a = 0; a < 256; a++)
@@ -96,7 +96,7 @@ static void test_invalid_byte_is_found_at_every_offset(void)
     }
 }
 
-static void test_ascii_prefix_ends_at_first_high_byte(void)
+static void test_ascii_prefix_scan_stops_at_the_first_non_ascii_byte(void)
 {
     char text[200];
     memset(text, 'a', sizeof text);
@@ -115,9 +115,9 @@ int main(void)
 {
     guard g = guard_make(300);
     page = &g;
-    test_all_leading_byte_pairs_match_reference();
+    test_utf8_validator_agrees_with_the_reference_for_all_values_of_the_first_two_bytes();
     test_invalid_byte_is_found_at_every_offset();
-    test_ascii_prefix_ends_at_first_high_byte();
+    test_ascii_prefix_scan_stops_at_the_first_non_ascii_byte();
     guard_free(&g);
     return check_done("test_utf8");
 }

@@ -83,7 +83,7 @@ static void test_protocol_violation_reports_error_offset(void)
 }
 
 /* See RFC 6455 8.1 and Autobahn case 6.4. */
-static void test_invalid_utf8_fails_before_frame_ends(void)
+static void test_invalid_utf8_is_rejected_without_waiting_for_the_rest_of_the_frame(void)
 {
     fc_ws_parser w;
     fc_ws_event ev;
@@ -194,7 +194,7 @@ static void test_large_masked_compressed_frame_round_trips(void)
 }
 
 /* The frames end at a guard page. */
-static void test_complete_frame_is_unmasked_in_place(void)
+static void test_frame_received_in_one_piece_is_unmasked_in_place_without_copying(void)
 {
     guard g = guard_make(64);
     fc_ws_reader r;
@@ -242,7 +242,7 @@ static void test_reserved_close_codes_are_invalid(void)
     }
 }
 
-static void test_masking_keys_are_random_and_erased(void)
+static void test_masking_keys_are_random_and_are_erased_from_the_pool_when_taken(void)
 {
     static fc_ws_keys keys;
     uint32_t key, seen[1000];
@@ -258,7 +258,7 @@ static void test_masking_keys_are_random_and_erased(void)
     CHECK(equal < 3);
 }
 
-static void test_every_error_has_name_text_and_close_code(void)
+static void test_every_websocket_error_has_a_name_a_description_and_a_close_code(void)
 {
     for (int e = 0; e < FC_WS_ERROR_COUNT; e++) {
         CHECK(strlen(fc_ws_error_name((fc_ws_error)e)) > 1 && strlen(fc_ws_error_text((fc_ws_error)e)) > 5);
@@ -270,15 +270,15 @@ int main(void)
 {
     test_rfc_example_frames_are_parsed();
     test_protocol_violation_reports_error_offset();
-    test_invalid_utf8_fails_before_frame_ends();
+    test_invalid_utf8_is_rejected_without_waiting_for_the_rest_of_the_frame();
     test_client_frames_must_be_masked_and_server_frames_must_not();
     test_frames_round_trip_at_length_boundaries();
     test_compressed_messages_are_inflated_and_validated();
     test_large_masked_compressed_frame_round_trips();
-    test_complete_frame_is_unmasked_in_place();
+    test_frame_received_in_one_piece_is_unmasked_in_place_without_copying();
     test_buffer_grows_on_demand_and_is_freed_after_message();
     test_reserved_close_codes_are_invalid();
-    test_masking_keys_are_random_and_erased();
-    test_every_error_has_name_text_and_close_code();
+    test_masking_keys_are_random_and_are_erased_from_the_pool_when_taken();
+    test_every_websocket_error_has_a_name_a_description_and_a_close_code();
     return check_done("test_websocket");
 }

@@ -20,7 +20,7 @@ static void field(fc_ws_handshake *h, const char *name, const char *value)
 }
 
 /* RFC 6455 1.3. */
-static void test_key_and_accept_match_rfc_example(void)
+static void test_sec_websocket_key_and_accept_headers_match_the_rfc_6455_example(void)
 {
     char out[FC_WS_ACCEPT_SIZE], key[FC_WS_KEY_SIZE];
     fc_ws_accept("dGhlIHNhbXBsZSBub25jZQ==", out);
@@ -114,7 +114,7 @@ static void test_server_accepts_first_valid_deflate_offer(void)
         offer(malformed[i], NULL);
 }
 
-static void test_server_limits_restrict_deflate_offer(void)
+static void test_negotiated_deflate_parameters_respect_both_the_client_offer_and_the_server_limits(void)
 {
     policy = (fc_deflate_params){true, true, 12, 9};
     offer("permessage-deflate", "permessage-deflate; server_no_context_takeover; client_no_context_takeover; "
@@ -140,7 +140,7 @@ static bool client_accepts(fc_deflate_params offered, bool any_bits, const char 
     return h.refusal == FC_WS_HANDSHAKE_OK && h.has_deflate;
 }
 
-static void test_client_rejects_deflate_parameters_outside_offer(void)
+static void test_client_rejects_deflate_parameters_that_its_offer_did_not_allow(void)
 {
     fc_deflate_params plain = FC_DEFLATE_PARAMS, strict = {true, false, 12, 10};
     CHECK(client_accepts(plain, true, "permessage-deflate"));
@@ -260,10 +260,10 @@ static void test_client_validates_upgrade_response(void)
 
 int main(void)
 {
-    test_key_and_accept_match_rfc_example();
+    test_sec_websocket_key_and_accept_headers_match_the_rfc_6455_example();
     test_server_accepts_first_valid_deflate_offer();
-    test_server_limits_restrict_deflate_offer();
-    test_client_rejects_deflate_parameters_outside_offer();
+    test_negotiated_deflate_parameters_respect_both_the_client_offer_and_the_server_limits();
+    test_client_rejects_deflate_parameters_that_its_offer_did_not_allow();
     test_server_validates_upgrade_request();
     test_client_validates_upgrade_response();
     for (int why = 0; why < FC_WS_HANDSHAKE_ERROR_COUNT; why++)

@@ -16,7 +16,7 @@ static void *shared(uint64_t size)
     return mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
 }
 
-static void test_health_table_shares_entries_by_key_and_reclaims_stale_ones(void)
+static void test_health_table_returns_the_same_entry_for_the_same_key_and_reclaims_long_unused_entries(void)
 {
     uint64_t size = fc_health_size(CELLS);
     void *base = shared(size);
@@ -103,7 +103,7 @@ static void test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_cl
     CHECK(!opened && fc_health_breaker_admit(&s, &c, now) == FC_BREAKER_ALLOW);
 }
 
-static void test_concurrent_claims_for_different_keys_get_different_health_table_entries(void)
+static void test_different_keys_inserted_concurrently_get_separate_health_table_entries(void)
 {
     enum { KEYS = 2000 };
     uint64_t size = fc_health_size(2 * KEYS);
@@ -217,10 +217,10 @@ static void test_health_state_recovers_after_workers_are_killed(void)
 
 int main(void)
 {
-    test_health_table_shares_entries_by_key_and_reclaims_stale_ones();
+    test_health_table_returns_the_same_entry_for_the_same_key_and_reclaims_long_unused_entries();
     test_target_availability_follows_probes_ejection_and_breaker();
     test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_closing();
-    test_concurrent_claims_for_different_keys_get_different_health_table_entries();
+    test_different_keys_inserted_concurrently_get_separate_health_table_entries();
     test_health_state_recovers_after_workers_are_killed();
     return check_done("health");
 }

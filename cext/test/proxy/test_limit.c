@@ -51,7 +51,7 @@ static uint64_t fingerprint(uint64_t scope, uint32_t n, const char *a, const cha
     return fc_limit_fingerprint(&limit, hashes);
 }
 
-static void test_key_fingerprint_depends_on_scope_and_each_part(void)
+static void test_rate_limit_key_hash_changes_with_the_scope_and_with_the_values_and_order_of_key_fields(void)
 {
     CHECK(fingerprint(1, 2, "a", "b") == fingerprint(1, 2, "a", "b"));
     CHECK(fingerprint(1, 2, "a", "b") != fingerprint(1, 2, "b", "a"));
@@ -147,7 +147,7 @@ static void test_retry_after_is_longest_wait_among_exceeded_limits(void)
 int main(void)
 {
     test_addresses_in_same_prefix_share_limit_key();
-    test_key_fingerprint_depends_on_scope_and_each_part();
+    test_rate_limit_key_hash_changes_with_the_scope_and_with_the_values_and_order_of_key_fields();
     test_query_values_are_decoded_once_and_truncated_to_fit();
     test_ratelimit_headers_list_enforced_limits_and_omit_dry_runs();
     test_retry_after_is_longest_wait_among_exceeded_limits();

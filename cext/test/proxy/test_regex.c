@@ -32,7 +32,7 @@ static bool is_refused(uint32_t groups, fc_regex_inst inst)
     return fc_regex_load(&re, &p, n) != NULL;
 }
 
-static void test_loader_rejects_malformed_programs(void)
+static void test_loading_malformed_regex_bytecode_fails(void)
 {
     fc_regex re;
     program p;
@@ -62,7 +62,7 @@ static void test_loader_rejects_malformed_programs(void)
     CHECK(is_refused(0, (fc_regex_inst){.op = FC_REGEX_OP_COUNT}));
 }
 
-static void test_regex_reports_captures_in_each_mode_and_rejects_small_scratch_buffer(void)
+static void test_regex_match_reports_capture_offsets_and_fails_if_the_scratch_buffer_is_too_small(void)
 {
     /* (a|ab)(b?) with greedy preferences */
     const fc_regex_inst insts[] = {
@@ -113,8 +113,8 @@ static void test_regex_with_empty_loop_terminates(void)
 
 int main(void)
 {
-    test_loader_rejects_malformed_programs();
-    test_regex_reports_captures_in_each_mode_and_rejects_small_scratch_buffer();
+    test_loading_malformed_regex_bytecode_fails();
+    test_regex_match_reports_capture_offsets_and_fails_if_the_scratch_buffer_is_too_small();
     test_regex_with_empty_loop_terminates();
     return check_done("test_regex");
 }

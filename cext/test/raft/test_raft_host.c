@@ -161,7 +161,7 @@ static void leadership_transfer_before_shutdown_is_fast_and_loses_no_writes(void
 
 static bool all_equal(void) { return leader_of(1) && have_all(1, nodes[1].owners[1].applied_state.count); }
 
-static void unsynced_entries_survive_power_loss_of_one_node(void)
+static void entries_replicated_without_fsync_survive_power_loss_of_the_leader(void)
 {
     begin(3, 1);
     write_flags = FC_RAFT_UNSYNCED;
@@ -338,7 +338,7 @@ int main(void)
     new_member_catches_up_from_snapshot();
     reads_are_linearizable_and_fail_without_quorum();
     leadership_transfer_before_shutdown_is_fast_and_loses_no_writes();
-    unsynced_entries_survive_power_loss_of_one_node();
+    entries_replicated_without_fsync_survive_power_loss_of_the_leader();
     deposed_leader_rolls_back_uncommitted_entries(false);
     deposed_leader_rolls_back_uncommitted_entries(true);
     leader_with_a_full_disk_accepts_only_proposals_flagged_urgent();

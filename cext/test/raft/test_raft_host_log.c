@@ -26,7 +26,7 @@ static void idle_group_does_not_block_wal_truncation(void)
     end();
 }
 
-static void wal_truncation_waits_until_rewritten_records_are_durable(void)
+static void wal_is_not_truncated_until_the_live_records_copied_to_its_end_are_durable(void)
 {
     begin(1, 2);
     AWAIT(leader_of(1) && leader_of(2));
@@ -155,7 +155,7 @@ static void installing_snapshot_discards_conflicting_entries(void)
 int main(void)
 {
     idle_group_does_not_block_wal_truncation();
-    wal_truncation_waits_until_rewritten_records_are_durable();
+    wal_is_not_truncated_until_the_live_records_copied_to_its_end_are_durable();
     entry_rejected_by_wal_is_not_committed();
     restart_uses_snapshot_that_is_ahead_of_the_log();
     installing_snapshot_discards_conflicting_entries();

@@ -63,7 +63,7 @@ static void node_of_another_cluster_is_refused(void)
     end();
 }
 
-static void excluded_member_neither_votes_nor_leads(void)
+static void member_whose_messages_are_ignored_does_not_count_toward_a_quorum(void)
 {
     begin(3, 1);
     AWAIT(write_one(1, 1));
@@ -350,7 +350,7 @@ static void interrupted_snapshot_transfer_resumes(void)
 }
 
 /* The sender has no snapshot data at first, and the receiver is slow to load it. */
-static void slow_snapshot_transfer_does_not_disturb_the_leader(void)
+static void slow_snapshot_transfer_is_not_restarted_and_causes_no_leader_change(void)
 {
     snapshot_not_ready = defer_restore = true;
     uint64_t leader = begin_with_newcomer();
@@ -452,7 +452,7 @@ int main(void)
 {
     node_with_wrong_secret_is_rejected();
     node_of_another_cluster_is_refused();
-    excluded_member_neither_votes_nor_leads();
+    member_whose_messages_are_ignored_does_not_count_toward_a_quorum();
     keepalives_do_not_depend_on_the_election_timeout();
     restarted_peer_replaces_its_stale_connection();
     reconnecting_does_not_wait_for_a_long_election_timeout();
@@ -460,7 +460,7 @@ int main(void)
     malformed_frames_close_the_connection();
     mutual_tls_accepts_only_certificates_from_the_ca();
     interrupted_snapshot_transfer_resumes();
-    slow_snapshot_transfer_does_not_disturb_the_leader();
+    slow_snapshot_transfer_is_not_restarted_and_causes_no_leader_change();
     application_messages_reach_one_or_all_peers();
     idle_groups_batch_heartbeats_and_write_nothing();
     return check_done("raft_host_peers");

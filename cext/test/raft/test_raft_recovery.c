@@ -132,7 +132,7 @@ static void frequent_pre_votes_do_not_prevent_an_election_on_slow_disks(uint64_t
         fc_raft_free(members[id]);
 }
 
-static void second_power_loss_does_not_lower_the_log_index_that_a_follower_must_reach_to_recover(void)
+static void follower_that_loses_power_twice_is_not_recovered_until_it_regains_all_entries_it_had_acknowledged(void)
 {
     static fc_raft leader = {.term_start_index = 2};
     progress follower = {.match_index = 100};
@@ -145,7 +145,7 @@ static void second_power_loss_does_not_lower_the_log_index_that_a_follower_must_
 
 int main(void)
 {
-    second_power_loss_does_not_lower_the_log_index_that_a_follower_must_reach_to_recover();
+    follower_that_loses_power_twice_is_not_recovered_until_it_regains_all_entries_it_had_acknowledged();
     for (uint64_t seed = 1; seed <= 50; seed++) {
         unflushed_entry_survives_the_leaders_power_loss(seed, 0);
         unflushed_entry_survives_the_leaders_power_loss(seed, 20 * SHORT_MS); /* The old leader has stopped waiting. */

@@ -294,7 +294,7 @@ static bool is_readable(const fc_channels *c)
     return poll(&p, 1, 0) == 1 && recv(c->fd, scratch, sizeof scratch, MSG_DONTWAIT) == 1;
 }
 
-static void test_notified_reader_is_woken_again_only_if_it_reenables_wakeups_or_a_message_is_due_sooner(void)
+static void test_reader_with_a_pending_wakeup_is_woken_again_only_for_a_message_with_a_shorter_delivery_delay(void)
 {
     fixture fx;
     open_fixture(&fx, &small_table);
@@ -624,7 +624,7 @@ int main(void)
     test_full_channel_table_frees_only_channels_whose_subscriber_processes_died();
     test_subscription_flood_does_not_evict_channel_history();
     test_channels_kept_only_for_history_do_not_block_new_channels();
-    test_notified_reader_is_woken_again_only_if_it_reenables_wakeups_or_a_message_is_due_sooner();
+    test_reader_with_a_pending_wakeup_is_woken_again_only_for_a_message_with_a_shorter_delivery_delay();
     test_no_wakeup_is_lost_when_publish_races_with_the_reader_reenabling_notifications();
     step_through(act_publish, "news", "publish to subscribers");
     step_through(act_publish, "files", "publish to history only");

@@ -18,7 +18,7 @@ static fc_concurrency table(void)
     return c;
 }
 
-static void test_open_rejects_wrong_size_or_version(void)
+static void test_opening_the_concurrency_limiter_with_the_wrong_size_or_format_version_fails(void)
 {
     static _Alignas(64) uint32_t memory[64];
     fc_concurrency c;
@@ -102,7 +102,7 @@ static void test_concurrent_threads_never_exceed_limit(void)
 
 int main(void)
 {
-    test_open_rejects_wrong_size_or_version();
+    test_opening_the_concurrency_limiter_with_the_wrong_size_or_format_version_fails();
     test_permits_are_limited_and_released_only_by_holder();
     test_reclaim_frees_permits_of_dead_process();
     test_concurrent_threads_never_exceed_limit();

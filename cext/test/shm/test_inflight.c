@@ -21,7 +21,7 @@ static fc_inflight table(void)
     return f;
 }
 
-static void test_open_rejects_wrong_version(void)
+static void test_opening_the_inflight_table_with_the_wrong_format_version_fails(void)
 {
     fc_inflight f = table(), other;
     CHECK(fc_inflight_open(&other, memory, 7) == 0 && other.words == f.words);
@@ -115,7 +115,7 @@ static void test_concurrent_processes_never_exceed_limit(void)
 
 int main(void)
 {
-    test_open_rejects_wrong_version();
+    test_opening_the_inflight_table_with_the_wrong_format_version_fails();
     test_keys_have_independent_limits();
     test_new_key_is_rejected_when_its_hash_bucket_is_full();
     test_reclaim_frees_permits_of_dead_process();

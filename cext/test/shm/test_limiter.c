@@ -99,7 +99,7 @@ static void test_gcra_recovers_from_backward_clock_step(void)
 
 /* --- limiter table --- */
 
-static void test_open_rejects_wrong_size_or_version(void)
+static void test_opening_the_rate_limit_table_with_the_wrong_size_or_format_version_fails(void)
 {
     CHECK(fc_limiter_size(0) == 0 && fc_limiter_size(FC_LIMITER_KEYS_MAX + 1) == 0);
     uint64_t size = fc_limiter_size(100);
@@ -148,7 +148,7 @@ static void test_keys_have_independent_limits(void)
     close_table(&l);
 }
 
-static void test_table_holds_configured_keys_and_reuses_expired_entries(void)
+static void test_rate_limit_table_holds_the_configured_number_of_keys_and_reuses_expired_entries(void)
 {
     enum { KEYS = 1 << 18 };
     fc_limiter l = table(KEYS, FC_LIMITER_FULL_CLOSED);
@@ -419,7 +419,7 @@ static void test_key_inserted_several_times_by_a_race_ends_up_with_one_table_ent
 
 /* --- allowances --- */
 
-static void test_quota_granted_in_advance_can_be_spent_until_it_expires(void)
+static void test_rate_limit_tokens_granted_to_a_key_can_be_taken_until_they_expire(void)
 {
     fc_limiter l = table(64, FC_LIMITER_FULL_OPEN);
     uint64_t left, until, end = NOW + S, now = NOW;
@@ -503,9 +503,9 @@ int main(void)
     test_gcra_init_validates_quota_and_computes_interval();
     test_gcra_allows_burst_then_enforces_rate();
     test_gcra_recovers_from_backward_clock_step();
-    test_open_rejects_wrong_size_or_version();
+    test_opening_the_rate_limit_table_with_the_wrong_size_or_format_version_fails();
     test_keys_have_independent_limits();
-    test_table_holds_configured_keys_and_reuses_expired_entries();
+    test_rate_limit_table_holds_the_configured_number_of_keys_and_reuses_expired_entries();
     test_full_table_applies_policy(FC_LIMITER_FULL_OPEN);
     test_full_table_applies_policy(FC_LIMITER_FULL_CLOSED);
     test_multi_limit_check_charges_all_limits_or_none();
@@ -514,7 +514,7 @@ int main(void)
     test_rate_limit_table_recovers_from_a_process_crash_at_any_instruction();
     test_table_entries_left_by_unfinished_insertions_are_eventually_reused();
     test_key_inserted_several_times_by_a_race_ends_up_with_one_table_entry();
-    test_quota_granted_in_advance_can_be_spent_until_it_expires();
+    test_rate_limit_tokens_granted_to_a_key_can_be_taken_until_they_expire();
     test_concurrent_threads_never_spend_the_same_unit_of_granted_quota_twice();
     return check_done("test_limiter");
 }

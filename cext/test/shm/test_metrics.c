@@ -46,7 +46,7 @@ static fc_metrics_family_def latency(void)
                                    .layout = {.sub = 1, .min_log2 = 0, .max_log2 = 4}};
 }
 
-static void test_open_rejects_wrong_size_or_version(void)
+static void test_opening_the_metrics_table_with_the_wrong_size_or_format_version_fails(void)
 {
     static _Alignas(4096) char memory[1 << 16];
     fc_metrics m;
@@ -354,7 +354,7 @@ static void test_counter_loses_no_increments_when_workers_are_killed(void)
 
 int main(void)
 {
-    test_open_rejects_wrong_size_or_version();
+    test_opening_the_metrics_table_with_the_wrong_size_or_format_version_fails();
     test_invalid_metric_definitions_are_rejected_and_the_number_of_series_is_capped();
     test_reused_worker_slot_keeps_counters_and_resets_gauges();
     test_scrape_renders_openmetrics_and_prometheus_formats();

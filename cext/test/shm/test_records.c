@@ -41,7 +41,7 @@ static bool put(const fc_records *q, uint32_t writer, uint32_t number)
     return true;
 }
 
-static void test_open_rejects_wrong_size_or_version(void)
+static void test_opening_the_record_queue_with_the_wrong_size_or_format_version_fails(void)
 {
     fc_records q = queue(SLOTS), other;
     CHECK(fc_records_size(0, 8) == 0 && fc_records_size(3, 8) == 0 && fc_records_size(4, 0) == 0);
@@ -170,7 +170,7 @@ static void test_concurrent_writers_deliver_intact_records_in_order(void)
 
 int main(void)
 {
-    test_open_rejects_wrong_size_or_version();
+    test_opening_the_record_queue_with_the_wrong_size_or_format_version_fails();
     test_queue_is_fifo_and_rejects_put_when_full();
     test_reader_skips_a_reserved_record_that_its_writer_does_not_publish_in_time();
     test_reserved_record_is_not_read_until_its_writer_publishes_it();

@@ -125,7 +125,7 @@ static void test_entries_become_stale_then_expire(void)
     close_cache(&c);
 }
 
-static void test_invalidation_affects_only_tagged_entries(void)
+static void test_invalidating_a_tag_affects_only_the_cache_entries_with_that_tag(void)
 {
     fc_cache_options o = small;
     o.tag_slots = 1 << 16; /* Enough slots that the test's tags do not collide. */
@@ -330,7 +330,7 @@ int main(void)
     test_open_rejects_invalid_options_and_version();
     test_values_round_trip_up_to_maximum_item_size();
     test_entries_become_stale_then_expire();
-    test_invalidation_affects_only_tagged_entries();
+    test_invalidating_a_tag_affects_only_the_cache_entries_with_that_tag();
     test_eviction_matches_reference_sieve_algorithm();
     test_eviction_scans_a_bounded_number_of_entries_when_all_were_recently_read();
     test_cache_insert_always_succeeds_when_small_and_large_values_are_mixed();

@@ -69,7 +69,7 @@ def test_interleaved_benchmark_rounds_alternate_the_order_of_contenders() -> Non
     assert measured == {"a": [1, 4, 5], "b": [2, 3, 6]}
 
 
-def test_result_row_reports_medians_and_the_median_ratio() -> None:
+def test_result_row_reports_the_medians_of_fastcore_and_its_competitor_and_the_median_speedup() -> None:
     faster = loadlib.row("x", "requests", [10.0, 40.0, 90.0], [10.0, 20.0, 30.0])
     assert (faster.ours, faster.peer, faster.ratio) == (40.0, 20.0, 2.0)
     assert str(faster) == "x, requests | 40 | 20 | 2.00"
@@ -162,7 +162,7 @@ def test_c_benchmark_is_compiled_and_its_output_is_split_into_words(
         pass
 
 
-def test_call_time_percentiles_are_bucketed_below_10_ms_and_exact_above() -> None:
+def test_latency_histogram_rounds_percentiles_below_10_ms_and_keeps_slower_calls_exact() -> None:
     times = call_times.LatencyHistogram()
     for us in range(1, 1001):
         times.add(us * 1000)

@@ -168,7 +168,9 @@ def test_benchmark_run_reports_cpu_time_and_fsync_latency(client: Client, broker
     assert run.others >= 0
 
 
-def test_pickup_latency_is_measured_and_a_lost_job_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_producer_measures_time_from_enqueue_to_job_start_and_times_out_if_a_job_never_starts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "ran").write_bytes(bytes(16))
     monkeypatch.setenv("TASKS_RAN", str(tmp_path / "ran"))
     from perf.load.tasks import noop, producer

@@ -137,7 +137,7 @@ def assert_stops_cleanly(container: Container) -> None:
     ],
     indirect=["container"],
 )
-def test_service_restarts_after_a_kill_reaps_orphans_rotates_logs_and_stops(
+def test_service_in_a_container_handles_crash_restart_and_orphans_and_log_rotation_and_shutdown(
     container: Container, name: str, launcher: str
 ) -> None:
     service, command = SERVICES[name], service_command(container, name, launcher)
@@ -164,7 +164,9 @@ def test_service_restarts_after_a_kill_reaps_orphans_rotates_logs_and_stops(
         assert not pid_file.exists() and not list(container.scratch.iterdir())
 
 
-def test_fastcore_up_restarts_after_a_kill_reaps_orphans_rotates_logs_and_stops(container: Container) -> None:
+def test_fastcore_up_in_a_container_handles_crash_restart_and_orphans_and_log_rotation_and_shutdown(
+    container: Container,
+) -> None:
     container.environment["FASTCORE_GATEWAY_ACCESS_LOG"] = str(container.volume / "access.log")
     command = [FASTCORE, "up", f"--var={container.volume}", "--workers=1"]
     ready = f"{http_ok(8081)}; {http_ok(8080, '/echo')}; {SERVICES['kv'].ready}"
@@ -185,7 +187,7 @@ def test_fastcore_up_restarts_after_a_kill_reaps_orphans_rotates_logs_and_stops(
     ],
     ids=["kv-cluster", "tasks-grpc"],
 )
-def test_non_service_command_reaps_orphans_survives_sigusr1_and_stops_cleanly(
+def test_kv_cluster_and_tasks_grpc_commands_reap_orphans_and_survive_sigusr1_and_stop_cleanly(
     container: Container, arguments: str, ready: str
 ) -> None:
     command = [FASTCORE, *arguments.format(volume=container.volume).split()]

@@ -237,6 +237,6 @@ def test_views_endpoint_accepts_events_and_batches_and_rejects_invalid_bodies(de
     assert post(url, b" " * (1 << 20) + b"[]")[0] == 413
 
 
-def test_chat_rejects_a_message_without_a_token_and_a_blank_user_name(demo: DemoProcess) -> None:
+def test_chat_returns_401_for_a_message_without_a_token_and_400_for_a_blank_user_name(demo: DemoProcess) -> None:
     assert post(f"{demo.url}/rooms/hall/messages", {"id": "1" * 8, "text": "hi"})[0] == 401
     assert post(f"{demo.url}/people", {"name": "  "})[0] == 400

@@ -107,7 +107,7 @@ def test_kv_node_does_not_modify_an_lsm_store_directory(tmp_path: Path) -> None:
     assert fingerprint(tmp_path) == before
 
 
-def test_kv_node_does_not_modify_the_log_of_another_program(tmp_path: Path) -> None:
+def test_kv_node_refuses_a_directory_with_the_wal_of_another_program_and_leaves_it_unchanged(tmp_path: Path) -> None:
     with wal.Log(tmp_path, segment_bytes=1 << 16) as log:
         log.append(b"an event")
     before = fingerprint(tmp_path)
@@ -151,7 +151,7 @@ def test_kv_init_accepts_a_data_directory_that_contains_only_lost_and_found(tmp_
     assert main(["kv", "init", "--dir", str(tmp_path)]) == 0
 
 
-def test_leveldb_write_ahead_log_is_not_mistaken_for_a_text_log(tmp_path: Path) -> None:
+def test_store_refuses_to_open_a_directory_that_contains_a_leveldb_write_ahead_log(tmp_path: Path) -> None:
     with plyvel.DB(str(tmp_path), create_if_missing=True) as db:
         db.put(b"key", b"value")
     for name in ("CURRENT", "LOG"):

@@ -84,7 +84,7 @@ class Node(ServiceProcess):
             return client.execute_command(*command)
 
 
-def test_initialized_and_joined_kv_nodes_and_their_backup_survive_a_power_cut(
+def test_files_written_by_kv_init_kv_join_and_kv_backup_survive_a_power_cut(
     disk: PowerDisk, cleanup: contextlib.ExitStack
 ) -> None:
     first = Node(disk.path / "srv/kv/first", "init")
@@ -184,7 +184,7 @@ def start_gateway(disk: PowerDisk, cleanup: contextlib.ExitStack, settings: str 
     return gateway
 
 
-def test_route_protected_by_put_config_stays_protected_after_a_power_cut(
+def test_authentication_added_to_a_route_through_the_admin_api_survives_a_power_cut(
     disk: PowerDisk, cleanup: contextlib.ExitStack
 ) -> None:
     gateway = start_gateway(disk, cleanup)
@@ -237,7 +237,7 @@ def test_copied_revocation_file_survives_a_power_cut_once_the_gateway_has_loaded
 
 
 @ONLY_XFS
-def test_new_target_of_a_config_symlink_survives_a_power_cut_once_the_gateway_has_loaded_it(
+def test_repointed_config_symlink_survives_a_power_cut_once_the_gateway_has_loaded_the_config(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     for name in ("releases/old", "releases/new", "links"):
@@ -258,7 +258,7 @@ def test_new_target_of_a_config_symlink_survives_a_power_cut_once_the_gateway_ha
 
 
 @ONLY_XFS
-def test_gateway_history_revocations_and_rotated_audit_log_survive_a_power_cut(
+def test_config_history_and_token_revocations_and_rotated_audit_log_survive_a_power_cut(
     disk: PowerDisk, cleanup: contextlib.ExitStack
 ) -> None:
     audit = disk.path / "audit.log"
@@ -285,7 +285,7 @@ def read_document(server: RealtimeProcess, room: str) -> str:
     return text_of(base64.b64decode(server.api("collab_read", room=room)["update"]))
 
 
-def test_document_write_and_removal_through_the_server_api_survive_a_power_cut(
+def test_writing_and_removing_a_collaborative_document_through_the_api_survive_a_power_cut(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     server = start_realtime(disk, cleanup, tmp_path)
@@ -300,7 +300,7 @@ def test_document_write_and_removal_through_the_server_api_survive_a_power_cut(
 
 
 @ONLY_XFS
-def test_update_of_an_idle_document_is_synced_to_disk_in_the_background(
+def test_edit_of_a_collaborative_document_is_synced_to_disk_even_if_no_further_edit_follows(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     command = [sys.executable, "-c", EDITOR_UPDATE, str(disk.path / "new/documents"), Typist().write("typed").hex()]

@@ -223,7 +223,7 @@ def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
 
 
 @pytest.mark.full
-def test_standby_kv_worker_waits_for_the_active_worker_to_restart_a_killed_fd_store_process(
+def test_standby_kv_worker_lets_the_active_worker_restart_the_killed_helper_that_holds_the_sockets(
     start: Start, tmp_path: Path
 ) -> None:
     port, control = free_ports(2)
@@ -240,7 +240,7 @@ def test_standby_kv_worker_waits_for_the_active_worker_to_restart_a_killed_fd_st
 
 
 @pytest.mark.full
-def test_kv_node_survives_a_reload_with_invalid_settings_after_its_fd_store_process_is_killed(
+def test_kv_node_refuses_an_invalid_reload_even_after_the_helper_holding_its_sockets_is_killed(
     start: Start, tmp_path: Path
 ) -> None:
     port, control = free_ports(2)
@@ -363,7 +363,7 @@ def test_http_and_redis_listeners_on_the_same_port_of_different_ips_keep_their_p
     assert subprocess.check_output(ping, text=True, timeout=SECONDS) == "PONG\n"
 
 
-def test_unprivileged_workers_bind_unix_sockets_and_refuse_config_changes_that_need_the_master(
+def test_non_root_workers_bind_unix_sockets_and_refuse_api_config_changes_that_need_new_workers(
     upstream: RawUpstream,
 ) -> None:
     command = [sys.executable, "-c", "import fastcore_services"]

@@ -142,7 +142,7 @@ def test_check_detects_the_service_of_a_valid_file(tmp_path: Path, capsys: pytes
         ("a.yaml", "listen: [\n", []),
     ],
 )
-def test_check_fails_and_suggests_a_service_when_it_cannot_detect_one(
+def test_check_fails_and_suggests_candidates_if_it_cannot_tell_which_service_a_config_is_for(
     name: str, text: str, suggested: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / name).write_text(text)
@@ -150,7 +150,7 @@ def test_check_fails_and_suggests_a_service_when_it_cannot_detect_one(
     assert re.findall(r"--service (\w+)", capsys.readouterr().err) == suggested
 
 
-def test_check_treats_the_file_in_the_gateway_environment_variable_as_a_gateway_config(
+def test_check_rejects_a_kv_config_named_by_the_fastcore_gateway_config_environment_variable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     addresses = up.ServiceAddresses()
@@ -206,14 +206,16 @@ def test_bench_rejects_a_non_http_url(capsys: pytest.CaptureFixture[str]) -> Non
 @pytest.mark.parametrize(
     "args", [["https://ann:hunter2@x/"], ["https://x/?key=hunter2"], ["http://x/", "-H", "Authorization hunter2"]]
 )
-def test_bench_usage_error_omits_the_value(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_bench_usage_error_does_not_echo_an_argument_that_may_contain_a_secret(
+    args: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit, match="2"):
         raise SystemExit(main(["bench", *args]))
     assert "hunter2" not in capsys.readouterr().err
 
 
 class TestProbe:
-    def test_bind_probe_releases_the_addresses_that_it_checked(self) -> None:
+    def test_checking_that_an_address_is_free_does_not_leave_it_bound(self) -> None:
         [port] = free_ports(1)
         for _ in range(2):
             listeners.probe([Address("127.0.0.1", port)])
@@ -237,7 +239,7 @@ class TestProbe:
         assert "ports below 1024" in str(low)
         assert low.status == 77
 
-    def test_unix_socket_path_must_be_free_or_stale(self, tmp_path: Path) -> None:
+    def test_unix_socket_path_is_accepted_only_if_unused_or_a_socket_without_a_listener(self, tmp_path: Path) -> None:
         path = tmp_path / "s"
         address = Address("", 0, str(path))
         listeners.probe([address])
@@ -263,7 +265,7 @@ def test_fastcore_up_banner_lists_example_commands() -> None:
     assert up.url(Address("0.0.0.0", 80)) == "http://127.0.0.1:80"
 
 
-def test_up_banner_omits_gateway_task_urls_when_the_gateway_listens_on_a_public_address() -> None:
+def test_startup_banner_links_directly_to_the_task_broker_if_the_gateway_listens_publicly() -> None:
     public = Gateway(listen=[Address("127.0.0.1", 8000), Address("0.0.0.0", 8080)])
     assert up.is_private(Gateway()) and not up.is_private(public)
     text = up.greeting(public, up.ServiceAddresses(), Files(Path("var")), with_demo=True)
@@ -293,7 +295,7 @@ def test_fastcore_up_regenerates_the_gateway_config_only_if_the_user_has_not_edi
     assert "upstream: demo" in file.read_text()
 
 
-def test_fastcore_up_refuses_an_edited_config_that_exposes_the_task_routes(
+def test_fastcore_up_refuses_a_config_edited_to_serve_the_task_api_on_a_public_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(up.listeners, "probe", lambda _: None)

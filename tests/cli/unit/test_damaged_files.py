@@ -74,7 +74,7 @@ def test_every_truncation_of_a_generated_file_is_detected(tmp_path: Path) -> Non
         assert all(find_damage(text[:length]) for length in range(len(text)))
 
 
-def test_generated_config_may_be_appended_to_but_is_rejected_without_its_end_marker(capsys: Any) -> None:
+def test_generated_config_is_valid_with_appended_settings_but_is_rejected_if_truncated(capsys: Any) -> None:
     assert main(["kv", "init", "--dir", "node"]) == 0
     text = Path("node/kv.yaml").read_text()
     assert check("kv", text + "zone: west") == 0

@@ -44,7 +44,9 @@ def test_invalid_demo_flags_are_rejected(
     assert message in capsys.readouterr().err
 
 
-def test_error_response_names_the_missing_setting_or_package(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_demo_endpoint_that_lacks_a_required_setting_or_package_names_it_in_the_error_response(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     client = falcon.testing.TestClient(create_app(Settings()))
     assert client.simulate_get("/").status_code == 200
     response = client.simulate_post("/people", json={"name": "Ann"})

@@ -124,7 +124,7 @@ def test_failed_download_prints_one_warning_and_installs_nothing(
     assert not files_in(prefix)
 
 
-def test_directory_with_other_content_is_not_replaced(registry: Path, tmp_path: Path) -> None:
+def test_download_refuses_to_replace_a_directory_that_contains_unrelated_files(registry: Path, tmp_path: Path) -> None:
     publish(registry, FILES)
     (tmp_path / "mine").mkdir()
     (tmp_path / "mine/notes").touch()

@@ -28,7 +28,7 @@ def test_report_task_totals_the_sales_of_all_regions(broker: Broker) -> None:
     assert total.get() == f"{18 * 2026} pieces"
 
 
-def test_locate_task_is_limited_to_two_concurrent_jobs(broker: Broker) -> None:
+def test_broker_hands_out_at_most_two_jobs_at_a_time_for_the_demo_task_named_locate(broker: Broker) -> None:
     tasks.locate.enqueue_many([("here",)] * 25)
     assert len(broker.fetch(["default"], 25)) == 2
 

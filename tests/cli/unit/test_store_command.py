@@ -90,7 +90,7 @@ def test_verify_reports_damage_and_next_steps(store_dir, run):
     assert status == 1 and json.loads(out)["problems"][0]["file"] == table.name
 
 
-def test_repair_refuses_the_leaderless_keys_of_a_kv_node(store_dir, run, tmp_path):
+def test_store_repair_refuses_a_store_that_belongs_to_a_kv_node_and_recommends_kv_repair(store_dir, run, tmp_path):
     store = store_dir.rename(tmp_path / "available")
     store_dir.symlink_to(store)
     damage(first_table(store), 300)

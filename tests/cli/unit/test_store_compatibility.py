@@ -90,7 +90,7 @@ def test_store_is_repairable_when_its_manifest_pointer_file_is_oversized(tmp_pat
 
 @pytest.mark.full
 @pytest.mark.parametrize(("compression", "library"), [("lz4", "liblz4.so.1"), ("zstd", "libzstd.so.1")])
-def test_store_is_readable_after_installing_its_compression_library(
+def test_store_commands_refuse_a_compressed_store_until_its_compression_library_is_installed(
     compression: str, library: str, tmp_path: Path
 ) -> None:
     path = create(tmp_path / "store", compression)

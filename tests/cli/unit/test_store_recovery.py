@@ -202,7 +202,7 @@ def test_restore_and_repair_commands_suggested_by_verify_both_work(
     assert lsm.verify(path).ok
 
 
-def test_following_the_error_message_recovers_from_damaged_backups(
+def test_remedies_suggested_in_the_errors_for_damaged_backups_lead_to_a_successful_restore(
     path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     backups = tmp_path / "backups"
@@ -228,7 +228,7 @@ def test_following_the_error_message_recovers_from_damaged_backups(
     assert read(tmp_path / "new")[b"backup"] == b"2"
 
 
-def test_following_the_error_message_recovers_from_a_locked_store(
+def test_verify_command_on_a_store_in_use_fails_and_suggests_remedies_that_work(
     path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with lsm.Store(path, **OPTIONS) as store:
@@ -239,7 +239,9 @@ def test_following_the_error_message_recovers_from_a_locked_store(
     assert command("verify", path) == 0
 
 
-def test_error_messages_for_missing_existing_locked_and_closed_store_give_working_remedies(tmp_path: Path) -> None:
+def test_errors_for_a_store_that_is_missing_locked_closed_or_already_exists_suggest_a_working_fix(
+    tmp_path: Path,
+) -> None:
     with pytest.raises(lsm.MissingError, match="open it with create_if_missing=True"):
         lsm.Store(tmp_path, create_if_missing=False, **OPTIONS)
     with lsm.Store(tmp_path, create_if_missing=True, **OPTIONS) as store:
@@ -285,7 +287,7 @@ def test_forked_child_does_not_release_the_parents_lock(tmp_path: Path) -> None:
         assert expect_error_in_child(lambda: (lock.close(), disk.lock("LOCK")), BlockingIOError) == 0
 
 
-def test_read_only_store_works_after_fixing_disk_and_reopening() -> None:
+def test_store_made_read_only_by_a_disk_error_is_writable_after_fixing_the_disk_and_reopening() -> None:
     disk = SimDisk(1)
     store = lsm.Store(disk, **SMALL)
     store.put(b"durable", b"1", sync=True)

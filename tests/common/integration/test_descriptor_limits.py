@@ -158,7 +158,9 @@ def connect(stack: contextlib.ExitStack, port: int) -> Wire:
     return Wire(stack.enter_context(socket.create_connection(("127.0.0.1", port), SECONDS)))
 
 
-def test_every_admitted_gateway_client_gets_an_upstream_connection(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+def test_gateway_at_its_connection_limit_can_open_an_upstream_connection_for_every_client(
+    stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
     upstreams = [RawUpstream() for _ in range(4)]
     gateway = start_gateway(stack, tmp_path, 256, *upstreams)
     clients = [connect(stack, gateway.port) for _ in range(256)]
@@ -218,7 +220,7 @@ def test_http2_streams_of_one_client_do_not_use_up_all_upstream_connections(
     assert {client.read_response(stream).status for client, stream in streams} == {200}
 
 
-def test_stalled_upstream_does_not_use_up_the_spare_connections_of_other_upstreams(
+def test_stalled_upstream_leaves_file_descriptors_for_connections_to_other_upstreams(
     stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:
     healthy = RawUpstream()
@@ -534,7 +536,7 @@ def test_realtime_stays_healthy_while_all_its_ports_are_flooded(
 
 
 @pytest.mark.parametrize("name", ["tasks", "gateway", *(pytest.param(name, marks=full) for name in ("realtime", "kv"))])
-def test_control_port_may_exceed_its_descriptor_share_without_locking_out_data_clients(
+def test_control_port_may_use_spare_descriptors_but_flooding_it_does_not_block_the_data_port(
     stack: contextlib.ExitStack, tmp_path: Path, name: str
 ) -> None:
     service, connect_client = start_with_client(stack, name, tmp_path, 256, 256, False)

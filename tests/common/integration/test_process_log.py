@@ -106,7 +106,7 @@ def test_audit_entry_has_the_request_and_trace_id(service: Service) -> None:
     assert_all_lines_are_json(service)
 
 
-def test_stock_gunicorn_logs_json_with_the_logger_class(service: Service) -> None:
+def test_stock_gunicorn_logs_json_when_started_with_the_fastcore_logger_class(service: Service) -> None:
     options = ["-b", f"127.0.0.1:{service.port}", "--logger-class", "fastcore.worker.Logger"]
     service.start("gateway", command=gunicorn_command("gateway", *options))
     assert_all_lines_are_json(service)

@@ -290,7 +290,9 @@ def test_task_worker_runs_jobs_that_log_while_nothing_reads_its_output(
 
 
 @pytest.mark.full
-def test_fastcore_up_starts_counts_dropped_lines_and_stops_while_its_log_pipe_is_full(command: Command) -> None:
+def test_full_log_pipe_does_not_block_start_or_stop_of_fastcore_up_and_dropped_lines_are_counted(
+    command: Command,
+) -> None:
     command.output.fill()
     command.start(up_command(command.port, command.control))
     assert command.dropped() == 0
@@ -337,7 +339,7 @@ def test_gateway_opens_and_reopens_a_fifo_access_log_without_a_reader(command: C
         assert b"/logged" in eventually(reader.read, "a late reader receives the line")
 
 
-def test_gateway_config_check_does_not_send_eof_to_a_fifo_reader(tmp_path: Path) -> None:
+def test_checking_a_config_whose_access_log_is_a_fifo_does_not_send_eof_to_the_log_reader(tmp_path: Path) -> None:
     os.mkfifo(path := tmp_path / "access")
     with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
         compile_text(f"access_log: {path}\nroutes: [{{path: /, respond: healthy}}]", None)
@@ -363,7 +365,9 @@ def test_stock_gunicorn_discards_the_access_log_when_stdout_is_closed(command: C
     assert os.devnull in open_files(command.worker())[3:]
 
 
-def test_kv_fatal_error_is_discarded_when_stderr_is_closed(command: Command) -> None:
+def test_kv_fatal_error_message_is_not_written_to_descriptor_2_if_stderr_was_closed_at_startup(
+    command: Command,
+) -> None:
     command.prefix = ["sh", "-c", 'exec "$@" </dev/null 2>&-', "sh"]
     command.start_service("kv", ["--preload"])
     worker = command.worker()
@@ -377,7 +381,7 @@ def test_kv_fatal_error_is_discarded_when_stderr_is_closed(command: Command) -> 
     assert Path(f"/proc/{command.pid}/fd/2").stat().st_size == 8
 
 
-def test_hook_may_print_during_the_import_check_when_stderr_is_closed(tmp_path: Path) -> None:
+def test_hook_module_that_prints_on_import_passes_validation_even_if_stderr_is_closed(tmp_path: Path) -> None:
     (tmp_path / "noisy.py").write_text("print('imported'); hook = print")
     code = (
         "import fastcore_services.gateway.config.hook_import as h; assert not h.find_import_errors(['noisy:hook'], '.')"

@@ -158,7 +158,7 @@ def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
 
 
 @pytest.mark.full
-def test_kv_status_uses_https(pki: Pki) -> None:
+def test_kv_status_command_connects_over_https_when_the_control_port_uses_tls(pki: Pki) -> None:
     [peer] = free_ports(1)
     cluster = single_node_cluster(pki.pem.with_name("data"), peer) + "peer_secret: a secret of all nodes"
     node = SecureService("kv", pki, cluster)

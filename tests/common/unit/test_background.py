@@ -19,7 +19,7 @@ def is_endless(function: ast.FunctionDef) -> bool:
     )
 
 
-def test_no_endless_loop_is_started_without_supervision() -> None:
+def test_all_endless_loops_are_started_through_the_background_module_that_handles_their_failures() -> None:
     unsupervised = []
     for file in Path(fastcore_services.__file__).parent.rglob("*.py"):
         nodes = list(ast.walk(ast.parse(file.read_text())))

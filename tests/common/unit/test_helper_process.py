@@ -12,12 +12,14 @@ def search_path(monkeypatch: pytest.MonkeyPatch, *entries: str | Path) -> str:
     return helper_process.helper_environment()["PYTHONPATH"]
 
 
-def test_working_directory_is_omitted_from_the_search_path(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_working_directory_is_omitted_from_the_import_path_of_a_helper_process(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.chdir(tmp_path)
     assert search_path(monkeypatch, "", ".", tmp_path, "/packages") == "/packages"
 
 
-def test_working_directory_is_kept_in_the_search_path_if_fastcore_is_installed_there(
+def test_working_directory_stays_in_the_import_path_of_a_helper_if_fastcore_is_installed_there(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.chdir(helper_process.PACKAGE_ROOT)

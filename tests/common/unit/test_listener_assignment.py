@@ -39,7 +39,7 @@ def test_each_configured_address_is_assigned_its_listening_socket(
 
 
 @pytest.mark.parametrize("configured", ["127.0.0.1:1", "localhost:1", "0.0.0.0:2", "unix:/run/a"])
-def test_listening_socket_that_matches_no_configured_address_stops_the_service(
+def test_worker_fails_to_boot_if_it_is_given_a_listening_socket_for_an_unconfigured_address(
     configured: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with pytest.raises(SystemExit) as stopped:

@@ -161,7 +161,7 @@ def test_every_setting_that_names_a_file_needs_the_admin_token_to_be_changed() -
     assert unprotected == {"path", "audit_log", "export_headers", "content_type"}
 
 
-def test_admin_port_allows_only_monitoring_if_the_service_has_auth_but_no_password_to_reuse() -> None:
+def test_admin_port_without_credentials_serves_only_monitoring_if_the_data_port_requires_auth() -> None:
     guard = Guard(None, Address("127.0.0.1", 1), (), ["/readyz"], DataPlaneAuth(None))
     client = falcon.testing.TestClient(falcon.App(middleware=[guard]), headers={"Host": "localhost"})
     statuses = [client.simulate_get(path).status_code for path in ("/readyz", "/metrics", "/channels")]

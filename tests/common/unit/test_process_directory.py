@@ -17,7 +17,7 @@ create_process_directory("fastcore-test-").rmdir()
 
 
 @pytest.mark.full
-def test_working_directory_need_not_be_accessible(tmp_path: Path) -> None:
+def test_temporary_directory_is_created_even_if_the_working_directory_is_inaccessible(tmp_path: Path) -> None:
     try:
         subprocess.run([sys.executable, "-c", PROGRAM], cwd=tmp_path, env={}, check=True)
     finally:

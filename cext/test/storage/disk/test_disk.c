@@ -440,7 +440,7 @@ static void test_replacement_by_rename_is_atomic_across_crash(void)
 }
 
 /* After a failed sync the pages stay readable, but a crash loses them. */
-static void test_retrying_failed_sync_does_not_persist_data(void)
+static void test_write_whose_sync_failed_is_lost_in_a_crash_even_if_a_later_sync_succeeded(void)
 {
     for (uint64_t seed = 1; seed <= 50; seed++) {
         fc_disk *d = sim(seed);
@@ -643,7 +643,7 @@ int main(void)
     test_crash_may_lose_only_unsynced_directory_changes();
     test_renamed_directory_keeps_contents_after_crash();
     test_replacement_by_rename_is_atomic_across_crash();
-    test_retrying_failed_sync_does_not_persist_data();
+    test_write_whose_sync_failed_is_lost_in_a_crash_even_if_a_later_sync_succeeded();
     test_failed_write_may_be_partial();
     test_growth_beyond_capacity_returns_enospc();
     test_all_operations_fail_after_power_loss();

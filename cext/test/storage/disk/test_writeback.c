@@ -188,7 +188,7 @@ static void test_regularly_truncated_wal_recycles_segments(void)
     done(disk);
 }
 
-static void test_wal_waits_for_pending_spare_segment_instead_of_allocating_another(void)
+static void test_wal_waits_for_the_segment_being_preallocated_instead_of_allocating_another(void)
 {
     fc_disk *disk = watched_disk();
     fc_wal_options options = small(true);
@@ -263,6 +263,6 @@ int main(void)
     test_table_writer_starts_writeback_incrementally();
     test_posix_writeback_preserves_data();
     test_regularly_truncated_wal_recycles_segments();
-    test_wal_waits_for_pending_spare_segment_instead_of_allocating_another();
+    test_wal_waits_for_the_segment_being_preallocated_instead_of_allocating_another();
     return check_done("writeback");
 }

@@ -191,7 +191,7 @@ static void test_oversized_or_out_of_order_writes_are_rejected(void)
     fc_memtable_free(m);
 }
 
-static void test_range_deletions_succeed_whenever_the_memtable_reported_space_for_them(void)
+static void test_range_deletion_succeeds_if_the_preceding_memtable_space_check_passed(void)
 {
     fc_memtable *m = fc_memtable_new(1 << 18, &HASH);
     uint64_t seq = 0;
@@ -320,7 +320,7 @@ int main(void)
     test_lookups_and_iterators_match_model();
     test_range_tombstone_lookup_matches_brute_force();
     test_oversized_or_out_of_order_writes_are_rejected();
-    test_range_deletions_succeed_whenever_the_memtable_reported_space_for_them();
+    test_range_deletion_succeeds_if_the_preceding_memtable_space_check_passed();
     test_keys_are_found_when_hash_index_overflows();
     test_concurrent_readers_see_consistent_snapshots();
     return check_done("memtable");

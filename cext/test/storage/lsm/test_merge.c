@@ -301,7 +301,7 @@ static void test_merged_views_match_model_at_random_snapshots(void)
     }
 }
 
-static void test_view_seeks_past_hidden_versions_and_deleted_ranges(void)
+static void test_merged_iterator_seeks_past_overwritten_versions_and_range_deleted_keys(void)
 {
     enum { N = 20000 };
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
@@ -378,7 +378,7 @@ static void test_corrupt_block_fails_iteration_in_both_directions(void)
     destroy(&w);
 }
 
-static void test_empty_sources_yield_nothing_and_null_sources_fail(void)
+static void test_merge_iterator_yields_nothing_for_empty_input_and_fails_to_open_with_a_null_input(void)
 {
     fc_view *v = fc_view_open(NULL, 0, &(fc_view_options){FC_SEQ_MAX, 0, 0});
     fc_view_first(v);
@@ -404,8 +404,8 @@ static void test_empty_sources_yield_nothing_and_null_sources_fail(void)
 int main(void)
 {
     test_merged_views_match_model_at_random_snapshots();
-    test_view_seeks_past_hidden_versions_and_deleted_ranges();
+    test_merged_iterator_seeks_past_overwritten_versions_and_range_deleted_keys();
     test_corrupt_block_fails_iteration_in_both_directions();
-    test_empty_sources_yield_nothing_and_null_sources_fail();
+    test_merge_iterator_yields_nothing_for_empty_input_and_fails_to_open_with_a_null_input();
     return check_done("merge");
 }

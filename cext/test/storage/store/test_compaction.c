@@ -465,7 +465,7 @@ static void test_compaction_keeps_range_deleted_entries_that_an_older_snapshot_c
 }
 
 /* The limit also applies to outputs that hold only a range tombstone. */
-static void test_outputs_are_split_at_grandparent_overlap_limit(void)
+static void test_compaction_starts_a_new_output_table_when_overlap_with_the_level_below_reaches_the_limit(void)
 {
     enum { PARTS = 20, PART = 100 };
     static tree t;
@@ -501,7 +501,7 @@ static void test_outputs_are_split_at_grandparent_overlap_limit(void)
     fc_disk_close(t.disk);
 }
 
-static void test_failed_compaction_keeps_error_and_lists_output_files(void)
+static void test_failed_compaction_keeps_returning_its_error_and_lists_its_output_files_for_cleanup(void)
 {
     tree t = {.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
     fc_table *all = sorted_table(&t, 0, 1000, 5);
@@ -540,7 +540,7 @@ int main(void)
     test_random_compactions_preserve_all_snapshots();
     test_compaction_skips_range_deleted_keys_unless_a_snapshot_needs_them();
     test_compaction_keeps_range_deleted_entries_that_an_older_snapshot_can_see();
-    test_outputs_are_split_at_grandparent_overlap_limit();
-    test_failed_compaction_keeps_error_and_lists_output_files();
+    test_compaction_starts_a_new_output_table_when_overlap_with_the_level_below_reaches_the_limit();
+    test_failed_compaction_keeps_returning_its_error_and_lists_its_output_files_for_cleanup();
     return check_done("compaction");
 }

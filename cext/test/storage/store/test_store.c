@@ -195,7 +195,7 @@ static void test_durable_writes_survive_power_loss(void)
 }
 
 /* The WAL must be durable before the table is installed. */
-static void test_batch_stays_atomic_after_partial_flush_and_crash(void)
+static void test_batch_across_two_keyspaces_stays_atomic_if_only_one_is_flushed_before_a_crash(void)
 {
     model states[2] = {0};
     model *m = &states[1];
@@ -222,7 +222,7 @@ static void test_batch_stays_atomic_after_partial_flush_and_crash(void)
 
 int main(void)
 {
-    test_batch_stays_atomic_after_partial_flush_and_crash();
+    test_batch_across_two_keyspaces_stays_atomic_if_only_one_is_flushed_before_a_crash();
     for (uint64_t seed = 1; seed <= 12; seed++)
         test_random_operations_match_model(seed);
     CHECK(compactions > 50);

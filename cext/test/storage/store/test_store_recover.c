@@ -220,7 +220,7 @@ static void move_oldest(fc_store *s, unsigned level)
 }
 
 /* Removed tables must also stay on disk until their last reader is done. */
-static void test_table_moves_and_removals_persist_across_reopen(void)
+static void test_moving_tables_between_levels_and_removing_tables_persist_across_reopen(void)
 {
     fc_disk *disk = sim();
     fc_store_options o = small(1);
@@ -337,7 +337,7 @@ int main(void)
     test_open_rejects_malformed_wal_records();
     test_replay_flushes_when_wal_exceeds_memtable_capacity(false);
     test_replay_flushes_when_wal_exceeds_memtable_capacity(true);
-    test_table_moves_and_removals_persist_across_reopen();
+    test_moving_tables_between_levels_and_removing_tables_persist_across_reopen();
     test_flush_drops_versions_that_no_snapshot_needs();
     test_manifest_is_rotated_after_edit_hits_full_disk();
     test_write_delay_grows_with_compaction_pressure_up_to_limit();

@@ -219,7 +219,7 @@ static void test_repair_can_be_rerun_after_power_loss(void)
 }
 
 /* This can happen when a table is restored from a backup. */
-static void test_repair_accepts_valid_table_that_differs_from_manifest(void)
+static void test_repair_makes_the_store_consistent_after_a_table_file_is_replaced_by_another_valid_table(void)
 {
     model m;
     fc_disk *disk = create_store(&m, 2, 1);
@@ -255,7 +255,7 @@ static int copy_item(void *ctx, const fc_edit_item *item)
 }
 
 /* The manifest lists tables that have since been compacted away. */
-static void test_repair_rebuilds_stale_manifest(void)
+static void test_repair_rebuilds_a_manifest_that_predates_the_last_compaction(void)
 {
     model m;
     fc_disk *disk = create_store(&m, 3, 2);
@@ -405,8 +405,8 @@ int main(void)
     test_repair_salvages_table_with_bit_flip();
     test_repair_reports_missing_table_as_lost();
     test_repair_rebuilds_level_with_overlapping_tables();
-    test_repair_rebuilds_stale_manifest();
-    test_repair_accepts_valid_table_that_differs_from_manifest();
+    test_repair_rebuilds_a_manifest_that_predates_the_last_compaction();
+    test_repair_makes_the_store_consistent_after_a_table_file_is_replaced_by_another_valid_table();
     test_repair_restores_corrupt_table_from_wal();
     test_repair_can_be_rerun_after_power_loss();
     test_repair_uses_newest_manifest_when_current_file_is_lost();

@@ -263,7 +263,7 @@ static void test_wal_on_a_full_disk_accepts_appends_flagged_urgent_and_recovers_
     fc_disk_close(disk);
 }
 
-static void test_append_enforces_type_record_and_buffer_limits(void)
+static void test_append_fails_for_an_invalid_record_type_an_oversized_record_or_a_full_buffer(void)
 {
     fc_wal_options options = small();
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 3});
@@ -348,7 +348,7 @@ static void test_concurrent_appends_share_syncs(void)
 
 int main(void)
 {
-    test_append_enforces_type_record_and_buffer_limits();
+    test_append_fails_for_an_invalid_record_type_an_oversized_record_or_a_full_buffer();
     test_sync_error_fails_all_later_appends();
     test_log_reopened_after_failed_sync_survives_power_loss();
     test_wal_on_a_full_disk_accepts_appends_flagged_urgent_and_recovers_after_truncation();

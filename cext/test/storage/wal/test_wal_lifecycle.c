@@ -97,7 +97,7 @@ static int refuse_remove(fc_disk *d, const char *name)
 }
 
 /* Newer segments must be kept until the oldest one can be removed. */
-static void test_failed_segment_removal_leaves_no_gap(void)
+static void test_wal_can_be_reopened_after_truncation_fails_to_remove_a_segment(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_pos last;
@@ -198,7 +198,7 @@ static bool has_ballast(fc_wal *w)
     return present;
 }
 
-static void test_rejected_append_triggers_free_space_check(void)
+static void test_append_rejected_with_enospc_makes_the_wal_check_for_free_space_again(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 3 * 4096});
     fc_wal_options options = small();
@@ -265,7 +265,7 @@ static void test_open_returns_enospc_if_first_segment_does_not_fit(void)
 
 /* Waiting */
 
-static void test_commit_wakes_only_watchers_that_wait_for_a_committed_position(void)
+static void test_commit_wakes_only_the_watchers_whose_awaited_record_is_now_durable(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -482,7 +482,7 @@ static volatile sig_atomic_t caught;
 
 static void catch(int number) { caught = number; }
 
-static void test_log_closes_old_segments_and_its_threads_block_signals(void)
+static void test_wal_leaks_no_file_descriptors_and_its_background_threads_receive_no_signals(void)
 {
     char path[] = "/tmp/fc-wal-XXXXXX", command[64];
     fc_disk *disk;
@@ -527,19 +527,19 @@ static void test_log_closes_old_segments_and_its_threads_block_signals(void)
 int main(void)
 {
     test_reader_of_recycled_segment_reports_truncation_not_corruption();
-    test_failed_segment_removal_leaves_no_gap();
+    test_wal_can_be_reopened_after_truncation_fails_to_remove_a_segment();
     test_failed_directory_sync_puts_the_log_in_failed_state();
     test_stale_handle_cannot_modify_log_after_simulated_crash();
     test_appends_resume_after_space_is_freed_externally();
-    test_rejected_append_triggers_free_space_check();
+    test_append_rejected_with_enospc_makes_the_wal_check_for_free_space_again();
     test_urgent_appends_fail_cleanly_when_reserved_disk_space_is_exhausted();
     test_open_returns_enospc_if_first_segment_does_not_fit();
-    test_commit_wakes_only_watchers_that_wait_for_a_committed_position();
+    test_commit_wakes_only_the_watchers_whose_awaited_record_is_now_durable();
     test_stop_syncs_pending_records_and_wakes_waiters();
     test_appends_made_while_group_commit_is_paused_form_one_batch();
     test_waiting_for_a_record_commits_it_even_while_group_commit_is_paused();
     test_second_open_fails_until_log_is_stopped();
     test_corrupt_log_is_readable_only_up_to_corruption();
-    test_log_closes_old_segments_and_its_threads_block_signals();
+    test_wal_leaks_no_file_descriptors_and_its_background_threads_receive_no_signals();
     return check_done("test_wal_lifecycle");
 }

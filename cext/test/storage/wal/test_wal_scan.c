@@ -150,7 +150,7 @@ static void test_scan_reports_missing_segment_and_continues(void)
     fc_disk_close(disk);
 }
 
-static void test_log_restarts_at_new_position_once_old_segments_are_removed(void)
+static void test_wal_given_a_later_start_position_opens_only_after_its_old_segments_are_removed(void)
 {
     fc_wal_pos ends[RECORDS], pos;
     fc_disk *disk = write_log(ends);
@@ -183,6 +183,6 @@ int main(void)
     test_scan_of_intact_log_yields_all_records();
     test_scan_and_recovery_agree_on_corruption_location();
     test_scan_reports_missing_segment_and_continues();
-    test_log_restarts_at_new_position_once_old_segments_are_removed();
+    test_wal_given_a_later_start_position_opens_only_after_its_old_segments_are_removed();
     return check_done("wal_scan");
 }

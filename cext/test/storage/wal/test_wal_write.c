@@ -85,7 +85,7 @@ static void run_until_power_loss(uint64_t seed, uint64_t crash_at)
     fc_disk_close(disk);
 }
 
-static void test_power_loss_during_overlapping_writes_is_not_corruption(void)
+static void test_wal_keeps_durable_records_after_power_loss_when_writes_run_concurrently_with_fsync(void)
 {
     for (uint64_t seed = 1; seed <= 15; seed++)
         for (uint64_t crash_at = 1; crash_at <= 120; crash_at++)
@@ -130,7 +130,7 @@ static void test_concurrent_writes_with_mixed_durability_are_all_recovered(void)
 }
 
 /* The caller of a write can be killed between its append and fc_wal_write. */
-static void test_wait_completes_for_a_record_that_its_appender_reserved_but_never_wrote(void)
+static void test_record_becomes_durable_even_if_the_caller_that_promised_to_write_it_to_disk_never_does(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = OPTIONS;
@@ -149,8 +149,8 @@ static void test_wait_completes_for_a_record_that_its_appender_reserved_but_neve
 int main(void)
 {
     test_unsynced_append_costs_one_disk_write_and_no_fsync();
-    test_power_loss_during_overlapping_writes_is_not_corruption();
+    test_wal_keeps_durable_records_after_power_loss_when_writes_run_concurrently_with_fsync();
     test_concurrent_writes_with_mixed_durability_are_all_recovered();
-    test_wait_completes_for_a_record_that_its_appender_reserved_but_never_wrote();
+    test_record_becomes_durable_even_if_the_caller_that_promised_to_write_it_to_disk_never_does();
     return check_done("test_wal_write");
 }

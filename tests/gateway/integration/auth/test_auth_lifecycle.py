@@ -91,7 +91,7 @@ def test_request_gets_503_when_pending_verification_limit_is_reached(stalled_gat
 
 
 @pytest.mark.parametrize("how", ["reset", "close"])
-def test_client_disconnect_during_verification_frees_pending_slot(
+def test_client_disconnect_during_token_verification_does_not_block_later_requests(
     stalled_gateway: Gateway, issuer: Issuer, upstream: RawUpstream, how: str
 ) -> None:
     client = stalled_gateway.connect()

@@ -194,7 +194,9 @@ def test_credentials_are_neither_forwarded_nor_logged(gateway: Gateway, upstream
         "?a?b",
     ],
 )
-def test_removing_api_key_leaves_rest_of_query_unchanged(shared: tuple[Gateway, RawUpstream], query: str) -> None:
+def test_gateway_strips_the_api_key_parameter_and_forwards_the_rest_of_the_query_unchanged(
+    shared: tuple[Gateway, RawUpstream], query: str
+) -> None:
     gateway, upstream = shared
     rest = query[1:]
     for query_with_key in (f"?key={KEY}&{rest}", f"?{rest}&key={KEY}"):

@@ -271,7 +271,7 @@ def test_conformance_suite_has_at_least_150_cases() -> None:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.section}: {case.description}")
-def test_cache_follows_rfc_requirement(gateway: Gateway, origin: Any, case: Case) -> None:
+def test_cache_passes_each_http_caching_rfc_conformance_case(gateway: Gateway, origin: Any, case: Case) -> None:
     _, responses, requested_paths = origin
     path = f"/{CASES.index(case)}"
     now = time()

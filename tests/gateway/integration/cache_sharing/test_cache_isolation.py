@@ -43,7 +43,7 @@ def test_users_get_separate_entries_when_vary_names_a_header_that_the_gateway_se
         ("/renamed", "X-Tenant: {}", "X-Who"),
     ],
 )
-def test_users_get_separate_entries_when_vary_names_a_header_that_the_gateway_consumes(
+def test_users_get_separate_cache_entries_when_vary_names_a_header_that_is_converted_to_another(
     site: Site, origin: Origin, path: str, line: str, received_as: str
 ) -> None:
     origin.headers = (SHARED, f"Vary: {line.partition(':')[0]}")
@@ -84,7 +84,7 @@ def test_header_named_in_connection_header_does_not_poison_cached_variant(site: 
     assert site.hits("/x")
 
 
-def test_variant_is_not_reused_after_vary_names_another_header(site: Site, origin: Origin) -> None:
+def test_cached_variant_is_not_reused_after_the_upstream_changes_its_vary_header(site: Site, origin: Origin) -> None:
     origin.headers = (SHARED, "Vary: X-A")
     site.fill("/x", "X-A: 1")
     origin.headers = (SHARED, "Vary: X-B")
@@ -114,7 +114,7 @@ def test_cache_hit_without_body_is_not_decompressed(
     assert (response.status, is_hit(response)) == (status, True)
 
 
-def test_letter_case_of_host_in_transform_does_not_poison_entry(site: Site) -> None:
+def test_uppercase_host_copied_into_a_request_header_does_not_poison_the_cache_for_lowercase_host(site: Site) -> None:
     host = site.host
     site.host = host.upper()
     site.fill("/site")
@@ -182,7 +182,9 @@ def test_url_reported_by_trusted_proxy_is_part_of_cache_key(site: Site, name: st
 @pytest.mark.parametrize("path", ["/x", "/whole"], ids=["plain", "transformed"])
 @pytest.mark.parametrize("source", [PROXY, ""], ids=["trusted", "untrusted"])
 @pytest.mark.parametrize("line", ["X-Forwarded-Port: 1", "X-Forwarded-Ssl: on", "X-Forwarded-Prefix: /evil"])
-def test_forwarding_header_does_not_poison_other_requests(site: Site, path: str, source: str, line: str) -> None:
+def test_response_to_a_request_with_a_proxy_forwarding_header_is_not_served_to_requests_without_it(
+    site: Site, path: str, source: str, line: str
+) -> None:
     site.fill(path, line, source=source)
     for other in (PROXY, ""):
         assert line.partition(":")[0] not in site.fill(path, source=other)
@@ -211,7 +213,7 @@ def test_cache_entries_survive_reload_only_if_route_is_unchanged(
     assert site.hits("/x")
 
 
-def test_cached_url_can_be_purged_after_its_query_parameter_is_configured_as_the_api_key(
+def test_cached_url_can_be_purged_after_a_reload_makes_its_query_parameter_carry_api_keys(
     start_gateway: Callable[..., Gateway], origin: Origin
 ) -> None:
     site = Site(start_gateway(origin.settings()))
@@ -279,7 +281,7 @@ def test_entry_cached_by_default_ttl_is_not_served_to_request_with_cookie_or_cre
         ("/identify", "X-Id"),
     ],
 )
-def test_heuristic_lifetime_does_not_apply_to_request_with_custom_credential(
+def test_response_without_explicit_lifetime_is_not_shared_if_the_request_has_a_custom_auth_header(
     site: Site, origin: Origin, path: str, name: str
 ) -> None:
     origin.headers = ("Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT",)
@@ -462,7 +464,9 @@ def test_get_with_unsafe_method_override_invalidates_cached_entry(site: Site, me
 
 
 @pytest.mark.parametrize("location", ["/written/2", "2#top", "//{host}:80/written/%32"])
-def test_write_through_uncached_route_invalidates_cached_entry(site: Site, origin: Origin, location: str) -> None:
+def test_post_to_a_route_without_caching_invalidates_cached_responses_for_its_url_and_location(
+    site: Site, origin: Origin, location: str
+) -> None:
     for number in range(1, 4):
         site.fill(f"/written/{number}")
     origin.headers = (f"Location: {location.format(host=site.host)}",)
@@ -518,7 +522,7 @@ def test_download_finishes_after_its_cache_entry_is_removed(site: Site, origin: 
         assert part.read_body(heads[1], to_close=False).body == body[70000:]
 
 
-def test_slow_downloads_share_a_body_buffer_and_bypass_the_cache_when_buffers_run_out(
+def test_large_responses_bypass_the_cache_once_slow_downloads_occupy_all_memory_for_sending_hits(
     site: Site, origin: Origin
 ) -> None:
     def start_download() -> Message:
