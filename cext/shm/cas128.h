@@ -25,7 +25,8 @@ static inline bool fc_pair_cas(fc_pair *p, fc_pair old, fc_pair new)
 #elif defined(__aarch64__)
     uint64_t first, second;
     uint32_t done;
-    /* The load may be torn, which only causes a failure and a retry. The store is atomic. */
+    /* The load may read the two halves at different times. At worst, the compare-and-swap then fails and must be
+     * retried. The store writes both halves atomically. */
     __asm__ __volatile__(
         "1: ldaxp %[a], %[b], %[p]\n\t"
         "cmp %[a], %[old_a]\n\t"

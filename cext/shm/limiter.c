@@ -10,8 +10,8 @@
 /* Marks an entry as a claim, that is, an unfinished insertion. The state's other bits hold the claim's serial
  * number. */
 #define CLAIM (1ull << 63)
-/* A new key goes into the first of its two hash buckets while that has more than this many free entries. Most lookups
- * then need only one bucket, and it remains rare for both to be full. */
+/* A new key's second hash bucket is considered only if its first has at most this many free entries. Preferring the
+ * first bucket lets most lookups stop there, and switching before it is full makes it rare for both to fill up. */
 #define SPARE 2u
 
 struct fc_limiter_entry {
@@ -32,7 +32,8 @@ typedef struct head {
 _Static_assert(sizeof(head) == 2 * FC_CACHE_LINE && sizeof(fc_limiter_entry) == 16,
                "the table must match the documented layout");
 
-/* The two candidate buckets of a key. If processes insert the key concurrently, the entry at the lowest index wins. */
+/* The two hash buckets that may hold a key's entry. If several processes insert the same key at once, the insertion at
+ * the lowest index takes precedence. */
 typedef struct bucket_pair {
     fc_limiter_entry *bucket[2];
 } bucket_pair;
@@ -207,9 +208,11 @@ static outcome insert(fc_limiter *l, const bucket_pair *w, uint64_t fingerprint,
     return resolve_claim(w, fingerprint, e[chosen], claim, state) ? DONE : RETRY;
 }
 
-/* Finish an insertion that a dead or slow process began. The entry's initial state is the insertion's serial number.
- * Read as a timestamp, that is long past, so the key starts with its full quota. It is also unique, so an outdated
- * compare-and-swap cannot match it (the ABA problem). */
+/* Finish inserting a key on behalf of a process that died or is slow.
+ *
+ * The entry's state, normally a timestamp, is set to the insertion's serial number. This small number means a time long
+ * ago, so the key starts with its full quota. Unlike a constant, it is unique, so a delayed compare-and-swap that was
+ * meant for an earlier entry cannot succeed (the ABA problem). */
 static void help_resolve(const bucket_pair *w, uint64_t fingerprint, fc_limiter_entry *e, uint64_t claim)
 {
     resolve_claim(w, fingerprint, e, claim, claim & ~CLAIM);

@@ -126,8 +126,9 @@ uint32_t fc_metrics_series_count(const fc_metrics *m) { return __atomic_load_n(&
 
 static uint32_t cells_of(const family *f) { return f->type == FC_METRICS_HISTOGRAM ? fc_hist_cells(f->layout) : 1; }
 
-/* Compute how many value cells and text bytes are in use, from the most recently registered family and series. Stored
- * totals could become inconsistent if a process crashed. */
+/* Compute how many value cells and text bytes are allocated. Both are allocated sequentially, so the newest family or
+ * series marks the end of the used space. No running totals are kept, because a crash during registration could leave
+ * them wrong. */
 static void get_usage(const fc_metrics *m, uint32_t *cells, uint32_t *text)
 {
     const head *h = head_of(m);

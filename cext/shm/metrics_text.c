@@ -109,8 +109,8 @@ static void put_name(writer *w, const fc_metrics_family_info *f, const char *suf
     PUT(w, " ");
 }
 
-/* Bucket bounds (the text after `le="`) are formatted once per family. Each is copied as a fixed 32 bytes to avoid a
- * memcpy call, so the output buffer needs SLACK spare bytes. */
+/* Size of the buffer for one formatted histogram bucket bound. The whole buffer is copied to the output, because a
+ * fixed-size memcpy is inlined. The output therefore needs this many spare bytes. */
 #define SLACK 32
 typedef struct edges {
     char text[66][SLACK];
@@ -123,7 +123,8 @@ static void make_edges(edges *e, const fc_metrics_family_info *f)
     uint32_t base = fc_hist_base(f->layout);
     e->n = f->layout.max_log2 - base + 2;
     for (uint32_t i = 0; i < e->n; i++) {
-        /* 15 significant digits give the shortest, canonical form of these values, such as 3e-06 or 0.001023. */
+        /* Print each bucket bound with 15 significant digits, which hides floating-point rounding errors: for example,
+         * 3e-06 or 0.001023. */
         char number[NUMBER_MAX] = "+Inf";
         if (i + 1 < e->n)
             snprintf(number, sizeof number, "%.15g", (double)((1ull << (base + i)) - 1) / f->scale);

@@ -28,7 +28,8 @@ bool fc_pid_alive(uint32_t pid)
     if (n <= 0)
         return n < 0 && errno != ESRCH;
     stat[n] = 0;
-    /* "pid (name) S ...": the name is at most 16 bytes and may itself contain ')'. */
+    /* Find the process state in /proc/PID/stat, which reads "pid (name) state ...". Search for the last ')', because
+     * the name (at most 16 bytes) may contain one too. */
     const char *state = strrchr(stat, ')');
     return !state || state[1] == 0 || (state[2] != 'Z' && state[2] != 'X');
 }
@@ -50,8 +51,8 @@ uint32_t fc_pidlock_acquire(fc_pidlock *lock, uint64_t wait_ns)
             if (deadline == 0)
                 deadline = now + wait_ns;
             else if (now >= deadline && owner)
-                /* The wait has timed out, so return the lock's owner. The condition excludes an `owner` of 0 (possible
-                 * after a failed takeover), because returning 0 means success. */
+                /* Timed out: return the PID that holds the lock. `owner` must be nonzero here, because 0 would tell the
+                 * caller that it has acquired the lock. */
                 return owner;
         }
         sched_yield();

@@ -18,8 +18,9 @@ typedef struct head {
     char pad3[56];
 } head;
 
-/* Return the state counter of the slot for record `number`. It equals `number` while the slot is writable, and number +
- * 1 once the record is readable. The reader then sets it to number + slots, the slot's next record. */
+/* Return a pointer to the sequence counter of the slot for record `number`. The counter equals `number` until the
+ * record is written, and `number + 1` once it can be read. After reading, the reader sets it to `number + slots`, which
+ * frees the slot for the next pass around the ring. */
 static uint64_t *sequence_of(const fc_records *q, uint64_t number)
 {
     return (uint64_t *)((char *)q->base + sizeof(head) + (number & (q->slots - 1)) * q->stride);
@@ -79,7 +80,8 @@ void *fc_records_put(const fc_records *q, uint64_t *ticket)
 void fc_records_publish(const fc_records *q, uint64_t ticket)
 {
     uint64_t expected = ticket;
-    /* Use compare-and-swap, because the reader may have skipped this slot while the writer was stopped. */
+    /* Mark the record as readable. If this writer took so long that the reader has skipped the record, the
+     * compare-and-swap fails and the record is dropped. */
     __atomic_compare_exchange_n(sequence_of(q, ticket), &expected, ticket + 1, false, __ATOMIC_RELEASE,
                                 __ATOMIC_RELAXED);
 }
@@ -116,7 +118,8 @@ uint32_t fc_records_take(fc_records *q, void *out, uint32_t max, uint64_t now_ns
             __atomic_store_n(sequence, tail + q->slots, __ATOMIC_RELEASE);
         } else if (ahead == 0 && !skip_abandoned(q, tail, now_ns)) {
             break;
-        } /* If ahead > 1, a reader consumed this record and died before advancing the tail. */
+        }
+        /* This also skips a record whose reader died after consuming it, before advancing the tail (ahead > 1). */
         __atomic_store_n(&h->tail, tail + 1, __ATOMIC_RELEASE);
         q->hole_since_ns = 0;
     }

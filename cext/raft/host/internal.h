@@ -165,7 +165,8 @@ struct fc_raft_group {
     fc_raft_state saved; /* Persistent state last appended to the WAL. */
     uint64_t saved_last;
     uint32_t saves; /* Number of this group's WAL writes that are not durable yet. */
-    /* Maps log indexes to WAL positions, in log order. The first mark covers the oldest entry still needed. */
+    /* Where this group's Raft entries are in the WAL. Each mark pairs a log index with a WAL position. The marks are in
+     * log order, starting with the one for the oldest entry that is still needed. */
     mark *marks;
     uint32_t marks_len, marks_cap;
 

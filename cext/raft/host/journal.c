@@ -1,8 +1,10 @@
-/* Persists the state and log entries of all groups in one shared write-ahead log (WAL).
+/* Persists the state and log entries of all Raft groups in one shared write-ahead log (WAL).
  *
- * A save is one record, or several if it is large. All records of a loop iteration are synced together, and a group is
- * notified when its save's last record is durable. Each record contains the group's full persistent state, so recovery
- * needs only the latest record and those with uncompacted entries. The group's `marks` track where these start. */
+ * One write of a group's state and new entries is called a save. It takes one WAL record, or several if it is large.
+ * All records of an event loop iteration are synced together, and a group is notified once its whole save is durable.
+ *
+ * Every record repeats the group's full persistent state. Recovery therefore needs only the group's latest record, and
+ * the records with entries that no snapshot covers yet. The group's `marks` array holds their WAL positions. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -17,7 +19,8 @@
 
 #define RECORD_BYTES (1u << 20) /* Size at which a write of Raft entries is split into several WAL records. */
 #define TRUNCATE_INTERVAL_MS 1000u
-/* Number of extra WAL segments allowed before Raft groups must snapshot or rewrite their logs to free old segments. */
+/* Number of segments by which the WAL may exceed LOG_FACTOR times the size of its live entries. Beyond that, Raft
+ * groups must take a snapshot or rewrite their entries, so that old segments can be deleted. */
 #define LOG_SEGMENTS 2u
 #define LOG_FACTOR 3u
 
@@ -330,9 +333,11 @@ static fc_wal_pos oldest(const host *h)
     return at;
 }
 
-/* Delete obsolete WAL segments once the records that supersede them are durable. If the WAL exceeds LOG_FACTOR times
- * the live data plus LOG_SEGMENTS spare segments (none on a full disk), the groups with the oldest records must rewrite
- * them or take a snapshot. The threshold bounds write amplification. */
+/* Delete obsolete WAL segments once the records that replace them are durable.
+ *
+ * The WAL may grow to LOG_FACTOR times the size of the live entries, plus LOG_SEGMENTS segments unless the disk is
+ * full. Beyond that, the groups with the oldest records must rewrite them or take a snapshot. Waiting until then limits
+ * how often entries are rewritten. */
 static void truncate_wal(host *h)
 {
     journal *j = &h->journal;
@@ -355,7 +360,7 @@ static void truncate_wal(host *h)
     j->truncate_after = j->end;
 }
 
-/* Test whether the disk has free space again by appending a no-op record. */
+/* Clear the disk-full flag and append a no-op record. If the disk is still full, the append sets the flag again. */
 static void probe_free_space(host *h)
 {
     h->full = false;

@@ -128,8 +128,8 @@ static void end_messages(peer *p)
     p->has_messages = false;
 }
 
-/* Queue a Raft message for the peer. To save space, its `from` and `to` IDs are sent as 1; the receiver restores them
- * from the connection. */
+/* Queue a Raft message for the peer. The receiver knows both node IDs from the connection, so `from` and `to` are
+ * replaced with the placeholder 1, which has a shorter encoding. */
 void raft_peer_send(peer *p, group *g, const fc_raft_message *m)
 {
     host *h = p->h;
@@ -189,8 +189,9 @@ void raft_peer_flush(peer *p)
         raft_link_close(l); /* A partial frame may have been queued, which would corrupt the stream. */
 }
 
-/* Send a keepalive if one is due, and continue any snapshot transfer. The keepalive interval is fixed, because the peer
- * disconnects after three of its own election timeouts, which may be shorter than this node's. */
+/* Send a keepalive if one is due, and continue any snapshot transfer. The peer closes a connection that is idle for
+ * three election timeouts. Its timeout may be shorter than this node's, so the keepalive interval is a constant and not
+ * derived from the local setting. */
 void raft_peer_tick(peer *p)
 {
     host *h = p->h;

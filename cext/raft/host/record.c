@@ -12,8 +12,8 @@ bool raft_save_head_write(fc_grow *out, const save_head *s)
         return false;
     char members[MEMBERS_MAX], *p = out->p + out->len;
     int n = fc_raft_members_write(&s->state.members, members, sizeof members);
-    /* One field holds `recovering` in bit 0 and promise_ms in the higher bits. Older records stored only `recovering`,
-     * so they decode with a promise_ms of 0. */
+    /* Pack the `recovering` flag (bit 0) and promise_ms (the higher bits) into one integer. This keeps records from
+     * before promise_ms was added readable: they decode with a promise_ms of 0. */
     uint64_t promise_recovers = (uint64_t)s->state.promise_ms << 1 | s->state.recovering;
     const uint64_t fields[] = {s->number,
                                s->state.current_term,

@@ -1,8 +1,8 @@
-/* Rebuilds the state and log of each group from the WAL at startup.
+/* Rebuilds the state and log of each Raft group from the WAL at startup.
  *
- * Records are replayed in order, and a group's last record has its current state. After WAL truncation, the first
- * records may hold an incomplete run of entries. A snapshot covers those, and they are dropped as snapshot_index
- * advances. */
+ * Records are replayed in order, and a group's last record has its current state. Because old WAL segments are deleted,
+ * the oldest remaining entries may have gaps. Such entries are already part of a snapshot, and are discarded when a
+ * later record raises snapshot_index. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -67,8 +67,9 @@ static int add(image *i, const fc_raft_entry *e, fc_wal_pos begin)
     return 0;
 }
 
-/* Store a log entry read from the WAL. A duplicate (same index and term) does not truncate the entries after it: it
- * comes from copying the log to the end of the WAL, and a crash may have left that copy incomplete. */
+/* Add a Raft entry from the WAL to the recovered log. If its index already exists with a different term, the log is
+ * truncated there first. If the term is the same, later entries are kept: the entry is a copy that was made to free old
+ * WAL segments, and a crash may have prevented the later ones from being copied. */
 static int put(image *i, uint64_t index, const fc_raft_entry *e, fc_wal_pos begin)
 {
     if (index < i->first + i->len) {
@@ -221,8 +222,8 @@ fc_raft_span fc_raft_journal_reconcile(fc_raft_journal *j, uint64_t number, uint
         return (fc_raft_span){0};
     if (!term && index >= i->first && index < i->first + i->len)
         term = i->entries[index - i->first].entry.term;
-    /* Whether the recovered entries start after both `index` and the saved snapshot, so that earlier entries are
-     * missing. */
+    /* Whether the start of the log is missing: the first recovered entry is after the requested `index`, and there is a
+     * gap between the saved snapshot and that entry. */
     bool lacks_start = i->len && i->first > index && i->first > i->state.snapshot_index + 1;
     bool has_gap = lacks_start ? i->first > index + 1
                                : raft_image_reconcile(i, &(fc_raft_snapshot_meta){.index = index, .term = term}) < 0;

@@ -20,7 +20,7 @@ static uint64_t compute_layout(fc_cache *c, const fc_cache_options *o)
     *c = (fc_cache){.options = *o, .blocks = (uint32_t)blocks, .wait_ns = FC_CACHE_WAIT_NS};
     c->block_log2 = (uint32_t)__builtin_ctz(o->block);
     c->buckets = c->blocks / BUCKET_BLOCKS + 1;
-    /* Padding the key and metadata to 8 bytes adds up to 14 bytes. */
+    /* Size of the largest entry. The 14 allows for up to 7 bytes of padding after the key and 7 after the metadata. */
     uint64_t longest = sizeof(cache_entry) + 8 * CACHE_FREE_TAGS + 14 + o->item_max;
     if (cache_blocks_for(c, longest) > blocks / 2)
         return 0;
@@ -86,8 +86,8 @@ int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag)
         return FC_CACHE_ETAGS;
     uint32_t slot = slot_of(c, tag);
     uint64_t now = __atomic_load_n(&cache_tags_of(c)[slot].now, __ATOMIC_ACQUIRE);
-    /* If the tag was invalidated after `stamp` was created, record the stamp's older generation, so that the entry
-     * counts as invalidated too. */
+    /* If the tag was invalidated after `stamp` was created, the data to be cached may be outdated. Store the
+     * invalidation counter from the stamp's creation, so that lookups treat the entry as invalidated. */
     if (now > stamp->generation)
         now = stamp->generation;
     stamp->tags[stamp->len++] = (uint64_t)slot << CACHE_TAG_BITS | (now & CACHE_TAG_MASK);
@@ -116,10 +116,12 @@ void fc_cache_invalidate(fc_cache *c, fc_slice tag, bool soft)
 
 void fc_cache_clear(fc_cache *c) { __atomic_fetch_add(&cache_head_of(c)->epoch, 1, __ATOMIC_ACQ_REL); }
 
-#define SNAPSHOT_ATTEMPTS 64 /* Attempts to read a shard's counters while it is unlocked. */
+/* Maximum attempts to read a shard's block counters without a writer changing them at the same time. */
+#define SNAPSHOT_ATTEMPTS 64
 
-/* Read a consistent snapshot of the used and pending block counts, using the lock word as a seqlock. If the shard stays
- * locked, blocks may be in both counts, so their sum is clamped to the shard size. */
+/* Read how many of the shard's blocks belong to entries (*used) and to unfinished insertions (*pending). The read takes
+ * no lock, and is retried if a writer was active. If all attempts fail, some blocks may be counted twice, so the sum is
+ * capped at the shard's size. */
 static void count_blocks(const fc_cache *c, const cache_shard *s, uint32_t *used, uint32_t *pending)
 {
     for (int attempt = 0; attempt < SNAPSHOT_ATTEMPTS; attempt++) {

@@ -28,15 +28,15 @@ typedef struct cache_head {
     } counts[CACHE_STRIPES];
 } cache_head;
 
-/* Invalidation state of the tags that hash to one slot. `now` is the value of the cache-wide invalidation counter at
- * their latest invalidation. `hard` is its value at the latest one that removed entries instead of marking them
- * stale. */
+/* Records when the tags that hash to one slot were last invalidated. Both fields are values of the cache-wide
+ * invalidation counter. `now` is updated by every invalidation. `hard` is updated only by those that remove entries,
+ * and not by those that mark entries as stale. */
 typedef struct cache_tag {
     uint64_t now, hard;
 } cache_tag;
 
-/* An entry stores each tag as its slot index and a 44-bit generation, which lasts over five months at a million
- * invalidations per second. */
+/* For each of its tags, an entry stores the tag's slot index and this many bits of the invalidation counter. At a
+ * million invalidations per second, 44 bits take more than five months to wrap around. */
 #define CACHE_TAG_BITS 44
 #define CACHE_TAG_MASK ((1ull << CACHE_TAG_BITS) - 1)
 
@@ -55,11 +55,11 @@ typedef struct cache_queue { /* The entries of one tenant, in the order of inser
 typedef struct cache_shard {
     uint64_t lock; /* Acquisition count << 32 | owner's thread ID. The ID is 0 when unlocked. */
     char pad0[FC_CACHE_LINE - 8];
-    /* The number of cache clears that this shard has processed. While it lags behind, all entries of the shard are
-     * invalid. */
+    /* How many times the cache had been cleared when this shard was last rebuilt. If the cache-wide count is higher,
+     * all of the shard's entries are invalid. */
     uint64_t epoch;
     char pad1[FC_CACHE_LINE - 8];
-    /* The lock protects the remaining fields. Statistics read them without it. */
+    /* Changing the fields below requires the shard's lock. The counters may be read without it for statistics. */
     uint32_t free;          /* Head of the free block list. */
     uint32_t top;           /* Highest block number ever allocated. */
     uint32_t used, pending; /* Blocks held by entries and by insertions in progress. */
@@ -82,8 +82,9 @@ typedef struct cache_meta {
     uint16_t tenant; /* Tenant of the entry that starts in this block. */
 } cache_meta;
 
-/* Entry header, of which readers copy the first 64 bytes. The tags, key, metadata (each padded to 8 bytes) and value
- * follow. All writes use release stores, because readers of the block's previous entry may still be active. */
+/* The header of a cache entry. It is followed by the tags, key and metadata, each padded to a multiple of 8 bytes, and
+ * then the value. Readers copy the header's first 64 bytes without a lock. All writes must be atomic release stores,
+ * because a reader may still be reading the entry that used this block before. */
 typedef struct cache_entry {
     uint64_t hash;
     uint64_t fresh_until, keep_until;
@@ -168,7 +169,7 @@ static inline uint64_t cache_blocks_for(const fc_cache *c, uint64_t bytes)
     return (bytes + c->options.block - 1) >> c->block_log2;
 }
 
-/* Map 32 hash bits to [0, n). The shard, the buckets and the index fingerprint use different bits of the hash. */
+/* Map a 32-bit hash value to the range [0, n), using a multiplication instead of the slower modulo. */
 static inline uint32_t cache_scale(uint32_t bits, uint32_t n) { return (uint32_t)((uint64_t)bits * n >> 32); }
 
 static inline uint32_t cache_shard_no(const fc_cache *c, uint64_t hash)
@@ -226,11 +227,13 @@ fc_cache_state cache_state(const fc_cache *c, const cache_shard *s, uint32_t blo
 /* Lock a shard. Returns 0, 1 if the previous owner died holding the lock, or FC_CACHE_EBUSY. */
 int cache_lock(fc_cache *c, uint32_t s);
 void cache_unlock(const fc_cache *c, uint32_t s);
-/* Mark the lock as abandoned if the dead thread `tid` holds it. Returns whether it did. */
+/* If the dead thread `tid` holds the lock of shard `s`, mark the lock as abandoned and return true. Otherwise return
+ * false. */
 bool cache_lock_release_dead(fc_cache *c, uint32_t s, uint32_t tid);
 
 /* --- shard.c: operations under the shard lock --- */
-/* Lock a shard, and rebuild it after a crash or clear. Returns NULL on timeout. */
+/* Lock and return shard `s`, or return NULL on timeout. The shard is rebuilt first if the lock's previous owner died or
+ * the cache was cleared. */
 cache_shard *cache_acquire_shard(fc_cache *c, uint32_t s);
 /* Allocate a chain of `n` blocks, evicting as needed. Returns the first block and sets `*last`, or returns 0 if
  * insertions in progress hold too many blocks. */

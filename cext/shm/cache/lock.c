@@ -1,16 +1,18 @@
 /* Per-shard lock of the shared cache.
  *
- * The lock word holds an acquisition count in its high 32 bits and the owner's thread ID in the low 32 bits. The count
- * tells a waiter that timed out whether the lock has been released since. A thread ID, unlike a PID, also excludes
- * other threads of the owner's process, and kill(tid, 0) can still check that the owner is alive. */
+ * The lock is a 64-bit word. Its high half counts acquisitions, so that a waiter that timed out can tell whether the
+ * lock has been released since. Its low half is the owner's thread ID. A PID would not distinguish the threads of one
+ * process, and kill(tid, 0) can check that the owner is alive with either kind of ID. */
 #include <sched.h>
 #include <unistd.h>
 
 #include "fc/base/clock.h"
 #include "internal.h"
 
-#define SPINS 128            /* Spins before yielding. The lock is usually held for about a microsecond. */
-#define LIVENESS_INTERVAL 16 /* Yields between checks that the owner is alive, which cost 10 us each. */
+#define SPINS 128 /* Spins before yielding. The lock is usually held for about a microsecond. */
+/* A waiter checks that the lock's owner is alive only once per this many yields, because a check takes 10
+ * microseconds. */
+#define LIVENESS_INTERVAL 16
 
 static uint64_t held_by(uint64_t word, uint32_t tid) { return ((word >> 32) + 1) << 32 | tid; }
 
@@ -39,8 +41,8 @@ int cache_lock(fc_cache *c, uint32_t shard_index)
                 return 0;
             continue;
         }
-        /* Check occasionally whether the lock's owner has died. If the owner has this thread's ID, it was a dead thread
-         * whose ID was reused. */
+        /* Check occasionally whether the lock's owner has died, and if so, take over the lock. An owner with this
+         * thread's own ID must be dead, because the kernel has reused its ID. */
         bool check_owner = word == timed_out_word || (spins >= SPINS && spins % LIVENESS_INTERVAL == 0);
         if (owner == self || (check_owner && !fc_pid_alive(owner))) {
             if (try_lock(s, &word, self))

@@ -194,7 +194,8 @@ void fc_cache_put_abort(fc_cache *c, fc_cache_put *put)
     cache_record *r = record_of(put, cache_shard_of(c, put->shard));
     if (r == NULL)
         return;
-    /* Mark the record as abandoned first, so that a later writer frees it if the lock is unavailable now. */
+    /* Mark the insertion as abandoned before locking the shard. If locking fails, a later writer frees the insertion's
+     * blocks. */
     __atomic_store_n(&r->owner, CACHE_DEAD, __ATOMIC_RELEASE);
     cache_shard *s = cache_acquire_shard(c, put->shard);
     if (s != NULL) {

@@ -12,8 +12,9 @@ cache_cursor cache_write_head(const fc_cache *c, cache_shard *s, uint32_t first,
                               const fc_cache_new *n);
 /* Return whether the key has a fresh entry. */
 bool cache_fresh(const fc_cache *c, const cache_shard *s, uint64_t hash, fc_slice key, uint64_t now);
-/* Begin a streaming insertion. Returns 0 or a negative error code. Returns 1 without beginning if the cache was cleared
- * after n->stamp was taken, or if `absent_only` is set and a fresh entry exists. */
+/* Begin inserting an entry whose value is written in pieces. Returns 0 on success or a negative error. Returns 1 if the
+ * insertion is skipped: either the cache was cleared since the caller created n->stamp, or `absent_only` is set and the
+ * key has a fresh entry. */
 int cache_put_begin(fc_cache *c, fc_cache_put *put, const fc_cache_new *n, bool absent_only, uint64_t now);
 int cache_put_commit(fc_cache *c, fc_cache_put *put, bool absent_only, uint64_t now);
 

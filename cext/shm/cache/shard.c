@@ -117,9 +117,9 @@ static cache_queue *choose_queue(const fc_cache *c, cache_shard *s, uint64_t now
     return largest[guest_blocks > largest[0]->blocks];
 }
 
-/* Evict one entry with the SIEVE algorithm: resume the scan at the queue's `hand`, and remove the first entry that has
- * expired or was not read since the previous scan. FC_CACHE_SWEEP limits the scan, which holds the lock. Returns false
- * if the shard is empty. */
+/* Evict one entry with the SIEVE algorithm: continue scanning the queue where the last eviction stopped, and remove the
+ * first entry that has expired or was not read since it was last scanned. To bound the time under the lock, at most
+ * FC_CACHE_SWEEP entries are passed over. Returns false if the shard is empty. */
 static bool evict(fc_cache *c, cache_shard *s, uint64_t now)
 {
     cache_meta *meta = cache_meta_of(c, s);
@@ -300,8 +300,8 @@ static bool claim_entry(const fc_cache *c, cache_shard *s, uint64_t word, uint32
     return true;
 }
 
-/* Rebuild the free list, queues and counters from the index and insertion records. If `keep` is false, drop all
- * entries. It can safely be restarted after another crash. */
+/* Rebuild a shard's free list, eviction queues and counters from its hash index and its insertions in progress. If
+ * `keep` is false, drop all entries. If the process dies during the rebuild, another one can safely run it again. */
 static void rebuild(fc_cache *c, cache_shard *s, bool keep)
 {
     cache_meta *meta = cache_meta_of(c, s);
@@ -332,8 +332,8 @@ static void rebuild(fc_cache *c, cache_shard *s, bool keep)
             __atomic_store_n(&r->owner, 0, __ATOMIC_RELEASE);
         }
     }
-    /* Hide all dropped entries before freeing any block. Freeing rewrites chain links, and a concurrent reader can
-     * detect that only through the version of the entry's first block. */
+    /* Mark all discarded entries as unreadable before freeing any block. Freeing changes the links between blocks, and
+     * a concurrent reader notices this only if the version of the entry's first block has changed. */
     for (uint32_t b = 1; b <= s->top; b++)
         if (meta[b].role == CACHE_NONE)
             cache_hide(&meta[b], __atomic_load_n(&meta[b].version, __ATOMIC_RELAXED));

@@ -140,8 +140,8 @@ int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t kee
     fc_cache_state state = e ? cache_state(c, s, b, e, now) : FC_CACHE_MISS;
     int found = state == FC_CACHE_FRESH || state == FC_CACHE_STALE;
     if (found) {
-        /* Update the entry in place. A concurrent reader may see a mix of old and new tags and expiry times, which is
-         * harmless. */
+        /* Update the tags and expiry times in place. A concurrent reader may see only part of the update, which is
+         * harmless because the cached value does not change. */
         if (stamp != NULL && stamp->len == e->tags) {
             cache_cursor to = {b, sizeof(cache_entry)};
             cache_copy_in(c, s, &to, stamp->tags, 8 * stamp->len);

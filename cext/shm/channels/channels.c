@@ -10,7 +10,7 @@
 
 static bool is_power_of_two(uint64_t n) { return n && (n & (n - 1)) == 0; }
 static uint64_t page_align(uint64_t n) { return (n + CHANNELS_PAGE - 1) & ~(uint64_t)(CHANNELS_PAGE - 1); }
-/* Return the size of the bitmap that tracks which pages of slots have been written. */
+/* Return the size in bytes of a bitmap with one bit for each memory page of a channel table with `slots` slots. */
 static uint64_t touched_bytes(uint32_t slots) { return (slots / CHANNELS_PAGE_SLOTS + 7) / 8; }
 
 static uint64_t head_bytes(uint32_t slots)

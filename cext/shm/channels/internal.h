@@ -25,8 +25,9 @@ typedef struct fc_channels_slot {
     uint32_t epoch;
     uint32_t version_epoch;
     uint64_t version;
-    uint64_t history_until_ms : 48; /* When the latest publication in the history expires. */
-    uint64_t tenant : 16;           /* Identifies the latest publisher to this channel's history, for fair eviction. */
+    /* Tenant ID of the last publisher to this channel's history. Eviction prefers the tenant with the most channels. */
+    uint64_t history_until_ms : 48;
+    uint64_t tenant : 16; /* Identifies the latest publisher to this channel's history, for fair eviction. */
 } channels_slot;
 
 /* Redo record for an update to a slot and the ring, valid while `is_set` is non-zero. Applying it is idempotent, so the
@@ -43,7 +44,8 @@ struct fc_channels_head {
     fc_pidlock lock;
     fc_channels_options options;
     fc_hash_key key;
-    uint64_t seed; /* RNG state for generating epochs. */
+    /* RNG state for channel epochs, the random IDs that change when a channel's message numbering restarts. */
+    uint64_t seed;
     char line1[8];
     uint64_t written; /* The ring's write position. It starts a new cache line because readers poll it. */
     uint64_t oldest_valid;
@@ -60,7 +62,8 @@ _Static_assert(sizeof(fc_channels_record) == 32, "the record header must match t
 #define CHANNELS_PAGE 4096u
 #define CHANNELS_PAGE_SLOTS (CHANNELS_PAGE / FC_CACHE_LINE)
 
-/* Return the bitmap that follows the header, with one bit per page of slots that has been written. */
+/* Return the bitmap that records which memory pages of the channel table have ever held a channel. It is stored right
+ * after the header. */
 static inline uint8_t *channels_touched(const fc_channels *c) { return (uint8_t *)(c->head + 1); }
 
 /* --- readers.c --- */
@@ -77,7 +80,8 @@ void channels_commit(const fc_channels *c, const channels_intent *next);
 channels_slot *channels_find(const fc_channels *c, const uint64_t id[2]); /* Return the channel's slot, or NULL. */
 /* Creates a channel, evicting another if necessary. Returns NULL if the table is full. */
 channels_slot *channels_create(const fc_channels *c, const uint64_t id[2], uint64_t now_ms, bool is_publishing);
-/* Get the position of the channel in slot `s`. If `s` is NULL, only the ring position is set. */
+/* Fill *position with the ring buffer's write position and, unless `s` is NULL, with that channel's slot index, epoch
+ * and latest message offset. */
 void channels_position(const fc_channels *c, const channels_slot *s, fc_channels_position *position);
 
 #endif

@@ -25,8 +25,8 @@ static uint16_t tenant_of(const fc_channels *c, const fc_publication *p)
     return (uint16_t)(first + hash % (end - first));
 }
 
-/* Store a message in the channel's history, and delete the oldest one if the history is full. Readers cannot see the
- * new entry early, because they request it only after the caller has advanced the channel's offset. */
+/* Store a message in the channel's history, and delete the oldest one if the history is full. The message becomes
+ * visible to readers only when the caller advances the channel's latest offset. */
 static void store_history(const fc_channels *c, const channels_slot *s, const fc_publication *p, uint64_t offset,
                           fc_slice payload, uint64_t now_ms)
 {
@@ -57,7 +57,9 @@ static uint64_t reserve(const fc_channels *c, uint64_t size)
     uint64_t end = at + skipped + size, oldest_valid = end > c->mask + 1 ? end - (c->mask + 1) : 0;
     if (oldest_valid > h->oldest_valid)
         __atomic_store_n(&h->oldest_valid, oldest_valid, __ATOMIC_RELAXED);
-    __atomic_thread_fence(__ATOMIC_SEQ_CST); /* Publish oldest_valid before overwriting old records. */
+    /* Readers detect overwritten records through oldest_valid, so its new value must be visible before any record is
+     * overwritten. */
+    __atomic_thread_fence(__ATOMIC_SEQ_CST);
     if (skipped)
         *record_at(c, at) = (fc_channels_record){.size = (uint32_t)skipped, .slot = FC_CHANNELS_PADDING};
     return at + skipped;
@@ -95,7 +97,8 @@ static uint64_t append(const fc_channels *c, const channels_intent *next, const 
     return at + size;
 }
 
-/* Write a record that has no frame and only announces the channel's position. */
+/* Write a ring record without a message, which only tells readers the channel's epoch and latest offset. Returns the
+ * record's end position. */
 static uint64_t append_position(const fc_channels *c, const channels_intent *next)
 {
     uint64_t at = reserve(c, sizeof(fc_channels_record));

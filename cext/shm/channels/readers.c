@@ -15,7 +15,8 @@ static socklen_t address_of(const fc_channels *c, uint32_t index, struct sockadd
     return (socklen_t)(offsetof(struct sockaddr_un, sun_path) + 1 + (size_t)n);
 }
 
-/* Clear a reader's bit in all slots. Stale bits would cause spurious notifications and prevent eviction. */
+/* Unsubscribe the reader `index` from all channels. Leftover subscriptions would cause needless notifications and keep
+ * the channels from being evicted. */
 static void clear_subscriptions(const fc_channels *c, uint32_t index)
 {
     const uint8_t *touched = channels_touched(c);
@@ -100,7 +101,8 @@ uint32_t fc_channels_readers(const fc_channels *c)
 
 void fc_channels_rearm(const fc_channels *c)
 {
-    /* This store must precede the reader's load of `written`, or a notification could be lost. */
+    /* Enable notifications again before the reader checks the ring's write position. In the opposite order, a message
+     * published in between could go unnoticed. */
     __atomic_store_n(&c->head->readers[c->reader].max_delay_ms, CHANNELS_NOT_NOTIFIED, __ATOMIC_SEQ_CST);
 }
 

@@ -2,12 +2,14 @@
 #include "internal.h"
 
 #define WAYS 8u /* Slots per bucket. */
-/* A new channel goes to the emptier of two 8-slot hash buckets. Both can be full when the table is 63% full (40% with a
- * single 16-slot bucket), so two overflow buckets keep the table usable up to 75%. */
+/* Number of hash buckets that are compared for a new channel; it goes into the emptier one. Both buckets can be full
+ * when only 63% of the table is used (one bucket of twice the size can be full at 40%). A second pair is then tried,
+ * which lets the table fill up to 75%. */
 #define CHOICES 2u
 #define BUCKETS (2u * CHOICES)
-/* Number of a new channel's candidate slots that stay reserved for existing message history. Subscribing cannot evict
- * the channels in them; only publishing can. */
+/* Keeps subscriptions to new channels from evicting all message history. A subscription may evict a channel that has
+ * history only if its hash buckets hold more than this many such channels without subscribers. Publishing has no such
+ * limit. */
 #define HISTORY_RESERVE (BUCKETS * WAYS / 4u)
 
 static void apply_intent(const fc_channels *c)
@@ -82,8 +84,8 @@ static channels_slot *find_free(const fc_channels *c, const uint64_t id[2], uint
     return free;
 }
 
-/* Choose a channel to evict from `slots`: find the publisher that owns the most of them, and return its least recently
- * used one. All anonymous publishers count as one when they are compared with the others. */
+/* Choose a channel to evict from `slots`: the least recently used channel of the publisher that has the most channels
+ * there. Anonymous publishers are ranked by their combined number of channels. */
 static channels_slot *oldest_of_largest_tenant(channels_slot *const *slots, uint32_t count)
 {
     uint8_t held[FC_CACHE_TENANTS] = {0};
@@ -104,8 +106,9 @@ static channels_slot *oldest_of_largest_tenant(channels_slot *const *slots, uint
     return victim;
 }
 
-/* Choose a slot to evict among those without subscribers, preferably the least recently used one without history.
- * Returns NULL if all candidates have history and there are at most `reserve` of them. */
+/* Choose a channel to evict from the hash buckets of the new channel `id`, or return NULL. Channels with subscribers
+ * are never evicted. Of the others, the least recently used one without message history is preferred. One with history
+ * is chosen only if there are more than `reserve` of those. */
 static channels_slot *find_victim(const fc_channels *c, const uint64_t id[2], uint64_t now_ms, uint32_t reserve)
 {
     channels_slot *empty = NULL, *with_history[BUCKETS * WAYS];
@@ -151,7 +154,9 @@ channels_slot *channels_create(const fc_channels *c, const uint64_t id[2], uint6
         return NULL;
     uint32_t page = (uint32_t)(s - c->slots) / CHANNELS_PAGE_SLOTS;
     __atomic_or_fetch(channels_touched(c) + page / 8, (uint8_t)(1u << page % 8), __ATOMIC_RELAXED);
-    __atomic_store_n(&s->epoch, 0, __ATOMIC_RELEASE); /* A crash before begin_epoch leaves the slot free. */
+    /* Mark the slot as free (epoch 0) while it is filled in, so that a crash cannot leave a half-initialized
+     * channel. */
+    __atomic_store_n(&s->epoch, 0, __ATOMIC_RELEASE);
     s->id[0] = id[0];
     s->id[1] = id[1];
     s->history_until_ms = 0;

@@ -17,9 +17,9 @@
 
 /* Bytes of writeback that may be in flight before a writer blocks (2 ms at 2 GB/s). */
 #define WRITEBACK_WINDOW_BYTES (4u << 20)
-/* Size of each write when a file is filled with zeros. Larger writes create larger page cache units (folios), and ext4
- * walks a whole folio on every later write to it. With 1 MiB writes, that walk took a quarter of the time of a small
- * append. */
+/* Bytes per write when a file is filled with zeros. Larger writes make the kernel cache the file in larger units
+ * (folios), and ext4 iterates over a whole folio whenever part of it is written. With a value of 1 MiB, this took a
+ * quarter of the time of each later small append. */
 #define ZERO_WRITE_BYTES (64u << 10)
 
 typedef struct posix_disk {
@@ -40,8 +40,8 @@ typedef struct posix_file {
 
 static void end_operation(posix_disk **d) { atomic_fetch_sub(&(*d)->operations, 1); }
 
-/* Keep the disk's descriptors open until the calling function returns, so that their numbers cannot be reused while it
- * runs. */
+/* Make fc_disk_close_descriptors wait until the calling function returns. Otherwise a file descriptor that the function
+ * uses could be closed and reassigned to an unrelated file. */
 #define HOLD_DESCRIPTORS(d)                                                       \
     __attribute__((cleanup(end_operation))) posix_disk *held = (posix_disk *)(d); \
     atomic_fetch_add(&held->operations, 1);                                       \
@@ -228,8 +228,9 @@ static int posix_write(fc_file *f, const void *buf, size_t n, uint64_t offset)
     return 0;
 }
 
-/* Start writeback without waiting for the most recent chunks. Waiting for each chunk costs a 4 ms scheduler tick on
- * busy cores, which made allocating a segment take a second. */
+/* Start writing a byte range from the page cache to disk. Wait only for earlier data that lies more than
+ * WRITEBACK_WINDOW_BYTES before `offset`. Waiting for every range would cost a 4 ms scheduler tick each on busy cores,
+ * or about a second per allocated WAL segment. */
 static int posix_writeback(fc_file *f, uint64_t offset, uint64_t n)
 {
     uint64_t before = offset < WRITEBACK_WINDOW_BYTES ? 0 : offset - WRITEBACK_WINDOW_BYTES;
@@ -344,7 +345,7 @@ void fc_disk_close_descriptors(fc_disk *disk)
 static int sync_parent(int dir)
 {
     if (faccessat(dir, "..", W_OK, AT_EACCESS) < 0 && (errno == EACCES || errno == EROFS))
-        return 0; /* The parent is not writable, so this user cannot have created the directory. */
+        return 0; /* No sync is needed: this user cannot write to the parent, and so did not create the directory. */
     int parent = openat(dir, "..", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (parent < 0)
         return errno == EACCES ? check_errno(syncfs(dir)) : -errno;

@@ -26,7 +26,8 @@ static bool inject_fault(sim_disk *d, uint32_t ppm)
     return true;
 }
 
-/* Count one operation. Returns false if the power is off. */
+/* Count one disk operation, and simulate a power loss when the count reaches options.crash_at. Returns false if the
+ * power is off. */
 static bool step(sim_disk *d)
 {
     d->stats.steps++;
@@ -253,7 +254,8 @@ static void sim_close(fc_disk *disk)
 
 /* File operations */
 
-/* Lock and return the disk, or return NULL if a power loss has invalidated the file. */
+/* Lock and return the file's disk, or return NULL if a simulated power loss has invalidated the file. If `counts` is
+ * set, the call counts as an operation towards options.crash_at. */
 static sim_disk *lock_for_file(fc_file *f, bool counts)
 {
     sim_file *file = (sim_file *)f;

@@ -7,7 +7,7 @@
 
 #include "fc/storage/disk_sim.h"
 
-/* A growable, zero-extended buffer. */
+/* A growable byte buffer. When it grows, the new bytes are zero. */
 typedef struct sim_bytes {
     char *p;
     uint64_t n, capacity;

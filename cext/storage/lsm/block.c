@@ -149,7 +149,8 @@ static block_status seek_to_restart(block_cursor *c, uint32_t offset)
 
 block_status block_first(block_cursor *c) { return seek_to_restart(c, restart(c, 0)); }
 
-/* Scan from the restart point at `from` to the entry that ends at `end`. */
+/* Move the cursor to the entry that ends at byte offset `end`, decoding forward from the restart point at offset
+ * `from`. */
 static block_status walk_to(block_cursor *c, uint32_t from, uint32_t end)
 {
     block_status status = seek_to_restart(c, from);
@@ -180,7 +181,8 @@ block_status block_prev(block_cursor *c)
 #define LINE 64u
 #define PREFETCH_MAX 2048u /* Maximum bytes to prefetch: about one restart interval (16 entries of 120 bytes). */
 
-/* Prefetch the cache lines that a search will read, so that the misses overlap. */
+/* Prefetch the block's bytes [from, to), so that the CPU loads their cache lines in parallel before a search reads
+ * them. */
 static void prefetch(const block_cursor *c, uint32_t from, uint32_t to)
 {
     to = to < c->end ? to : c->end;
@@ -225,10 +227,12 @@ block_status block_seek(block_cursor *c, fc_slice user, uint64_t tag)
     return status;
 }
 
-/* Search the block without reconstructing its prefix-compressed keys. `same` is the prefix length that the previous
- * entry shares with the target key. An entry that shares more than `same` bytes with its predecessor sorts before the
- * target. One that shares fewer sorts after it, unless it is a restart point. Only the remaining entries need a
- * comparison. */
+/* Look up a key in the block without reconstructing the prefix-compressed keys.
+ *
+ * Each entry stores `shared`, the number of leading bytes that it has in common with the previous key. The scan tracks
+ * `same`, the number that the previous key has in common with the target. If shared > same, the entry sorts before the
+ * target and is skipped. If shared < same, it sorts after the target and the search ends, unless the entry stores its
+ * full key. Key bytes are compared only in the remaining cases. */
 block_status block_get(block_cursor *c, fc_slice user, uint64_t tag)
 {
     uint32_t at;

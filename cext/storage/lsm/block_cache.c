@@ -44,9 +44,9 @@ struct fc_block_cache {
 struct fc_cached_file {
     uint64_t seed; /* Seed for block hashes. */
     uint32_t n;
-    /* slots[i] is the file's block i, or NULL if it is not cached. Hold the lock of that block's shard to write the
-     * slot or to dereference its pointer. Only fc_block_cache_get reads a slot without the lock, as a prefetch hint, so
-     * that read and all writes are atomic. */
+    /* slots[i] points to the file's block i, or is NULL if that block is not cached. Each slot is guarded by the lock
+     * of its block's shard. Writes must also be atomic, because fc_block_cache_get reads the pointer without the lock
+     * in order to prefetch the block. */
     fc_block *slots[];
 };
 
@@ -172,8 +172,8 @@ static void evict(const fc_block_cache *c, shard *s, fc_block *b)
     fc_block_release(b);
 }
 
-/* Remove the record of the block's recent eviction (its ghost entry), and return whether there was one. A ghost entry
- * expires after as many evictions as the shard has blocks. */
+/* Return whether the block with this hash was evicted recently, and if so, delete the record of that eviction
+ * (S3-FIFO's ghost entry). Recently means within the last N evictions, where N is the number of blocks in the shard. */
 static bool take_ghost(const fc_block_cache *c, shard *s, uint64_t hash)
 {
     ghost *g = &s->ghosts[hash & c->ghost_mask];
@@ -201,8 +201,8 @@ static void evict_until_fits(const fc_block_cache *c, shard *s, uint64_t bytes)
     }
 }
 
-/* Prefetch a block before locking, starting with the restart array at its end. This saves 100 to 200 ns of a 1200 ns
- * lookup. The block may already be freed, so it must not be dereferenced. */
+/* Prefetch a block into the CPU cache, starting at its end, which a search reads first. This saves 100 to 200 ns of a
+ * 1200 ns lookup. The caller holds no lock yet, so `b` may already be freed and must not be dereferenced. */
 static void prefetch(const fc_block *b, uint32_t bytes)
 {
     __builtin_prefetch(b, 1);

@@ -1,9 +1,10 @@
 /* A blocked Bloom filter (Putze et al., "Cache-, hash- and space-efficient Bloom filters", 2007). All bits of a key are
- * in one cache line, so a lookup costs one miss instead of six. The measured false positive rate at 10 bits per key is
- * 0.95% instead of 0.8%.
+ * in one cache line, so a lookup costs one cache miss, where a standard Bloom filter costs six. In exchange, the
+ * measured false positive rate at 10 bits per key rises from 0.8% to 0.95%.
  *
- * Format: 64-byte lines followed by one byte with the probe count. The upper half of the hash selects the line, and the
- * remixed hash supplies nine bits per probe. */
+ * The filter consists of 64-byte lines, followed by one byte with the number of bits to test per key (probes). The
+ * upper half of a key's hash selects the line. The hash is then mixed again, and each probe uses nine of its bits as a
+ * bit position in that line. */
 #ifndef FC_STORAGE_LSM_BLOOM_FILTER_H
 #define FC_STORAGE_LSM_BLOOM_FILTER_H
 
@@ -19,8 +20,8 @@ static inline size_t filter_bytes(uint64_t keys, uint32_t bits)
 
 static inline unsigned filter_probes(uint32_t bits)
 {
-    /* The number of hash probes is 0.6 times the bits per key. That is below the usual factor ln 2, because the
-     * filter's cache lines fill unevenly. */
+    /* A standard Bloom filter does best with ln 2 (0.69) probes per bit of space per key. This one uses 0.6, because
+     * some of its cache lines receive more keys than others. */
     unsigned probes = bits * 6 / 10;
     return probes < 1 ? 1 : probes > FILTER_PROBES_MAX ? FILTER_PROBES_MAX : probes;
 }

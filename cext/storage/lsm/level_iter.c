@@ -38,8 +38,9 @@ int fc_level_get(const fc_level *l, const fc_lookup *lookup, fc_found *out)
     return status;
 }
 
-/* Look up the range tombstones of this level that cover `key`. Adjacent tables may share a boundary key, so several may
- * be checked. The result can be reused for nearby keys only inside one table's key range. */
+/* Find the newest range tombstone in this level that covers `key` and is visible at `snapshot`. Several tables may be
+ * checked, because adjacent ones can share a boundary key. *out also receives the range of keys that have the same
+ * result, limited to the table that contains `key`. */
 void fc_level_cover(const fc_level *l, fc_slice key, uint64_t snapshot, fc_range_cover *out)
 {
     *out = (fc_range_cover){.from_open = true, .until_open = true, .known = true};
@@ -130,8 +131,8 @@ static void level_seek(fc_iter *it, fc_slice user, uint64_t tag)
         return;
     fc_iter_seek(li->inner, user, tag);
     update_current(li);
-    /* Continue in the next table if it starts at the target key. The previous table can list that key as its largest
-     * without containing it, if one of its range tombstones ends there. */
+    /* If this table has no entry at or after the target key, seek in the next table that can contain the key. This
+     * happens when the table's recorded largest key is only the exclusive end of a range tombstone. */
     while (!li->it.valid && li->it.error == 0 && li->i + 1 < li->l->n &&
            fc_key_compare(smallest(li->l, li->i + 1), user) <= 0 && switch_table(li, li->i + 1)) {
         fc_iter_seek(li->inner, user, tag);

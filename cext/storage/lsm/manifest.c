@@ -134,7 +134,7 @@ static int report_corruption(fc_manifest_report *r, int error, uint64_t offset, 
     return error;
 }
 
-/* Read a whole file into `out`, reserving one extra byte. */
+/* Read the whole file `name` into `out`. A file larger than `limit` bytes is reported as corrupt. */
 static int read_whole_file(fc_disk *disk, const char *name, uint64_t limit, bytes *out, fc_manifest_report *r)
 {
     fc_file *f;
@@ -211,7 +211,8 @@ static int read_records(fc_slice file, uint64_t number, fc_manifest_item_fn fn, 
         r->bytes = end;
     }
     r->torn_bytes = file.n - at;
-    /* The first record is synced before CURRENT is updated, so it cannot be a torn write. */
+    /* A manifest without a valid record is corrupt. A crash cannot explain it, because a manifest becomes active only
+     * after its first record is synced. */
     return r->records
                ? 0
                : report_corruption(r, FC_MANIFEST_ECORRUPT, MANIFEST_HEADER, "the first manifest record is corrupt");

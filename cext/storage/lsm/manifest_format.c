@@ -48,7 +48,9 @@ bool manifest_is_other_version(const char in[MANIFEST_HEADER])
            fc_get32(in + 20) == fc_crc32c_mask(fc_crc32c(0, in, 20));
 }
 
-/* Record layout by offset: 0 checksum, 4 length, 8 batch, 12 type, 13 header checksum (3 bytes), 16 payload. */
+/* Compute the 24-bit checksum of a record header, shifted left by 8 bits. A record's fields and their byte offsets are:
+ * checksum (0), payload length (4), distance from the first record of the same sync (8), type (12), header checksum
+ * (13) and payload (16). */
 static uint32_t check_of(const char *p, uint64_t number, uint64_t offset)
 {
     return fc_crc32c(seed(number, offset), p + 4, 9) << 8;

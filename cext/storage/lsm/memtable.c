@@ -7,10 +7,10 @@
 /* The hash index gets one slot for this many bytes of memtable capacity. With 100-byte entries, about 2/3 of the slots
  * are used. */
 #define BYTES_PER_SLOT 128u
-/* Headroom for an insertion that splits a block on every skip list level. */
+/* Bytes kept free in a memtable for the worst-case insertion, which splits a block on every skip list level. */
 #define SLACK 8192u
-/* Maximum number of range tombstone sets. Their sizes are distinct powers of two, so more sets would not fit in a 32
- * GiB memtable. */
+/* Upper bound on the number of sorted sets of range tombstones in a memtable. Each set is at least twice as large as
+ * the next, so even a 32 GiB memtable cannot hold more sets. */
 #define RANGE_SETS_MAX 34u
 
 static uint64_t rounded(uint64_t n) { return (n + UNIT - 1) & ~(uint64_t)(UNIT - 1); }
@@ -59,9 +59,9 @@ void fc_memtable_free(fc_memtable *m)
 
 uint64_t fc_memtable_bytes(const fc_memtable *m) { return fc_skiplist_bytes(&m->list) + LOAD(&m->arena_used); }
 
-/* Return the worst-case bytes needed to add `more` range tombstones to `n` existing ones. Tombstones are stored in
- * sorted sets that are merged by copying, and old copies are never freed. A new tombstone is copied at most
- * RANGE_SETS_MAX times, and an existing one at most twice. */
+/* Return the most bytes that adding `more` range tombstones to `n` existing ones can allocate. Tombstones are kept in
+ * sorted sets. Merging two sets copies them without freeing the originals, so every copy counts. The estimate allows
+ * RANGE_SETS_MAX copies per new tombstone and two per existing one. */
 static uint64_t range_bytes(uint64_t n, uint64_t more)
 {
     uint64_t copies = 2 * n + more * RANGE_SETS_MAX;
@@ -193,7 +193,8 @@ int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key
             STORE(&m->arena_used, used);
             return FC_MEMTABLE_EFULL;
         }
-        if (status == 0) /* The key is in the skip list but not in the hash index. */
+        /* The key already exists. It was first added when the hash index was full, so only the skip list has it. */
+        if (status == 0)
             head = mem_head(item.value);
         else
             index_head(m, hash, at, mem_head(item.value));
@@ -225,8 +226,9 @@ void fc_memtable_prefetch(const fc_memtable *m, const fc_slice *keys, size_t n)
     fc_skiplist_prefetch(&m->list, keys, n);
 }
 
-/* Return the size of the sorted set that adding one range tombstone creates. Sets of equal size merge repeatedly (1 +
- * 1, 2 + 2, ...). *kept receives the number of old sets that stay unmerged. */
+/* Return how many range tombstones the newest sorted set will hold after one is added. The new tombstone starts as a
+ * set of one, and sets of equal size are merged, like carries in a binary counter. *kept receives the number of sets in
+ * `old` that are not merged. */
 static size_t merged_set_size(const mem_ranges *old, size_t *kept)
 {
     size_t n = 1;

@@ -94,7 +94,8 @@ static void merge_seek(fc_iter *it, fc_slice user, uint64_t tag)
     build_heap(m);
 }
 
-/* Reverse direction by moving all other children to the opposite side of the current entry. */
+/* Change the direction of iteration. Every child iterator, except the one that supplies the current entry, seeks to its
+ * next entry in the new direction. */
 static void reverse(merge *m, bool backwards)
 {
     child *top = m->heap[0];

@@ -3,14 +3,15 @@
 #include "bytes.h"
 #include "merge_internal.h"
 
-/* Number of overwritten, deleted or too new entries to step over before a seek is cheaper. */
+/* The iterator steps over at most this many invisible entries (overwritten, deleted or newer than the snapshot) in a
+ * row. It then seeks, which is faster for long runs. */
 #define STEPS_MAX 16u
 
 /* An iterator over the entries that one snapshot sees.
  *
- * The key `at` and `at_tag` (sequence number and type) save its position. Forward iteration resumes at that position,
- * and reverse iteration just before it. An at_tag of 0 lies after all versions of the key, and UINT64_MAX before
- * them. */
+ * Its saved position consists of the key `at` and the tag (sequence number and type) `at_tag`. Forward iteration
+ * resumes at that position, and reverse iteration just before it. A key's versions sort by descending tag, so a tag of
+ * UINT64_MAX is before all of them and a tag of 0 is after all of them. */
 typedef struct view {
     fc_view v;
     /* The merging iterator or, for a single source without range tombstones, that source's own iterator. */
@@ -19,7 +20,9 @@ typedef struct view {
     fc_source *covers; /* Sources that have range tombstones. */
     size_t cover_n;
     fc_range_cover cover;
-    bytes at, found, value; /* `found` and `value` hold the current entry in reverse iteration. */
+    /* `at` is the key of the saved position. In reverse iteration, `found` and `value` are copies of the current key
+     * and value. */
+    bytes at, found, value;
     uint64_t at_tag;
     bool at_end; /* Reverse iteration starts from the last key instead of the saved position. */
     bool backwards;
@@ -114,7 +117,8 @@ static bool skip_limit_reached(view *v)
     return true;
 }
 
-/* Seek past a range tombstone after it has covered more than STEPS_MAX consecutive keys. */
+/* If range tombstones have hidden more than STEPS_MAX entries in a row, seek past the deleted range instead of stepping
+ * through it. Returns whether a seek happened. */
 static bool skip_deleted_range(view *v)
 {
     if (v->covered <= STEPS_MAX || !v->cover.known || !v->merge->valid)
@@ -126,7 +130,8 @@ static bool skip_deleted_range(view *v)
 
 /* Forward iteration */
 
-/* Skip an entry that is overwritten or newer than the snapshot. Seeks after STEPS_MAX steps. */
+/* Skip an entry that is overwritten or newer than the snapshot. After STEPS_MAX single steps, seek over the key's other
+ * such versions at once. Returns false if out of memory. */
 static bool skip_entry(view *v, uint32_t *steps)
 {
     fc_iter *m = v->merge;
@@ -142,7 +147,8 @@ static bool skip_entry(view *v, uint32_t *steps)
     return true;
 }
 
-/* Advance to the next live entry. If at_tag is 0, all versions of the key `at` are skipped. */
+/* Advance to the next entry that the snapshot sees and that is neither deleted nor expired. A v->at_tag of 0 means that
+ * the key v->at has already been handled, so its remaining versions are skipped. */
 static void find_forwards(view *v)
 {
     fc_iter *m = v->merge;

@@ -2,7 +2,8 @@
 
 #include "fc/base/crc32c.h"
 
-/* Seeding checksums with the table ID and offset detects misplaced blocks. */
+/* Return the initial CRC value for a block. It depends on the table ID and the block's offset, so a block in the wrong
+ * file or position fails its checksum. */
 uint32_t table_seed(uint64_t id, uint64_t offset)
 {
     char both[16];
@@ -22,8 +23,8 @@ bool table_check(const char *p, size_t n, uint64_t id, uint64_t offset)
     return fc_get32(p + n + 1) == fc_crc32c_mask(fc_crc32c(table_seed(id, offset), p, n + 1));
 }
 
-/* Footer layout by offset: 0 id, 8 data_bytes, 16 meta block sizes, 32 owner, 36 zeros, 48 version, 52 checksum, 56
- * magic. */
+/* Encode a table's footer. The fields and their byte offsets are: table ID (0), size of the data blocks (8), sizes of
+ * the meta blocks (16), owner ID (32), zero padding (36), format version (48), checksum (52) and magic number (56). */
 void table_put_footer(char out[TABLE_FOOTER], const table_footer *f)
 {
     memset(out, 0, TABLE_FOOTER);

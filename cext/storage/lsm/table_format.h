@@ -41,7 +41,7 @@ bool table_put_properties(bytes *out, const fc_table_properties *p, const fc_has
 /* Decode the properties block. Slices point into `in`. */
 bool table_get_properties(fc_slice in, fc_table_properties *p, fc_hash_key *hash_key);
 
-/* Open tables */
+/* In-memory state of an open table */
 
 /* The decoded index block, with one separator key per data block. Separator i is >= all keys in block i and < all keys
  * in block i + 1. For a fast search, `words` holds the first 8 bytes of each separator after the prefix that all of
@@ -49,10 +49,12 @@ bool table_get_properties(fc_slice in, fc_table_properties *p, fc_hash_key *hash
 typedef struct table_index {
     uint32_t n;
     size_t common; /* Length of the prefix that all index keys share. */
-    /* Per block: 8 bytes of its index key, that key's tag, and its file offset. `offsets` has an extra entry for the
-     * end. */
+    /* Arrays with one element per data block. `words` has the first 8 bytes of the block's index key after the common
+     * prefix, and `tags` has that key's sequence number and type. `offsets` has the block's file offset, plus a final
+     * element for the end of the last block. */
     uint64_t *words, *tags, *offsets;
-    uint32_t *key_ends; /* Separator i is keys[key_ends[i - 1], key_ends[i]). */
+    /* The index keys of all blocks are concatenated in `keys`. key_ends[i] is the offset at which key i ends. */
+    uint32_t *key_ends;
     bytes keys;
 } table_index;
 
@@ -68,8 +70,8 @@ struct fc_table {
     fc_range_set ranges;
     void *range_memory;
     table_index index;
-    /* `damage` describes the first corruption found in the table. This is its state: 0 unset, 1 being written, 2
-     * set. */
+    /* Whether `damage` describes the first corruption found in this table: 0 if not, 1 while a thread is filling it in,
+     * 2 once it is complete. */
     int damaged;
     fc_damage damage;
 };

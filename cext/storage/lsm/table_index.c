@@ -69,8 +69,8 @@ void table_index_close(table_index *x)
     bytes_free(&x->keys);
 }
 
-/* Return how many of x->words (8 bytes of each index key, as an integer) are less than `word`. The binary search is
- * branchless. */
+/* Return the index of the first element of the sorted array x->words that is >= `word`, or x->n if there is none. The
+ * binary search is branchless. */
 static uint32_t lower_bound(const table_index *x, uint64_t word)
 {
     uint32_t from = 0;

@@ -118,7 +118,8 @@ static void table_first(fc_iter *it)
         update_current(ti, block_first(&ti->at));
 }
 
-/* Seek to the last entry before the upper bound, which may be in the block preceding the bound's block. */
+/* Seek to the last entry before the iterator's upper bound. If the block that would contain the bound has no smaller
+ * key, continue in the previous block. */
 static void last_below(table_iter *ti)
 {
     fc_slice upper = ti->read_options->upper;

@@ -42,7 +42,8 @@ void store_record_damage(fc_store *s, const fc_damage *damage)
     pthread_mutex_unlock(&s->lock);
 }
 
-/* Readers record corruption only in the affected table, so all tables must be checked. */
+/* Get the first corruption detected in the store. A read that finds corruption records it only in the affected table,
+ * so this function checks every table. */
 bool fc_store_damage(fc_store *s, fc_damage *out)
 {
     pthread_mutex_lock(&s->lock);
@@ -188,7 +189,8 @@ int fc_store_step(fc_store *s)
     pthread_mutex_lock(&s->lock);
     int result = store_state(s);
     pthread_mutex_unlock(&s->lock);
-    /* Choose a random first task, and try the others in forward or reverse order. */
+    /* Try the background tasks in `steps` until one has work. With a seed, the starting point and the direction are
+     * random. */
     uint64_t first = s->options.seed ? fc_hash_next(&s->step_rng) : 0, stride = first & 8 ? 3 : 1;
     for (size_t i = 0; i < FC_ARRAY_LEN(steps) && result == 0; i++)
         result = steps[(first + i * stride) % FC_ARRAY_LEN(steps)](s);

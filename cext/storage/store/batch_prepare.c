@@ -25,7 +25,7 @@ store_batch_usage *store_usage_of(fc_store *s, store_keyspace *ks)
     return usage;
 }
 
-/* Extend usage->end so that it sorts after `key`. */
+/* Ensure that usage->end, the end key for range deletions that have none, sorts after `key`. */
 static int extend_end(store_batch_usage *usage, fc_slice key)
 {
     if (usage->bounded && fc_key_compare(key, (fc_slice){usage->end.p, usage->end.n}) < 0)
@@ -93,8 +93,8 @@ static int add_usage(store_batch_usage *usage, const fc_batch_item *item)
 
 bool store_replay_skips(const store_keyspace *ks, uint64_t seq) { return ks == NULL || seq <= ks->recovered_seq; }
 
-/* A batch tracks its own total size, so its operations need decoding only if it spans several keyspaces or has a range
- * deletion without an end key. */
+/* Compute the memtable space that the batch needs in each keyspace. Usually the totals stored in the batch suffice. Its
+ * operations are decoded only if it spans several keyspaces or has a range deletion without an end key. */
 int store_prepare_batch(fc_store *s, const fc_batch *b, uint64_t seq)
 {
     fc_batch_item item;

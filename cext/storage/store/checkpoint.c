@@ -1,8 +1,8 @@
-/* Checkpoints: point-in-time copies of the store made of hard links.
+/* Checkpoints: point-in-time copies of the store, made of hard links to its table files.
  *
- * All memtables are switched under the writers lock. Until they are flushed, fc_store.flush_barrier prevents newer
- * memtables from being flushed, so the tables hold exactly that point in time. The versions are then pinned, and normal
- * operation continues while the links are created. */
+ * A checkpoint briefly blocks writers to make all memtables immutable, and then waits until they are flushed.
+ * Meanwhile, fc_store.flush_barrier keeps newer memtables from being flushed, so the tables contain no later writes.
+ * The checkpoint then takes references to the tables, and normal operation continues while it creates the links. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -37,7 +37,8 @@ bool store_is_partial_checkpoint(fc_disk *disk, const char *name)
     size_t n = strlen(name), suffix = strlen(STORE_UNFINISHED);
     if (n <= suffix || strcmp(name + n - suffix, STORE_UNFINISHED) != 0)
         return false;
-    bool ours = store_list(disk, name, &l) == 0; /* Listing fails for a regular file. */
+    /* If `name` is a regular file, listing it fails, so it is not taken for a checkpoint. */
+    bool ours = store_list(disk, name, &l) == 0;
     for (size_t i = 0; i < l.n; i++)
         ours = ours && (store_parse_table_name(l.names[i], &number) || fc_manifest_parse_name(l.names[i], &number) ||
                         strcmp(l.names[i], "CURRENT") == 0 || strcmp(l.names[i], "CURRENT.new") == 0 ||

@@ -237,7 +237,8 @@ int store_await_flushed(fc_store *s, store_keyspace *ks, uint64_t seq)
             error = store_progress(s, NULL);
     }
     pthread_mutex_unlock(&s->lock);
-    /* A positive result means that the flush is incomplete but no background work can run. */
+    /* store_progress returns 1 if no background step can run. The flush cannot finish then, so report the store as
+     * busy. */
     return error > 0 ? FC_STORE_EBUSY : error;
 }
 

@@ -8,7 +8,8 @@
 static size_t index_of(const fc_store *s, uint32_t id)
 {
     size_t from = 0, to = s->keyspaces_n;
-    if (id < to && s->keyspaces[id]->id == id) /* Fast path: no earlier keyspace was dropped. */
+    /* Fast path: a keyspace's index equals its ID, unless one with a lower ID was dropped. */
+    if (id < to && s->keyspaces[id]->id == id)
         return id;
     while (from < to) {
         size_t middle = from + (to - from) / 2;

@@ -376,17 +376,19 @@ static int remove_obsolete_files(fc_store *s, const store_names *l)
             error = fc_disk_remove(s->disk, name);
         else if (store_is_partial_checkpoint(s->disk, name))
             error = store_remove_directory(s->disk, name);
-        /* A listed file may no longer exist, because creating the manifest renames CURRENT.new. */
+        /* Ignore files that are already gone. The directory was listed before the new manifest was created, and that
+         * step renames CURRENT.new. */
         if (error == -ENOENT)
             error = 0;
     }
     return error;
 }
 
-/* Write a new manifest and remove the files that it does not name. File numbers continue above all existing ones.
+/* Write a new manifest and delete the files that it does not refer to. New files get higher numbers than all existing
+ * ones.
  *
- * On a full disk an existing store keeps its old manifest until store_append_edit can replace it. Nothing is removed
- * then, because the old manifest's last edit may never have been synced. */
+ * If the disk is full, an existing store keeps its old manifest until store_append_edit can replace it. In that case no
+ * file is deleted, because the manifest edit that made it obsolete may not be durable. */
 int store_begin_manifest(fc_store *s)
 {
     store_names l = {0};

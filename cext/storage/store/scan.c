@@ -6,7 +6,7 @@
 
 struct fc_scan {
     fc_read read;
-    fc_read_options read_options; /* The source iterators point to this field. */
+    fc_read_options read_options; /* Stored here because the scan's iterators keep a pointer to these options. */
     fc_view *view;
     char bounds[]; /* Storage for the lower and upper bound keys. */
 };

@@ -1,11 +1,11 @@
 /* Internal store structures and functions.
  *
- * Lock order:
- *   1. checkpointing serializes checkpoints.
- *   2. manifest_lock serializes version edits and is held during manifest syncs.
- *   3. writers protects WAL appends, active memtables and last_seq. It is held during disk I/O only as a last resort,
- *   to check a precondition whose block does not stay cached.
- *   4. lock protects versions, snapshots and background state. It is held briefly. */
+ * The mutexes of fc_store must be taken in this order:
+ *   1. `checkpointing` allows one checkpoint at a time.
+ *   2. `manifest_lock` serializes changes to the manifest, and is held while they are synced.
+ *   3. `writers` protects WAL appends, the active memtables and last_seq. It is held during disk I/O only if a
+ *      conditional write has repeatedly failed to find the key that it checks in the cache.
+ *   4. `lock` protects versions, snapshots and the state of background work. It is held only briefly. */
 #ifndef FC_STORAGE_STORE_STORE_INTERNAL_H
 #define FC_STORAGE_STORE_STORE_INTERNAL_H
 
@@ -24,18 +24,19 @@
 #define STORE_RECORD_HEAD 12u         /* Batch header size: sequence number and operation count. */
 #define STORE_STEP_BYTES (256u << 10) /* Input processed per flush or compaction step. */
 #define STORE_MANIFEST_HEADROOM 65536 /* Extra free disk space required to create a manifest. */
-/* The manifest is rewritten once it is this many bytes larger than twice its initial size. */
+/* The manifest is rewritten when its size exceeds 2 * (its size at creation) + this many bytes. */
 #define STORE_MANIFEST_BYTES_MAX (4u << 20)
 
-/* Property IDs for FC_EDIT_NUMBER and FC_EDIT_BYTES. These values are stored on disk. */
+/* IDs of the properties that the manifest stores as integers (FC_EDIT_NUMBER) or byte strings (FC_EDIT_BYTES). They are
+ * part of the file format and must not change. */
 enum {
     STORE_NUMBER_NEXT_FILE = 1, /* Next table or manifest number. Never reused. */
     STORE_NUMBER_LAST_SEQ = 2,  /* Upper bound on the sequence numbers in tables. */
     STORE_NUMBER_LOG_BEGIN = 3, /* WAL position before which all data is flushed. */
     /* Next keyspace ID. IDs are never reused, because the WAL may refer to dropped keyspaces. */
     STORE_NUMBER_NEXT_KEYSPACE = 4,
-    /* Base of the per-keyspace properties: property STORE_NUMBER_FLUSHED + id holds the last flushed sequence number of
-     * keyspace `id`. */
+    /* The manifest stores each keyspace's last flushed sequence number under the property ID STORE_NUMBER_FLUSHED +
+     * keyspace ID. */
     STORE_NUMBER_FLUSHED = 1 << 16,
     STORE_BYTES_HASH_KEY = 1,
 };
@@ -99,8 +100,8 @@ typedef struct store_keyspace {
     uint64_t debt;          /* Estimated pending compaction bytes. Accessed atomically. */
     /* The keyspace has changed since it was last checked for compaction work. Guarded by the store's `lock`. */
     bool needs_compaction_check;
-    /* Value of the snapshot release counter (fc_store.releases) at the last compaction check. Guarded by the store's
-     * `lock`. */
+    /* Value of fc_store.releases when this keyspace was last checked for compaction work. If they differ, a snapshot
+     * has been released since, and a new check is due. Guarded by the store's `lock`. */
     uint64_t releases;
     uint64_t next_check_ms; /* Time of the next check for expired data. Guarded by the store's `lock`. */
     uint32_t level0;        /* Number of level 0 tables. Accessed atomically. */
@@ -148,7 +149,7 @@ typedef struct store_batch_usage {
     uint64_t operations, ranges, bytes;
     bool unbounded; /* The batch has a range deletion without an end key. */
     bool bounded;   /* `end` has been set. */
-    store_key end;  /* A key greater than all existing keys. */
+    store_key end;  /* End key for range deletions that have none. It sorts after all existing keys. */
     size_t end_cap;
 } store_batch_usage;
 
@@ -170,7 +171,8 @@ struct fc_store {
      * `manifest_lock`. */
     fc_manifest *manifest;
     uint64_t manifest_number; /* The manifest that CURRENT refers to. Guarded by the store's `manifest_lock`. */
-    /* An edit hit ENOSPC, so the manifest must be rotated. Guarded by the store's `manifest_lock`. */
+    /* Set if the disk was too full to write the manifest. A new manifest file must then be created before the next
+     * change is recorded. Guarded by the store's `manifest_lock`. */
     bool manifest_full;
     /* Size of the manifest when it was created. Guarded by the store's `manifest_lock`. */
     uint64_t manifest_initial_bytes;
@@ -187,22 +189,28 @@ struct fc_store {
     uint64_t visible;  /* Last sequence number visible to readers. Written atomically with release ordering. */
     /* WAL position of the last append. Guarded by the store's `writers` mutex, but may be read atomically. */
     fc_wal_pos log_end;
-    fc_wal_pos next_log_check; /* WAL position of the next size check. Guarded by the store's `writers` mutex. */
+    /* When the WAL grows past this position, its size is checked against log_bytes_max again. Guarded by the store's
+     * `writers` mutex. */
+    fc_wal_pos next_log_check;
     store_batch_usage *usages; /* Per-keyspace totals of the current batch. Guarded by the store's `writers` mutex. */
     size_t usages_n, usages_cap;
 
     fc_snapshot *oldest, *newest; /* List of live snapshots. Guarded by the store's `lock`. */
     size_t snapshots_n;           /* Number of live snapshots. Guarded by the store's `lock`. */
-    /* A snapshot prevents compaction from dropping garbage. Guarded by the store's `lock`. */
+    /* Set if compaction could drop obsolete entries but an open snapshot still needs them. Guarded by the store's
+     * `lock`. */
     bool snapshot_pins_garbage;
-    /* Count of snapshot releases that unblocked compaction. Guarded by the store's `lock`. */
+    /* Incremented when a snapshot that kept obsolete data alive is released, so that all keyspaces are checked for
+     * compaction work again. Guarded by the store's `lock`. */
     uint64_t releases;
     store_version *garbage; /* Unreferenced versions waiting to be freed. Guarded by the store's `lock`. */
     fc_wal_pos log_begin;   /* WAL replay position recorded in the manifest. Guarded by the store's `lock`. */
     /* While a checkpoint is being taken, its WAL position: newer memtables must not be flushed yet. Otherwise 0.
      * Guarded by the store's `lock`. */
     fc_wal_pos flush_barrier;
-    size_t stalls;       /* Number of stalled keyspaces. Guarded by the store's `lock`. */
+    /* End position of the WAL when an append last failed because the WAL's buffer was full, or 0. Accessed
+     * atomically. */
+    size_t stalls;
     fc_wal_pos log_full; /* WAL position at which the buffer filled up, or 0. Accessed atomically. */
     /* The error that made the store read-only, or 0. Guarded by the store's `lock`, but may be read atomically. */
     int error;
@@ -248,7 +256,8 @@ bool store_options_get(fc_slice in, fc_store_keyspace_options *o);
 
 /* Decode an operation like fc_batch_next, but keep the expiry prefix in the value. */
 int store_batch_next(fc_slice batch, size_t *at, fc_batch_item *item);
-/* Decode the next precondition. The expected version is returned in item->expires_ms. */
+/* Decode the next precondition of a conditional write: a key and the version that it must have. The field
+ * item->expires_ms is reused to hold that version. */
 int store_expected_next(fc_slice expected, size_t *at, fc_batch_item *item);
 
 /* --- catalog.c -------------------------------------------------------------------------------------------------- */
@@ -352,7 +361,8 @@ int store_key_set(store_key *k, fc_slice s);
 int store_append_edit(fc_store *s, const fc_edit *edit);
 /* Encode the full store state as the first edit of a manifest. REQUIRES: s->manifest_lock is held. */
 void store_state_edit(fc_store *s, fc_edit *e);
-/* Encode the full store state with the given positions. REQUIRES: s->manifest_lock and s->lock are held. */
+/* Encode the full store state into the manifest edit `e`, with `last_seq` as the last sequence number and `log_begin`
+ * as the start of WAL replay. REQUIRES: s->manifest_lock and s->lock are held. */
 void store_edit_store(fc_store *s, fc_edit *e, uint64_t last_seq, fc_wal_pos log_begin);
 void store_edit_number(fc_edit *e, uint32_t id, uint64_t number);
 void store_edit_keyspace(fc_edit *e, const store_keyspace *ks);
@@ -408,7 +418,8 @@ int store_has_data_files(fc_disk *disk, bool *any);
 
 /* Return whether a flush is pending or running. REQUIRES: s->lock is held. */
 bool store_flush_wanted(const fc_store *s);
-/* Run one flush step. Returns 1, 0 if idle, or an error. Unless s->error is set, a failed flush can be retried. */
+/* Run one flush step. Returns 1 if it did work, 0 if there was none, or a negative error. A failed flush can be retried
+ * unless it made the store read-only (s->error). */
 int store_flush_step(fc_store *s);
 /* Abort the running flush and delete its output. */
 void store_flush_abandon(fc_store *s);

@@ -195,7 +195,7 @@ int store_free_versions(fc_store *s)
     return any;
 }
 
-/* Allocate a version and its three arrays in one block. */
+/* Allocate a store_version with space for `mems` memtables and `tables` tables, in a single allocation. */
 static store_version *version_new(store_keyspace *ks, size_t mems, size_t tables)
 {
     store_version *v = calloc(1, sizeof *v + (mems + 2 * tables) * sizeof(void *));
@@ -309,7 +309,8 @@ void store_unpublish(fc_store *s, store_keyspace *ks)
     unref(s, v);
 }
 
-/* The entry is needed if a snapshot lies in [seq, newer_seq). */
+/* An entry written at `seq` and overwritten at `newer_seq` is visible to the snapshots in [seq, newer_seq). Return
+ * whether there is such a snapshot. */
 bool store_snapshot_needs(const uint64_t *snapshots, size_t n, uint64_t seq, uint64_t newer_seq)
 {
     size_t from = 0, to = n;

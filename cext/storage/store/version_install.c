@@ -86,8 +86,9 @@ void store_state_edit(fc_store *s, fc_edit *e)
 
 /* Manifest writes */
 
-/* Replace the manifest with a new one. Both describe the same state, so a failed rotation can be retried. Check free
- * space first, because each failed attempt leaves a file. */
+/* Replace the manifest with a new file that holds only the current state. A failed attempt can be retried, because both
+ * files describe the same state. Free disk space is checked first, so that retries on a full disk do not pile up
+ * partial files. */
 static int rotate_manifest(fc_store *s)
 {
     char name[FC_MANIFEST_NAME_MAX];
@@ -179,7 +180,8 @@ static int make_visible(fc_store *s, store_keyspace *ks, const store_change *c, 
     pthread_cond_broadcast(&s->progress);
     store_schedule_compaction(s);
     pthread_mutex_unlock(&s->lock);
-    return error < 0 ? store_fail(s, error) : 0; /* The in-memory state no longer matches the manifest. */
+    /* On error, make the store read-only, because the change is in the manifest but was not applied in memory. */
+    return error < 0 ? store_fail(s, error) : 0;
 }
 
 /* Test-only fault (fc/base/unsafe.h): delete obsolete files before the edit is durable. */

@@ -1,13 +1,16 @@
-/* The write path: check preconditions, reserve memtable space, append to the WAL, insert, and publish. */
+/* The write path: check a batch's preconditions, reserve memtable space, append the batch to the WAL, insert it into
+ * the memtables, and make it visible to readers. */
 #include <errno.h>
 
 #include "fc/ds/skiplist.h"
 #include "store_internal.h"
 
-/* Maximum number of times that a conditional write releases the `writers` mutex to load a key from disk into the cache.
- * It then reads from disk with the mutex held, because a block that never stays cached would cause endless retries. */
+/* A conditional write must read the keys that it checks. If one is not cached, the write releases the `writers` mutex,
+ * loads the key from disk and starts over. After this many retries it reads from disk with the mutex held, so that it
+ * finishes even if the key never stays cached. */
 #define EXPECT_TRIES 3u
-#define PREFETCH_THRESHOLD (4u << 20) /* Smaller memtables fit in the CPU cache and need no prefetching. */
+/* Memtable size in bytes above which writes prefetch its nodes. A smaller memtable fits in the CPU cache. */
+#define PREFETCH_THRESHOLD (4u << 20)
 
 /* Switching memtables and reserving space in them */
 
@@ -86,9 +89,9 @@ static int reserve_batch_space(fc_store *s)
     return error;
 }
 
-/* Flush the keyspace that pins the oldest WAL data if the WAL is too large or the disk is full. On a full disk, flush
- * only if the resulting table would fit. Otherwise the memtable stays mutable, so that later deletions can still shrink
- * that table. */
+/* If the WAL is too large or the disk is full, flush the memtable with the oldest data, so that old WAL segments can be
+ * deleted. On a full disk, a memtable that would not fit is not flushed. It stays writable, so that deletions can still
+ * reduce the data to flush. */
 static void limit_wal_size(fc_store *s, bool full)
 {
     store_keyspace *oldest = NULL;
@@ -124,8 +127,8 @@ static int apply_range(fc_store *s, store_mem *m, store_keyspace *ks, uint64_t s
     return fc_memtable_delete_range(m->table, seq, item->key, end);
 }
 
-/* Prefetch into the CPU cache the memtable nodes that the operations from offset `at` will need. Only the first
- * operation's keyspace is covered. */
+/* Prefetch the memtable nodes for the next few operations of a batch, starting at byte offset `at`. Operations on a
+ * different keyspace than the first of them are skipped. */
 static void prefetch(fc_store *s, fc_slice operations, size_t at)
 {
     fc_slice keys[FC_SKIPLIST_PREFETCH_MAX];
@@ -170,7 +173,7 @@ static int apply(fc_store *s, fc_slice operations, uint32_t n, uint64_t seq, fc_
     return error ? error : more;
 }
 
-/* Preconditions */
+/* Checking the expected key versions of conditional writes */
 
 /* Return 1 if the precondition holds, 0 if not, or an error. */
 static int expectation_holds(fc_store *s, const fc_batch_item *e, bool memory_only)
@@ -260,7 +263,7 @@ static int write_locked(fc_store *s, const fc_batch *b, unsigned flags, fc_write
         return error;
     STORE(&s->log_end, result->pos);
     error = apply(s, (fc_slice){b->p, b->n}, b->operations, result->version, result->pos);
-    if (error < 0) /* The batch is in the WAL but not fully applied. */
+    if (error < 0) /* Make the store read-only, because the batch is in the WAL but not completely in the memtables. */
         return store_fail(s, error);
     s->last_seq += b->operations;
     __atomic_store_n(&s->visible, s->last_seq, __ATOMIC_RELEASE);

@@ -11,8 +11,9 @@
 #define MAGIC "fcwal001"
 #define TERMINATOR_SEARCH_BYTES (1u << 20)
 
-/* Seed checksums with the salt and position. This rejects misplaced records, stale records in recycled segments and
- * records embedded in payloads. */
+/* Return the initial CRC value for the record at log position `begin` in a segment with this `salt`. A record is thus
+ * valid only where it was written. Old records in a recycled segment, and payload bytes that look like a record, fail
+ * the checksum. */
 static uint32_t seed(uint32_t salt, uint64_t begin)
 {
     char bytes[12];

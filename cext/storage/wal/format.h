@@ -46,9 +46,9 @@ void wal_seal(char *out, uint32_t salt, uint64_t begin, wal_head head);
 bool wal_peek(const char *p, uint32_t salt, uint64_t begin, wal_head *head);
 /* Return whether a complete, valid record starts at `p`, which is at `offset` in its segment. */
 bool wal_check(const char *p, wal_extent e, uint64_t offset, wal_head *head);
-/* Return the length of the unreadable record at `p`, which is at `offset` in its segment, or 0 if the log simply ends
- * there. Set `terminated` if the writer ended each write with zeros; nonzero bytes are then a damaged header rather
- * than stale data. */
+/* Return the size in bytes of the damaged record at `p`, which is at `offset` in its segment, or 0 if the log simply
+ * ends there. Pass `terminated` as true if the end of this log is marked with zeros. Nonzero bytes without a valid
+ * header then count as damage, and not as old contents of a recycled segment. */
 uint64_t wal_unreadable_bytes(const char *p, wal_extent e, uint64_t offset, bool terminated);
 
 #endif

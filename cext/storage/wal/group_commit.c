@@ -100,7 +100,8 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
     if (error == 0 && b->n > 0 && b->n + bytes > w->options.buffer_bytes_max)
         error = FC_WAL_EFULL;
     if (error == 0)
-        /* Also reserve space for a segment end marker and for the zeros that end each write. */
+        /* Reserve two extra record headers: one for an end-of-segment marker, and one for the zero bytes that mark the
+         * end of the log. */
         error = buffer_reserve(b, bytes + 2 * WAL_RECORD);
     if (error == 0 && roll)
         error = wal_segment_claim(w, urgent);
@@ -155,7 +156,8 @@ void wal_request_sync(fc_wal *w, fc_wal_pos pos)
 {
     if (pos > w->wanted)
         w->wanted = pos;
-    /* Wake the log thread if it may have deferred work. Appends with FC_WAL_CALLER_WRITES do not wake it themselves. */
+    /* Wake the log thread if it may be sleeping while records are unsynced. That happens when a commit or sync was
+     * deferred, or after an append with FC_WAL_CALLER_WRITES. */
     if (w->holds || w->unsynced || (w->active->n > 0 && w->active->lazy))
         pthread_cond_signal(&w->work);
 }
@@ -284,7 +286,8 @@ bool wal_write_inline(fc_wal *w)
     return true;
 }
 
-/* Mark the buffer as written, so that fc_wal_write can write later records while the buffer is synced. */
+/* Record that the log is written up to `written` and that its fsync is starting. fc_wal_write may write later records
+ * during that fsync. */
 static void begin_overlap(fc_wal *w, fc_wal_pos written)
 {
     pthread_mutex_lock(&w->lock);
@@ -361,7 +364,7 @@ static void request_short_time_slice(void)
         int32_t nice;
         uint32_t priority;
         uint64_t runtime, deadline, period;
-        /* Not every libc declares sched_attr. */
+        /* This is the kernel's struct sched_attr, repeated here because not every libc declares it. */
     } hint = {.size = sizeof hint, .policy = SCHED_OTHER, .runtime = LOG_SLICE_NS};
     hint.nice = getpriority(PRIO_PROCESS, (id_t)gettid());
     if (sched_getscheduler(0) == SCHED_OTHER)
@@ -383,8 +386,9 @@ static void wait_for_work(fc_wal *w)
         pthread_cond_wait(&w->work, &w->lock);
 }
 
-/* Briefly delay the next commit, so that the writers served by the previous one (`acked_bytes` in total) can append
- * again and share one fsync. Bytes are counted instead of records, because one record may serve many writers. */
+/* Briefly delay the next commit, so that the writers that the previous commit acknowledged can append again and share
+ * one fsync. The wait ends early once they have appended nearly `acked_bytes`, the size of that commit. Counting
+ * records would not work, because one record may combine the data of many writers. */
 static void linger(fc_wal *w, size_t acked_bytes, uint64_t sync_ns)
 {
     uint64_t limit = w->options.linger_ms * FC_NS_PER_MS;

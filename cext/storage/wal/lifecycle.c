@@ -35,7 +35,8 @@ int fc_wal_error(fc_wal *w)
     return error;
 }
 
-/* Implement fc_wal_state. REQUIRES: w->lock is held. */
+/* Return 0 if the log is durable up to `pos`, -EAGAIN if that is still pending, or another error. REQUIRES: w->lock is
+ * held. */
 static int state(const fc_wal *w, fc_wal_pos pos)
 {
     if (w->durable >= pos)

@@ -138,8 +138,9 @@ static void report_missing(fc_wal_scan *s, uint64_t base, fc_wal_damage_fn fn, v
     fn(ctx, name, 0, WAL_MISSING_SEGMENT);
 }
 
-/* Read a segment header. A corrupt header is reported, but the scan still uses its checksum salt: if that is damaged
- * too, the records merely fail their checksums. Returns FC_WAL_EFORMAT for an unsupported format version. */
+/* Read the header of segment `i`. A corrupt header is reported, but its checksum salt may be intact, so the scan still
+ * uses it. A wrong salt only makes the segment's records fail their checksums. Returns FC_WAL_EFORMAT for an
+ * unsupported format version. */
 static int read_header(fc_wal_scan *s, size_t i, fc_wal_damage_fn fn, void *ctx)
 {
     wal_extent *e = &s->segments[i];
@@ -204,7 +205,8 @@ static void scan_segment(fc_wal_scan *s, size_t i, const char *p, fc_wal_damage_
     }
 }
 
-/* Determine where the log ends, and check that the segments contain all positions that the state file requires. */
+/* Finish the scan and record where the log ends. Report damage through `fn` if the state file shows that segments or
+ * synced records are missing. */
 static void finish(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
 {
     wal_state state = s->state_file.state;

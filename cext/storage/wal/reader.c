@@ -36,7 +36,7 @@ static int select_segment(fc_wal_reader *r, uint64_t position)
     while (i > 1 && w->segments[i - 1].e.base > position)
         i--;
     if (i == 0)
-        error = FC_WAL_ECORRUPT; /* The list is empty only if the first segment header was corrupt. */
+        error = FC_WAL_ECORRUPT; /* The log has no segments, which means that the first segment's header was corrupt. */
     else if (w->segments[i - 1].e.base > position && position != 0)
         error = FC_WAL_ETRUNCATED;
     else

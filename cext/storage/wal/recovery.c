@@ -85,12 +85,14 @@ static int find_segments(fc_wal *w)
             error = wal_segment_add(w, e);
     }
     free(found.items);
-    if (error == FC_WAL_ECORRUPT && w->segments_len > 0) /* Keep the segments before the corruption readable. */
+    /* After corruption, end the log at the last good segment, so that it can still be read up to there. */
+    if (error == FC_WAL_ECORRUPT && w->segments_len > 0)
         w->durable = w->next = w->segments[w->segments_len - 1].e.base + w->segments[w->segments_len - 1].e.size;
     return error;
 }
 
-/* A segment buffer, reused to avoid page faults. */
+/* A buffer for the contents of one segment file. All segments share it, because newly allocated memory causes page
+ * faults. */
 typedef struct bytes {
     char *p;
     uint64_t capacity;
@@ -120,12 +122,15 @@ static int load(fc_wal *w, const wal_segment *s, bytes *out)
 typedef struct log_end {
     size_t segment;
     uint64_t offset, position;
-    uint64_t tail;  /* End offset of the last valid record later in this segment, or `offset` if none. */
+    /* Offset in this segment at which the intact records after the invalid one end. Equals `offset` if there are
+     * none. */
+    uint64_t tail;
     uint64_t batch; /* WAL position at which the last group commit in the valid log starts. */
 } log_end;
 
-/* Scan past the first invalid record. A valid record from a later group commit proves corruption; any other is left
- * from a write that a crash interrupted. */
+/* Search for valid records after the first invalid one. If one belongs to a later group commit, the invalid record must
+ * have been synced, so the log is corrupt. Otherwise the records are the remains of a write that a crash
+ * interrupted. */
 static int scan_tail(fc_wal *w, const wal_segment *s, const char *p, uint64_t offset, log_end *b)
 {
     bool same = s->e.base == w->segments[b->segment].e.base;
@@ -234,9 +239,9 @@ static int sync_all(fc_wal *w, const log_end *end)
     return error;
 }
 
-/* Remove the incomplete write that a crash left after the end of the log: delete later segments, newest first, and zero
- * its records in the last one. Otherwise those records could become part of the log again once new appends reach
- * them. */
+/* Remove the incomplete write that a crash left after `b`, the end of the valid log. Delete all later segments, newest
+ * first, and overwrite the leftover records in the last remaining segment with zeros. Otherwise they could be taken for
+ * valid records once the log grows up to them. */
 static int truncate_torn_tail(fc_wal *w, const log_end *b)
 {
     char name[WAL_NAME];

@@ -94,9 +94,9 @@ int wal_segment_claim(fc_wal *w, bool urgent)
     return 0;
 }
 
-/* Choose a preallocated file for a new segment. If one is being allocated, wait for it, because a second allocation
- * would slow both. On a full disk, use a file that has just become ready, or else the ballast file (reserved disk
- * space). */
+/* Set *name to a zero-filled file that can become the next segment. Prefer the spare file that the maintenance thread
+ * prepares, and wait if it is in progress, because two allocations would slow each other. Without a spare, create a
+ * file. If the disk is full, the last resort is the ballast file, which reserves space for this case. */
 static int find_spare(fc_wal *w, const char **name)
 {
     pthread_mutex_lock(&w->lock);
@@ -121,7 +121,8 @@ static int find_spare(fc_wal *w, const char **name)
     return *name ? 0 : error;
 }
 
-/* Mark a spare file as consumed. Call this only after the rename, or the maintenance thread could replace the file. */
+/* Record that the preallocated file `name` has become a segment. The file must already be renamed, because the
+ * maintenance thread may now create a new file with that name. */
 static void consume_spare(fc_wal *w, const char *name)
 {
     pthread_mutex_lock(&w->lock);
@@ -148,7 +149,8 @@ static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
     error = open_file(w, spare, FC_FILE_WRITE, out);
     if (error < 0)
         return error;
-    if (e.size > w->options.segment_bytes) /* The segment was enlarged to hold an oversized record (FC_WAL_OVERSIZE). */
+    /* Extend the preallocated file if this segment must hold a record that does not fit in a normal one. */
+    if (e.size > w->options.segment_bytes)
         error = fc_file_allocate(*out, e.size);
     if (error == 0)
         error = fc_file_write(*out, header, sizeof header, 0);

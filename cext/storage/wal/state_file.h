@@ -1,12 +1,12 @@
 /* The state file, which records what the log must contain. Private to cext/storage/wal.
  *
- * Segments alone cannot show that the oldest or newest of them was deleted, or that a damaged last record had been
- * synced.
+ * Without it, recovery could not tell that the oldest or newest segment was deleted, or that a damaged last record had
+ * been synced.
  *
- * The file holds two identical slots in separate sectors. They are overwritten in place, which needs no free space, and
- * one after the other with a sync each, so that one is always valid. A stale slot is safe: it only requires less of the
- * log's end, and segments are removed only after both slots allow it.
- */
+ * The file holds two copies of the state (slots) in separate sectors. They are overwritten in place, which needs no
+ * free space. Each is synced before the other is written, so one is always valid. Reading an outdated slot is safe: its
+ * synced position is merely lower, and the oldest segment that it requires is deleted only after both slots are
+ * updated. */
 #ifndef FC_STORAGE_WAL_STATE_FILE_H
 #define FC_STORAGE_WAL_STATE_FILE_H
 
@@ -32,7 +32,8 @@ typedef struct wal_state {
 
 typedef struct wal_state_file {
     wal_state state;
-    bool present;     /* Whether the state file exists. It does not for a new log or one from an older version. */
+    /* Whether the state file exists. A new log has none, nor does a log written by an older fastcore version. */
+    bool present;
     bool log_existed; /* The directory has files that are only created after a log's first segment. */
     /* Which of the file's two slots was read. That slot is known to be valid, so it is overwritten last. */
     unsigned read_slot;
@@ -41,7 +42,8 @@ typedef struct wal_state_file {
 
 /* Read the state file, if there is one. Returns 0, FC_WAL_ECORRUPT or a disk error. */
 int wal_state_read(fc_disk *disk, wal_state_file *out);
-/* Write and sync `state`. Creates or replaces the file unless f->present. Leaves it open until wal_state_close. */
+/* Write `state` to the state file and sync it. If f->present is set, the file is updated in place; otherwise a new file
+ * is created. The file stays open until wal_state_close. */
 int wal_state_write(fc_disk *disk, wal_state_file *f, wal_state state);
 void wal_state_close(wal_state_file *f);
 

@@ -57,8 +57,8 @@ struct fc_wal {
     wal_buffer *active; /* Receives appends. The log thread owns the other buffer during a commit. */
     bool writing;       /* wal_commit is in progress. */
     bool syncing;       /* wal_commit is syncing, so fc_wal_write may write concurrently. */
-    /* Set once fc_wal_write has been used, which can write during an fsync. From then on, `batch` advances only after
-     * the fsync completes. */
+    /* Set by the first fc_wal_write call. From then on, records may be written while an fsync is running, so they count
+     * as part of the same group commit until that fsync completes. */
     bool overlaps;
     fc_wal_pos write_wanted; /* Position up to which fc_wal_write has asked the log thread to write. */
     /* The delayed group commit starts once this many bytes are buffered. 0 if no commit is being delayed. */
@@ -79,8 +79,9 @@ struct fc_wal {
     wal_segment *segments; /* Oldest first. Only the newest have open files. */
     size_t segments_len, segments_cap;
     uint64_t truncate_before;
-    uint32_t claims;           /* Segments assigned to records but not yet created. */
-    bool spare;                /* WAL_SPARE exists and is ready for use. */
+    /* Number of segments that buffered records will be written to, but whose files do not exist yet. */
+    uint32_t claims;
+    bool spare;                /* Whether the preallocated file for the next segment (WAL_SPARE) is ready. */
     wal_allocating allocating; /* File that the maintenance thread is allocating. */
     bool ballast;              /* The file WAL_BALLAST, which reserves disk space for urgent appends, exists. */
     bool full;                 /* The last segment allocation failed with -ENOSPC. */

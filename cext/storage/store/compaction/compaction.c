@@ -122,7 +122,7 @@ bool compact_overlaps_below(const fc_compaction *c, fc_slice from, fc_slice to)
     return false;
 }
 
-/* Entry filtering */
+/* Deciding which entries to keep */
 
 /* Return the range tombstone in `s` that covers `key`, or NULL. Successive calls must pass ascending keys. */
 static const fc_range *covering_fragment(stripe *s, fc_slice key)
@@ -134,8 +134,9 @@ static const fc_range *covering_fragment(stripe *s, fc_slice key)
                : NULL;
 }
 
-/* Seek past a range tombstone once it has deleted more than STEPS_MAX consecutive entries, and return whether a seek
- * happened. REQUIRES: no open snapshot predates the tombstone, so no reader needs the skipped entries. */
+/* Count an entry that the range tombstone `fragment` deletes. After more than STEPS_MAX such entries in a row, seek
+ * past the deleted range and return true. REQUIRES: no open snapshot is older than the tombstone, so no reader needs
+ * the skipped entries. */
 static bool skip_deleted_range(fc_compaction *c, const fc_range *fragment)
 {
     if (++c->covered <= STEPS_MAX)

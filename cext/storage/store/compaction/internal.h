@@ -11,15 +11,18 @@ typedef struct stripe {
     size_t number;
     fc_range *fragments; /* Sorted, disjoint range tombstone fragments. */
     size_t n;
-    size_t read_index;  /* First fragment that ends after the current key. */
-    size_t write_index; /* First fragment that is not completely written. */
+    size_t read_index; /* Index of the first range tombstone in `fragments` that ends after the current input key. */
+    /* Index of the first range tombstone in `fragments` that is not yet completely written to the output tables. */
+    size_t write_index;
 } stripe;
 
 struct fc_compaction {
     fc_compaction_options options;
     fc_iter *merge;
     uint64_t *snapshots;
-    stripe *stripes; /* Stripes that have range tombstones, in ascending order. */
+    /* The range tombstones, grouped by the interval between snapshots (stripe) in which they were written, oldest
+     * first. Stripes without any are omitted. */
+    stripe *stripes;
     size_t stripes_n;
     fc_compaction_counts counts;
     int error;
@@ -33,13 +36,15 @@ struct fc_compaction {
     fc_table_writer *writer; /* Writer of the current output, or NULL. */
     fc_compaction_output *outputs;
     size_t outputs_n, outputs_cap;
-    bytes from; /* Lower bound of the current output, for clipping range tombstones. */
+    /* Key at which the current output table starts. Range tombstones are cut so that they do not start before it. */
+    bytes from;
     /* First table in the level below the output level that starts after the last written key. */
     size_t grandparent_index;
     uint64_t grandparent_bytes; /* Bytes in the level below the output level that the current output table overlaps. */
 };
 
-/* Split one stripe's range tombstones into disjoint fragments. The caller frees *out. Returns 0 or -ENOMEM. */
+/* Split `n` possibly overlapping range tombstones into disjoint fragments, keeping the newest tombstone for each key.
+ * All of them must be visible to the same snapshots. The caller frees *out. Returns 0 or -ENOMEM. */
 int compact_fragment_ranges(const fc_range *ranges, size_t n, fc_range **out, size_t *out_n);
 
 /* Write an entry to the output. `first` marks the first written version of its key. */

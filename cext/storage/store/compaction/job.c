@@ -111,7 +111,8 @@ static void remove_outputs(fc_store *s)
         store_remove_table_file(s, outputs[i].number);
 }
 
-/* Build the version change from the new outputs or the trivially moved tables. */
+/* Fill `change` with the result of the compaction: remove the input tables and add the output tables. If the job only
+ * moves tables, its inputs are added to the output level instead. */
 static int fill_change(fc_store *s, store_level_table *add, store_level_table *removed, store_change *change)
 {
     store_job *j = &s->job;
@@ -225,7 +226,8 @@ int store_compact_step(fc_store *s)
         return status;
     store_manual_compaction *request = s->job.request;
     bool retryable = store_error_is_transient(status) && LOAD(&s->error) == 0;
-    if (retryable || !tried) /* Delete the output files only if the manifest cannot refer to them. */
+    /* Delete the failed job's output files, unless they may already be recorded in the manifest. */
+    if (retryable || !tried)
         remove_outputs(s);
     store_job_clear(s);
     if (request)

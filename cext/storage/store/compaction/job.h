@@ -27,7 +27,7 @@ typedef struct store_job {
     /* The manual compaction that this job belongs to, or NULL for an automatic one. */
     store_manual_compaction *request;
     fc_pick pick;
-    fc_pick_table *tables; /* Picker metadata for the version's tables. */
+    fc_pick_table *tables; /* Description of each table in `version`, from which the compaction's inputs are chosen. */
     fc_pick_level levels[FC_STORE_LEVELS];
     fc_store_keyspace_options options;
     uint64_t now_ms;
@@ -42,7 +42,8 @@ typedef struct store_job {
 
 /* Return whether compaction may have work. REQUIRES: s->lock is held. */
 bool store_compact_wanted(const fc_store *s, uint64_t now_ms);
-/* Run one compaction step on the compaction thread or in fc_store_step. Returns 1, 0 if idle, or an error. */
+/* Run one compaction step, on the compaction thread or in fc_store_step. Returns 1 if it did work, 0 if there was none,
+ * or a negative error. */
 int store_compact_step(fc_store *s);
 /* Abort the running compaction and fail all queued manual compactions. */
 void store_compact_abandon(fc_store *s);
@@ -53,12 +54,14 @@ void store_update_debt(fc_store *s, store_keyspace *ks);
 int store_job_choose(fc_store *s);
 int store_job_choose_manual(fc_store *s);
 void store_job_clear(fc_store *s);
-/* Pick the next job for a manual compaction. Returns 1, 0 after completing the request, or an error. */
+/* Choose the next job of a manual compaction. Returns 1 if *pick was set, or a negative error. If nothing is left to
+ * compact, finishes the request and returns 0. */
 int store_manual_pick(fc_store *s, store_manual_compaction *request, const fc_pick_level *levels,
                       const fc_pick_options *options, fc_pick *pick);
 /* Advance a manual compaction past the inputs of a finished job. */
 int store_manual_advance(store_manual_compaction *request, const fc_pick *pick, const fc_pick_level *levels);
-/* Dequeue a manual compaction and wake its caller with `error`. */
+/* Remove a manual compaction from the queue and wake the thread that waits for it. `error` is its result, 0 for
+ * success. */
 void store_manual_finish(fc_store *s, store_manual_compaction *request, int error);
 
 #endif

@@ -40,7 +40,8 @@ int store_manual_advance(store_manual_compaction *request, const fc_pick *pick, 
     return store_key_set(&request->at, l->tables[pick->upper[pick->upper_n - 1]].meta->largest);
 }
 
-/* Release a request reference. REQUIRES: the store's `lock` is held. */
+/* Release a reference to a manual compaction request, and free the request if it was the last. REQUIRES: the store's
+ * `lock` is held. */
 static void unref(store_manual_compaction *request)
 {
     if (--request->refs)

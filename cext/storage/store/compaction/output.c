@@ -3,8 +3,8 @@
 #include "fc/base/array.h"
 #include "internal.h"
 
-/* Once an output table is 3/4 full, end it at the next table boundary in the level below. Otherwise a later compaction
- * would rewrite one more table of that level for only a few keys. */
+/* Once an output table has 3/4 of its target size, end it at the next table boundary in the level below. If it extended
+ * a few keys past that boundary, compacting it later would rewrite a whole extra table. */
 #define NEARLY_FULL(bytes) ((bytes) / 4 * 3)
 
 static int open_output(fc_compaction *c)
@@ -20,7 +20,8 @@ static int open_output(fc_compaction *c)
     fc_table_options table = c->options.table;
     table.id = out->number;
     int error = fc_table_writer_open(c->options.disk, name, &table, &c->writer);
-    /* Do not list a file that already existed as an output, because cleanup would delete it. */
+    /* Count the file as an output even after an error, so that cleanup deletes it. The exception is -EEXIST, because
+     * this compaction did not create that file. */
     c->outputs_n += error != -EEXIST;
     return error;
 }

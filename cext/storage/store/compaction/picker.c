@@ -3,13 +3,15 @@
 #include <errno.h>
 #include <stdlib.h>
 
-/* A table is worth compacting once 1/2 of its entries are garbage. */
+/* A table is compacted to reclaim space once 1 / GARBAGE_DIVISOR of its entries are obsolete, or as many have
+ * expired. */
 #define GARBAGE_DIVISOR 2u
-/* A level comes into use when its target size reaches level_bytes divided by this value. The first level below level 0
- * then holds 0.3 to 3.3 times level_bytes.
+/* An empty level starts to receive data once its target size reaches the option level_bytes divided by this value. The
+ * level that level 0 is compacted into then holds 0.3 to 3.3 times level_bytes.
  *
- * In test_compaction_picker.c (25 to 250 times level_bytes of data), 3 gave the lowest write amplification, 11 to 14. A
- * divisor of 10 gave 14.2. A divisor of 1 gave 13.8, with single compactions as large as 10 times level_bytes. */
+ * The value was measured with test_compaction_picker.c, on 25 to 250 times level_bytes of data. Write amplification was
+ * between 11 and 14 with a divisor of 3, 14.2 with a divisor of 10, and 13.8 with a divisor of 1. A divisor of 1 also
+ * caused single compactions as large as 10 times level_bytes. */
 #define BASE_LEVEL_DIVISOR 3u
 /* Maximum input size of one manual compaction job, in units of level_factor * table_bytes. Jobs run one at a time, so a
  * larger one would delay urgent level 0 compactions. */
@@ -87,8 +89,8 @@ void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *o
     *base_level = used < base ? used : base;
 }
 
-/* Estimate the bytes that compaction must still rewrite. The bytes by which a level exceeds its target are assumed to
- * merge with a proportional part of the next level. */
+/* Estimate how many bytes compaction must rewrite to bring all levels down to their target sizes. Moving a fraction of
+ * one level down is assumed to rewrite the same fraction of the next level. */
 uint64_t fc_compaction_debt(const fc_pick_level *levels, const fc_pick_options *o)
 {
     uint64_t targets[FC_LEVELS_MAX];
@@ -243,8 +245,8 @@ static span expand_inputs(const fc_pick_level *levels, const fc_pick_options *o,
     return s;
 }
 
-/* Pick the table with the lowest ratio of next-level overlap to its own size. Tombstones get double weight because they
- * also remove older data. */
+/* Pick the table that is cheapest to compact: the one that overlaps the fewest bytes in the next level per byte of its
+ * own. Tables with many tombstones are favored, because compacting them also removes older data. */
 static int pick_cheapest(const fc_pick_level *levels, const fc_pick_options *o, unsigned level, fc_pick *out)
 {
     const fc_pick_level *l = &levels[level];
@@ -296,7 +298,8 @@ static int ascending(const void *a, const void *b)
     return (*x > *y) - (*x < *y);
 }
 
-/* Pick the level 0 tables that transitively overlap [from, to], and their overlap in the base level. */
+/* Pick the inputs for compacting level 0 into the level `base`. The key range starts as [from, to] and grows to include
+ * every level 0 table that overlaps it. The tables of `base` in the final range are picked too. */
 static int pick_level0(const fc_pick_level *levels, const fc_pick_options *o, unsigned base, fc_slice from, fc_slice to,
                        fc_pick_reason reason, fc_pick *out)
 {

@@ -76,7 +76,8 @@ void store_job_clear(fc_store *s)
     *j = (store_job){0};
 }
 
-/* Capture the keyspace's version, options and snapshots for the job. REQUIRES: s->lock is held. */
+/* Store the inputs of a compaction in s->job: the keyspace's current set of tables, its options and the open snapshots.
+ * Returns false if out of memory. REQUIRES: s->lock is held. */
 static bool pin_inputs(fc_store *s, store_keyspace *ks)
 {
     store_job *j = &s->job;
@@ -105,7 +106,8 @@ static bool kept_by_snapshots(const store_job *j, fc_pick_options options)
     return kept;
 }
 
-/* Skip this keyspace until its version changes, the oldest snapshot is released or an expiry check is due. */
+/* Record that the job's keyspace needs no compaction. It is checked again when its tables change, when a snapshot that
+ * kept obsolete data alive is released, or when it is time to check for expired data. */
 static void mark_idle(fc_store *s, const fc_pick_options *options)
 {
     store_job *j = &s->job;
@@ -123,7 +125,7 @@ static void mark_idle(fc_store *s, const fc_pick_options *options)
     pthread_mutex_unlock(&s->lock);
 }
 
-/* Keyspaces are examined in round-robin order. */
+/* Choose the next automatic compaction, checking the keyspaces in round-robin order. */
 int store_job_choose(fc_store *s)
 {
     store_job *j = &s->job;

@@ -76,14 +76,16 @@ static int begin_log(fc_store_repair *r)
     return fc_wal_begin_at(r->disk, from, salt);
 }
 
-/* Advance the last sequence number past all that were found, and set the WAL replay position. */
+/* Raise the store's last sequence number to at least the highest one in any table or WAL record. If the manifest was
+ * lost, also set the position at which WAL replay starts. */
 static void advance_counters(fc_store_repair *r)
 {
     inventory *v = &r->inventory;
     v->last_seq = r->last_seq > v->last_seq ? r->last_seq : v->last_seq;
     const fc_wal_scan_report *log = fc_wal_scan_get_report(r->log);
     if (r->report.manifest_lost && !r->log_damaged)
-        v->log_begin = log->segments ? log->end : 0; /* The whole WAL was replayed into tables. */
+        /* Repair has copied the whole WAL into tables, so the next open has nothing to replay. */
+        v->log_begin = log->segments ? log->end : 0;
     for (size_t i = 0; i < v->n; i++) {
         const inventory_keyspace *ks = &v->keyspaces[i];
         v->last_seq = ks->flushed_seq > v->last_seq ? ks->flushed_seq : v->last_seq;
@@ -151,7 +153,8 @@ int repair_commit(fc_store_repair *r)
     if (error == 0 && r->log_damaged)
         error = begin_log(r);
     if (error == 0) {
-        r->committed = true; /* From here on, the manifest may refer to the new tables. */
+        /* Keep the new tables even if a later step fails, because the manifest may then refer to them. */
+        r->committed = true;
         error = put_manifest(r);
     }
     return error == 0 ? remove_old(r) : error;

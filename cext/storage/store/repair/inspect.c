@@ -81,7 +81,8 @@ static int lock_store(fc_disk *disk, fc_file **out)
 
 int store_lock_and_list(fc_disk *disk, fc_file **lock, store_files *f)
 {
-    /* List the files before locking too, so that no lock file is created in an unrelated directory. */
+    /* Locking creates a lock file, so first check that the directory contains a store. The files are listed again once
+     * the lock is held. */
     int error = list_files(disk, f);
     if (error == 0)
         error = f->current || f->segments || f->tables_n || f->manifests_n ? lock_store(disk, lock) : FC_STORE_EMISSING;
@@ -108,8 +109,8 @@ static void report_problem(store_inspector *l, fc_problem_kind kind, uint64_t of
         l->fn(l->ctx, kind, l->name, offset, what);
 }
 
-/* Report a damaged or missing table and return 0. Other errors, such as a later format or a missing codec, are
- * returned. */
+/* If `error` means that the table is damaged or missing, report the problem and return 0. Return any other error, such
+ * as an unsupported format version or compression codec, to the caller. */
 static int report_error(store_inspector *l, int error, const fc_damage *damage)
 {
     if (error == FC_TABLE_ECORRUPT)

@@ -196,7 +196,7 @@ int inventory_item(void *ctx, const fc_edit_item *item)
     } else if (item->kind == FC_EDIT_ADD_TABLE || item->kind == FC_EDIT_REMOVE_TABLE) {
         return apply_table(v, ks, item);
     }
-    return 0; /* Compaction cursors are ignored. */
+    return 0; /* Ignore the remaining item kind, compaction cursors, which the store does not use. */
 }
 
 void inventory_clear(inventory *v)

@@ -28,7 +28,8 @@ typedef struct inventory {
     uint64_t next_file, last_seq, log_begin, next_keyspace;
     char hash_key[16];
     bool hash_key_known;
-    fc_edit others; /* Unknown properties, preserved unchanged. */
+    /* Manifest properties that repair does not recognize. They are copied to the new manifest unchanged. */
+    fc_edit others;
     uint64_t contradictions;
 } inventory;
 

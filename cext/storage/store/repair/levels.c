@@ -13,13 +13,14 @@ struct repair_merge {
     inventory_table *inputs; /* Sorted by smallest key. */
     size_t n;
     fc_table **tables;  /* Readers for `inputs`. */
-    fc_table **chained; /* `tables` grouped by sorted run. */
+    fc_table **chained; /* The same readers, grouped into sorted runs of tables whose keys do not overlap. */
     fc_level *chains;
     size_t chains_n;
     fc_range *ranges;
     size_t ranges_n;
     fc_iter *it;
-    store_key last, from; /* Previous key, and lower bound of the current output. */
+    /* `last` is the previous key of the merge, and `from` is the key at which the current output table starts. */
+    store_key last, from;
     uint64_t last_tag;
     bool any, from_known;
     fc_table_writer *writer;

@@ -64,7 +64,7 @@ int repair_move(fc_store_repair *r, const char *name)
     return 0;
 }
 
-/* Output tables */
+/* Writing the new tables that repair creates */
 
 int repair_writer(fc_store_repair *r, uint32_t keyspace, fc_table_writer **out)
 {
@@ -140,8 +140,9 @@ static bool on_disk(const fc_store_repair *r, uint64_t number)
     return false;
 }
 
-/* Return whether the manifest lists tables that are missing while the disk has tables that it does not list. That
- * suggests that its last edits were corrupted, and then ignored as an incomplete write. */
+/* Return whether the manifest seems to have lost its latest edits: it lists a table that is not on disk, and the disk
+ * has a table that it never mentions. This can happen when corruption at its end is mistaken for an incomplete
+ * write. */
 static bool manifest_is_stale(const fc_store_repair *r)
 {
     bool missing = false, unknown = false;
@@ -159,8 +160,8 @@ static int read_manifest(fc_store_repair *r)
     int error = fc_manifest_read(r->disk, inventory_item, &r->inventory, &m);
     uint64_t newest = r->files.manifests_n ? r->files.manifests[r->files.manifests_n - 1] : 0;
     bool current_lost = error == -ENOENT || (error < 0 && strcmp(m.damage.name, "CURRENT") == 0);
-    /* If the CURRENT file, which names the active manifest, is lost, use the newest manifest. That one is valid even if
-     * a crash kept it from becoming active. */
+    /* If the CURRENT file, which names the active manifest, is lost, use the newest manifest. Every manifest starts
+     * with the store's full state, so this works even if a crash kept that manifest from becoming active. */
     if (current_lost && r->files.manifests_n) {
         inventory_clear(&r->inventory);
         error = fc_manifest_read_number(r->disk, newest, inventory_item, &r->inventory, &m);
@@ -198,7 +199,8 @@ static int add_item(fc_store_repair *r, uint32_t keyspace, uint32_t level, uint6
     return 0;
 }
 
-/* Move the inventory's tables to the work list. Each is added back after verification. */
+/* Queue the tables that the manifest lists for verification. They are removed from r->inventory, the contents of the
+ * repaired store, until they have been verified. */
 static int queue_listed_tables(fc_store_repair *r)
 {
     for (size_t i = 0; i < r->inventory.n; i++) {
@@ -222,7 +224,8 @@ static bool is_item(const fc_store_repair *r, uint64_t number)
     return false;
 }
 
-/* Add all other tables on disk to the work list, except those that a manifest has removed. */
+/* Queue the table files that no manifest lists for verification. Files that a manifest records as removed are scheduled
+ * to move to lost/ instead. */
 static int queue_unlisted_tables(fc_store_repair *r)
 {
     for (size_t i = 0; i < r->files.tables_n; i++) {
@@ -253,8 +256,8 @@ static int begin(fc_store_repair *r)
         error = queue_listed_tables(r);
     if (error == 0 && r->report.manifest_lost)
         error = queue_unlisted_tables(r);
-    /* If the key of the Bloom filter hash was lost, generate a new one. Existing tables stay readable, because each
-     * stores the key that it was built with. */
+    /* If the random seed of the Bloom filters' hash function was lost, generate a new one. Existing tables stay
+     * readable, because each stores the seed that it was built with. */
     if (error == 0 && !r->inventory.hash_key_known) {
         if (getrandom(r->inventory.hash_key, sizeof r->inventory.hash_key, 0) < 0)
             error = -errno;

@@ -29,7 +29,7 @@ typedef struct repair_keyspace {
     bool rebuild, merged;
     bool replayed; /* WAL operations were replayed into tables. */
     fc_memtable *mem;
-    store_key largest; /* Largest key seen, for resolving unbounded range deletions. */
+    store_key largest; /* Largest key seen so far. A range deletion without an end key ends just after it. */
 } repair_keyspace;
 
 typedef struct repair_name {

@@ -53,7 +53,7 @@ static int keep_table(fc_store_repair *r)
     return ks ? inventory_add_table(ks, i->level, &meta) : -ENOMEM;
 }
 
-/* Corrupt tables */
+/* Salvaging the readable entries of corrupt tables */
 
 static int on_entry(void *ctx, fc_slice user, uint64_t tag, fc_slice value)
 {
@@ -104,7 +104,8 @@ static int report_lost_table(fc_store_repair *r, const char *what)
     return error == 0 ? repair_report_loss(r, &loss) : error;
 }
 
-/* Start salvaging the current table. Returns 1, 0 if its keyspace is unknown or dropped, or an error. */
+/* Start salvaging the current table. Returns 1 if salvage has started, 0 if the table is skipped because its keyspace
+ * is unknown or dropped, or a negative error. */
 static int begin_salvage(fc_store_repair *r)
 {
     repair_item *i = current(r);

@@ -84,8 +84,9 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
     bool range = item->type == FC_KEY_RANGE_DELETE;
     fc_slice end = item->value;
     int error = update_largest(k, item->key);
-    /* End an unbounded range deletion after the largest key, by including that key's trailing zero byte. A key of the
-     * maximum length cannot grow, so use the reserved all-0xFF key instead. */
+    /* A range deletion without an end key must end after the largest key, so use that key with a zero byte appended
+     * (store_key_set has stored one). A key of the maximum length cannot grow, so use the reserved all-0xFF key
+     * instead. */
     if (error == 0 && range && end.n == 0) {
         if (k->largest.n == FC_KEY_MAX)
             memset(k->largest.p, 0xFF, FC_KEY_MAX);
@@ -110,8 +111,9 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
     return error < 0 ? error : FC_MEMTABLE_EFULL;
 }
 
-/* Return whether to replay the WAL operation `seq`. If the WAL has data of a corrupt table, all of the keyspace's
- * operations are replayed, because replaying old writes without the later deletions would bring deleted keys back. */
+/* Return whether repair must replay the WAL operation with sequence number `seq`. If the WAL may still hold writes that
+ * a corrupt table lost, every operation of that keyspace is replayed. Replaying only the lost writes, without later
+ * deletions, would bring deleted keys back. */
 static bool should_replay(const fc_store_repair *r, const repair_keyspace *k, uint64_t flushed, uint64_t seq)
 {
     return r->report.manifest_lost || (k->damaged && r->first_seq <= k->damaged_seq) ||
@@ -134,7 +136,8 @@ static int replay_operation(fc_store_repair *r, uint64_t seq, const fc_batch_ite
     for (size_t i = 0; !k->replayed && i < ks->n; i++)
         if (update_largest(k, ks->tables[i].meta.largest) < 0)
             return -ENOMEM;
-    /* Replaying already flushed data puts old entries above newer ones, so the keyspace's levels must be rebuilt. */
+    /* Replaying an operation that was already flushed puts it in level 0, where it could hide newer entries in deeper
+     * levels. The keyspace's levels must then be rebuilt. */
     k->rebuild = k->rebuild || seq <= flushed;
     k->replayed = true;
     return add(r, k, seq, item);
@@ -152,7 +155,8 @@ static int replay_record(void *ctx, const fc_wal_record *record)
     uint64_t seq = fc_get64(in.p);
     fc_slice operations = {in.p + STORE_RECORD_HEAD, in.n - STORE_RECORD_HEAD};
     while ((status = store_batch_next(operations, &at, &item)) == 1) {
-        r->first_seq = r->first_seq == 0 ? seq : r->first_seq; /* Sequence numbers ascend in the WAL. */
+        /* Remember the first sequence number in the WAL, which is also its lowest. */
+        r->first_seq = r->first_seq == 0 ? seq : r->first_seq;
         int error = replay_operation(r, seq, &item);
         if (error < 0)
             return error;
