@@ -5,7 +5,8 @@
 #include "fc/base/bytes.h"
 #include "fc/proto/json.h"
 
-/* These values must match fastcore_services/tasks/core/job.py. */
+/* Defaults and limits for a job's priority, retry count and reservation time. They must match the values in
+ * fastcore_services/tasks/core/job.py. */
 #define PRIORITY 128
 #define RETRIES 25
 #define RETRIES_MAX 1000000
@@ -36,8 +37,8 @@ static member member_of(fc_slice name)
         return RETRY;
     if (equals(name, "reserve_for"))
         return RESERVE_FOR;
-    /* Leave broker-managed fields to the full parser, and also names with JSON escapes, which could decode to one of
-     * them. */
+    /* This fast parser does not handle timestamps, `failure` or `state`, so such jobs go to the full JSON parser. The
+     * same applies to a field name with an escape sequence, which could spell one of those names. */
     if (equals(name, "at") || equals(name, "created_at") || equals(name, "enqueued_at") || equals(name, "failure") ||
         equals(name, "state") || memchr(name.p, '\\', name.n) != NULL)
         return SLOW_PATH;
@@ -71,8 +72,8 @@ static fc_slice trimmed(const char *p, const char *end)
     return (fc_slice){p, (size_t)(end - p)};
 }
 
-/* Reads `priority` from a job's `custom` JSON object. Returns false if the object has any other key that the broker
- * interprets. */
+/* Reads `priority` from a job's `custom` JSON object. Returns false if the job needs the full parser, for example
+ * because the object has another broker option, such as `unique_for`. */
 static bool read_custom(fc_slice text, fc_jobtext *job)
 {
     static const char *const reserved[] = {
@@ -165,7 +166,8 @@ const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
         if (value.p == NULL)
             break;
         member which = member_of(name);
-        /* Duplicate names take the slow path, because parsers disagree about them. */
+        /* Leave the job to the full JSON parser if this field is unsupported here or is a repeated standard field. JSON
+         * parsers differ in which duplicate they keep. */
         if (!read_member(which, value, job) || (which != USER_DEFINED && seen >> which & 1))
             return NULL;
         seen |= 1u << which;
@@ -184,7 +186,9 @@ const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
 
 /* --- msgpack ------------------------------------------------------------------------------------------------------ */
 
-#define MEMBERS 11 /* Number of fields in the msgpack array of a Job. The remaining fields take their defaults. */
+/* A job is encoded as a msgpack array of the first 11 fields of the Python class Job. Its other fields get their
+ * default values when it is decoded. */
+#define MEMBERS 11
 
 static char *put_big(char *out, uint8_t head, uint64_t value, size_t bytes)
 {
@@ -196,7 +200,7 @@ static char *put_big(char *out, uint8_t head, uint64_t value, size_t bytes)
 
 static char *put_number(char *out, int64_t value)
 {
-    if (value < 128) /* The only negative value is -1, which also fits in one byte (fixint). */
+    if (value < 128) /* msgpack encodes -32 to 127 in a single byte. Callers never pass a value below -1. */
         *out++ = (char)value;
     else if (value < 256)
         return put_big(out, 0xcc, (uint64_t)value, 1);

@@ -120,8 +120,8 @@ static const char *name_of(const char *p, const char *end, fc_slice *name)
     return p < end && *p == ':' ? p + 1 : NULL;
 }
 
-/* The scan is iterative, so that untrusted nesting cannot overflow the stack. The bitmap `objects` records whether each
- * open container is an object or an array. */
+/* Scans one JSON value and returns its end, or NULL if it is invalid. It does not recurse, so deeply nested input
+ * cannot overflow the stack. Instead, `objects` has one bit per nesting level: 1 for an object and 0 for an array. */
 const char *fc_json_value(const char *p, const char *end, fc_slice *value)
 {
     uint64_t objects[FC_JSON_DEPTH_MAX / 64];

@@ -51,8 +51,8 @@ static void block_plain(const char *p, uint64_t *ctl, uint64_t *nontoken)
 
 #if FC_SCAN_X86
 
-/* ASCII sets as pshufb tables (Mula and Lemire): entry l has bit h set if byte h*16+l is a member. The low nibble
- * selects the entry and the high nibble the bit. pshufb returns 0 for bytes above 0x7F, so they are never members.
+/* Sets of ASCII characters, as lookup tables for the pshufb instruction (a technique by Mula and Lemire). Byte b is in
+ * a set if bit (b >> 4) of table[b & 15] is 1. pshufb returns 0 for bytes above 0x7F, so they are in no set.
  * test_scan.c checks each set against fc_byte_class. */
 static const uint8_t set_ctl[16] = {3, 3, 3, 3, 3, 3, 3, 3, 3, 2, 3, 3, 3, 3, 3, 0x83};
 static const uint8_t set_token[16] = {0xe8, 0xfc, 0xf8, 0xfc, 0xfc, 0xfc, 0xfc, 0xfc,
@@ -204,7 +204,9 @@ void fc_scan_fill(fc_scan *scan, size_t at)
     if (whole < FC_SCAN_BLOCKS) {
         size_t rest = left - whole * 64;
         uint64_t *ctl = scan->ctl + whole, *nontoken = scan->nontoken + whole;
-        if (scan->len >= 64) { /* Rescan the last 64 bytes and shift the result, to avoid a copy. */
+        /* Fewer than 64 bytes remain. Instead of copying them to a padded block, scan the buffer's last 64 bytes and
+         * shift out the bits of the bytes that precede them. */
+        if (scan->len >= 64) {
             scan_blocks(scan->buf + scan->len - 64, 1, ctl, nontoken, scan->level);
             *ctl = rest ? *ctl >> (64 - rest) : 0;
             *nontoken = rest ? *nontoken >> (64 - rest) : 0;

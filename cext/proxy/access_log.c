@@ -81,8 +81,9 @@ static void put_time(fc_proxy *proxy, fc_text *out)
 
 static fc_slice clip(fc_slice s, size_t max) { return (fc_slice){s.p, s.n < max ? s.n : max}; }
 
-/* Return whether the parameter `name` equals the configured name `secret`, or ends with it (see SUFFIX_MIN). Case and
- * punctuation in `secret` are ignored. `name` must hold only lowercase letters and digits. */
+/* Return whether the query parameter `name` matches `secret`, a configured name whose values are masked in the log. A
+ * `secret` of at least SUFFIX_MIN letters and digits also matches as a suffix. Case and punctuation in `secret` are
+ * ignored. `name` must hold only lowercase letters and digits. */
 static bool matches_secret(fc_slice name, fc_slice secret)
 {
     size_t left = name.n;
@@ -102,8 +103,8 @@ static bool is_secret(const fc_route_table *table, fc_slice name)
     return false;
 }
 
-/* Log the query with the values of secret parameters masked. Names match in any spelling that an application might
- * accept, and also inside a URL that is itself a value. */
+/* Log the query string, replacing the values of secret parameters with "***". Names are compared after
+ * percent-decoding, ignoring case and punctuation. Secrets in a nested URL, as in next=/a?token=x, are masked too. */
 static void put_query(const fc_exchange *ex, fc_text *out)
 {
     fc_slice query = clip(fc_http_slice(ex->req, ex->req->head.query), TARGET_MAX);

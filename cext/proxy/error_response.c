@@ -1,8 +1,8 @@
 /* Responses that the gateway generates: RFC 9457 problem details, and replies to OPTIONS requests addressed to it. */
 #include "exchange.h"
 
-/* Maximum sizes of a problem document (one that lists FC_LIMITS_MAX limits) and of its head without the caller's extra
- * headers. */
+/* Buffer sizes for an error response. PROBLEM_BYTES fits the largest JSON body, which lists FC_LIMITS_MAX exceeded
+ * limits. HEAD_BYTES fits the status line and headers, excluding any that the caller adds. */
 #define PROBLEM_BYTES 2048
 #define HEAD_BYTES 512
 
@@ -128,7 +128,8 @@ void proxy_send_response(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
         out->start = out->p;
         if (rc < 0 || fc_http_send_copy(req, body.p, body.n) < 0) {
             fc_buf_unref(buf);
-            ex->response_started = true; /* Part of the response may have been queued. */
+            /* Part of this response may already be queued, so no other response may be sent in its place. */
+            ex->response_started = true;
             exchange_abort(ex);
             return;
         }

@@ -96,8 +96,8 @@ void exchange_abort(fc_exchange *ex) { abort_response(ex, PROBLEM_UPSTREAM_CLOSE
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
     bool failed = exchange_report_error(ex, problem);
-    /* Adaptive concurrency lowers its limit if upstream_failed is set. Exclude closed connections, because any client
-     * can provoke them with a request that the upstream rejects. */
+    /* Setting upstream_failed lowers the adaptive concurrency limit. Do not set it when the upstream closed the
+     * connection: some upstreams reject bad requests that way, so any client could lower the limit. */
     ex->upstream_failed = failed && problem != PROBLEM_UPSTREAM_CLOSED;
     if (ex->lease.conn)
         fc_lease_release(&ex->lease, false, 0, failed);
@@ -152,8 +152,8 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
 {
     static const struct {
         enum problem problem;
-        const char *text;     /* Problem detail, or NULL if no response can be sent. */
-        const char *log_code; /* Logged if no error response is sent. */
+        const char *text;     /* The `detail` text of the error response, or NULL if no response can be sent. */
+        const char *log_code; /* Error code for the access log, used if no error response is sent. */
     } failures[] = {
         [FC_HTTP_CLIENT_CLOSED] = {0, NULL, "client_closed"},
         [FC_HTTP_BODY_MALFORMED] = {PROBLEM_BAD_REQUEST, "the request body's chunked coding is malformed",
@@ -357,8 +357,9 @@ bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
     return true;
 }
 
-/* Return whether this request, or a GET for the same URL, matches a route with a cache. A POST, PUT or DELETE
- * invalidates its URL only in that case, because hash collisions can make an invalidation drop unrelated responses. */
+/* Return whether responses for this URL may be in the cache: this request, or a GET for the same URL, matches a route
+ * that caches. A POST, PUT or DELETE to any other URL skips cache invalidation, which could drop unrelated responses
+ * through hash collisions. */
 static bool url_is_cached(fc_exchange *ex)
 {
     static const fc_slice get = {"GET", 3};
@@ -367,7 +368,8 @@ static bool url_is_cached(fc_exchange *ex)
            (find_route(ex, &get, &match) == FC_ROUTER_FOUND && ex->table->routes[match.index].cache);
 }
 
-/* Returns whether a method override may turn a safe request into a write. */
+/* Return whether a header such as X-HTTP-Method-Override names a method other than GET or HEAD. The upstream may then
+ * treat even a GET request as a write. */
 static bool overrides_with_write(const fc_http_req *req)
 {
     for (uint32_t i = 0; i < req->head.fields_len; i++) {
@@ -431,8 +433,8 @@ static void authenticate(fc_exchange *ex, const fc_router_match *match)
         check_user_limits(ex, match);
 }
 
-/* Repeat the route lookup and continue with `stage`. Other requests have overwritten the original match in the router's
- * scratch space, but the same table yields the same route. */
+/* Resume a suspended request by calling `stage`. The route lookup is repeated first, because its result was in scratch
+ * memory that other requests may have overwritten. The request keeps its route table, so it gets the same route. */
 static void resume_at(fc_exchange *ex, void (*stage)(fc_exchange *ex, const fc_router_match *match))
 {
     fc_router_match match;

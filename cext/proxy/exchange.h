@@ -68,7 +68,7 @@ struct fc_exchange {
      * permit. */
     uint64_t admitted_ns;
     fc_timer total;
-    fc_task flush; /* Flushes request bytes once per event batch. */
+    fc_task flush; /* Writes the queued request bytes to the upstream after the current batch of I/O events. */
     /* Reference to the buffer that contains this struct, held while the `flush` task is queued. */
     fc_buf *req_mem;
     fc_buf *framing;                    /* Buffer for the request's chunk-size lines and trailers. */
@@ -135,8 +135,9 @@ static inline fc_slice exchange_scheme(const fc_http_req *req)
 fc_slice exchange_header(const fc_http_req *req, fc_slice name);
 fc_slice exchange_cookie(const fc_http_req *req, fc_slice name);
 fc_slice exchange_query(const fc_http_req *req, fc_slice name);
-/* Return the value of a header, cookie or query parameter, or an empty slice if it is absent or repeated in any
- * spelling. A cookie value is trimmed and unquoted. */
+/* These functions return the value of the header, cookie or query parameter `name`, or an empty slice unless it occurs
+ * exactly once. Another spelling of the name, such as the header X_Name for X-Name, counts as a repetition. A cookie
+ * value is trimmed and unquoted. */
 fc_slice exchange_unique_header(const fc_http_req *req, fc_slice name);
 fc_slice exchange_unique_cookie(const fc_http_req *req, fc_slice name);
 fc_slice exchange_unique_query(const fc_http_req *req, fc_slice name);
@@ -210,7 +211,7 @@ enum problem {
     PROBLEM_AUTH, /* First of the authentication errors, one per fc_auth_reason. */
 };
 
-/* Map an HTTP error status to a problem. Unknown statuses map to PROBLEM_BAD_REQUEST. */
+/* Return the PROBLEM_* error code for an HTTP error status, or PROBLEM_BAD_REQUEST if the status has none. */
 enum problem proxy_problem_for_status(int status);
 /* Send an RFC 9457 error response and end the exchange. `extra` holds additional CRLF-terminated header lines, or is
  * NULL. */
@@ -253,7 +254,8 @@ void exchange_put_edited_query(fc_text *out, const fc_exchange *ex, const fc_edi
 
 size_t exchange_cors_size(const fc_exchange *ex);
 void exchange_put_cors_headers(const fc_exchange *ex, fc_text *out);
-/* Return whether the request is a CORS preflight, and set *method to the requested method. Needs no route. */
+/* Return whether the request is a CORS preflight, and set *method to its Access-Control-Request-Method. This may be
+ * called before the request is routed. */
 bool exchange_wants_preflight(const fc_http_req *req, fc_slice *method);
 void exchange_preflight(fc_exchange *ex, fc_slice method);
 
@@ -322,8 +324,8 @@ int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op);
 int exchange_encode_end(fc_exchange *ex);
 void exchange_encode_free(fc_exchange *ex);
 
-/* Send the data that starts at offset FC_CHUNK_HEAD_MAX of `buf`, adding chunk framing in place if needed. REQUIRES: 2
- * bytes are free after the data. */
+/* Send a block of the response body to the client. The data starts at offset FC_CHUNK_HEAD_MAX of `buf`, which leaves
+ * space for a chunk header if the response is chunked. REQUIRES: 2 bytes are free after the data, for a CRLF. */
 int exchange_send_block(fc_exchange *ex, fc_buf *buf);
 
 /* --- transform/decompress.c --------------------------------------------------------------------------------------- */
@@ -369,7 +371,7 @@ void exchange_mirrors_end(fc_proxy *proxy);
 /* Select a branch of the traffic split and return its route. */
 const fc_route *exchange_split(fc_exchange *ex);
 
-/* Return the maximum size of the CORS and transform headers that the route adds to every response. */
+/* Return an upper bound on the header bytes that the route's CORS policy and header transforms add to a response. */
 static inline size_t exchange_route_headers_size(const fc_exchange *ex)
 {
     const fc_route *route = ex->route;
@@ -492,7 +494,8 @@ static inline fc_loop *exchange_loop(fc_exchange *ex) { return ex->req->server->
 
 /* --- forward.c: towards the upstream ------------------------------------------------------------------------------ */
 
-/* Estimate the size of ex->head_out in HTTP/2: 32 bytes per header, with an allowance for those that we add. */
+/* Estimate the upstream request's HTTP/2 header list size, which is the header text plus 32 bytes per header. The
+ * estimate assumes that the gateway adds 16 headers to the client's. */
 static inline uint32_t exchange_header_list_size(const fc_exchange *ex)
 {
     return ex->head_out_len + 32 * (ex->req->head.fields_len + 16u);
@@ -526,7 +529,8 @@ bool exchange_report_status(fc_exchange *ex, uint32_t status);
 
 /* Record that body bytes were taken from the client, and copy them to ex->replay if they may be sent again. */
 void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n);
-/* Retry after a lost connection or a timeout, if allowed. If these return true, the caller must not use `ex` again. */
+/* These functions retry the request, if allowed, after the upstream connection was lost or timed out. A result of true
+ * means that the retry has taken over, and the caller must not use `ex` again. */
 bool exchange_retry_lost(fc_exchange *ex);
 bool exchange_retry_timeout(fc_exchange *ex);
 /* Record the response status, and retry if the policy allows it. `reusable` is whether the connection can be pooled. If

@@ -153,7 +153,8 @@ void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why)
 
 /* --- the body ----------------------------------------------------------------------------------------------------- */
 
-/* Queue chunk framing bytes. They share one buffer to avoid an allocation per piece. */
+/* Queue chunked-encoding syntax, such as a chunk-size line, on the connection `to`. These short strings are packed into
+ * the buffer ex->framing, so that each does not need its own allocation. */
 static int put_framing(fc_exchange *ex, fc_conn *to, const char *p, size_t n)
 {
     return fc_outq_push_small(&to->out, to->loop->bufs, &ex->framing, p, n);

@@ -86,11 +86,12 @@ static uint8_t classify_other(fc_slice name, bool plain)
     if (plain && !memchr("xpct-", first, 5))
         return END_TO_END;
     fc_slice folded = {buffer, fc_header_name_fold(name, buffer, sizeof buffer)};
-    /* CGI exposes a Proxy header as HTTP_PROXY (the httpoxy attack). In IIS and several PHP frameworks, X-Original-URL
-     * and X-Rewrite-URL override the path. */
+    /* Drop headers that a client could use to attack the upstream. CGI turns Proxy into the variable HTTP_PROXY
+     * (httpoxy). In IIS and several PHP frameworks, X-Original-URL and X-Rewrite-URL override the request path. */
     if (IS_NAME(folded, "proxy") || IS_NAME(folded, "x-original-url") || IS_NAME(folded, "x-rewrite-url"))
         return UNSAFE;
-    /* gunicorn copies these into the WSGI environment when they come from a local proxy. */
+    /* Drop SCRIPT_NAME, PATH_INFO and REMOTE_USER. gunicorn copies these headers from a local proxy into the WSGI
+     * environment, so a client could forge its path or user. */
     if (!plain && (IS_NAME(folded, "script-name") || IS_NAME(folded, "path-info") || IS_NAME(folded, "remote-user")))
         return UNSAFE;
     /* Drop alternative spellings of known headers, such as X_Forwarded_For. Even a trusted proxy overwrites only the
@@ -309,8 +310,8 @@ static const fc_router_param *find_param(const fc_router_match *match, const fc_
     return NULL;
 }
 
-/* Append a literal or a parameter. If the path so far ends with a slash and the piece starts with one, keep only one.
- */
+/* Append `piece`, which is fixed text or a path parameter's value, to the rewritten path that begins at `start`.
+ * Ensures that the path starts with a slash, and that joining the two does not double a slash. */
 static void put_piece(fc_text *out, const char *start, fc_slice piece)
 {
     bool leading_slash = piece.n && *piece.p == '/';
@@ -325,7 +326,8 @@ static void put_param(fc_text *out, const char *start, fc_slice path, fc_span va
 {
     if (out->p == start)
         FC_TEXT_LIT(out, "/");
-    /* Route matching treats repeated slashes as one. Restore any extra slashes that preceded this path parameter. */
+    /* The router merges repeated slashes, so /a//b matches /a/{id}. Write the extra slashes that preceded the
+     * parameter, so that the upstream receives them as the client sent them. */
     for (uint32_t i = value.off; i >= 2 && path.p[i - 1] == '/' && path.p[i - 2] == '/' && out->p[-1] == '/'; i--)
         FC_TEXT_LIT(out, "/");
     put_piece(out, start, fc_slice_at(path.p, value));
@@ -363,7 +365,8 @@ static void put_rewritten_path(fc_text *out, const fc_route *route, const fc_rou
     exchange_merge_leading_slashes(out, start);
 }
 
-/* Write the path for the upstream. Returns false if a rewrite made it unsafe. */
+/* Write the path of the upstream request, applying the route's rewrite if it has one. Returns false if the upstream
+ * could decode the rewritten path to one that has a dot segment or bypasses another route's protections. */
 static bool put_path(fc_text *out, fc_exchange *ex, const fc_router_match *match)
 {
     if (!ex->route->parts) {
@@ -373,7 +376,8 @@ static bool put_path(fc_text *out, fc_exchange *ex, const fc_router_match *match
     const char *start = out->p;
     put_rewritten_path(out, ex->route, match);
     if (out->overflow)
-        return true; /* The caller detects the buffer overflow and responds with status 431. */
+        /* Skip the safety check of the truncated path. The caller sees out->overflow and responds with 431. */
+        return true;
     fc_router_request q = exchange_router_request(ex);
     q.path = (fc_slice){start, (size_t)(out->p - start)};
     return fc_router_allows_rewrite(ex->table->router, &q, match, proxy_of(ex->req)->scratch);

@@ -213,7 +213,7 @@ static bool relay(fc_exchange *ex)
         exchange_abort(ex);
     else if (result == RELAY_BAD)
         invalid_reply(ex, "the upstream's response body is malformed");
-    else /* The body was being buffered for a hook. */
+    else /* The remaining cause is that the body outgrew the buffer in which it was collected for a response hook. */
         proxy_send_error(ex, PROBLEM_HOOK, "the response body exceeds the size limit of the route's response hook",
                          NULL);
     return false;
@@ -225,7 +225,7 @@ static bool pass_interim(fc_exchange *ex, const char *base, const fc_http1_head 
 {
     fc_http_req *req = ex->req;
     if (head->status == 100 && !req->head.expect_continue)
-        return true; /* The client did not send Expect: 100-continue. */
+        return true; /* Drop a 100 Continue that the client did not ask for. */
     if (req->head.minor == 0)
         return true; /* HTTP/1.0 clients must not receive 1xx responses (RFC 9110 15.2). */
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, head_len + 512);
@@ -375,7 +375,8 @@ static bool is_fully_received(const fc_exchange *ex, const fc_http1_head *head)
             (head->framing == FC_BODY_LENGTH && have == head->content_length));
 }
 
-/* Parse any interim responses and the final response head. Returns false if the caller must not use `ex` again. */
+/* Parse the upstream's 1xx responses and its final response head. Returns false if processing must stop, for example
+ * because an invalid response ended the exchange. The caller must then not use `ex` again. */
 static bool parse_head(fc_exchange *ex)
 {
     fc_http1_field fields[REPLY_FIELDS_MAX];
@@ -433,8 +434,9 @@ void exchange_drop_input(fc_exchange *ex)
     ex->pos = 0;
 }
 
-/* Ensure that ex->in has free space after its unparsed bytes, with CHUNK_PADDING on both sides. A buffer that the
- * client's output queue still references is not reused. */
+/* Make space in ex->in for the next read from the upstream, leaving CHUNK_PADDING bytes before and after the data for
+ * chunk framing. If the buffer is too small or still holds data queued for the client, move the unparsed bytes to a new
+ * one. Returns false if that fails. */
 static bool reserve_input(fc_exchange *ex)
 {
     size_t left = ex->in ? ex->in->used - ex->pos : 0;
@@ -478,8 +480,8 @@ static void on_read(fc_lease *lease)
         }
         ssize_t n = fc_conn_recv(from, ex->in->data + ex->in->used, fc_buf_available(ex->in) - CHUNK_PADDING);
         if (n == -EAGAIN && !ex->write_failed) {
-            /* The upstream has paused, so flush the compressor. The previous read did not, because it filled the buffer
-             * and more data seemed to follow. */
+            /* The upstream has no more data for now, so call relay() to flush the compressor. The flush was skipped
+             * after the previous read, which filled the buffer and so suggested that more data would follow. */
             if (ex->encoder && ex->state == EX_RELAY && ex->reply_framing != FC_BODY_LENGTH && !relay(ex))
                 return;
             break;
@@ -541,9 +543,8 @@ static void on_timeout(fc_lease *lease)
     }
     uint32_t limit_ms = ex->state == EX_AWAIT && fc_conn_backlog(c) ? ex->route->between_bytes_ms : ex->timeout_ms;
     uint64_t at = active + limit_ms, now = fc_loop_now_ms(c->loop);
-    /* The connection was recently active, so extend the deadline. While request bytes are unsent, the limit is the
-     * route's between_bytes_ms; afterwards it is ex->timeout_ms. Check again within ex->timeout_ms, in case sending
-     * finishes in the meantime. */
+    /* The connection has not been idle for limit_ms yet, so rearm the timer. Wait no longer than ex->timeout_ms,
+     * because that limit replaces between_bytes_ms as soon as the queued request bytes have been sent. */
     if (at > now) {
         fc_conn_deadline(c, at < now + ex->timeout_ms ? at : now + ex->timeout_ms);
         return;

@@ -13,11 +13,12 @@ static bool has_lower_case(fc_slice method)
     return false;
 }
 
-/* Return whether the host is a plain domain name or IP address. This is stricter than RFC 3986, because upstreams strip
- * repeated dots and split X-Forwarded-Host at commas. */
+/* Return whether the host is a plain domain name or IP address. RFC 3986 also allows repeated dots and commas, but an
+ * upstream that strips the dots or splits at a comma would see a different host than the gateway. */
 static bool is_valid_host(fc_slice authority)
 {
-    if (authority.n && authority.p[0] == '[') /* The parser has validated the IPv6 address. */
+    /* Accept an IPv6 address in brackets, because the HTTP parser has already validated it. */
+    if (authority.n && authority.p[0] == '[')
         return true;
     char previous = '.';
     for (size_t i = 0; i < authority.n && authority.p[i] != ':'; previous = authority.p[i++]) {

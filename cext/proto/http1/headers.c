@@ -5,8 +5,8 @@
 
 #include "proto/names.h"
 
-/* A perfect hash of a header name's length, first letter and second-to-last letter, found by trying all small
- * multipliers. A collision would cause a -Woverride-init warning and fail test_http1.c. */
+/* Known header names are looked up by a hash of their length, first letter and second-to-last letter. The multipliers
+ * were chosen so that no two names collide. If a new name collides, -Woverride-init warns and test_http1.c fails. */
 #define NAME_SLOTS 64u
 #define NAME_MAX_LEN 19u
 #define NAME_MIN_LEN 2u
@@ -72,7 +72,8 @@ static const struct {
     [FC_METHOD_PATCH] = {"PATCH", 5},     [FC_METHOD_QUERY] = {"QUERY", 5},
 };
 
-/* Methods are case-sensitive (RFC 9110 9.1). GET is the most frequent, so it is tested first. */
+/* Returns the ID of the method `name`, or FC_METHOD_OTHER if it is unknown. The comparison is case-sensitive (RFC 9110
+ * 9.1). */
 fc_http_method fc_http_method_id(const char *name, size_t len)
 {
     for (unsigned id = FC_METHOD_GET; id < FC_METHOD_COUNT; id++)

@@ -149,8 +149,8 @@ static int parse_status_line(parser *p)
     return line_end(p, eol, FC_HTTP1_BAD_REASON);
 }
 
-/* Replaces obs-fold line breaks with spaces (RFC 9112 5.2). Editing in place keeps values contiguous and is safe to
- * reparse. */
+/* Joins a header value that continues on further lines (obs-fold, RFC 9112 5.2) by overwriting the line breaks with
+ * spaces. This modifies the input buffer, but parsing it again gives the same result. */
 static int unfold(parser *p, size_t *eol, int next)
 {
     while (next > 0) {
@@ -165,8 +165,8 @@ static int unfold(parser *p, size_t *eol, int next)
     return next;
 }
 
-/* The result of the slow path of parse_fields, which handles incomplete, invalid and leniently accepted lines. For the
- * final empty line, `eol` is the start of the line. */
+/* The result of parse_line_slow for one header line. `colon` and `eol` are the offsets of the colon and the line
+ * ending. For the empty line that ends the headers, `eol` is the start of that line. */
 typedef struct slow_line {
     size_t colon, eol;
     int next; /* Offset of the next line, PARTIAL or ERROR. */
@@ -246,7 +246,8 @@ static int parse_fields(parser *p, size_t at)
 static bool parser_init(parser *p, const char *buf, size_t len, size_t last_len, const fc_http1_limits *limits,
                         uint32_t special, fc_http1_head *head)
 {
-    /* Two memsets, because gcc clears more than 64 bytes with `rep stos`, which costs 6 ns more. */
+    /* Clear the output fields in two steps. gcc compiles a single memset of more than 64 bytes to `rep stos`, which is
+     * 6 ns slower. */
     char *out = (char *)&head->fields_len;
     memset(out, 0, 48);
     memset(out + 48, 0, sizeof *head - offsetof(fc_http1_head, fields_len) - 48);
@@ -261,7 +262,8 @@ static bool parser_init(parser *p, const char *buf, size_t len, size_t last_len,
     return true;
 }
 
-/* A head that is still incomplete at the size limit is too large. */
+/* Returns `result`, or fails with FC_HTTP1_HEAD_TOO_LARGE if the head is still incomplete after head_bytes_max
+ * bytes. */
 static int parser_result(parser *p, int result, const fc_http1_limits *limits)
 {
     if (result == FC_HTTP1_PARTIAL && p->n == limits->head_bytes_max)

@@ -78,7 +78,8 @@ static int apply_length(fc_http1_rules *rules, fc_slice value, size_t off, fc_ht
     return 0;
 }
 
-/* Accepts only a single "chunked" (RFC 9112 6.1, 6.3). Other values are malformed (400) or unsupported (501). */
+/* Validates a Transfer-Encoding value. Only "chunked" by itself is accepted (RFC 9112 6.1, 6.3). Any other value is
+ * rejected as malformed (400) or unsupported (501). */
 static int apply_coding(fc_slice value, size_t off, fc_http1_head *head)
 {
     if (SAME_TOKEN(value, "chunked"))
@@ -201,8 +202,8 @@ int fc_http1_rules_request(const fc_http1_rules *rules, fc_http1_head *head)
     }
     bool chunked = rules->seen & FC_FIELD_BIT(FC_FIELD_TRANSFER_ENCODING);
     if (head->method_id == FC_METHOD_CONNECT) {
-        /* CONNECT has no content (RFC 9110 9.3.6). Parsers disagree on whether a declared body is a body (h11) or
-         * tunnel data (llhttp). */
+        /* Reject a CONNECT request that declares a body (RFC 9110 9.3.6). Some parsers, such as h11, would read the
+         * following bytes as that body, while others, such as llhttp, would read them as tunnel data. */
         if (chunked)
             return fc_http1_fail(head, FC_HTTP1_BAD_CODING, 0);
         if (head->content_length > 0)

@@ -30,7 +30,8 @@ static inline int fc_http1_fail(fc_http1_head *head, fc_http1_error error, size_
     return FC_HTTP1_ERROR;
 }
 
-/* Validates one header whose bit is set in rules->special. Returns 0 or FC_HTTP1_ERROR. */
+/* Validates one header that affects framing, the connection or the host. Call it only for headers in the bitmask
+ * rules->special. Returns 0 or FC_HTTP1_ERROR. */
 int fc_http1_rules_apply(fc_http1_rules *rules, const char *buf, const fc_http1_field *field, fc_http1_head *head);
 
 /* These functions determine framing, keep-alive and authority after the last header. They return 0 or

@@ -22,9 +22,9 @@ static size_t port_check(const char *p, size_t at, size_t n, bool connect)
     return connect && port == 0 ? first : FC_AUTHORITY_OK;
 }
 
-/* Percent-encoded hosts are rejected although RFC 3986 allows them, because implementations disagree about decoding
- * them. IPvFuture and zone IDs are rejected too. The caller has excluded control characters, so a NUL cannot truncate
- * the address. */
+/* Validate host[:port]. This is stricter than RFC 3986: it rejects IPvFuture addresses, and also percent-encoded hosts,
+ * which implementations decode differently. IPv6 zone IDs are rejected too. The caller must already have rejected
+ * control characters, because inet_pton would stop at a NUL. */
 size_t fc_http1_authority_check(const char *p, size_t n, bool connect)
 {
     size_t at = 0;

@@ -44,7 +44,7 @@ static bool is_decimal(const char *p, size_t n)
     return at == n;
 }
 
-/* Powers of five up to 5**18, because short_decimal accepts at most 18 decimal places. */
+/* FIVES[i] is 5 to the power i. scale_decimal uses it to convert numbers with up to 18 decimal places. */
 static const uint64_t FIVES[] = {
     1ull,          5ull,           25ull,           125ull,          625ull,           3125ull,      15625ull,
     78125ull,      390625ull,      1953125ull,      9765625ull,      48828125ull,      244140625ull, 1220703125ull,
@@ -74,12 +74,13 @@ static double scale_decimal(uint64_t w, unsigned decimals)
     return (double)mantissa * scale;
 }
 
-/* Fast path for short numbers of the form [-]digits[.digits], such as scores and timestamps. */
+/* Parses a short number of the form [-]digits[.digits] into *out, faster than strtod. Returns false if the number is
+ * too long or has another form. */
 static bool short_decimal(const char *p, size_t n, double *out)
 {
     size_t begin = p[0] == '-', at = begin, point = n;
     uint64_t digits = 0;
-    if (n - at > 20) /* At most 19 digits and a decimal point are sure to fit in 64 bits. */
+    if (n - at > 20) /* Give up on text longer than 19 digits plus a decimal point, because `digits` could overflow. */
         return false;
     for (; at < n; at++) {
         if (is_digit(p[at])) {
@@ -97,8 +98,8 @@ static bool short_decimal(const char *p, size_t n, double *out)
     return n > begin;
 }
 
-/* Returns whether the locale's decimal point, which strtod and printf use, is '.'. If so, callers can skip newlocale
- * (150 ns). The "C" locale object that it would return is static and need not be freed. */
+/* Returns whether the current locale's decimal point is '.'. If so, callers can use strtod and printf directly, which
+ * saves 150 ns. Otherwise they need the "C" locale from newlocale, which is a static object and need not be freed. */
 static bool point_is_dot(void)
 {
     const char *point = nl_langinfo(RADIXCHAR);

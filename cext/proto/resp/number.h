@@ -59,7 +59,8 @@ static inline fc_resp_step fc_resp_digits(const char *p, size_t n, size_t *at, u
     return step;
 }
 
-/* Parses an int64_t like fc_resp_digits. Rejects "-0". */
+/* Parses a signed 64-bit integer at p[*at], followed by CRLF, and advances *at past it. Rejects leading zeros and
+ * "-0". */
 static inline fc_resp_step fc_resp_integer(const char *p, size_t n, size_t *at, int64_t *out)
 {
     size_t i = *at;

@@ -61,8 +61,8 @@ static inline step more_or_fail(fc_resp_parser *r, step found, size_t have, fc_r
 
 /* --- the stack of open aggregates --------------------------------------------------------------------------------- */
 
-/* Counts a completed value in its parent and closes the aggregates that it completes. Returns true if the top-level
- * value is complete. */
+/* Records that one more element of the enclosing aggregate (such as an array or map) has been parsed. If it was the
+ * last element, closes the aggregate and repeats this one level up. Returns true if the top-level value is complete. */
 static inline bool complete_value(fc_resp_parser *r, fc_resp_token *t)
 {
     while (r->depth > 0) {
@@ -232,8 +232,8 @@ static step partial_blob(fc_resp_parser *r, size_t head, const char *data, size_
     return FC_STEP_OK;
 }
 
-/* Fast path for a fully buffered blob with at most four length digits. blob() handles all other cases, including
- * errors. */
+/* Quickly parses a bulk string that is fully buffered and shorter than 10,000 bytes. Returns false for any other input,
+ * valid or not, which blob() then parses. */
 static inline bool quick_blob(const fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp_token *t)
 {
     size_t i = *at + 1, count = 0, digits = 0;

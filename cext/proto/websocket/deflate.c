@@ -63,8 +63,9 @@ static fc_deflate_result expand(fc_inflater *z, const char *p, size_t n, fc_grow
             return FC_DEFLATE_BIG;
         out->len += full ? 0 : (size_t)(strm->next_out - begin);
         if (rc == Z_STREAM_END) {
-            /* More blocks may follow a final block and refer to the same window. zlib's undocumented inflateResetKeep
-             * preserves the window; saving and restoring it would copy 64 KB even for a two-byte block. */
+            /* A final DEFLATE block ends zlib's stream, but the peer may send more blocks that refer to earlier data.
+             * Restart with the undocumented inflateResetKeep, which keeps the sliding window. Saving and restoring the
+             * window instead would copy 64 KB each time. */
             if (inflateResetKeep(strm) != Z_OK)
                 return FC_DEFLATE_BAD;
             z->boundary = true;
@@ -191,7 +192,8 @@ fc_deflate_result fc_deflater_run(fc_deflater *z, const char *p, size_t n, bool 
     if (out->len > begin) {
         out->len -= sizeof tail;
     } else {
-        /* zlib emits nothing for a repeated flush, so add an empty block (RFC 7692 7.2.3.6). */
+        /* There was no new input since the last flush, so zlib produced no output. The message must still end with a
+         * DEFLATE block, so write an empty one (RFC 7692 7.2.3.6). */
         if (!fc_grow_add(out, tail, 1))
             return FC_DEFLATE_BIG;
     }

@@ -61,8 +61,8 @@ bool fc_ws_list_token(const char **p, const char *end, fc_slice *out, bool *bad)
     return true;
 }
 
-/* Parses a token or quoted token (RFC 6455 9.1) into out[0..*n). It is truncated to `capacity`, which exceeds all valid
- * values. */
+/* Parses an extension parameter's value, which may be quoted (RFC 6455 9.1), into out[0..*n). Only the first `capacity`
+ * bytes are kept. Every valid value is shorter, so truncation cannot make an invalid value valid. */
 static bool value(const char **p, const char *end, char *out, size_t capacity, size_t *n)
 {
     *n = 0;
@@ -141,8 +141,8 @@ static bool read_params(const char **p, const char *end, extension_params *m)
 
 static uint8_t min_bits(uint8_t a, uint8_t b) { return a < b ? a : b; }
 
-/* Combines an offer with the server's limits. The client's window may be limited only if it offered
- * client_max_window_bits (RFC 7692 7.1.2.2). */
+/* Choose the permessage-deflate parameters from the client's offer `m` and the server's settings. The server may limit
+ * the client's window size only if the offer includes client_max_window_bits (RFC 7692 7.1.2.2). */
 static void accept_offer(fc_ws_handshake *h, const extension_params *m)
 {
     const fc_deflate_params *own = h->options->deflate;

@@ -57,8 +57,9 @@ void fc_ws_handshake_init(fc_ws_handshake *h, const fc_ws_handshake_options *opt
 
 static void count(uint8_t *n) { *n = *n ? 2 : 1; }
 
-/* Subprotocol names are case-sensitive (RFC 6455 11.3.4). A server treats an empty list as no offer: the grammar
- * forbids it, but centrifuge-python before 0.7 sends one. */
+/* Parses a Sec-WebSocket-Protocol value and selects the first supported subprotocol, comparing case-sensitively (RFC
+ * 6455 11.3.4). A server ignores an empty value, although it is invalid, because centrifuge-python before 0.7 sends
+ * one. */
 static fc_ws_handshake_error read_protocols(fc_ws_handshake *h, const char *p, size_t n)
 {
     const char *end = p + n;

@@ -10,7 +10,8 @@
 fc_mask_level fc_mask_best(void)
 {
 #if FC_MASK_X86
-    /* VBMI2 instructions are not used, but CPUs that have them do not lower their clock speed for AVX-512. */
+    /* Older CPUs lower their clock speed when they run AVX-512 code. The test for VBMI2 serves only to exclude those
+     * CPUs. */
     if (__builtin_cpu_supports("avx512bw") && __builtin_cpu_supports("avx512vbmi2"))
         return FC_MASK_AVX512;
     if (__builtin_cpu_supports("avx2"))
@@ -79,7 +80,8 @@ __attribute__((target("avx2"))) static void mask_avx2(char *dst, const char *src
     mask_sse2(dst + at, src + at, n - at, key);
 }
 
-/* The tail uses a masked load and store, which do not touch bytes past the end. */
+/* Applies the masking key to 64 bytes at a time. The last partial block uses AVX-512's per-byte load and store, so no
+ * memory past the end is accessed. */
 __attribute__((target("avx512f,avx512bw"))) static void mask_avx512(char *dst, const char *src, size_t n, uint32_t key)
 {
     const __m512i keys = _mm512_set1_epi32((int)key);

@@ -211,7 +211,8 @@ bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name)
     return false;
 }
 
-/* The remaining query parameters keep their exact bytes, because the upstream may verify a signature over them. */
+/* Write the query string without the credentials that must not be forwarded. All other parameters are copied byte for
+ * byte, because the upstream may verify a signature over them. */
 void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query)
 {
     bool first = true;

@@ -43,7 +43,7 @@ static fc_auth_found parse_bearer(fc_slice value, fc_slice *token)
     return is_token68(*token) && token->n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND : FC_AUTH_AMBIGUOUS;
 }
 
-/* Return whether URL decoding cannot change `s`. Generated API keys contain only unreserved characters. */
+/* Return whether `s` is a token that is the same before and after URL decoding, as every generated API key is. */
 static bool is_plain(fc_slice s) { return is_token68(s) && !memchr(s.p, '+', s.n) && !memchr(s.p, '/', s.n); }
 
 static fc_auth_found find_in_query(fc_slice wanted, fc_slice query, fc_slice *credential)

@@ -130,14 +130,14 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
         else if (fc_slice_is_nocase(name, "only-if-cached"))
             cc->only_if_cached = true;
         else if (contains(name, "private") || contains(name, "no-store") || contains(name, "no-cache"))
-            /* Treat an unknown directive that contains one of these words as `private`, so that a typo cannot expose a
-             * private response to other users. nginx also refuses to cache it. */
+            /* The directive is unknown, but looks like a mistyped private, no-store or no-cache. Treat the response as
+             * private, so that a typo cannot expose it to other users. nginx does not cache such responses either. */
             cc->is_private = true;
     }
 }
 
-/* Adds one CDN-Cache-Control line, a Structured Field dictionary in which the last of equal keys wins (RFC 9213 2.1).
- * Returns false on a syntax error. A known directive with a value of the wrong type sets cc->invalid. */
+/* Parse one CDN-Cache-Control header value into `cc`. If a directive is repeated, the last one wins (RFC 9213 2.1).
+ * Returns false on a syntax error. Sets cc->invalid if a known directive has a value of the wrong type. */
 static bool add_targeted(fc_cache_control *cc, fc_slice line)
 {
     const struct {
@@ -297,9 +297,9 @@ void fc_response_info_parse(const fc_http1_head *head, const char *base, int64_t
             malformed |= !add_targeted(&targeted, value);
         }
     }
-    /* A valid CDN-Cache-Control header overrides Cache-Control and Expires (RFC 9213 2.2). If one of its directives has
-     * a value of the wrong type, the header is ignored. For safety, it still applies if it has no-store, no-cache or
-     * private, as in private="Set-Cookie". */
+    /* CDN-Cache-Control overrides Cache-Control and Expires (RFC 9213 2.2), unless it is malformed or has a value of
+     * the wrong type. A wrong type is tolerated if the header has no-store, no-cache or private, as in
+     * private="Set-Cookie", because ignoring it could cache a private response. */
     bool restricts = targeted.no_store || targeted.is_private || targeted.no_cache;
     if (targeted.present && !malformed && (!targeted.invalid || restricts)) {
         f->cc = targeted;
@@ -387,14 +387,16 @@ bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_
     else if (is_request_specific(r->status))
         *why = "status";
     else if (cc->no_store && !(cc->must_understand && understood(r->status)))
-        /* must-understand overrides no-store for known statuses (RFC 9111 5.2.2.3). */
+        /* Obey no-store. The condition exempts a response that also has must-understand and a status that this cache
+         * knows (RFC 9111 5.2.2.3). */
         *why = "no-store";
     else if (cc->must_understand && !understood(r->status))
         *why = "not-understood";
     else if (cc->is_private)
         *why = "private";
     else if (q->authorized && !cc->is_public && !cc->must_revalidate && !cc->has_s_maxage)
-        /* A response to an authorized request needs explicit permission to be shared (RFC 9111 3.5). */
+        /* The request has an Authorization header, so a shared cache may store the response only if it is marked
+         * public, must-revalidate or s-maxage (RFC 9111 3.5). */
         *why = "authorization";
     else if (r->vary_any)
         *why = "vary";
@@ -402,9 +404,9 @@ bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_
         *why = "set-cookie";
     else if (!has_rules && !understood(r->status))
         *why = "no-lifetime";
-    /* A response without a freshness lifetime is revalidated on every use. Store it only if it has both an ETag and
-     * explicit caching directives. Otherwise the upstream might return 304 for another user's document at the same URL,
-     * because dates and version-number ETags need not differ between users. */
+    /* A response without a freshness lifetime is revalidated on every use, and may be specific to one user.
+     * Revalidation alone does not keep users apart, because their documents can have the same date or ETag. Store such
+     * a response only if it has an ETag and the upstream also sent explicit caching directives. */
     else if (fc_lifetime(r, policy) == 0 && !(r->has_etag && has_rules))
         *why = "no-lifetime";
     else if (!fc_reuse_declared(r, policy) && fc_request_is_personal(q, policy))
@@ -501,7 +503,8 @@ bool fc_not_modified(const fc_http1_head *head, const char *base, fc_slice etag,
 
 bool fc_confirms(const fc_response_info *r, fc_slice etag, int64_t last_modified)
 {
-    /* The comparison is weak, because nginx and Django weaken the ETag of a compressed 200 but not that of its 304. */
+    /* Ignore the W/ prefix when comparing ETags. nginx and Django add it when they compress a 200 response, but omit it
+     * from a 304 for the same resource. */
     if (r->etag.n)
         return fc_slice_equal(opaque(r->etag), opaque(etag));
     return r->last_modified < 0 || last_modified < 0 || r->last_modified == last_modified;

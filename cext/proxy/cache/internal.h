@@ -47,7 +47,8 @@ typedef struct cached_head {
     uint32_t text_len;
     uint16_t status;
     bool must_revalidate, no_cache;
-    bool declared; /* The upstream explicitly allowed reuse; see fc_reuse_declared. */
+    /* The upstream explicitly allowed caching, with `public` or a lifetime such as max-age; see fc_reuse_declared. */
+    bool declared;
 } cached_head;
 
 struct fc_exchange;
@@ -64,7 +65,8 @@ typedef struct cached_context {
     fc_request_info request;
     fc_cache_item item; /* The entry that the lookup found. */
     cached_head head;   /* Metadata of `item`. */
-    fc_buf *text;       /* Copy of the entry's cached_head, followed by its head text. */
+    /* Copy of the cache entry's metadata: a cached_head struct, followed by the serialized response head. */
+    fc_buf *text;
     /* Snapshot of the cache's purge counters, taken before the upstream request. It is stored with the response, so
      * that a purge that happens during the request also invalidates that response. */
     uint64_t epoch, generation;
@@ -110,8 +112,8 @@ bool cached_primary_key(struct fc_exchange *ex);
 /* Sets ex->cache->key to the cache key for this request's values of the Vary headers. `names` lists those headers, one
  * per line. */
 void cached_variant_key(struct fc_exchange *ex, fc_slice names);
-/* Initialize `stamp`, the list of tags by which a purge finds the cached response, with tags for the request's URL and
- * path prefixes. Returns false if the URL is malformed or exceeds a limit. */
+/* Initialize `stamp` with tags for the request's URL and its path prefixes. The tags are stored with the response, so
+ * that purging the URL or a prefix invalidates it. Returns false if the URL is malformed or exceeds a limit. */
 bool cached_stamp(const struct fc_exchange *ex, fc_cache_stamp *stamp);
 /* Add the values of the response's Cache-Tag headers to `stamp`, so that it can be purged by tag. Returns NULL on
  * success, or the reason for failure: "tag-encoding" or "too-many-tags". */

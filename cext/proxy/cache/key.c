@@ -43,8 +43,8 @@ bool cached_route_transforms(const fc_route *route)
     return route->request_edits || route->query_edits || route->hooks;
 }
 
-/* Append Host, Forwarded and X-Forwarded-* to the cache key, without the client's address. Upstreams build links and
- * redirects from these headers but do not list them in Vary. */
+/* Append the Host, Forwarded and X-Forwarded-* headers to the cache key, because upstreams build links and redirects
+ * from them without listing them in Vary. Client addresses are left out, so that clients can share a response. */
 static void put_origin_headers(fc_text *out, const char *base, const fc_http1_head *head)
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
@@ -90,9 +90,9 @@ bool cached_primary_key(fc_exchange *ex)
         put_origin_headers(&out, use->forwarded_base, use->forwarded);
     }
     if (exchange_peer_is_trusted(req)) {
-        /* The request came through a trusted proxy, so add its Forwarded and X-Forwarded-* headers to the key: they
-         * identify the URL that the user requested. The Connection header can cause some of them to be stripped; in
-         * that case, also add the ones that the upstream will receive. */
+        /* Add the trusted proxy's Forwarded and X-Forwarded-* headers to the cache key, because they identify the URL
+         * that the user requested. The gateway may strip headers that Connection lists. If it lists any, also add the
+         * headers as the upstream will receive them. */
         FC_TEXT_LIT(&out, "\r");
         put_origin_headers(&out, req->base, &req->head);
         if (req->head.connection_names && !transforms) {
@@ -143,9 +143,9 @@ static bool edits_read_header(const fc_edits *edits, fc_slice name)
     return false;
 }
 
-/* Returns whether the route may convert the client's header into other headers, as it converts an Authorization token
- * into identity headers. The upstream's `Vary: Authorization` then refers to a header that the upstream never
- * received. */
+/* Return whether the client's header `name` may affect the response even if it is not forwarded unchanged. For example,
+ * a route may replace Authorization with identity headers. `Vary: Authorization` must then be matched against the
+ * client's original header. */
 static bool route_consumes_header(const fc_exchange *ex, fc_slice name, bool forwarded)
 {
     const fc_route *route = ex->route;
@@ -217,9 +217,10 @@ static bool is_credential(const fc_route_table *table, fc_slice name)
     return false;
 }
 
-/* Write the canonical form of a URL for purging: lower-case host, and no dot segments, repeated slashes, escapes or API
- * keys. Scheme and port are omitted, because a front proxy may change them. Different URLs may share a form, which only
- * widens a purge. Returns false if the path is malformed or the URL is too long. */
+/* Write the canonical form by which a purge identifies a URL. The host is lowercased, the path is normalized, escapes
+ * are decoded, and API keys are removed from the query. Scheme and port are omitted, because a front proxy may change
+ * them. If two URLs have the same form, purging one harmlessly purges both. Returns false if the path is malformed or
+ * the URL is too long. */
 static bool canonical_url(const fc_route_table *table, url_parts parts, canonical *url)
 {
     char normal[CACHED_URL_MAX];
@@ -351,8 +352,8 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
     url_parts requested = public_url(ex->req), received = received_url(ex->req);
     if (!add_url_tags(ex, stamp, requested))
         return false;
-    /* Also tag the response with its URL without the X-Forwarded-Prefix, because that is the URL that a successful
-     * POST, PUT or DELETE invalidates. */
+    /* A POST, PUT or DELETE invalidates its URL without the path prefix from X-Forwarded-Prefix. Tag the response with
+     * that form of the URL too, so that the invalidation finds it. */
     if (requested.prefix.n) {
         requested.prefix.n = 0;
         if (!add_url_tags(ex, stamp, requested))
@@ -361,8 +362,8 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
     return fc_slice_equal_nocase(requested.authority, received.authority) || add_url_tags(ex, stamp, received);
 }
 
-/* Return whether the tag is plain UTF-8, so that a purge request can match it. Django encodes non-ASCII tags as Latin-1
- * or as MIME encoded words, which would never match. */
+/* Return whether a purge request could name this Cache-Tag value, which requires plain UTF-8. Django sends non-ASCII
+ * header values as Latin-1 or as MIME encoded words ("=?..."), and no purge would match those. */
 static bool is_purgeable(fc_slice name)
 {
     fc_utf8 state = 0;

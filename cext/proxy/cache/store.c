@@ -103,8 +103,8 @@ static void mark_uncacheable(fc_exchange *ex)
                       .keep_until = now + CACHED_PASS_NS,
                       .stamp = &stamp};
     if (use->claimed) {
-        /* Ignore a failure to add the purge tags. This entry only marks the URL as uncacheable and holds no response,
-         * so it does not matter if a purge misses it. */
+        /* cached_stamp adds the tags by which a purge finds this entry. Its failure is harmless here, because the entry
+         * holds no response and only marks the URL as uncacheable. */
         cached_stamp(ex, &stamp);
         fc_cache_set(proxy_of(ex->req)->cache, &n, false, now);
     }
@@ -134,7 +134,8 @@ static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, cons
     return true;
 }
 
-/* Returns a buffer with a cached_head followed by the text of this head, or NULL if it does not fit. */
+/* Build the metadata of a cache entry: a cached_head struct followed by the serialized response head. Returns NULL if
+ * no large enough buffer is available. */
 static fc_buf *make_metadata(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                              const fc_response_info *info)
 {
@@ -230,16 +231,16 @@ static bool lists_dependencies(fc_slice name)
     return fc_slice_is_nocase(name, "Vary") || fc_slice_is_nocase(name, "Cache-Tag");
 }
 
-/* Return whether the header describes the stored body. As in browsers, a 304 does not update such headers, because it
- * may carry a framework's defaults or the strong ETag of the uncompressed body. */
+/* Return whether the header describes the cached body, and so must not be updated from a 304 response. A 304 may carry
+ * wrong values, such as a framework's default Content-Type or the ETag of the uncompressed body. */
 static bool describes_body(fc_slice name)
 {
     return fc_slice_is_nocase(name, "Content-Type") || fc_slice_is_nocase(name, "Content-Encoding") ||
            fc_slice_is_nocase(name, "ETag");
 }
 
-/* Merge the stored headers `old` and the 304's headers `fresh` into `out` (RFC 9111 3.2). Both heads are in one buffer,
- * the 304's at byte offset `shift`, so that all spans in `out` have the same base. */
+/* Merge the cached headers `old` with the headers `fresh` of a 304 response into `out` (RFC 9111 3.2). The offsets in
+ * `out` refer to one buffer that holds the text of `old` at offset 0 and the text of `fresh` at offset `shift`. */
 static void merge(const fc_http1_head *old, const char *old_base, const fc_http1_head *fresh, const char *base,
                   uint32_t shift, fc_http1_head *out)
 {

@@ -1,4 +1,5 @@
-/* Section numbers refer to RFC 9651. Each function consumes what it parses from the front of `s`. */
+/* Parser for HTTP Structured Field dictionaries (RFC 9651). Each function advances the slice `s` past the text that it
+ * has parsed. */
 #include "structured_field.h"
 
 #include <string.h>

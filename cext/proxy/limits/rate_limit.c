@@ -2,14 +2,15 @@
  * fc/proxy/limit.h describes the semantics. */
 #include "proxy/exchange.h"
 
-/* Only this many decoded bytes of a query or cookie value are part of the key. */
+/* When a query parameter or cookie is part of a rate limit key, its decoded value is truncated to this many bytes. */
 #define DECODED_MAX 4096
 /* Maximum Redis round trips per request. Several may be needed, because other requests can use up the quota leased from
  * Redis first. */
 #define ROUNDS_MAX 3
 
 struct fc_limit_state {
-    /* Number of limits in `uses`, and how many of them add RateLimit headers if the request is admitted. */
+    /* `n` is the number of limits in `uses`. `reported` is how many of them appear in the RateLimit response headers if
+     * the request is admitted. */
     uint32_t n, reported;
     /* Limits are checked in two phases, before and after authentication. This is the index in `uses` at which the
      * current phase starts. */
@@ -72,8 +73,8 @@ static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const f
     return (fc_slice){s->decoded, fc_query_decode(value, s->decoded, sizeof s->decoded)};
 }
 
-/* Compute the fingerprint of the request's key. Each part is hashed immediately, because the next may overwrite the
- * scratch space. */
+/* Return a hash of the request values, such as the client IP or a header, that form this limit's key. The values are
+ * hashed one at a time, because they share one scratch buffer. */
 static uint64_t key_fingerprint(const fc_exchange *ex, const fc_limit *limit)
 {
     struct scratch scratch;
@@ -129,7 +130,9 @@ static void refund(fc_limit_use *use, uint64_t now_ns)
         else
             fc_limiter_refund(limit->table, &limit->quota, use->fingerprint, limit->cost);
         fc_limiter_peek(limit->table, &limit->quota, use->fingerprint, now_ns, limit->cost, &use->result);
-        use->result.allowed = true; /* Report the refunded limit as passed, because it did not reject the request. */
+        /* The peek tested whether a further request would pass. This request did pass the limit, so report it as
+         * allowed. */
+        use->result.allowed = true;
         use->charged = false;
     }
 }
@@ -156,9 +159,9 @@ static bool take_units(const fc_quota_queue *queue, uint32_t rounds, fc_limit_us
 
 typedef enum outcome { CHARGED, REFUSED, NEEDS_FETCH } outcome;
 
-/* Charge the request to all limits that are not in dry-run mode. Concurrency permits and quota leased from Redis are
- * taken first, because they are easy to refund. Local rate limits are then charged all or nothing. Charges made before
- * an earlier Redis round trip are kept. */
+/* Count the request against the limits that are being checked. Concurrency permits and quota from Redis are taken
+ * first, because they are easy to return if another limit rejects the request. Then either all local rate limits are
+ * charged or none is. When called again after waiting for Redis, this skips the limits that are already charged. */
 static outcome charge(const fc_quota_queue *queue, struct fc_limit_state *state, uint64_t now_ns)
 {
     fc_limiter_limit rates[FC_LIMITS_MAX];

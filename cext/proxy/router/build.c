@@ -1,6 +1,10 @@
-/* Compiles rules into a route table: expands them into entries, ranks those, and inserts them into one trie per host
- * pattern. Entries are prepended from the worst rank to the best, so lists end up sorted and the last rank written to a
- * node is its best. A regex is stored at the node for the complete segments of its literal prefix. */
+/* Compiles routing rules into a route table.
+ *
+ * Each (rule, host) pair becomes an entry. The entries are sorted by precedence, and an entry's position is its rank,
+ * so rank 0 wins over all others. Each host pattern has a trie of path segments that holds its entries. They are
+ * inserted from the lowest precedence to the highest, each at the front of its node's list, which keeps the lists
+ * sorted. A regex rule is placed by the fixed segments that it starts with: "/a/b/c[0-9]+" is stored at the node for
+ * /a/b. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,7 +16,7 @@ typedef enum host_class { HOST_EXACT = 0, HOST_WILDCARD, HOST_ANY } host_class;
 typedef struct draft_entry {
     const rule *rule;
     uint32_t added; /* The rule's insertion order. */
-    uint32_t root;  /* Root node for the host pattern. */
+    uint32_t root;  /* ID of the root node of this host pattern's path trie. */
     host_class host;
     fc_slice host_name; /* The host, without the leading "*." of a wildcard. */
 } draft_entry;
@@ -20,10 +24,11 @@ typedef struct draft_entry {
 /* Build-time data of a node, used to compute the worst-case lookup cost. */
 typedef struct draft_node {
     uint32_t parent;
-    uint32_t entries; /* Number of non-regex entries at this node. */
-    uint64_t regexes; /* Maximum regexes that one lookup runs at this node. */
+    uint32_t entries; /* Number of routes stored at this trie node, excluding regex routes. */
+    uint64_t regexes; /* The most regexes that one route lookup may have to run at this trie node. */
     bool param;
-    uint64_t literal_worst; /* Highest worst-case lookup cost among the literal children. */
+    /* The largest `worst` (worst-case lookup cost) among the children that match a fixed path segment. */
+    uint64_t literal_worst;
     uint64_t worst;
 } draft_node;
 
@@ -34,7 +39,9 @@ typedef struct build {
     uint32_t drafts_len;
     uint32_t segments_max;
     draft_node *nodes;
-    child_slot *children; /* Sized for the worst case; shrink_children compacts it. */
+    /* Temporary hash table from (parent node, path segment) to child node. shrink_children builds the smaller, final
+     * one. */
+    child_slot *children;
     uint32_t children_mask;
     uint32_t *regex_nodes; /* The node of each regex entry, indexed by rank. */
     uint32_t regexes_len;
@@ -151,7 +158,8 @@ static uint32_t power_of_two(uint64_t at_least)
     return size;
 }
 
-/* Create one draft entry per (rule, host) pair, and reserve the lowest node IDs for the trie roots. */
+/* Fill w->drafts with one item per (rule, host) pair, and build the host hash table. Each distinct host pattern gets a
+ * node ID for the root of its path trie. Returns false if out of memory. */
 static bool expand(build *w, const fc_router_builder *b)
 {
     fc_router *r = w->r;
@@ -252,7 +260,8 @@ static uint32_t descend(build *w, uint32_t rank, uint32_t at, fc_slice path, boo
     return at;
 }
 
-/* Return the slash-terminated segments of a literal prefix: "/a/b" for "/a/b/c". */
+/* Return a regex's fixed prefix `literal` up to its last slash: "/a/b" for "/a/b/c". The rest is dropped, because it
+ * may be only the start of a path segment. */
 static fc_slice whole_segments(const build *w, fc_slice literal)
 {
     fc_slice whole = {literal.p, 0};
@@ -366,8 +375,9 @@ static uint32_t parent_literal(const fc_router *r, const node *n, uint32_t index
     return at;
 }
 
-/* Group the regex routes in the sorted array `drafts` by trie node and fixed prefix. chain[i] receives the number of
- * regexes that a lookup must try for a path that starts with prefix i. */
+/* Fill r->literals with the distinct fixed prefixes of the regex routes, and link each route to its prefix. `drafts`
+ * must be sorted by trie node and then by prefix. chain[i] receives the number of regexes at that node that a path
+ * starting with r->literals[i] must be tested against, including those with a shorter prefix. */
 static void insert_literals(build *w, const draft_regex *drafts, uint64_t *chain)
 {
     fc_router *r = w->r;
@@ -419,8 +429,9 @@ static void measure_regex(fc_router *r, const fc_regex *re)
 
 /* --- worst case --------------------------------------------------------------------------------------------------- */
 
-/* Compute the worst-case visits for each subtree: the node, its entries, its costliest literal child and its parameter
- * child. Children have higher IDs than their parents, so one reverse pass suffices. */
+/* Set each trie node's `worst` to the most nodes and routes that one lookup can visit in its subtree. From each node, a
+ * lookup may descend into one fixed-segment child and also into the {parameter} child. Children have higher IDs than
+ * their parents, so iterating backwards handles them first. */
 static void sum_tries(build *w)
 {
     for (uint32_t id = w->r->stats.nodes; id > 0; id--) {
@@ -509,7 +520,8 @@ static bool make_entries(build *w)
     return true;
 }
 
-/* Build the entries and tries of the router w.r from w.drafts, which must be sorted by precedence. */
+/* Build the lookup structures of the route table w.r from the (rule, host) pairs in w.drafts, which must be sorted by
+ * precedence. Returns false if out of memory, or if a lookup could visit more than `visits_max` nodes and routes. */
 static bool make_table(build w, uint32_t visits_max, fc_router_error *error)
 {
     bool ok = make_entries(&w) && insert_entries(&w) && insert_regexes(&w) && is_bounded(&w, visits_max, error);

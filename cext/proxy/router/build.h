@@ -22,14 +22,16 @@ typedef struct rule {
     fc_slice *hosts; /* Normalized host patterns. Wildcards keep their leading "*.". */
     uint32_t hosts_len;
     uint32_t methods;
-    fc_slice *other_methods; /* Sorted, for duplicate detection. */
+    /* Names of the rule's nonstandard HTTP methods, sorted so that two rules can be compared. */
+    fc_slice *other_methods;
     uint32_t other_methods_len;
-    cond *conds; /* Sorted, for duplicate detection. */
+    cond *conds; /* Header and query conditions, sorted so that two rules can be compared. */
     uint32_t conds_len;
     const uint32_t *guards, *access_guards;
     uint32_t guards_len, access_guards_len;
     bool responds;
-    /* Whether the original pattern has upper-case literals or a trailing slash. Set only by fc_router_lenient_rule. */
+    /* Set only in the copies that fc_router_lenient_rule makes: whether the original rule is a regex with an upper-case
+     * letter, and whether its path or regex ends with a slash. */
     bool has_upper_case, ends_with_slash;
 } rule;
 
@@ -48,13 +50,14 @@ int fc_router_compare_conds(const void *a, const void *b);
 
 /* --- lenient.c ---------------------------------------------------------------------------------------------------- */
 
-/* Return a copy of `original` for matching regardless of case and trailing slash, or NULL if out of memory. The copy
- * keeps only the access checks, and expects a lower-case path that ends with a slash. A regex rule ignores the case of
- * its literals instead. */
+/* Return a copy of `original` that ignores letter case and a trailing slash, or NULL if out of memory. Its `guards`
+ * list only the access checks, such as authentication. Unless the rule is a regex, the caller must lowercase the
+ * request path and end it with a slash before matching. */
 const rule *fc_router_lenient_rule(fc_arena *arena, const rule *original);
 /* Return whether two rules have the same path apart from letter case and a trailing slash. False for regexes. */
 bool fc_router_spelled_alike(const rule *a, const rule *b);
-/* Return the length of the fixed text that the rule's paths start with, or 0 for a template with parameters. */
+/* Return the length of the rule's exact path or path prefix, or of the fixed text at the start of its regex. Returns 0
+ * for a path with parameters, such as /users/{id}. */
 size_t fc_router_literal_len(const rule *u);
 
 #endif

@@ -1,5 +1,5 @@
-/* Derives rules that ignore ASCII letter case and a trailing slash, as some upstreams do, to detect access control
- * bypasses. */
+/* Builds copies of routing rules that ignore ASCII letter case and a trailing slash. Some upstreams treat /Admin/ as
+ * /admin, so the router uses these copies to detect requests that would bypass the access checks on /admin. */
 #include "build.h"
 
 static fc_slice without_trailing_slash(fc_slice path)
@@ -8,8 +8,8 @@ static fc_slice without_trailing_slash(fc_slice path)
     return path;
 }
 
-/* Return a lowercase copy of `text`, or a NULL slice if out of memory. A slash is always stored after the copy, but
- * counts towards its length only if `slash` is true. */
+/* Return a lowercase copy of `text`, with '/' appended if `slash` is true. The result's pointer is NULL if out of
+ * memory. */
 static fc_slice lower_case_copy(fc_arena *arena, fc_slice text, bool slash)
 {
     char *copy = fc_arena_alloc(arena, text.n + 1);

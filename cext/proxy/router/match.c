@@ -6,8 +6,9 @@
 #include "fc/proxy/query.h"
 #include "scratch.h"
 
-/* Limit on the bytes processed to check the different ways in which upstreams might decode one path. Each decoding
- * costs the path's length plus LOOKUP_COST, which allows 512 decodings of a short path and 16 of an 8 KB path. */
+/* Limits the work for one request when its path is looked up in every form to which an upstream might decode it. Each
+ * lookup counts as the path's length plus LOOKUP_COST bytes. That allows 512 lookups of a short path, or 16 of an 8 KB
+ * path. */
 #define VARIANT_BYTES_MAX (256u * 1024u)
 #define LOOKUP_COST 128u
 #define OVERRIDE_BYTES_MAX 32u
@@ -97,7 +98,8 @@ static bool query_holds(const cond *c, fc_slice query, fc_router_scratch *s, boo
     return passed != (c->test == FC_COND_ABSENT);
 }
 
-/* Evaluate all conditions of an entry. *ambiguous becomes true if the upstream could reach the opposite result. */
+/* Return whether the request meets all of the route's header and query conditions. Sets *ambiguous if the upstream
+ * could conclude otherwise, for example by using another value of a repeated header. */
 static bool conditions_hold(const entry *e, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
 {
     bool all = true, any_ambiguous = false;
@@ -135,24 +137,25 @@ typedef struct search {
     fc_router_match *out;
     fc_router_scratch *s;
     fc_slice path;
-    uint32_t segments_len; /* Number of path segments split off; at most one more than the deepest route has. */
-    uint32_t best;         /* Rank of the best match so far, or NONE. */
+    /* Number of path segments in s->segments. Splitting stops one segment past the depth of the route trie. */
+    uint32_t segments_len;
+    uint32_t best; /* Rank of the best match so far, or NONE. */
     bool method_failed;
     bool ambiguous; /* An upstream might evaluate one of the route conditions differently. */
-    /* The following fields are used to check whether an upstream could interpret the request as one for another route.
-     * `best` is then the highest-precedence entry that matches unambiguously. */
-    const entry *selected; /* the entry that the request is routed to; NULL while selecting it */
-    /* When checking a path rewrite, the route that the new path matches as written; otherwise NULL. */
+    /* After a route is selected, further lookups check whether an upstream could read the request as belonging to
+     * another route. The remaining fields are for those lookups. */
+    const entry *selected; /* The route that was selected for the request. NULL during the first lookup. */
+    /* When checking a rewritten path: the route that it matches if %2F is not decoded to a slash. Otherwise NULL. */
     const entry *intended;
-    /* Rank of a protected route that an upstream might apply to this request, although the gateway would not enforce
-     * its protection. NONE if there is no such route. */
+    /* Rank of a route that the request might match as the upstream reads it, and that has a protection (such as
+     * authentication) which `selected` lacks. NONE if there is no such route. */
     uint32_t bypassed;
     uint32_t empty_params; /* Number of path parameters so far that matched an empty segment. */
-    /* The following fields are used when `r` is the lenient table, which ignores case and trailing slashes. */
-    /* The exact-spelling lookup of the same path, if this lookup ignores case and trailing slashes; otherwise NULL. */
+    /* A lookup may be repeated ignoring letter case and trailing slashes. In the repeated lookup, this points to the
+     * original one, and the fields below apply. Otherwise it is NULL. */
     const struct search *strict;
-    bool has_upper_case; /* strict->path contains an upper-case letter. */
-    bool ends_at_param;  /* The path ends with a slash where a template expects a parameter. */
+    bool has_upper_case; /* The path had an upper-case letter before it was lowercased. */
+    bool ends_at_param;  /* The path ended where a route expects a parameter, as /a/ does for /a/{id}. */
     bool empty_last;     /* Treat the path's trailing slash as an empty last parameter, so that /a/ matches /a/{id}. */
 } search;
 
@@ -182,8 +185,9 @@ static bool loses_guard(const search *f, const entry *e)
     return !has_guards_of(f->selected, e) && !(f->intended && has_guards_of(f->intended, e));
 }
 
-/* Test the entry at `rank` against an alternative interpretation of the request. Sets f->bypassed if it may match and
- * has a protection that the selected route lacks. */
+/* Check whether the route at `rank` could match the request as an upstream might read it, for example with %2F decoded.
+ * If so, and the route has a protection (such as authentication) that the selected route lacks, record it in
+ * f->bypassed. */
 static void consider_alternative(search *f, uint32_t rank)
 {
     const entry *e = &f->r->entries[rank];
@@ -216,13 +220,14 @@ static bool regex_matches_leniently(const search *f, const rule *u)
         return false;
     char *text = memmove(f->s->variant, path.p, path.n);
     text[path.n] = text[path.n + 1] = '/';
-    /* Retry the regex with a slash appended to the path. If it also matches with two slashes, it accepts any directory
-     * and is not specific to this path, so ignore it. */
+    /* Test whether the path only lacks the regex's trailing slash, as /admin does for "/admin/". A catch-all such as
+     * ".+/" would match every path that way. Exclude such regexes, which also match with two slashes appended. */
     return regex_matches(f, u, text, path.n + 1) && !regex_matches(f, u, text, path.n + 2);
 }
 
-/* Return whether the matched route was written for exactly this spelling of the path. For example, if /Admin has its
- * own route, a request for it is not an attempt to bypass the rule `lenient` for /admin. */
+/* Return whether the configuration deliberately routes this spelling of the path separately from the rule `lenient`,
+ * which matches only if case or a trailing slash is ignored. For example, if both /Admin and /admin have routes, a
+ * request for /Admin is not a bypass of the access checks on /admin. */
 static bool is_deliberate(const search *f, const rule *lenient)
 {
     const search *strict = f->strict;
@@ -232,15 +237,17 @@ static bool is_deliberate(const search *f, const rule *lenient)
     return fc_router_literal_len(u) + f->empty_last >= strict->path.n || fc_router_spelled_alike(u, lenient);
 }
 
-/* Test the entry at `rank`, ignoring case and trailing slashes. It becomes f->best if it matches and has an access
- * check that the selected route lacks. */
+/* Check whether the route at `rank` matches when letter case and trailing slashes are ignored. If so, and it has an
+ * access check that the request's own route (f->selected) lacks, store `rank` in f->best to report a possible
+ * bypass. */
 static void consider_lenient(search *f, uint32_t rank)
 {
     const entry *e = &f->r->entries[rank];
     const rule *u = f->r->rules[rank];
     bool ambiguous = false;
     if (f->empty_last && (f->empty_params == 0 || u->ends_with_slash || u->below))
-        return; /* Only a template that ends with a parameter, such as /a/{id}, can match /a/ with an empty value. */
+        /* This lookup reads /a/ as /a/{id} with an empty id, so skip routes that do not end with such a parameter. */
+        return;
     if (!loses_guard(f, e) || !method_fits(e, f->q) || is_deliberate(f, u))
         return;
     if ((conditions_hold(e, f->q, f->s, &ambiguous) || ambiguous) &&
@@ -259,7 +266,8 @@ static void consider(search *f, uint32_t rank)
     const entry *e = &f->r->entries[rank];
     bool method_ok = method_fits(e, f->q);
     if (!method_ok && f->best != NONE)
-        /* Skip the entry. Its methods would only be needed for a 405 response, but another route already matches. */
+        /* A route with the wrong method matters only for the Allow header of a 405 response. Another route already
+         * matches, so there will be no 405. */
         return;
     if (e->conds_len > 0 && !conditions_hold(e, f->q, f->s, &f->ambiguous))
         return;
@@ -419,9 +427,9 @@ static void use_variant(search *f, uint32_t variant)
     f->path = (fc_slice){f->s->variant, fc_path_variant(f->out->path, variant, f->s->variant)};
 }
 
-/* Look up one alternative decoding of the path, selected by the FC_VARIANT_* flags in `variant`. `rank` is the
- * precedence of the best match so far (lower wins). If this match is at least as good, store it in f->out and return
- * its rank; otherwise return `rank`. */
+/* Decode the path according to the FC_VARIANT_* flags in `variant`, and look up its route. `rank` identifies the best
+ * route so far, or is NONE. If the route found has equal or higher precedence, store it in f->out and return its rank.
+ * Otherwise return `rank`. */
 static uint32_t select_variant(search *f, uint32_t variant, uint32_t rank)
 {
     fc_router_match *out = f->out;
@@ -435,8 +443,9 @@ static uint32_t select_variant(search *f, uint32_t variant, uint32_t rank)
     return f->best;
 }
 
-/* Return whether an upstream that ignores case or trailing slashes could treat strict->path as a higher-precedence
- * route with an access check that `selected` lacks. */
+/* Return whether the request could bypass an access check on an upstream that ignores letter case or trailing slashes.
+ * For example, /ADMIN may match a public catch-all route (`selected`), while the upstream serves the protected
+ * /admin. */
 static bool bypasses_leniently(const search *strict, const entry *selected)
 {
     const fc_router *r = strict->r;
@@ -464,9 +473,12 @@ static bool bypasses_leniently(const search *strict, const entry *selected)
     return has_slash && f.ends_at_param && look_up(&f, strict->best);
 }
 
-/* Try every way in which an upstream might decode the path (all combinations of the FC_VARIANT_* `flags`). Returns true
- * if one matches a route with an access check that the selected route lacks, if one leaves the selected route through a
- * dot segment, or if there are too many to try. Sets *routed if any of them matches a route. */
+/* Look up the path in every form to which an upstream might decode it: one per combination of the FC_VARIANT_* `flags`.
+ * Sets *routed if any form matches a route.
+ *
+ * Returns true if the request must be rejected, for one of three reasons. A form matches a route with a protection that
+ * f->selected lacks. Or decoding can produce a "." or ".." segment, and not all forms match f->selected. Or there are
+ * too many forms to check. */
 static bool any_variant_bypasses(search *f, uint32_t flags, bool *routed)
 {
     if ((f->out->path.n + LOOKUP_COST) << __builtin_popcount(flags) > VARIANT_BYTES_MAX)
@@ -508,8 +520,9 @@ static int find_method_override(const fc_router_request *q, char method[OVERRIDE
     return (int)n;
 }
 
-/* Return whether an upstream could interpret the request as one that the route at `rank` must not handle, such as one
- * for a better protected route. `flags` are the FC_VARIANT_* flags that affect the path. */
+/* Return whether the request, which matched the route at `rank`, must be rejected because an upstream could read its
+ * path, method or headers differently. For example, the upstream might decode the path to one that requires
+ * authentication. `flags` are the FC_VARIANT_* decoding options that would change this path. */
 static bool is_ambiguous(const search *primary, uint32_t rank, uint32_t flags)
 {
     const fc_router *r = primary->r;

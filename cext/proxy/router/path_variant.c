@@ -25,8 +25,8 @@ static bool is_pchar(char c)
     return (uint8_t)((c | 0x20) - 'a') < 26 || (uint8_t)(c - '0') < 10 || (c && strchr("-._~!$&'()*+,;=:@", c));
 }
 
-/* Decode the byte at *at according to the FC_VARIANT_* flags in `variant`, and advance *at. Adds to *flags every flag
- * that could change the result. */
+/* Return the path's character at *at, percent-decoded according to the FC_VARIANT_* options in `variant`, and advance
+ * *at. Also records in *flags which options matter for this character, such as FC_VARIANT_KEEP_SLASH for %2F. */
 static inline char decode(fc_slice path, size_t *at, uint32_t variant, uint32_t *flags)
 {
     size_t start = *at;
@@ -57,7 +57,8 @@ static char decode_merged(fc_slice path, size_t *at, uint32_t variant)
 
 /* --- variants ----------------------------------------------------------------------------------------------------- */
 
-/* Control characters count as white space, except NUL, which is the placeholder for an undecoded %2F. */
+/* Return whether `c` is a space or a control character. NUL is excluded, because decode() uses it to represent a %2F
+ * that must not act as a slash. */
 static bool is_space(char c) { return c != 0 && (uint8_t)c <= ' '; }
 
 uint32_t fc_path_variant_flags(fc_slice path)
@@ -89,7 +90,8 @@ uint32_t fc_path_variant_flags(fc_slice path)
     return flags | (is_space(c) ? FC_VARIANT_TRIM : 0);
 }
 
-/* Apply the flags that concern whole segments to the decoded path in p[0..n), in place. Returns the new length. */
+/* Remove ";parameters", dot segments and empty segments from the decoded path p[0..n), as the FC_VARIANT_* flags in
+ * `variant` specify. Works in place and returns the new length. */
 static size_t rewrite_segments(char *p, size_t n, uint32_t variant)
 {
     size_t len = 0;

@@ -317,7 +317,9 @@ int fc_regex_exec(const fc_regex *re, fc_regex_mode mode, const char *text, size
         here = next;
         next = swap;
     }
-    if (matched) /* Unset inconsistent captures from malformed programs, because callers compute end - start. */
+    /* A malformed regex program can leave a capture group without an end, or with its end before its start. Mark such
+     * groups as unset, so that callers never compute an invalid length. */
+    if (matched)
         for (uint32_t g = 2; g < stride; g += 2)
             if (slots[g + 1] == FC_REGEX_UNSET || slots[g] > slots[g + 1])
                 slots[g] = slots[g + 1] = FC_REGEX_UNSET;

@@ -84,7 +84,8 @@ static int add_hosts(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
         bool wildcard = given.n > 2 && memcmp(given.p, "*.", 2) == 0;
         fc_slice bare = wildcard ? (fc_slice){given.p + 2, given.n - 2} : given;
         host.n = fc_router_host_normalise(bare, name);
-        /* If normalization removed more than a trailing dot, the host had a port. */
+        /* Reject a host with a port. fc_router_host_normalise strips only a port and a trailing dot, so any difference
+         * in length beyond that dot means that there was a port. */
         if (!is_host_name(host) || bare.n > host.n + 1 || (bare.n == host.n + 1 && bare.p[host.n] != '.'))
             return fail(error,
                         "the host '%.*s' must be a name without a port, such as api.example.com or *.example.com.",

@@ -9,7 +9,7 @@ int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
     if (s->path_max < r->path_max || s->path == NULL) {
         char **buffers[] = {&s->path, &s->variant, &s->lower, &s->query_value};
         for (size_t i = 0; i < FC_ARRAY_LEN(buffers); i++) {
-            /* Two extra bytes allow a lookup to retry the path with up to two trailing slashes. */
+            /* Reserve two extra bytes, because regex_matches_leniently appends two slashes to the path. */
             char *grown = realloc(*buffers[i], (size_t)r->path_max + 2);
             if (grown == NULL)
                 return -1;
@@ -17,7 +17,8 @@ int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
         }
         s->path_max = r->path_max;
     }
-    /* The table that ignores case and trailing slashes can be one level deeper than the main table. */
+    /* A lookup stores one more path segment than the trie is deep. Add another for r->lenient, whose trie can be one
+     * level deeper because a slash is appended to its paths. */
     uint32_t segments_max = r->depth + 2;
     if (s->segments_max < segments_max) {
         segment *segments = realloc(s->segments, segments_max * sizeof *segments);

@@ -35,11 +35,13 @@ typedef struct param {
 
 /* The lookup data of one (rule, host) pair. Its array index is its rank; rank 0 has the highest precedence. */
 typedef struct entry {
-    _Alignas(64) uint32_t next; /* Next entry of the list in rank order, or NONE. */
+    /* Index of the next entry in the same trie node's list, which is sorted by precedence, or NONE. */
+    _Alignas(64) uint32_t next;
     uint32_t index;
     uint32_t methods;
     uint16_t other_methods_len;
-    uint8_t params_len; /* Number of template parameters. If `below` is set, the last is the catch-all. */
+    /* Number of path parameters, such as {id}. If `below` is set, the last one captures the rest of the path. */
+    uint8_t params_len;
     /* The route matches only paths with at least one more segment. Set for catch-all templates and prefixes that end
      * with '/'. */
     bool below;
@@ -88,7 +90,8 @@ _Static_assert(sizeof(entry) == 64 && sizeof(child_slot) == 32, "entry and child
  * any string that sorts between a prefix and the path also starts with that prefix. */
 typedef struct literal {
     fc_slice text;
-    uint32_t parent; /* The longest other literal at this node that is a prefix of this one, or NONE. */
+    /* Index of the longest shorter prefix of `text` at the same trie node, such as "/ab" for "/abc", or NONE. */
+    uint32_t parent;
     uint32_t entries;
 } literal;
 
@@ -113,9 +116,10 @@ struct fc_router {
     uint32_t hosts_mask;
     node *nodes; /* Indexed by node ID, starting at 1. */
     entry *entries;
-    const struct rule **rules; /* Indexed by rank. */
-    /* A second table, with the same ranks and hosts, that ignores case and trailing slashes. It holds only the rules
-     * with access checks, and is NULL if there are none. */
+    const struct rule **rules; /* rules[i] is the rule from which entries[i] was built. */
+    /* A second route table that ignores letter case and trailing slashes, to detect that /ADMIN could bypass the access
+     * checks on /admin. It matches only rules with access checks, and is NULL if there are none. An entry has the same
+     * index in both tables. */
     const fc_router *lenient;
     literal *literals;
     uint32_t regex_insts, regex_groups; /* Maximums over all regexes, for sizing the scratch space. */
@@ -133,7 +137,8 @@ static inline uint32_t fc_router_child_hash(uint64_t segment_hash, uint32_t pare
 /* Write `host` in lower case, without port and trailing dot, to `out` (HOST_MAX bytes). Returns the length, or 0 if it
  * is empty or too long. */
 size_t fc_router_host_normalise(fc_slice host, char *out);
-/* Return the slot that holds the key, or the free slot in which to insert it. */
+/* These functions search the hash table of hosts or of trie children. They return the matching slot or, if there is
+ * none, the free slot in which to insert the item. */
 host_slot *fc_router_host_slot(host_slot *slots, uint32_t mask, const fc_hash_key *key, fc_slice name, bool wildcard);
 child_slot *fc_router_child_slot(child_slot *slots, uint32_t mask, uint32_t hash, uint32_t parent, fc_slice text);
 

@@ -69,8 +69,8 @@ static fc_accept_coding accepted_by(const fc_exchange *ex)
     return accepted;
 }
 
-/* Return whether the client accepts `coding`. RFC 9110 12.5.3 allows any encoding without Accept-Encoding, but in
- * practice such clients support none. */
+/* Return whether the client accepts the content encoding `coding`. A client that sends no Accept-Encoding is assumed to
+ * support no compression, which is true in practice although RFC 9110 12.5.3 would allow any. */
 static bool client_accepts(const fc_exchange *ex, fc_coding coding)
 {
     fc_accept_coding accepted = accepted_by(ex);
@@ -110,7 +110,8 @@ void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_
         encode_begin(ex);
     else if (!client_accepts(ex, info.coding))
         exchange_decode_begin(ex, info.coding);
-    if (ex->encoder || ex->response_decoder) /* If allocation failed, the body passes through unchanged. */
+    /* Update the metric only if a compressor or decompressor was created. Otherwise the body is sent unchanged. */
+    if (ex->encoder || ex->response_decoder)
         count(proxy, ex->encoder ? FC_CELL_COMPRESSED : FC_CELL_DECOMPRESSED, 1);
 }
 
@@ -118,7 +119,7 @@ void exchange_select_request_decoding(fc_exchange *ex)
 {
     const fc_proxy *proxy = proxy_of(ex->req);
     const fc_http1_head *q = &ex->req->head;
-    /* Hooks receive request bodies in their original encoding. */
+    /* Do not decompress the body if the route has a request hook, because hooks receive the original encoding. */
     bool hooked = ex->route->hooks && ex->route->hooks->request >= 0;
     if (ex->request_decoder || ex->request_done || ex->upgrade || ex->grpc || hooked ||
         proxy->coders >= proxy->settings.coders_max)
@@ -138,7 +139,7 @@ void exchange_select_request_decoding(fc_exchange *ex)
 
 bool exchange_is_encoding_header(fc_slice name)
 {
-    /* These headers describe the bytes of the original encoding. */
+    /* These headers refer to the body's exact bytes, so they become wrong when it is compressed or decompressed. */
     return fc_slice_is_nocase(name, "Accept-Ranges") || fc_slice_is_nocase(name, "Content-Encoding") ||
            fc_slice_is_nocase(name, "Content-MD5") || fc_slice_is_nocase(name, "Content-Digest") ||
            fc_slice_is_nocase(name, "Digest");

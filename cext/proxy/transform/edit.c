@@ -57,7 +57,7 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const 
         return fc_http_slice(req, req->head.path);
     case FC_VALUE_QUERY:
         return fc_http_slice(req, req->head.query);
-    case FC_VALUE_QUERY_TAIL: /* The '?' directly precedes the query in the request target. */
+    case FC_VALUE_QUERY_TAIL: /* The query string including its leading '?', which is the byte before head.query. */
         return req->head.has_query ? (fc_slice){req->base + req->head.query.off - 1, req->head.query.len + 1}
                                    : (fc_slice){NULL, 0};
     case FC_VALUE_PARAMETER:
@@ -177,8 +177,9 @@ void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edi
     }
 }
 
-/* Return an upper bound on the bytes that `parts` template variables expand to, assuming that no variable is repeated.
- * The bound covers the whole request head percent-encoded, plus addresses, IDs and identity data. */
+/* Return an upper bound on the size of a template's variables after expansion. `parts` is the number of variables,
+ * which are assumed to be distinct. At worst, they expand to the whole request head, percent-encoded, plus addresses,
+ * request IDs and the user's identity. */
 static size_t dynamic_size(const fc_exchange *ex, uint32_t parts)
 {
     const fc_http1_head *head = &ex->req->head;

@@ -213,8 +213,10 @@ void exchange_hook_request(fc_exchange *ex)
         submit(ex);
         return;
     }
-    fc_http_send_continue(req); /* The hook needs the body before the upstream is contacted. */
-    fc_http_resume(req);        /* Reading may have been paused during authentication. */
+    /* Send 100 Continue from here if the client expects it, because the hook needs the body before the upstream is
+     * contacted. */
+    fc_http_send_continue(req);
+    fc_http_resume(req); /* Reading may have been paused during authentication. */
 }
 
 bool exchange_hook_body(fc_exchange *ex, const char *p, size_t n) { return fc_grow_add(&ex->hook->body, p, n); }

@@ -31,7 +31,9 @@ fc_balancer *fc_balancer_new(const fc_balance_options *options, const fc_balance
     if (n == 0 || n > FC_BALANCE_TARGETS_MAX || options->policy >= FC_BALANCE_POLICY_COUNT || options->tau_ns == 0)
         return NULL;
     if (!(options->load_factor == 0 || options->load_factor >= 1))
-        return NULL; /* A load bound below 1 times the average could exclude every target. */
+        /* load_factor caps each target's load at that multiple of the average. Below 1, every target could be over its
+         * cap. */
+        return NULL;
     fc_balancer *b = calloc(1, sizeof *b + n * sizeof b->targets[0]);
     if (b == NULL)
         return NULL;
@@ -190,8 +192,8 @@ static uint32_t by_hash(const fc_balancer *b, uint64_t *from, uint64_t key)
         uint64_t weights = 0;
         FOR_EACH_IN(from, i, b)
         weights += b->targets[i].weight;
-        /* Compute the maximum in-flight requests per unit of weight. It includes this request and is rounded up below,
-         * so at least one target always has capacity. */
+        /* Cap each target's in-flight requests at load_factor times its weighted share of the total. The total includes
+         * the new request and each cap is rounded up, so at least one target is always below its cap. */
         double per_weight = b->options.load_factor * (double)(b->active + 1) / (double)weights;
         uint64_t below[FC_BALANCE_WORDS_MAX] = {0};
         FOR_EACH_IN(from, i, b)

@@ -56,8 +56,8 @@ fc_breaker_decision fc_breaker_admit(const fc_breaker_settings *s, uint64_t *wor
                 return FC_BREAKER_REJECT;
             in_flight = 0;
             doublings++;
-            /* A configuration reload lowered the number of required trial successes, so let the next success close the
-             * breaker. */
+            /* A half-open breaker closes after s->trials successes. The count can already be that high if a
+             * configuration reload lowered s->trials. In that case, require one more success. */
             if (succeeded >= s->trials)
                 succeeded = s->trials - 1;
         }
@@ -118,8 +118,9 @@ uint64_t fc_breaker_closed_since_ms(uint64_t word) { return state_of(word) == FC
 
 /* --- the rolling window ------------------------------------------------------------------------------------------- */
 
-/* Each bucket is one word with a request count, a failure count and a tag that identifies the time interval in which
- * they were counted. Tags repeat after 2^27 intervals, which is 19 days for the shortest window. */
+/* Each bucket of the sliding window is a 64-bit word with a request count, a failure count and a tag. The tag
+ * identifies the time interval of the counts, so that outdated ones can be ignored. With 8 buckets and 24-bit tags, a
+ * bucket's tag repeats after 2^27 intervals, which is at least 19 days. */
 #define TAG_BITS 24u
 #define SUM_BITS 20u
 #define SUM_MAX ((1u << SUM_BITS) - 1)

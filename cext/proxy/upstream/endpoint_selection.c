@@ -5,11 +5,12 @@
 #include "fc/base/hash.h"
 #include "internal.h"
 
-/* Groups of endpoints, in order of preference. A group is used only if the request has tried all endpoints of the
- * better groups. */
+/* Classes of endpoints, from the most to the least preferred. A request normally uses the first class that has an
+ * endpoint which it has not tried yet. */
 enum tier {
     TIER_HEALTHY,
-    /* Recently recovered and still ramping up (slow start); this request is not part of its reduced share. */
+    /* The endpoint recently recovered and gets only a fraction of requests (slow start). This request is not one of
+     * them. */
     TIER_STARTING,
     TIER_DOWN, /* A connection attempt failed recently. */
     TIER_COUNT
@@ -53,7 +54,9 @@ static bool in_panic_mode(const fc_upstream *u, uint64_t now)
 typedef struct tier_sets {
     uint64_t set[TIER_COUNT][FC_BALANCE_WORDS_MAX];
     bool untried[TIER_COUNT], available[TIER_COUNT];
-    bool unhealthy, breaker_open; /* Whether any endpoint was unhealthy, and whether any had an open circuit breaker. */
+    /* Whether any endpoint was excluded for being unhealthy, and whether any was excluded by an open circuit
+     * breaker. */
+    bool unhealthy, breaker_open;
 } tier_sets;
 
 static void classify(fc_upstream *u, const fc_lease *lease, bool use_unhealthy, tier_sets *s)
@@ -100,8 +103,8 @@ fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t
         if (!s.untried[t])
             continue;
         if (t == TIER_HEALTHY && !s.available[t] && s.available[TIER_STARTING])
-            /* All healthy endpoints are at their connection limit, so use one in slow start instead of queueing the
-             * request. */
+            /* All healthy endpoints are at their connection limit. Rather than queue the request, use a recently
+             * recovered endpoint whose traffic is still ramping up. */
             continue;
         if (!s.available[t])
             return FC_CHOICE_WAIT;

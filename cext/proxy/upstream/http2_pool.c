@@ -37,7 +37,8 @@ static void close_session(fc_upstream_session *session)
 
 /* --- session callbacks -------------------------------------------------------------------------------------------- */
 
-/* Update the idle timeout. A session without streams closes immediately if it is retired or shutting down. */
+/* Update the HTTP/2 session's idle timeout, which runs only while it has no streams. An idle session that may not be
+ * used for new requests is closed immediately. */
 static void on_changed(fc_h2 *h2)
 {
     fc_upstream_session *session = owner(h2);
@@ -110,7 +111,8 @@ static void on_timeout(fc_conn *conn) { fail_session(session_of(conn), -ETIMEDOU
 
 static void on_broken(fc_conn *conn, int err)
 {
-    conn->readable = true; /* Responses and a GOAWAY may have arrived before the reset. */
+    /* Read once more, because responses or a GOAWAY may have arrived before the connection broke. */
+    conn->readable = true;
     on_read(conn);
     fail_session(session_of(conn), err, fc_conn_error_text(conn));
 }

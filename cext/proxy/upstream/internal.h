@@ -45,8 +45,8 @@ fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t
 
 /* --- passive_health.c --------------------------------------------------------------------------------------------- */
 
-/* Return whether the upstream's or the endpoint's breaker admits the request. A half-open permit is recorded in
- * lease->trials. */
+/* These functions return whether the circuit breaker of the whole upstream, or of one endpoint, admits the request. If
+ * a half-open breaker admits it as a trial request, that is recorded in lease->trials. */
 bool fc_lease_admit_upstream(fc_lease *lease);
 bool fc_lease_admit_endpoint(fc_lease *lease, fc_endpoint *e);
 /* Return whether the upstream's breaker would reject a request now. */

@@ -69,8 +69,8 @@ static void fail(mirror *m)
 {
     count(m->proxy, FC_CELL_MIRRORS_FAILED, 1);
     if (m->lease.conn) {
-        /* Do not count the failure against the mirror upstream if the upload was unfinished or it rejected this
-         * request. */
+        /* Count the failure against the mirror upstream's health only if the whole request was sent, and the failure is
+         * not an HTTP/2 rejection of this particular request. */
         bool at_fault = m->request_done && !fc_h2_rejected(&m->lease.conn->conn);
         if (at_fault)
             fc_lease_record(&m->lease, FC_OUTCOME_FAILURE);

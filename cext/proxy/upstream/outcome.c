@@ -17,8 +17,8 @@ static uint64_t elapsed_ms(fc_exchange *ex, uint64_t since_ns)
 bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem)
 {
     const fc_lease *lease = &ex->lease;
-    /* Without a connection, blame the upstream only for a failed connect, not for time spent waiting for a pooled
-     * connection. */
+    /* The request has no upstream connection. The upstream is at fault if an attempt to connect failed, but not if the
+     * request only timed out in the connection pool's queue. */
     if (!lease->conn)
         return (problem == PROBLEM_CONNECT_FAILED || problem == PROBLEM_CONNECT_TIMEOUT) && lease->attempts > ex->sends;
     if (ex->state != EX_LEASE && ex->state != EX_AWAIT)
@@ -64,8 +64,8 @@ bool exchange_report_status(fc_exchange *ex, uint32_t status)
     ex->latency_ns = counts && ex->request_done ? exchange_loop(ex)->now_ns - since : 0;
     if (counts) {
         if (FC_UNLIKELY(!lease->started_ns))
-            /* The upstream responded successfully during the upload, while health tracking was suspended. Resume it, so
-             * that the success can help to close a half-open circuit breaker. */
+            /* Health tracking is suspended while the client uploads the body, but the upstream has already responded
+             * with success. Resume tracking, so that the circuit breaker counts this success. */
             fc_lease_resume(lease);
         fc_lease_record_status(lease, status);
     }

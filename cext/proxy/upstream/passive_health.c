@@ -132,9 +132,10 @@ static uint32_t count_ejected(const fc_upstream *u, uint64_t now, uint32_t *targ
     return n;
 }
 
-/* Eject an endpoint from load balancing, unless more than max_percent of the endpoints would then be ejected. Two
- * workers can exceed that limit concurrently, so each rechecks it and undoes its own ejection. If both undo, the next
- * failure tries again. */
+/* Eject an endpoint from load balancing, unless more than max_percent of the endpoints would then be ejected.
+ *
+ * Another worker may eject a different endpoint at the same time, so count again afterwards and undo the ejection if
+ * the limit is exceeded. If both workers undo theirs, the endpoint's next failure triggers another attempt. */
 static void eject(fc_endpoint *e)
 {
     fc_upstream *u = e->upstream;

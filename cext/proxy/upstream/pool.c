@@ -1,4 +1,5 @@
-/* Upstream connection pool: leases, wait queues and connect failover. */
+/* Upstream connection pool. It lends connections to requests (each loan is an fc_lease), queues requests when no
+ * connection is free, and tries another endpoint when a connect fails. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -207,7 +208,7 @@ static void fail(fc_lease *lease, fc_lease_failure why)
     lease->ops->failed(lease, why);
 }
 
-/* Return the failure reason for a lease that has no endpoint left to try. */
+/* Return why a request for an upstream connection (`lease`) failed, once no endpoint is left to try. */
 static fc_lease_failure failure_of(const fc_lease *lease, fc_choice choice, bool timed_out)
 {
     if (lease->attempts)
@@ -252,10 +253,12 @@ static void wait_insert_sorted(fc_lease_queue *q, fc_lease *lease)
     wait_insert(q, lease, at);
 }
 
-/* Return whether enough file descriptors remain for a mirrored request or for a client's additional HTTP/2 stream.
- * These connections share one budget, of which mirrors may use only half. Even when the budget is used up, each of the
- * n upstreams that use it may have fc_fd_share() / n connections, so that one stalled upstream cannot starve the
- * others. The total excess grows only logarithmically with n. */
+/* Return whether a low-priority request may use an upstream connection. Mirrored requests and a client's HTTP/2 streams
+ * beyond its first have low priority, and share a budget of file descriptors.
+ *
+ * A mirrored request is allowed while less than half of the budget is in use. A stream is allowed until the whole
+ * budget is in use. After that, each of the n upstreams with such requests may still have up to fc_fd_share() / n of
+ * them, so that one stalled upstream cannot starve the others. */
 static bool extra_fits(const fc_upstream *u, const fc_lease *lease)
 {
     uint32_t budget = fc_fd_extra_max(lease->extra_among);
@@ -272,8 +275,9 @@ static void defer(fc_upstream *u, fc_lease *lease)
         fc_loop_timer(u->loop, &u->deferred_timer, fc_loop_now_ms(u->loop) + DESCRIPTOR_RETRY_MS);
 }
 
-/* Try to find a connection for a connection request (lease). Returns true if it was served, deferred or failed, and
- * false if it must wait in the queue. `timed_out` is whether its previous connect timed out. */
+/* Try to find an upstream connection for `lease`. Returns false if the caller must keep the lease in the wait queue.
+ * Returns true if the lease was assigned a connection, failed, or moved to the separate queue for low-priority
+ * requests. `timed_out` is whether its previous connect attempt timed out. */
 static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
 {
     for (;;) {
@@ -333,8 +337,8 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
     }
 }
 
-/* Schedule the oldest waiting lease's timeout, or a retry if descriptors ran out. REQUIRES: the wait queue is not
- * empty. */
+/* Set the timer for when the request that has waited longest for a connection times out. If the process is out of file
+ * descriptors, set it to DESCRIPTOR_RETRY_MS instead, to try connecting again. REQUIRES: a request is waiting. */
 static void arm_waiting_timer(fc_upstream *u)
 {
     uint64_t timeout = u->waiting.first->since_ms + u->settings.connect_timeout_ms;
@@ -424,7 +428,7 @@ void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *op
         lease->ops->failed(lease, FC_LEASE_BREAKER_OPEN);
         return;
     }
-    /* Keep FIFO order: a new lease must not overtake waiting ones. */
+    /* If other requests are already waiting for a connection, queue this one behind them. */
     if (u->waiting.first || !try_lease(u, lease, false))
         enqueue_lease(u, lease);
 }

@@ -1,7 +1,8 @@
 /* Weighted traffic splitting between upstreams. */
 #include "proxy/exchange.h"
 
-/* Return the request's sticky key, or an empty slice if it has none. */
+/* Return the request value, such as the client IP or a cookie, that is hashed to keep a client on the same branch of
+ * the traffic split. Returns an empty slice if the value is absent or the split is random. */
 static fc_slice key_of(const fc_exchange *ex, const fc_split *split, fc_addr *client)
 {
     switch (split->on) {

@@ -15,9 +15,11 @@ uint32_t raft_election_timeout(const fc_raft *r)
     return raft_vote_delay(r) > r->o.election_ms ? raft_vote_delay(r) : r->o.election_ms;
 }
 
-/* Persist this follower's promise not to vote for `ms` milliseconds after each message from the leader, on which the
- * leader's read lease relies. Lowering the value is safe: it changes only with a new leader, and the leases of earlier
- * leaders have expired by then. */
+/* Persist this follower's promise not to vote for `ms` milliseconds after each message from the leader. The leader
+ * relies on the promise to serve reads under its lease.
+ *
+ * `ms` may be shorter than the previous promise. That is safe, because the duration changes only when a new leader has
+ * been elected, by which time the previous leader's lease has expired. */
 void raft_adopt_promise(fc_raft *r, uint64_t ms)
 {
     uint32_t promise_ms = ms < INT32_MAX ? (uint32_t)ms : INT32_MAX;
@@ -40,9 +42,11 @@ bool raft_has_recent_leader(const fc_raft *r)
 static uint64_t has_granted(const progress *p) { return p->vote == VOTE_GRANTED; }
 static uint64_t has_not_rejected(const progress *p) { return p->vote != VOTE_REJECTED; }
 
-/* Send RequestVote or PreVote to all other voters, without waiting for the new term to be durable. A candidate that
- * crashes may therefore campaign again in the same term with a different log. To detect stale votes, responses echo the
- * last_log_index and last_log_term that they were granted for. */
+/* Send RequestVote or PreVote to all other voters.
+ *
+ * The requests go out before the new term is on disk. After a crash, this member may thus campaign in the same term
+ * again, with a different log. Each response repeats the request's last_log_index and last_log_term, so that a vote for
+ * the earlier log is not counted. */
 static void request_votes(fc_raft *r, fc_raft_message_kind kind, uint64_t term, bool is_transfer)
 {
     raft_rebuild_progress(r);
@@ -70,8 +74,8 @@ static void become_candidate(fc_raft *r, bool is_transfer)
     request_votes(r, FC_RAFT_REQUEST_VOTE, r->current_term, is_transfer);
 }
 
-/* A voter removed by an uncommitted configuration may still campaign, because it may be the only member that can
- * complete the change (thesis 4.2.2). */
+/* Return whether this member may start an election. It must be a voter, or a former voter whose removal is not
+ * committed yet. The latter may be the only member that can commit the removal (Raft thesis 4.2.2). */
 bool raft_can_campaign(const fc_raft *r)
 {
     const config_entry *latest = &r->configs[r->configs_len - 1];
@@ -79,9 +83,11 @@ bool raft_can_campaign(const fc_raft *r)
            (latest->index > r->commit_index && r->configs_len > 1 && raft_is_voter(&latest[-1].members, r->o.id));
 }
 
-/* Ask the other voters to start an election soon. A member that lost power needs a leader to restore its log, and waits
- * only ten election timeouts for one; voters with a much longer timeout might not campaign by then. The request is sent
- * as a PreVote with an empty log (see on_prompt), and the responses are ignored. */
+/* Ask the other voters to start an election soon. The request is a PreVote that claims an empty log (see on_prompt),
+ * and the responses are ignored.
+ *
+ * After a power loss, this member needs a leader to restore its log, and waits only ten of its own election timeouts
+ * for one. Without this request, voters with a much longer timeout might not elect a leader in time. */
 static void prompt_election(fc_raft *r)
 {
     const fc_raft_members *members = raft_current_config(r);
@@ -92,9 +98,9 @@ static void prompt_election(fc_raft *r)
                 0);
 }
 
-/* Start the next election sooner, because a member that may be recovering from a power loss has asked for a leader (see
- * prompt_election). Does nothing if a leader was heard from recently, or if the local election timeout is no longer
- * than the last leader's. */
+/* Handle another member's request to hold an election soon (see prompt_election) by shortening the election timer. The
+ * request is ignored if a leader was heard from recently. It is also ignored if this member's election timeout is
+ * already as short as the last leader's. */
 static void on_prompt(fc_raft *r)
 {
     if (raft_has_recent_leader(r) || r->o.election_ms <= raft_vote_delay(r))

@@ -122,8 +122,8 @@ struct fc_raft {
     uint64_t boot_id_seq;
     uint64_t last_unsynced_at;
     bool recovering;
-    /* This follower has confirmed that the current leader has all entries that it has committed. After a power loss, a
-     * leader may lack some. */
+    /* Whether the current leader's log is known to contain all of this follower's committed entries. Standard Raft
+     * guarantees that, but here a power loss can erase entries that were committed before their fsync. */
     bool leader_verified;
 
     /* Volatile state on leaders. */
@@ -147,7 +147,8 @@ void raft_detect_power_loss(fc_raft *r, const fc_raft_state *state);
 void raft_mark_unsynced(fc_raft *r);
 bool raft_can_ack_unsynced(const fc_raft *r);
 void raft_tick_recovery(fc_raft *r);
-/* Return whether the leader knew of this member's latest power loss when it sent `m`. */
+/* Return whether the leader sent `m` after learning that this member lost power, and with it possibly unsynced log
+ * entries. Only the most recent power loss counts. */
 bool raft_leader_knows_losses(const fc_raft *r, const fc_raft_message *m);
 /* End power-loss recovery if the leader's message confirms that the log has been restored. */
 void raft_check_recovered(fc_raft *r, const fc_raft_message *m);
@@ -155,7 +156,8 @@ void raft_handle_reset_log(fc_raft *r, const fc_raft_message *m);
 /* Reset a follower's progress if it reports a new power loss. Returns false if `m` predates a known power loss. */
 bool raft_check_loss_count(fc_raft *r, progress *p, const fc_raft_message *m);
 bool raft_is_recovered(const progress *p);
-/* Handle a rejection from a follower whose commit index (m->hint) is beyond the prev_log_index that it was sent. */
+/* Handle a follower that rejected AppendEntries because it has already committed entries after prev_log_index. m->hint
+ * is its commit index. The leader must check that it has those entries, which a power loss may have erased. */
 void raft_handle_commit_ahead(fc_raft *r, progress *p, const fc_raft_message *m);
 
 /* --- raft.c ------------------------------------------------------------------------------------------------------- */
@@ -204,7 +206,9 @@ void raft_broadcast_heartbeat(fc_raft *r);
 uint64_t raft_quorum_progress(const fc_raft *r, uint64_t (*value)(const progress *p), uint64_t own);
 
 /* --- read_index.c ------------------------------------------------------------------------------------------------- */
-#define ROUND_SHIFT 16 /* A heartbeat round number is its start time in milliseconds, followed by a 16-bit counter. */
+/* Each round of heartbeats has a number. Its low 16 bits are a counter, and the higher bits are the time at which the
+ * round started, in milliseconds. */
+#define ROUND_SHIFT 16
 
 /* Extend the leader lease by the duration granted in a follower's heartbeat response. */
 void raft_extend_lease(progress *p, const fc_raft_message *m);

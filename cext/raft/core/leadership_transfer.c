@@ -53,6 +53,8 @@ void raft_advance_transfer(fc_raft *r)
     r->lease_revoked = r->timeout_now_sent = true;
     raft_send(
         r, (fc_raft_message){.kind = FC_RAFT_TIMEOUT_NOW, .to = target->id, .known_loss_count = target->loss_count}, 0);
-    if (removed) /* Step down now: a removed member receives no messages from the new term. */
+    /* A leader that was removed from the group must step down by itself, because its successor will never contact
+     * it. */
+    if (removed)
         raft_become_follower(r, r->current_term, 0);
 }

@@ -2,7 +2,10 @@
 #include "fc/base/unsafe.h"
 #include "internal.h"
 
-enum { BOOT_NONE, BOOT_SYNCED }; /* Special values of boot_id. Higher values identify a machine boot. */
+/* Special values of the persistent boot_id. BOOT_NONE means that no boot has been recorded, and BOOT_SYNCED that no
+ * unsynced entries are outstanding. A higher value identifies the machine boot in which unsynced entries were
+ * appended. */
+enum { BOOT_NONE, BOOT_SYNCED };
 
 /* After this long without a new unsynced entry, record that the log is fully synced, so that a reboot needs no
  * recovery. */

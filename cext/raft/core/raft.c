@@ -172,8 +172,8 @@ void fc_raft_snapshot_meta_at(const fc_raft *r, uint64_t index, uint64_t *term, 
 
 bool fc_raft_needs_snapshot(const fc_raft *r, uint64_t index, uint64_t term)
 {
-    /* Installing a snapshot discards the whole log. If the log already has the snapshot's last entry, it must be kept,
-     * because the leader may have counted later entries towards a commit (Figure 13, step 6). */
+    /* Refuse a snapshot whose last entry is already in the log. Installing it would discard the whole log, including
+     * later entries that the leader may have counted towards a commit (Raft paper, figure 13, step 6). */
     return (index > r->commit_index && raft_log_term(&r->log, index) != term) ||
            FC_UNSAFE(FC_UNSAFE_RAFT_OLD_SNAPSHOT_INSTALLED);
 }
@@ -245,8 +245,9 @@ bool fc_raft_to_save(fc_raft *r, fc_raft_save *save)
     return true;
 }
 
-/* Merge adjacent pending disk writes that are only waiting for a deferred fsync, so that the fixed-size `saves` array
- * does not fill up. The newest are merged first, because the next fsync may complete only the oldest. */
+/* Free slots in the fixed-size array `saves`, which tracks disk writes that are not durable yet. Two adjacent items are
+ * merged if both have been written and neither requires an fsync. Merging starts with the newest, so that the oldest
+ * can still be reported as durable on their own. */
 static void coalesce_written_saves(fc_raft *r)
 {
     for (uint32_t i = r->saves_len; i-- > 1 && r->saves_len > FC_RAFT_SAVES / 2;) {
@@ -310,8 +311,8 @@ int raft_send(fc_raft *r, fc_raft_message message, uint64_t after)
     return 0;
 }
 
-/* Return whether the entries that a queued message refers to are still in the log. A leader never truncates its log, so
- * only compaction or the loss of leadership invalidates them. */
+/* Return whether a queued message can still be sent. A message refers to its log entries by index, so one with entries
+ * is obsolete if they have been compacted, or if this member is no longer the leader of that term. */
 static bool is_current(const fc_raft *r, const fc_raft_message *m)
 {
     return !m->count || (m->term == r->current_term && r->role == FC_RAFT_LEADER && m->index >= r->log.snapshot_index);

@@ -106,7 +106,7 @@ static uint64_t quorum_index(const fc_raft *r)
 void raft_advance_commit_index(fc_raft *r)
 {
     uint64_t index = quorum_index(r);
-    /* A configuration without voters yields UINT64_MAX, and can commit nothing. */
+    /* quorum_index returns UINT64_MAX if the configuration has no voters. Commit nothing in that case. */
     if (index > raft_log_last_index(&r->log))
         return;
     if (index > r->commit_index &&
@@ -255,7 +255,8 @@ static void reject_append_entries(fc_raft *r, const fc_raft_message *m, uint64_t
               r->term_seq);
 }
 
-/* Return the last index that may match the leader's log, skipping entries with a term above prev_log_term. */
+/* After a failed AppendEntries consistency check, return the log index at which the leader should try again. Local
+ * entries with a term above m->prev_log_term are skipped, because they cannot match the leader's. */
 static uint64_t find_conflict_hint(const fc_raft *r, const fc_raft_message *m)
 {
     uint64_t hint = m->prev_log_index < raft_log_last_index(&r->log) ? m->prev_log_index : raft_log_last_index(&r->log);
@@ -294,7 +295,7 @@ int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
     if (index > raft_log_last_index(&r->log)) /* Reachable only when a test disables the consistency check. */
         return 0;
     /* After a power loss, a new leader may lack entries that this follower has committed. Reject the request and report
-     * the commit index, so that the leader checks that entry against its own log first. */
+     * the commit index, so that the leader first verifies that its own log has the same entry at that index. */
     if (index < r->commit_index && !r->leader_verified) {
         reject_append_entries(r, m, r->commit_index);
         return 0;
@@ -326,7 +327,9 @@ int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
         last >= r->commit_index)
         raft_truncate_from(r, last + 1);
     if (last < r->commit_index)
-        last = r->commit_index; /* The message is stale, but all committed entries are known to match. */
+        /* This message ends before the commit index. Acknowledge all committed entries, which are known to match the
+         * leader's. */
+        last = r->commit_index;
     /* AppendEntries receiver rule 5 (Raft paper, figure 2): commit up to min(leader_commit, index of the last new
      * entry). */
     commit_to(r, m->leader_commit < last ? m->leader_commit : last);

@@ -1,7 +1,8 @@
 /* Moves leadership away from this node when its disk stalls or fails. */
 #include "internal.h"
 
-#define TENURE 20u /* Minimum time as leader before a disk stall causes a transfer, in multiples of stall_ms. */
+/* A leader whose disk stalls transfers leadership only after it has led for at least TENURE * stall_ms milliseconds. */
+#define TENURE 20u
 
 void raft_health_failed(host *h, int error)
 {
@@ -22,8 +23,8 @@ static bool has_tenure(const group *g)
     return g->leader_term && now_of(g->h) >= g->leader_since_ms + TENURE * (uint64_t)g->h->o.stall_ms;
 }
 
-/* After a WAL failure, stop each group once this node no longer leads it, or after one election timeout at the
- * latest. */
+/* Stop this node's Raft groups after a WAL failure. A group that this node leads keeps running for up to one election
+ * timeout, so that leadership can move to another node first. */
 static void after_failure(host *h)
 {
     bool late = now_of(h) >= h->failed_at_ms + h->o.election_ms;
@@ -45,7 +46,8 @@ void raft_health_tick(host *h)
     else if (h->stats.sync_wait_ms >= h->o.stall_ms)
         for (uint32_t i = 0; i < h->groups.len; i++) {
             group *g = h->groups.all[i];
-            /* Transfer only to a voter that has stored more than this node; otherwise all disks are slow. */
+            /* Transfer leadership only to a voter that has stored more entries than this node. If there is none, the
+             * other disks are no faster, and a transfer would not help. */
             if (g->saves && has_tenure(g))
                 raft_group_try_transfer(g, fc_raft_status_of(g->r).durable_index + 1);
         }

@@ -1,6 +1,9 @@
-/* Recovery of a state machine that has diverged from the committed log. If it applied uncommitted entries, it is rolled
- * back to the local snapshot and the log is replayed. If it applied entries that a quorum lost in a power loss, the
- * core has already reset the log, and the leader sends a snapshot. */
+/* Recovery of a state machine that has applied entries which are not in the committed log. There are two cases:
+ *
+ * If the entries were never committed, the state machine is restored from the local snapshot, and the log is replayed.
+ *
+ * If they were committed, but a quorum lost them in a power failure, the Raft core has already discarded the local log,
+ * and the leader sends a snapshot. */
 #include <errno.h>
 
 #include "internal.h"
@@ -13,7 +16,8 @@ void fc_raft_group_rollback(group *g)
     raft_group_schedule(g);
 }
 
-/* Start reloading the local snapshot. Returns false if this must be retried later. */
+/* Start restoring the state machine from this node's own snapshot, to undo entries that were applied but not committed.
+ * Returns false if the restore cannot start yet and must be retried. */
 static bool begin_rollback(group *g)
 {
     fc_raft_status s = fc_raft_status_of(g->r);

@@ -292,7 +292,8 @@ void raft_group_free(group *g)
     free(g);
 }
 
-/* The group is freed at the end of the loop iteration, because one of its callbacks may still be running. */
+/* Close the group and fail its pending reads. Its memory is freed only at the end of the event loop iteration, because
+ * one of its callbacks may still be running. */
 void raft_group_close(group *g)
 {
     g->closed = true;
@@ -348,7 +349,8 @@ int fc_raft_group_read(group *g, fc_raft_pending_read *read)
     return 0;
 }
 
-/* The lease check reads the clock afresh, because the process may have been paused since the loop cached the time. */
+/* Return whether this node holds the leader lease and has applied all committed entries, so that it can serve reads
+ * locally. It reads the clock, because the event loop's cached time is stale if the process was paused. */
 bool fc_raft_group_lease(const group *g)
 {
     return !g->failed && !g->diverged && g->last_applied == fc_raft_status_of(g->r).commit_index &&
@@ -362,8 +364,8 @@ int fc_raft_group_change(group *g, const fc_raft_members *new_config)
     return rc;
 }
 
-/* Return whether a member lacks committed entries. A leadership transfer to it would block proposals until it catches
- * up or, if its disk has stalled, until the transfer times out. */
+/* Return whether member `id` lacks committed entries. Such a member is a poor target for a leadership transfer, because
+ * proposals are blocked until the target has caught up or the transfer times out. */
 static bool lags(const group *g, uint64_t id)
 {
     fc_raft_peer p;

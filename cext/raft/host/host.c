@@ -154,7 +154,8 @@ static void close_listeners(host *h)
     }
 }
 
-/* Return a hash of the Linux boot ID. Returns 0 if it is unavailable, which disables unsynced entries. */
+/* Return a hash of the Linux boot ID, or 0 if it is unavailable. Without it, a power loss cannot be detected, so no log
+ * entry is acknowledged before its fsync. */
 static uint64_t read_boot_id(void)
 {
     char text[36];

@@ -29,7 +29,8 @@ void raft_id_map_remove(id_map *d, uint64_t number);
 
 /* --- recover.c ---------------------------------------------------------------------------------------------------- */
 
-/* A group's entries from index `first`, and its latest state, are stored at or after WAL position `begin`. */
+/* Records which part of the WAL a Raft group still needs: its log entries from index `first` onwards, and its latest
+ * persistent state, are all at or after WAL position `begin`. */
 typedef struct mark {
     uint64_t first;
     fc_wal_pos begin;
@@ -67,8 +68,8 @@ enum { RECORD_SAVE = 1, RECORD_DELETE_GROUP = 2 };
 typedef struct save_head {
     uint64_t number; /* Group number. */
     fc_raft_state state;
-    /* Log indexes of the first entry in this record and of the last entry in the whole write, which may span
-     * records. */
+    /* One write of log entries may be split over several WAL records. `first` is the index of this record's first
+     * entry, and `last` is the index of the whole write's last entry. */
     uint64_t first, last;
     uint32_t count;
 } save_head;
@@ -98,12 +99,14 @@ typedef struct journal {
     fc_wal *wal;
     fc_wal_watch watch;
     fc_io io;
-    /* Task that checks for completed writes when they finished before a WAL notification could be requested. */
+    /* Processes WAL writes that completed before the host could ask to be notified, and that therefore raise no I/O
+     * event. */
     fc_task poll_task;
     fc_wal_pos end; /* End position of the last appended record. */
     save *saves;    /* FIFO queue of pending WAL writes. The oldest is saves[saves_at]. */
     uint32_t saves_at, saves_len, saves_cap;
-    /* Number of writes at the front of `saves` that notify_written has already processed. */
+    /* Number of writes at the front of `saves` that need no further fc_raft_written call, which tells Raft that a write
+     * has reached the page cache. */
     uint32_t written;
     fc_grow record;
     fc_grow backlog; /* Records that are waiting for space in the WAL. Groups write nothing new until this is empty. */
@@ -123,7 +126,8 @@ void raft_journal_delete_group(host *h, uint64_t number);
 /* Block until the appended records are durable, but for no longer than `stall_ms`. */
 void raft_journal_sync(host *h);
 void raft_journal_tick(host *h);
-/* Truncate the WAL if a check is due. Call it after the scheduled groups have been processed. */
+/* Delete the part of the WAL that no group needs any more, at most once per TRUNCATE_INTERVAL_MS. Call this after
+ * processing the groups that have pending work. */
 void raft_journal_truncate(host *h);
 void raft_journal_stop(host *h);
 /* Remove the references to a closing group from its pending WAL writes. */
