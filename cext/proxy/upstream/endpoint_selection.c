@@ -54,7 +54,7 @@ static bool in_panic_mode(const fc_upstream *u, uint64_t now)
 typedef struct tier_sets {
     uint64_t set[TIER_COUNT][FC_BALANCE_WORDS_MAX];
     bool untried[TIER_COUNT], available[TIER_COUNT];
-    /* Whether any endpoint was excluded for being unhealthy, and whether any was excluded by an open circuit
+    /* Whether any endpoint that the request has not tried is unhealthy, and whether any has an open circuit
      * breaker. */
     bool unhealthy, breaker_open;
 } tier_sets;
