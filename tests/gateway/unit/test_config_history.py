@@ -179,3 +179,8 @@ def test_config_text_is_readable_from_history_even_if_its_pickle_refers_to_a_ren
     with pytest.raises(KeyError):
         history.load(1)
     assert history.load_text(1) == TEXT
+
+
+def test_showing_a_saved_config_with_a_renamed_key_is_an_error_that_gives_the_new_key() -> None:
+    error = handle_request("describe", TEXT + "hooks: {folder: .}\n", "g.yaml", None)
+    assert isinstance(error, InvalidSettingsError) and "renamed to directory" in str(error)

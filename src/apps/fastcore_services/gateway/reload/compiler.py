@@ -128,7 +128,8 @@ def handle_request(operation: str, text: Any, file: str | None, flags: Flags | N
             return compile_text(text, file, flags)
         # If the gateway started without a config file, the history holds an empty text, which means the default
         # settings.
-        return describe_settings(load_settings(file, text="{}" if is_empty(text) else text, flags=flags))
+        loaded = load_settings(file, text="{}" if is_empty(text) else text, flags=flags)
+        return describe_settings(loaded) if loaded.settings else InvalidSettingsError.of(loaded.problems)
     except InvalidSettingsError as error:
         return error
 
