@@ -205,3 +205,10 @@ log.info("paid", extra={"fields": {"urls": {(1, 2): ["redis://:canary@h"]}, "rat
     record = service.wait_for_record("paid")
     assert (record["ratio"], record["level"]) == ("nan", "INFO")
     assert "canary" not in record["urls"]["(1, 2)"][0]
+
+
+def test_task_module_that_fails_to_import_is_logged_as_json_with_its_traceback(service: Service) -> None:
+    (service.directory / "jobs.py").write_text("1 / 0\n")
+    service.spawn([*FASTCORE, "worker", "jobs:app", "--concurrency", "1"])
+    assert service.processes[0].wait(SECONDS) == CONFIG
+    assert any("ZeroDivisionError" in record.get("exception", "") for record in map(json.loads, service.lines()))
