@@ -181,13 +181,11 @@ uint64_t fc_wheel_next(const fc_wheel *w)
 
 uint64_t fc_wheel_deadline(const fc_wheel *w)
 {
-    location p;
-    uint64_t start;
     if (w->due != NULL)
         return w->due->at;
-    if (!first_slot(w, &p, &start))
+    const fc_timer *first = fc_wheel_any(w);
+    if (first == NULL)
         return UINT64_MAX;
-    const fc_timer *first = w->slot[p.level][p.slot];
     uint64_t earliest = first->at;
     for (const fc_timer *t = first->next; t != first; t = t->next)
         earliest = t->at < earliest ? t->at : earliest;

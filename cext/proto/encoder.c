@@ -85,16 +85,7 @@ bool fc_encoder_step(fc_encoder *e, const char **p, size_t *n, char **out, size_
 
 /* --- Accept-Encoding ---------------------------------------------------------------------------------------------- */
 
-static bool is_space(char c) { return c == ' ' || c == '\t'; }
-
-static fc_slice trimmed(const char *p, const char *end)
-{
-    while (p < end && is_space(*p))
-        p++;
-    while (end > p && is_space(end[-1]))
-        end--;
-    return (fc_slice){p, (size_t)(end - p)};
-}
+static fc_slice trimmed(const char *p, const char *end) { return fc_slice_trim((fc_slice){p, (size_t)(end - p)}); }
 
 /* Parses a weight such as "q=0.5" into thousandths (RFC 9110 12.4.2). Returns -1 if it is malformed. */
 static int weight_of(fc_slice s)

@@ -281,8 +281,7 @@ int fc_jobindex_clear(fc_jobindex *ix)
     job_free_queues(ix);
     idtable_clear(&ix->ids);
     fc_skiplist_close(&ix->list);
-    fc_jobindex empty = {.options = ix->options, .list = fresh, .arrivals = ix->arrivals};
-    *ix = empty;
+    *ix = (fc_jobindex){.options = ix->options, .list = fresh, .arrivals = ix->arrivals};
     return 0;
 }
 

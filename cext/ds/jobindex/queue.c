@@ -1,5 +1,6 @@
 #include <stdlib.h>
 
+#include "fc/base/array.h"
 #include "fc/base/slice.h"
 #include "internal.h"
 
@@ -24,13 +25,10 @@ bool job_reserve_band(fc_jobindex *ix, job_queue *q, uint8_t priority)
 {
     if (q->bands < q->bands_capacity || band_of(q, priority) != NULL)
         return true;
-    uint16_t capacity = q->bands_capacity != 0 ? q->bands_capacity * 2 : 2;
-    job_band *band = realloc(q->band, capacity * sizeof *band);
-    if (band == NULL)
+    uint16_t old_capacity = q->bands_capacity;
+    if (!FC_ARRAY_GROW(q->band, q->bands_capacity, 2))
         return false;
-    ix->queue_bytes += (capacity - q->bands_capacity) * sizeof *band;
-    q->band = band;
-    q->bands_capacity = capacity;
+    ix->queue_bytes += (q->bands_capacity - old_capacity) * sizeof *q->band;
     return true;
 }
 

@@ -267,17 +267,13 @@ static int seek_once(const fc_skiplist *l, const skip_probe *k, fc_skiplist_op o
         found = p.exact ? FOUND : is_valid(l, &p) ? NONE : RETRY;
         break;
     case FC_SKIPLIST_GE:
-    case FC_SKIPLIST_FIRST:
-        found = forward(l, k, false, &p);
-        break;
     case FC_SKIPLIST_GT:
-        found = forward(l, k, true, &p);
+    case FC_SKIPLIST_FIRST:
+        found = forward(l, k, op == FC_SKIPLIST_GT, &p);
         break;
     case FC_SKIPLIST_LE:
-        found = backward(l, k, true, &p);
-        break;
     case FC_SKIPLIST_LT:
-        found = backward(l, k, false, &p);
+        found = backward(l, k, op == FC_SKIPLIST_LE, &p);
         break;
     case FC_SKIPLIST_LAST:
         found = backward(l, NULL, false, &p);

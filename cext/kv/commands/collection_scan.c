@@ -85,17 +85,6 @@ static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     return 0;
 }
 
-int ks_cmd_hscan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return scan_members(k, args, argc, call, out, KV_HASH);
-}
-
-int ks_cmd_sscan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return scan_members(k, args, argc, call, out, KV_SET);
-}
-
-int ks_cmd_zscan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return scan_members(k, args, argc, call, out, KV_ZSET);
-}
+KS_VARIANT(ks_cmd_hscan, scan_members, KV_HASH);
+KS_VARIANT(ks_cmd_sscan, scan_members, KV_SET);
+KS_VARIANT(ks_cmd_zscan, scan_members, KV_ZSET);

@@ -7,6 +7,17 @@
 
 typedef int command_run(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);
 
+/* Defines the command handler `name`, which calls `shared` with its own five arguments followed by the remaining macro
+ * arguments. For example, LPOP and RPOP are variants of one function. */
+#define KS_VARIANT(name, shared, ...)                                                                    \
+    int name(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out) \
+    {                                                                                                    \
+        return shared(k, args, argc, call, out, __VA_ARGS__);                                            \
+    }                                                                                                    \
+    command_run name
+
+/* Commands that count or remove the members of a collection, defined in collection.c. */
+command_run ks_cmd_hlen, ks_cmd_llen, ks_cmd_scard, ks_cmd_zcard, ks_cmd_hdel, ks_cmd_srem, ks_cmd_zrem;
 /* Commands that return random members, defined in random_member.c. */
 command_run ks_cmd_hrandfield, ks_cmd_srandmember, ks_cmd_zrandmember;
 /* Commands that scan a collection, defined in collection_scan.c. */
@@ -33,8 +44,7 @@ static inline bool ks_read_integer_or_reply(fc_slice text, int64_t *v, fc_resp_o
 {
     if (ks_read_integer(text, v))
         return true;
-    ks_reply_not_integer(out);
-    return false;
+    return ks_reply_not_integer(out);
 }
 
 /* Parses an integer of at least `min`. `error` is the reply to any other input. */

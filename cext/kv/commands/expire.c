@@ -10,19 +10,17 @@ bool ks_read_expiry(fc_slice text, time_unit unit, bool from_now, const char *co
     if (!ks_read_integer_or_reply(text, &v, out))
         return false;
     if (__builtin_mul_overflow(v, (int64_t)unit, &v) ||
-        (from_now && __builtin_add_overflow(v, (int64_t)call->now_ms, &v))) {
-        ks_reply_bad_expiry(out, command);
-        return false;
-    }
+        (from_now && __builtin_add_overflow(v, (int64_t)call->now_ms, &v)))
+        return ks_reply_bad_expiry(out, command);
     *at_ms = v;
     return true;
 }
 
-void ks_reply_bad_expiry(fc_resp_out *out, const char *command)
+bool ks_reply_bad_expiry(fc_resp_out *out, const char *command)
 {
     char text[96];
     snprintf(text, sizeof text, "ERR invalid expire time in '%s' command", command);
-    ks_reply_error(out, text);
+    return ks_reply_error(out, text);
 }
 
 /* --- EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT ------------------------------------------------------------------------- */
@@ -42,19 +40,14 @@ static bool read_conditions(const fc_slice *args, uint32_t argc, unsigned *condi
             char text[160];
             int shown = (int)(args[i].n < 128 ? args[i].n : 128);
             snprintf(text, sizeof text, "ERR Unsupported option %.*s", shown, args[i].p);
-            ks_reply_error(out, text);
-            return false;
+            return ks_reply_error(out, text);
         }
         found |= one;
     }
-    if (found & NX && found & (XX | GT | LT)) {
-        ks_reply_error(out, "ERR NX and XX, GT or LT options at the same time are not compatible");
-        return false;
-    }
-    if (found & GT && found & LT) {
-        ks_reply_error(out, "ERR GT and LT options at the same time are not compatible");
-        return false;
-    }
+    if (found & NX && found & (XX | GT | LT))
+        return ks_reply_error(out, "ERR NX and XX, GT or LT options at the same time are not compatible");
+    if (found & GT && found & LT)
+        return ks_reply_error(out, "ERR GT and LT options at the same time are not compatible");
     *conditions = found;
     return true;
 }
@@ -62,8 +55,8 @@ static bool read_conditions(const fc_slice *args, uint32_t argc, unsigned *condi
 static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                      const char *name, time_unit unit, bool from_now)
 {
-    unsigned conditions;
-    int64_t at;
+    unsigned conditions = 0;
+    int64_t at = 0;
     if (!read_conditions(args, argc, &conditions, out) ||
         !ks_read_expiry(args[2], unit, from_now, name, call, &at, out))
         return 0;
@@ -82,16 +75,10 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
     return 0;
 }
 
-#define EXPIRE_COMMAND(name, unit, from_now)                                                                    \
-    static int name(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out) \
-    {                                                                                                           \
-        return expire_by(k, args, argc, call, out, #name, unit, from_now);                                      \
-    }
-
-EXPIRE_COMMAND(expire, SECONDS, true)
-EXPIRE_COMMAND(pexpire, MILLISECONDS, true)
-EXPIRE_COMMAND(expireat, SECONDS, false)
-EXPIRE_COMMAND(pexpireat, MILLISECONDS, false)
+static KS_VARIANT(expire, expire_by, "expire", SECONDS, true);
+static KS_VARIANT(pexpire, expire_by, "pexpire", MILLISECONDS, true);
+static KS_VARIANT(expireat, expire_by, "expireat", SECONDS, false);
+static KS_VARIANT(pexpireat, expire_by, "pexpireat", MILLISECONDS, false);
 
 static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -108,9 +95,10 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 
 /* --- TTL, PTTL, EXPIRETIME, PEXPIRETIME --------------------------------------------------------------------------- */
 
-static int reply_time(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, time_unit unit,
-                      bool from_now)
+static int reply_time(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                      time_unit unit, bool from_now)
 {
+    (void)argc;
     entry *e = ks_find(k, args[1], call);
     if (e == NULL || entry_expires(e) == 0) {
         fc_resp_put_integer(out, e == NULL ? -2 : -1);
@@ -121,17 +109,10 @@ static int reply_time(fc_keyspace *k, const fc_slice *args, const fc_call *call,
     return 0;
 }
 
-#define TIME_COMMAND(name, unit, from_now)                                                                      \
-    static int name(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out) \
-    {                                                                                                           \
-        (void)argc;                                                                                             \
-        return reply_time(k, args, call, out, unit, from_now);                                                  \
-    }
-
-TIME_COMMAND(ttl, SECONDS, true)
-TIME_COMMAND(pttl, MILLISECONDS, true)
-TIME_COMMAND(expiretime, SECONDS, false)
-TIME_COMMAND(pexpiretime, MILLISECONDS, false)
+static KS_VARIANT(ttl, reply_time, SECONDS, true);
+static KS_VARIANT(pttl, reply_time, MILLISECONDS, true);
+static KS_VARIANT(expiretime, reply_time, SECONDS, false);
+static KS_VARIANT(pexpiretime, reply_time, MILLISECONDS, false);
 
 #define WRITES .flags = FC_COMMAND_WRITES, ONE_KEY, .group = "generic"
 #define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "generic"

@@ -12,6 +12,6 @@ typedef enum time_unit { MILLISECONDS = 1, SECONDS = 1000 } time_unit;
  * the argument is a TTL. If it is not an integer or overflows, replies with an error and returns false. */
 bool ks_read_expiry(fc_slice text, time_unit unit, bool from_now, const char *command, const fc_call *call,
                     int64_t *at_ms, fc_resp_out *out);
-void ks_reply_bad_expiry(fc_resp_out *out, const char *command);
+bool ks_reply_bad_expiry(fc_resp_out *out, const char *command);
 
 #endif

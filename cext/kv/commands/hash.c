@@ -8,10 +8,8 @@
 static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                    const char *arity_error, bool return_count)
 {
-    if (argc % 2) {
-        ks_reply_error(out, arity_error);
-        return 0;
-    }
+    if (argc % 2)
+        return ks_reply_error(out, arity_error);
     edit x = edit_begin(k, args[1], KV_HASH, call, out);
     if (x.value == NULL)
         return 0;
@@ -26,15 +24,8 @@ static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return 0;
 }
 
-static int hset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return put_all(k, args, argc, call, out, "ERR wrong number of arguments for 'hset' command", true);
-}
-
-static int hmset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return put_all(k, args, argc, call, out, "ERR wrong number of arguments for 'hmset' command", false);
-}
+static KS_VARIANT(hset, put_all, "ERR wrong number of arguments for 'hset' command", true);
+static KS_VARIANT(hmset, put_all, "ERR wrong number of arguments for 'hmset' command", false);
 
 static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -47,19 +38,6 @@ static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         dict_put(x.value, args[2], args[3]);
     edit_end(&x, !exists);
     fc_resp_put_integer(out, !exists);
-    return 0;
-}
-
-static int hdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    edit x = edit_existing(k, args[1], KV_HASH, call, out, ks_reply_zero);
-    if (x.value == NULL)
-        return 0;
-    int64_t removed = 0;
-    for (uint32_t i = 2; i < argc; i++)
-        removed += dict_remove(x.value, args[i]);
-    edit_end(&x, removed > 0);
-    fc_resp_put_integer(out, removed);
     return 0;
 }
 
@@ -94,14 +72,10 @@ static int hincrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
 {
     (void)argc;
     long double by, v = 0;
-    if (!ks_read_long_double(args[3], &by)) {
-        ks_reply_not_float(out);
-        return 0;
-    }
-    if (isinf(by)) {
-        ks_reply_error(out, "ERR value is NaN or Infinity");
-        return 0;
-    }
+    if (!ks_read_long_double(args[3], &by))
+        return ks_reply_not_float(out);
+    if (isinf(by))
+        return ks_reply_error(out, "ERR value is NaN or Infinity");
     edit x = edit_begin(k, args[1], KV_HASH, call, out);
     if (x.value == NULL)
         return 0;
@@ -135,7 +109,7 @@ static void reply_value(const dict *d, fc_slice field, fc_resp_out *out)
 {
     fc_slice value;
     if (d && dict_find(d, field, &value))
-        fc_resp_put_blob(out, value.p, value.n);
+        ks_reply_text(out, value);
     else
         fc_resp_put_null(out);
 }
@@ -157,15 +131,6 @@ static int hmget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
     for (uint32_t i = 2; i < argc; i++)
         reply_value(e ? entry_value(e) : NULL, args[i], out);
-    return 0;
-}
-
-static int hlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    const dict *d = read_hash(k, args[1], call, out, ks_reply_zero);
-    if (d)
-        fc_resp_put_integer(out, dict_count(d));
     return 0;
 }
 
@@ -200,9 +165,9 @@ static int reply_all(const dict *d, char type, bool names, bool values, fc_resp_
     dict_item item;
     for (dict_iter w = {0}; dict_next(d, &w, &item);) {
         if (names)
-            fc_resp_put_blob(out, item.name.p, item.name.n);
+            ks_reply_text(out, item.name);
         if (values)
-            fc_resp_put_blob(out, item.value.p, item.value.n);
+            ks_reply_text(out, item.value);
     }
     return 0;
 }
@@ -235,8 +200,8 @@ const fc_command ks_hash_commands[] = {
     KS_COMMAND("hmset", -4, hmset, "2.0.0", "key (field value)...", "Set fields of a hash (superseded by HSET)", GROWS),
     KS_COMMAND("hget", 3, hget, "2.0.0", "key field", "Get the value of a hash field", READS),
     KS_COMMAND("hmget", -3, hmget, "2.0.0", "key field...", "Get the values of several hash fields", READS),
-    KS_COMMAND("hdel", -3, hdel, "2.0.0", "key field...", "Remove fields", WRITES),
-    KS_COMMAND("hlen", 2, hlen, "2.0.0", "key", "Get the number of fields in a hash", READS),
+    KS_COMMAND("hdel", -3, ks_cmd_hdel, "2.0.0", "key field...", "Remove fields", WRITES),
+    KS_COMMAND("hlen", 2, ks_cmd_hlen, "2.0.0", "key", "Get the number of fields in a hash", READS),
     KS_COMMAND("hstrlen", 3, hstrlen, "3.2.0", "key field", "Get the length of a hash field's value in bytes", READS),
     KS_COMMAND("hexists", 3, hexists, "2.0.0", "key field", "Check whether a hash field exists", READS),
     KS_COMMAND("hgetall", 2, hgetall, "2.0.0", "key", "Get all fields and values of a hash", READS),

@@ -178,14 +178,12 @@ static bool read_range(const fc_slice *args, uint32_t argc, range *r, fc_resp_ou
                 return false;
             r->limit = (uint64_t)limit;
         } else {
-            ks_reply_syntax(out);
-            return false;
+            return ks_reply_syntax(out);
         }
     }
-    bool ok = read_bound(args[r->backwards ? 2 : 1], &r->low) && read_bound(args[r->backwards ? 1 : 2], &r->high);
-    if (!ok)
-        ks_reply_error(out, "ERR min or max not valid string range item");
-    return ok;
+    if (!read_bound(args[r->backwards ? 2 : 1], &r->low) || !read_bound(args[r->backwards ? 1 : 2], &r->high))
+        return ks_reply_error(out, "ERR min or max not valid string range item");
+    return true;
 }
 
 /* A range is empty if its lower bound is "+" or its upper bound is "-". */

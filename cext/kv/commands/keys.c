@@ -38,13 +38,13 @@ static int type(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 /* --- RENAME, COPY ------------------------------------------------------------------------------------------------- */
 
-static int rename_by(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, bool only_new)
+static int rename_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                     bool only_new)
 {
+    (void)argc;
     entry *e = ks_find(k, args[1], call);
-    if (e == NULL) {
-        ks_reply_error(out, "ERR no such key");
-        return 0;
-    }
+    if (e == NULL)
+        return ks_reply_error(out, "ERR no such key");
     entry *target = ks_find(k, args[2], call);
     if (only_new)
         fc_resp_put_integer(out, target == NULL);
@@ -60,17 +60,8 @@ static int rename_by(fc_keyspace *k, const fc_slice *args, const fc_call *call, 
     return 0;
 }
 
-static int rename_(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    return rename_by(k, args, call, out, false);
-}
-
-static int renamenx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    return rename_by(k, args, call, out, true);
-}
+static KS_VARIANT(rename_, rename_by, false);
+static KS_VARIANT(renamenx, rename_by, true);
 
 static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -82,21 +73,17 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         } else if (i + 1 < argc && fc_arg_is(args[i], "db")) {
             if (!ks_read_integer_or_reply(args[++i], &db, out))
                 return 0;
-            if (db != 0) {
-                ks_reply_error(out, db == (int32_t)db
-                                        ? "ERR DB index is out of range"
-                                        : "ERR value is out of range, value must between -2147483648 and 2147483647");
-                return 0;
-            }
+            if (db != 0)
+                return ks_reply_error(out,
+                                      db == (int32_t)db
+                                          ? "ERR DB index is out of range"
+                                          : "ERR value is out of range, value must between -2147483648 and 2147483647");
         } else {
-            ks_reply_syntax(out);
-            return 0;
+            return ks_reply_syntax(out);
         }
     }
-    if (args[1].n == args[2].n && memcmp(args[1].p, args[2].p, args[1].n) == 0) {
-        ks_reply_error(out, "ERR source and destination objects are the same");
-        return 0;
-    }
+    if (fc_slice_equal(args[1], args[2]))
+        return ks_reply_error(out, "ERR source and destination objects are the same");
     entry *e = ks_find(k, args[1], call), *target = e != NULL ? ks_find(k, args[2], call) : NULL;
     bool can_copy = e != NULL && (target == NULL || replace);
     if (can_copy && !ks_reserve_memory(k, entry_bytes(e), call, out))
@@ -172,16 +159,12 @@ static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         reply_no_subcommand(out, "memory", args[1], usage ? "usage" : NULL);
         return 0;
     }
-    if (argc > 3 && (argc != 5 || !fc_arg_is(args[3], "samples"))) {
-        ks_reply_syntax(out);
-        return 0;
-    }
+    if (argc > 3 && (argc != 5 || !fc_arg_is(args[3], "samples")))
+        return ks_reply_syntax(out);
     if (argc == 5 && !ks_read_integer_or_reply(args[4], &samples, out))
         return 0;
-    if (argc == 5 && samples < 0) {
-        ks_reply_syntax(out);
-        return 0;
-    }
+    if (argc == 5 && samples < 0)
+        return ks_reply_syntax(out);
     entry *e = ks_find(k, args[2], call);
     if (e == NULL)
         fc_resp_put_null(out);
@@ -203,10 +186,8 @@ static int dbsize(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)call;
-    if (argc > 2 || (argc == 2 && !fc_arg_is(args[1], "async") && !fc_arg_is(args[1], "sync"))) {
-        ks_reply_syntax(out);
-        return 0;
-    }
+    if (argc > 2 || (argc == 2 && !fc_arg_is(args[1], "async") && !fc_arg_is(args[1], "sync")))
+        return ks_reply_syntax(out);
     ks_flush_all(k);
     ks_reply_ok(out);
     return 0;

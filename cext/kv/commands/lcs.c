@@ -24,13 +24,12 @@ static bool read_options(const fc_slice *args, uint32_t argc, options *o, fc_res
             if (!ks_read_integer_or_reply(args[++i], &o->min_length, out))
                 return false;
         } else {
-            ks_reply_syntax(out);
-            return false;
+            return ks_reply_syntax(out);
         }
     }
     if (o->length && o->indexes)
-        ks_reply_error(out, "ERR If you want both the length and indexes, please just use IDX.");
-    return !(o->length && o->indexes);
+        return ks_reply_error(out, "ERR If you want both the length and indexes, please just use IDX.");
+    return true;
 }
 
 /* Builds the table in which element i * (b.n + 1) + j is the LCS length of the first i bytes of `a` and the first j
@@ -113,10 +112,8 @@ static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
 {
     options o = {0};
     entry *a = ks_find(k, args[1], call), *b = ks_find(k, args[2], call);
-    if ((a != NULL && a->type != KV_STRING) || (b != NULL && b->type != KV_STRING)) {
-        ks_reply_error(out, "ERR The specified keys must contain string values");
-        return 0;
-    }
+    if ((a != NULL && a->type != KV_STRING) || (b != NULL && b->type != KV_STRING))
+        return ks_reply_error(out, "ERR The specified keys must contain string values");
     if (!read_options(args, argc, &o, out))
         return 0;
     const fc_slice nothing = {"", 0};

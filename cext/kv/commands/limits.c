@@ -19,10 +19,8 @@ bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit)
 
 bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out)
 {
-    if (bytes > 0 && ks_exceeds_limit(k, bytes, call->memory.hard)) {
-        ks_reply_error(out, "OOM command not allowed because its result would not fit in the server's memory");
-        return false;
-    }
+    if (bytes > 0 && ks_exceeds_limit(k, bytes, call->memory.hard))
+        return ks_reply_error(out, "OOM command not allowed because its result would not fit in the server's memory");
     /* Free some already deleted values, in proportion to `bytes`. Values that wait to be freed do not count towards the
      * memory limit, so they could otherwise pile up. */
     for (uint64_t rounds = bytes / 1024; rounds > 0 && ks_lazy_free_step(k, 64); rounds--)
@@ -55,8 +53,7 @@ bool ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const 
     free(entries);
     if (repeated <= REPEATED_BYTES_MAX + sizes->distinct)
         return true;
-    ks_reply_error(out, "ERR too many repetitions of large input keys; each key should be named only once");
-    return false;
+    return ks_reply_error(out, "ERR too many repetitions of large input keys; each key should be named only once");
 }
 
 uint64_t fc_keyspace_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc)

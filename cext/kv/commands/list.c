@@ -20,34 +20,17 @@ static int push(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return 0;
 }
 
-static int lpush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return push(k, args, argc, call, out, false, false);
-}
-
-static int rpush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return push(k, args, argc, call, out, true, false);
-}
-
-static int lpushx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return push(k, args, argc, call, out, false, true);
-}
-
-static int rpushx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return push(k, args, argc, call, out, true, true);
-}
+static KS_VARIANT(lpush, push, false, false);
+static KS_VARIANT(rpush, push, true, false);
+static KS_VARIANT(lpushx, push, false, true);
+static KS_VARIANT(rpushx, push, true, true);
 
 static int linsert(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
     bool after = fc_arg_is(args[2], "after");
-    if (!after && !fc_arg_is(args[2], "before")) {
-        ks_reply_syntax(out);
-        return 0;
-    }
+    if (!after && !fc_arg_is(args[2], "before"))
+        return ks_reply_syntax(out);
     edit x = edit_existing(k, args[1], KV_LIST, call, out, ks_reply_zero);
     if (x.value == NULL)
         return 0;
@@ -116,10 +99,8 @@ static int lset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (!ks_read_integer_or_reply(args[2], &index, out))
         return 0;
     index = index_in(index, l->count);
-    if (index < 0 || (uint64_t)index >= l->count) {
-        ks_reply_error(out, "ERR index out of range");
-        return 0;
-    }
+    if (index < 0 || (uint64_t)index >= l->count)
+        return ks_reply_error(out, "ERR index out of range");
     list_set(l, list_seek(l, (uint64_t)index), args[3]);
     edit_end(&x, true);
     ks_reply_ok(out);
@@ -201,18 +182,14 @@ static bool read_search(const fc_slice *args, uint32_t argc, search *s, fc_resp_
     *s = (search){.rank = 1, .count = 1};
     for (uint32_t i = 3; i < argc; i += 2) {
         bool rank = fc_arg_is(args[i], "rank"), count = fc_arg_is(args[i], "count");
-        if (i + 1 == argc || !(rank || count || fc_arg_is(args[i], "maxlen"))) {
-            ks_reply_syntax(out);
-            return false;
-        }
+        if (i + 1 == argc || !(rank || count || fc_arg_is(args[i], "maxlen")))
+            return ks_reply_syntax(out);
         if (rank && !ks_read_integer_or_reply(args[i + 1], &s->rank, out))
             return false;
-        if (rank && s->rank == 0) {
-            ks_reply_error(out,
-                           "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use "
-                           "negative to start from the end of the list");
-            return false;
-        }
+        if (rank && s->rank == 0)
+            return ks_reply_error(
+                out, "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use "
+                     "negative to start from the end of the list");
         if (count && !ks_read_at_least(args[i + 1], 0, "ERR COUNT can't be negative", &s->count, out))
             return false;
         if (!rank && !count && !ks_read_at_least(args[i + 1], 0, "ERR MAXLEN can't be negative", &s->maxlen, out))
@@ -259,15 +236,6 @@ static int lpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return 0;
 }
 
-static int llen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    const entry *e = ks_find_typed(k, args[1], KV_LIST, call, out, ks_reply_zero);
-    if (e)
-        fc_resp_put_integer(out, (int64_t)((const list *)entry_value(e))->count);
-    return 0;
-}
-
 #define LIST .group = "list"
 #define READS .flags = FC_COMMAND_READS
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
@@ -283,7 +251,7 @@ const fc_command ks_list_commands[] = {
                LIST),
     KS_COMMAND("linsert", 5, linsert, "2.2.0", "key (BEFORE|AFTER) pivot element",
                "Insert an element before or after another element", GROWS | FC_COMMAND_COSTLY, ONE_KEY, LIST),
-    KS_COMMAND("llen", 2, llen, "1.0.0", "key", "Get the length of a list", READS, ONE_KEY, LIST),
+    KS_COMMAND("llen", 2, ks_cmd_llen, "1.0.0", "key", "Get the length of a list", READS, ONE_KEY, LIST),
     KS_COMMAND("lindex", 3, lindex, "1.0.0", "key index", "Get a list element by index", READS, ONE_KEY, LIST),
     KS_COMMAND("lrange", 4, lrange, "1.0.0", "key start stop", "Get a range of list elements", READS, ONE_KEY, LIST),
     KS_COMMAND("lpos", -3, lpos, "6.0.6", "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",

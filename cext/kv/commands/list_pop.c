@@ -24,11 +24,9 @@ static uint64_t at_most(const edit *x, int64_t count)
 static int pop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool back)
 {
     int64_t count = 1;
-    if (argc > 3) {
-        ks_reply_error(out, back ? "ERR wrong number of arguments for 'rpop' command"
-                                 : "ERR wrong number of arguments for 'lpop' command");
-        return 0;
-    }
+    if (argc > 3)
+        return ks_reply_error(out, back ? "ERR wrong number of arguments for 'rpop' command"
+                                        : "ERR wrong number of arguments for 'lpop' command");
     if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
         return 0;
     edit x = edit_existing(k, args[1], KV_LIST, call, out, argc == 3 ? fc_resp_put_null_array : fc_resp_put_null);
@@ -41,15 +39,8 @@ static int pop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     return 0;
 }
 
-int ks_cmd_lpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return pop(k, args, argc, call, out, false);
-}
-
-int ks_cmd_rpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return pop(k, args, argc, call, out, true);
-}
+KS_VARIANT(ks_cmd_lpop, pop, false);
+KS_VARIANT(ks_cmd_rpop, pop, true);
 
 /* --- popping from the first non-empty list ------------------------------------------------------------------------ */
 
@@ -145,8 +136,7 @@ static bool read_sides(const fc_slice *args, bool *from_back, bool *to_back, fc_
     *to_back = fc_arg_is(args[1], "right");
     if ((*from_back || fc_arg_is(args[0], "left")) && (*to_back || fc_arg_is(args[1], "left")))
         return true;
-    ks_reply_syntax(out);
-    return false;
+    return ks_reply_syntax(out);
 }
 
 int ks_cmd_blmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)

@@ -1,6 +1,7 @@
 /* The INCR and DECR command family. */
 #include <math.h>
 
+#include "commands.h"
 #include "kv/keyspace/entry.h"
 
 static int add_to(fc_keyspace *k, const fc_slice *args, int64_t by, const fc_call *call, fc_resp_out *out)
@@ -37,10 +38,7 @@ static int incrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     (void)argc;
     int64_t by;
-    if (ks_read_integer(args[2], &by))
-        return add_to(k, args, by, call, out);
-    ks_reply_not_integer(out);
-    return 0;
+    return ks_read_integer_or_reply(args[2], &by, out) ? add_to(k, args, by, call, out) : 0;
 }
 
 static int decrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -48,12 +46,10 @@ static int decrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     (void)argc;
     int64_t by;
     if (!ks_read_integer(args[2], &by))
-        ks_reply_not_integer(out);
-    else if (by == INT64_MIN)
-        ks_reply_error(out, "ERR decrement would overflow");
-    else
-        return add_to(k, args, -by, call, out);
-    return 0;
+        return ks_reply_not_integer(out);
+    if (by == INT64_MIN)
+        return ks_reply_error(out, "ERR decrement would overflow");
+    return add_to(k, args, -by, call, out);
 }
 
 static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)

@@ -84,14 +84,10 @@ static int random_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
     sampler d = {.type = type, .with_values = argc > 3, .out = out};
     if (argc > 2 && (with || argc == 3) && !ks_read_signed_count(args[2], &count, out))
         return 0;
-    if (argc > (with ? 4 : 3) || (d.with_values && !fc_arg_is(args[3], with))) {
-        ks_reply_syntax(out);
-        return 0;
-    }
-    if (d.with_values && (count < -(INT64_MAX / 2) || count > INT64_MAX / 2)) {
-        ks_reply_error(out, "ERR value is out of range");
-        return 0;
-    }
+    if (argc > (with ? 4 : 3) || (d.with_values && !fc_arg_is(args[3], with)))
+        return ks_reply_syntax(out);
+    if (d.with_values && (count < -(INT64_MAX / 2) || count > INT64_MAX / 2))
+        return ks_reply_error(out, "ERR value is out of range");
     const entry *e = ks_find_typed(k, args[1], type, call, out, argc > 2 ? ks_reply_empty_array : fc_resp_put_null);
     if (e == NULL)
         return 0;
@@ -103,17 +99,6 @@ static int random_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
     return 0;
 }
 
-int ks_cmd_hrandfield(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return random_members(k, args, argc, call, out, KV_HASH, "withvalues");
-}
-
-int ks_cmd_srandmember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return random_members(k, args, argc, call, out, KV_SET, NULL);
-}
-
-int ks_cmd_zrandmember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return random_members(k, args, argc, call, out, KV_ZSET, "withscores");
-}
+KS_VARIANT(ks_cmd_hrandfield, random_members, KV_HASH, "withvalues");
+KS_VARIANT(ks_cmd_srandmember, random_members, KV_SET, NULL);
+KS_VARIANT(ks_cmd_zrandmember, random_members, KV_ZSET, "withscores");

@@ -103,22 +103,26 @@ size_t ks_write_long_double(char out[LONG_DOUBLE_MAX], long double v)
 
 /* Writes an error reply. As in Redis, trailing newlines, which can come from a client's argument, are stripped, and
  * other newlines become spaces. */
-void ks_reply_error(fc_resp_out *out, const char *text)
+bool ks_reply_error(fc_resp_out *out, const char *text)
 {
     size_t n = strlen(text);
     while (n > 0 && (text[n - 1] == '\r' || text[n - 1] == '\n'))
         n--;
     fc_resp_put_error(out, text, n);
+    return false;
 }
 
 void ks_reply_ok(fc_resp_out *out) { fc_resp_put_raw(out, "+OK\r\n", 5); }
-void ks_reply_wrong_type(fc_resp_out *out)
+bool ks_reply_wrong_type(fc_resp_out *out)
 {
-    ks_reply_error(out, "WRONGTYPE Operation against a key holding the wrong kind of value");
+    return ks_reply_error(out, "WRONGTYPE Operation against a key holding the wrong kind of value");
 }
-void ks_reply_not_integer(fc_resp_out *out) { ks_reply_error(out, "ERR value is not an integer or out of range"); }
-void ks_reply_not_float(fc_resp_out *out) { ks_reply_error(out, "ERR value is not a valid float"); }
-void ks_reply_syntax(fc_resp_out *out) { ks_reply_error(out, "ERR syntax error"); }
+bool ks_reply_not_integer(fc_resp_out *out)
+{
+    return ks_reply_error(out, "ERR value is not an integer or out of range");
+}
+bool ks_reply_not_float(fc_resp_out *out) { return ks_reply_error(out, "ERR value is not a valid float"); }
+bool ks_reply_syntax(fc_resp_out *out) { return ks_reply_error(out, "ERR syntax error"); }
 void ks_reply_zero(fc_resp_out *out) { fc_resp_put_raw(out, ":0\r\n", 4); }
 void ks_reply_empty_array(fc_resp_out *out) { fc_resp_put_raw(out, "*0\r\n", 4); }
 

@@ -16,19 +16,6 @@ static int sadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return 0;
 }
 
-static int srem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    edit x = edit_existing(k, args[1], KV_SET, call, out, ks_reply_zero);
-    if (x.value == NULL)
-        return 0;
-    int64_t removed = 0;
-    for (uint32_t i = 2; i < argc; i++)
-        removed += dict_remove(x.value, args[i]);
-    edit_end(&x, removed > 0);
-    fc_resp_put_integer(out, removed);
-    return 0;
-}
-
 static int smove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
@@ -57,10 +44,8 @@ static void reply_empty_set(fc_resp_out *out) { fc_resp_put_aggregate(out, FC_RE
 static int spop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t count = 1;
-    if (argc > 3) {
-        ks_reply_syntax(out);
-        return 0;
-    }
+    if (argc > 3)
+        return ks_reply_syntax(out);
     if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
         return 0;
     edit x = edit_existing(k, args[1], KV_SET, call, out, argc == 3 ? reply_empty_set : fc_resp_put_null);
@@ -101,15 +86,6 @@ static int smismember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     return 0;
 }
 
-static int scard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    const entry *e = ks_find_typed(k, args[1], KV_SET, call, out, ks_reply_zero);
-    if (e)
-        fc_resp_put_integer(out, dict_count(entry_value(e)));
-    return 0;
-}
-
 static int smembers(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
@@ -131,7 +107,7 @@ static int smembers(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 
 const fc_command ks_set_commands[] = {
     KS_COMMAND("sadd", -3, sadd, "1.0.0", "key member...", "Add members", GROWS, ONE_KEY, SET),
-    KS_COMMAND("srem", -3, srem, "1.0.0", "key member...", "Remove members", WRITES, ONE_KEY, SET),
+    KS_COMMAND("srem", -3, ks_cmd_srem, "1.0.0", "key member...", "Remove members", WRITES, ONE_KEY, SET),
     KS_COMMAND("smove", 4, smove, "1.0.0", "source destination member", "Move a member to another set", WRITES,
                TWO_KEYS, SET),
     KS_COMMAND("spop", -2, spop, "1.0.0", "key [count]", "Remove members chosen at random", WRITES, ONE_KEY, SET),
@@ -139,7 +115,7 @@ const fc_command ks_set_commands[] = {
                ONE_KEY, SET),
     KS_COMMAND("smismember", -3, smismember, "6.2.0", "key member...", "Check whether each value is a member of a set",
                READS, ONE_KEY, SET),
-    KS_COMMAND("scard", 2, scard, "1.0.0", "key", "Get the number of members in a set", READS, ONE_KEY, SET),
+    KS_COMMAND("scard", 2, ks_cmd_scard, "1.0.0", "key", "Get the number of members in a set", READS, ONE_KEY, SET),
     KS_COMMAND("smembers", 2, smembers, "1.0.0", "key", "Get all members of a set", READS, ONE_KEY, SET),
     KS_COMMAND("srandmember", -2, ks_cmd_srandmember, "1.0.0", "key [count]", "Get random members of a set", READS,
                ONE_KEY, SET),

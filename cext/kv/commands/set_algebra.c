@@ -109,8 +109,8 @@ static dict *result_of(fc_keyspace *k, set_operation *op, const fc_slice *keys, 
     return d;
 }
 
-static int reply_result(fc_keyspace *k, set_operation *op, const fc_slice *args, uint32_t argc, const fc_call *call,
-                        fc_resp_out *out)
+static int reply_result(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                        set_operation *op)
 {
     dict *d = result_of(k, op, args + 1, argc - 1, call, out);
     if (d == NULL)
@@ -123,8 +123,8 @@ static int reply_result(fc_keyspace *k, set_operation *op, const fc_slice *args,
     return 0;
 }
 
-static int store(fc_keyspace *k, set_operation *op, const fc_slice *args, uint32_t argc, const fc_call *call,
-                 fc_resp_out *out)
+static int store(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                 set_operation *op)
 {
     dict *d = result_of(k, op, args + 2, argc - 2, call, out);
     if (d)
@@ -132,35 +132,12 @@ static int store(fc_keyspace *k, set_operation *op, const fc_slice *args, uint32
     return 0;
 }
 
-int ks_cmd_sinter(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_result(k, intersect, args, argc, call, out);
-}
-
-int ks_cmd_sunion(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_result(k, unite, args, argc, call, out);
-}
-
-int ks_cmd_sdiff(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_result(k, subtract, args, argc, call, out);
-}
-
-int ks_cmd_sinterstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return store(k, intersect, args, argc, call, out);
-}
-
-int ks_cmd_sunionstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return store(k, unite, args, argc, call, out);
-}
-
-int ks_cmd_sdiffstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return store(k, subtract, args, argc, call, out);
-}
+KS_VARIANT(ks_cmd_sinter, reply_result, intersect);
+KS_VARIANT(ks_cmd_sunion, reply_result, unite);
+KS_VARIANT(ks_cmd_sdiff, reply_result, subtract);
+KS_VARIANT(ks_cmd_sinterstore, store, intersect);
+KS_VARIANT(ks_cmd_sunionstore, store, unite);
+KS_VARIANT(ks_cmd_sdiffstore, store, subtract);
 
 /* Implements `SINTERCARD numkeys key [key ...] [LIMIT n]`. */
 int ks_cmd_sintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -168,15 +145,11 @@ int ks_cmd_sintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     int64_t n, limit = 0;
     if (!ks_read_at_least(args[1], 1, "ERR numkeys should be greater than 0", &n, out))
         return 0;
-    if (n > argc - 2) {
-        ks_reply_error(out, "ERR Number of keys can't be greater than number of args");
-        return 0;
-    }
+    if (n > argc - 2)
+        return ks_reply_error(out, "ERR Number of keys can't be greater than number of args");
     for (uint32_t i = 2 + (uint32_t)n; i < argc; i += 2) {
-        if (i + 1 == argc || !fc_arg_is(args[i], "limit")) {
-            ks_reply_syntax(out);
-            return 0;
-        }
+        if (i + 1 == argc || !fc_arg_is(args[i], "limit"))
+            return ks_reply_syntax(out);
         if (!ks_read_at_least(args[i + 1], 0, "ERR LIMIT can't be negative", &limit, out))
             return 0;
     }

@@ -57,8 +57,7 @@ static bool read_request(const fc_slice *args, uint32_t argc, bool stores, reque
             r->gets++;
             i++;
         } else {
-            ks_reply_syntax(out);
-            return false;
+            return ks_reply_syntax(out);
         }
     }
     return true;
@@ -190,7 +189,7 @@ static void emit_item(fc_keyspace *k, const request *r, const item *i, const fc_
 static void emit_to_client(void *out, fc_slice text)
 {
     if (text.p != NULL)
-        fc_resp_put_blob(out, text.p, text.n);
+        ks_reply_text(out, text);
     else
         fc_resp_put_null(out);
 }
@@ -241,10 +240,8 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     if (!read_request(args, argc, stores, &r, out))
         return 0;
     const entry *e = ks_find(k, args[1], call);
-    if (e != NULL && e->type != KV_LIST && e->type != KV_SET && e->type != KV_ZSET) {
-        ks_reply_wrong_type(out);
-        return 0;
-    }
+    if (e != NULL && e->type != KV_LIST && e->type != KV_SET && e->type != KV_ZSET)
+        return ks_reply_wrong_type(out);
     /* As in Redis, SORT with STORE sorts a set alphabetically even if BY disables sorting, so that the stored list is
      * deterministic. */
     if (r.no_sort && r.store.p != NULL && e != NULL && e->type == KV_SET) {
@@ -287,15 +284,8 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     return 0;
 }
 
-static int sort(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return sort_items(k, args, argc, call, out, true);
-}
-
-static int sort_ro(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return sort_items(k, args, argc, call, out, false);
-}
+static KS_VARIANT(sort, sort_items, true);
+static KS_VARIANT(sort_ro, sort_items, false);
 
 const fc_command ks_sort_commands[] = {
     KS_COMMAND("sort", -2, sort, "1.0.0",

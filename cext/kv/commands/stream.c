@@ -31,8 +31,7 @@ static bool read_exact_id(fc_slice text, stream_id *id, bool *any_seq, fc_resp_o
     *id = STREAM_ID_MIN;
     if (read_id(text, id, any_seq))
         return true;
-    ks_reply_error(out, "ERR Invalid stream ID specified as stream command argument");
-    return false;
+    return ks_reply_error(out, "ERR Invalid stream ID specified as stream command argument");
 }
 
 /* Parses a range bound: "-", "+", "5", "5-1", or the exclusive form "(5-1". */
@@ -45,13 +44,11 @@ static bool read_bound(fc_slice text, bool upper, stream_id *id, fc_resp_out *ou
     }
     *id = upper ? STREAM_ID_MAX : STREAM_ID_MIN;
     if (!read_id((fc_slice){text.p + open, text.n - open}, id, NULL)) {
-        ks_reply_error(out, "ERR Invalid stream ID specified as stream command argument");
-        return false;
+        return ks_reply_error(out, "ERR Invalid stream ID specified as stream command argument");
     }
     if (!open || (upper ? stream_id_decrement(id) : stream_id_increment(id)))
         return true;
-    ks_reply_error(out, upper ? "ERR invalid end ID for the interval" : "ERR invalid start ID for the interval");
-    return false;
+    return ks_reply_error(out, upper ? "ERR invalid end ID for the interval" : "ERR invalid start ID for the interval");
 }
 
 /* Parses a non-negative integer, or replies with an error and returns false. `negative` is the error for values below
@@ -59,12 +56,10 @@ static bool read_bound(fc_slice text, bool upper, stream_id *id, fc_resp_out *ou
 static bool read_count(fc_slice text, const char *negative, int64_t *v, fc_resp_out *out)
 {
     if (!ks_read_integer(text, v))
-        ks_reply_not_integer(out);
-    else if (*v < 0)
-        ks_reply_error(out, negative);
-    else
-        return true;
-    return false;
+        return ks_reply_not_integer(out);
+    if (*v < 0)
+        return ks_reply_error(out, negative);
+    return true;
 }
 
 /* --- trimming ----------------------------------------------------------------------------------------------------- */
@@ -88,10 +83,8 @@ static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t,
         t->limited = true;
         return read_count(args[++*i], "ERR The LIMIT argument must be >= 0.", &limit, out);
     }
-    if (t->by != ALL) {
-        ks_reply_error(out, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
-        return false;
-    }
+    if (t->by != ALL)
+        return ks_reply_error(out, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
     t->by = by_count ? BY_COUNT : BY_ID;
     bool sign = *i + 2 < argc && args[*i + 1].n == 1 && (args[*i + 1].p[0] == '~' || args[*i + 1].p[0] == '=');
     t->approximate = sign && args[*i + 1].p[0] == '~';
@@ -109,9 +102,9 @@ static bool check_trim(const trim *t, fc_resp_out *out)
 {
     if (!t->limited || t->approximate)
         return true;
-    ks_reply_error(out, t->by == ALL ? "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
-                                     : "ERR syntax error, LIMIT cannot be used without the special ~ option");
-    return false;
+    return ks_reply_error(out, t->by == ALL
+                                   ? "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
+                                   : "ERR syntax error, LIMIT cannot be used without the special ~ option");
 }
 
 /* Trims the stream and returns the number of entries removed. */
@@ -130,10 +123,8 @@ static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 {
     trim t = {0};
     for (uint32_t i = 2; i < argc; i++) {
-        if (!is_trim(args, argc, i)) {
-            ks_reply_syntax(out);
-            return 0;
-        }
+        if (!is_trim(args, argc, i))
+            return ks_reply_syntax(out);
         if (!read_trim(args, argc, &i, &t, out))
             return 0;
     }
@@ -184,14 +175,10 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     any = i < argc && args[i].n == 1 && args[i].p[0] == '*';
     if ((i < argc && !any && !read_exact_id(args[i], &id, &any_seq, out)) || !check_trim(&t, out))
         return 0;
-    if (argc < i + 3 || (argc - i) % 2 == 0) {
-        ks_reply_error(out, "ERR wrong number of arguments for 'xadd' command");
-        return 0;
-    }
-    if (!any && !any_seq && stream_compare(id, STREAM_ID_MIN) == 0) {
-        ks_reply_error(out, "ERR The ID specified in XADD must be greater than 0-0");
-        return 0;
-    }
+    if (argc < i + 3 || (argc - i) % 2 == 0)
+        return ks_reply_error(out, "ERR wrong number of arguments for 'xadd' command");
+    if (!any && !any_seq && stream_compare(id, STREAM_ID_MIN) == 0)
+        return ks_reply_error(out, "ERR The ID specified in XADD must be greater than 0-0");
     edit x = must_exist ? edit_existing(k, args[1], KV_STREAM, call, out, fc_resp_put_null)
                         : edit_begin(k, args[1], KV_STREAM, call, out);
     if (x.value == NULL)
@@ -269,10 +256,8 @@ static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     if (!read_bound(args[2 + back], false, &from, out) || !read_bound(args[3 - back], true, &to, out))
         return 0;
     for (uint32_t i = 4; i < argc; i += 2) {
-        if (i + 1 == argc || !fc_arg_is(args[i], "count")) {
-            ks_reply_syntax(out);
-            return 0;
-        }
+        if (i + 1 == argc || !fc_arg_is(args[i], "count"))
+            return ks_reply_syntax(out);
         if (!ks_read_integer_or_reply(args[i + 1], &count, out))
             return 0;
     }
@@ -284,15 +269,8 @@ static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     return 0;
 }
 
-static int xrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return range(k, args, argc, call, out, false);
-}
-
-static int xrevrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return range(k, args, argc, call, out, true);
-}
+static KS_VARIANT(xrange, range, false);
+static KS_VARIANT(xrevrange, range, true);
 
 static int xlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -322,20 +300,15 @@ static bool read_request_of(const fc_slice *args, uint32_t argc, read_request *r
             r->keys = (argc - r->first) / 2;
             if ((argc - r->first) % 2 == 0)
                 return true;
-            ks_reply_error(out, "ERR Unbalanced XREAD list of streams: "
-                                "for each stream key an ID or '$' must be specified.");
-            return false;
+            return ks_reply_error(out, "ERR Unbalanced XREAD list of streams: "
+                                       "for each stream key an ID or '$' must be specified.");
         }
         if (fc_arg_is(args[i], "block")) {
             r->blocks = true;
-            if (!ks_read_integer(args[i + 1], &n)) {
-                ks_reply_error(out, "ERR timeout is not an integer or out of range");
-                return false;
-            }
-            if (n < 0) {
-                ks_reply_error(out, "ERR timeout is negative");
-                return false;
-            }
+            if (!ks_read_integer(args[i + 1], &n))
+                return ks_reply_error(out, "ERR timeout is not an integer or out of range");
+            if (n < 0)
+                return ks_reply_error(out, "ERR timeout is negative");
         } else if (fc_arg_is(args[i], "count")) {
             if (!ks_read_integer_or_reply(args[i + 1], &n, out))
                 return false;
@@ -344,8 +317,7 @@ static bool read_request_of(const fc_slice *args, uint32_t argc, read_request *r
             break;
         }
     }
-    ks_reply_syntax(out);
-    return false;
+    return ks_reply_syntax(out);
 }
 
 /* Parses the ID after which XREAD starts. "$" (only new entries) becomes the maximum ID, so that no existing entry is

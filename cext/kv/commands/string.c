@@ -64,10 +64,8 @@ static bool read_options(const fc_slice *args, uint32_t argc, uint32_t at, unsig
                 option = OPTIONS[i].option;
         if (option == IFEQ && ++at < argc)
             o->expected = args[at];
-        if (at == argc || (option == 0 && !read_time_option(args, argc, &at, o))) {
-            ks_reply_syntax(out);
-            return false;
-        }
+        if (at == argc || (option == 0 && !read_time_option(args, argc, &at, o)))
+            return ks_reply_syntax(out);
         o->given |= option;
     }
     return true;
@@ -83,8 +81,7 @@ static bool read_time(const options *o, const char *command, const fc_call *call
         return false;
     if (*at_ms > (o->from_now ? (int64_t)call->now_ms : 0))
         return true;
-    ks_reply_bad_expiry(out, command);
-    return false;
+    return ks_reply_bad_expiry(out, command);
 }
 
 /* Sets the expiry time, or deletes the key if that time has passed. */
@@ -106,10 +103,8 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
                      !read_time(&o, "set", call, &at_ms, out)))
         return 0;
     entry *e = ks_find(k, args[1], call);
-    if (e != NULL && e->type != KV_STRING && o.given & (GET | IFEQ)) {
-        ks_reply_wrong_type(out);
-        return 0;
-    }
+    if (e != NULL && e->type != KV_STRING && o.given & (GET | IFEQ))
+        return ks_reply_wrong_type(out);
     bool refused = (o.given & NX && e != NULL) || (o.given & XX && e == NULL) ||
                    (o.given & IFEQ && (e == NULL || !fc_slice_equal(string_of(e), o.expected)));
     if (o.given & GET && e != NULL)
@@ -136,9 +131,10 @@ static int setnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     return 0;
 }
 
-static int set_with_ttl(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, const char *name,
-                        time_unit unit)
+static int set_with_ttl(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                        const char *name, time_unit unit)
 {
+    (void)argc;
     const options o = {.given = TIMES, .time = args[2], .unit = unit, .from_now = true};
     int64_t at_ms;
     if (!read_time(&o, name, call, &at_ms, out))
@@ -148,17 +144,8 @@ static int set_with_ttl(fc_keyspace *k, const fc_slice *args, const fc_call *cal
     return 0;
 }
 
-static int setex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    return set_with_ttl(k, args, call, out, "setex", SECONDS);
-}
-
-static int psetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    return set_with_ttl(k, args, call, out, "psetex", MILLISECONDS);
-}
+static KS_VARIANT(setex, set_with_ttl, "setex", SECONDS);
+static KS_VARIANT(psetex, set_with_ttl, "psetex", MILLISECONDS);
 
 static int getset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -243,10 +230,8 @@ static void set_pairs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
 
 static int mset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    if (argc % 2 == 0) {
-        ks_reply_error(out, "ERR wrong number of arguments for 'mset' command");
-        return 0;
-    }
+    if (argc % 2 == 0)
+        return ks_reply_error(out, "ERR wrong number of arguments for 'mset' command");
     set_pairs(k, args, argc, call);
     ks_reply_ok(out);
     return 0;
@@ -254,10 +239,8 @@ static int mset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 static int msetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    if (argc % 2 == 0) {
-        ks_reply_error(out, "ERR wrong number of arguments for 'msetnx' command");
-        return 0;
-    }
+    if (argc % 2 == 0)
+        return ks_reply_error(out, "ERR wrong number of arguments for 'msetnx' command");
     bool absent = true;
     for (uint32_t i = 1; i < argc && absent; i += 2)
         absent = ks_find(k, args[i], call) == NULL;

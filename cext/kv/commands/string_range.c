@@ -41,10 +41,8 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     int64_t offset;
     if (!ks_read_integer_or_reply(args[2], &offset, out))
         return 0;
-    if (offset < 0) {
-        ks_reply_error(out, "ERR offset is out of range");
-        return 0;
-    }
+    if (offset < 0)
+        return ks_reply_error(out, "ERR offset is out of range");
     entry *e = ks_find(k, args[1], call);
     if (!ks_check_type(e, KV_STRING, out))
         return 0;

@@ -32,18 +32,15 @@ static uint32_t read_zadd_options(const fc_slice *args, uint32_t argc, zadd_opti
     *r = (zadd_options){0};
     for (bool *option; at < argc && (option = option_of(r, args[at])) != NULL; at++)
         *option = true;
-    const char *error = NULL;
     if (at == argc || (argc - at) % 2)
-        error = "ERR syntax error";
-    else if (r->only_new && r->only_existing)
-        error = "ERR XX and NX options at the same time are not compatible";
-    else if (r->only_greater + r->only_less + r->only_new > 1)
-        error = "ERR GT, LT, and/or NX options at the same time are not compatible";
-    else if (r->increment && argc - at > 2)
-        error = "ERR INCR option supports a single increment-element pair";
-    if (error)
-        ks_reply_error(out, error);
-    return error ? 0 : at;
+        return ks_reply_syntax(out);
+    if (r->only_new && r->only_existing)
+        return ks_reply_error(out, "ERR XX and NX options at the same time are not compatible");
+    if (r->only_greater + r->only_less + r->only_new > 1)
+        return ks_reply_error(out, "ERR GT, LT, and/or NX options at the same time are not compatible");
+    if (r->increment && argc - at > 2)
+        return ks_reply_error(out, "ERR INCR option supports a single increment-element pair");
+    return at;
 }
 
 typedef enum outcome { SKIPPED, SAME, UPDATED, ADDED, NOT_A_NUMBER } outcome;
@@ -117,19 +114,6 @@ static int zincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return put_all(k, args[1], args + 2, argc - 2, &(zadd_options){.increment = true}, call, out);
 }
 
-static int zrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    edit x = edit_existing(k, args[1], KV_ZSET, call, out, ks_reply_zero);
-    if (x.value == NULL)
-        return 0;
-    int64_t removed = 0;
-    for (uint32_t i = 2; i < argc; i++)
-        removed += zset_remove(x.value, args[i]);
-    edit_end(&x, removed > 0);
-    fc_resp_put_integer(out, removed);
-    return 0;
-}
-
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
 void ks_reply_scored_head(uint64_t n, bool scores, fc_resp_out *out)
@@ -144,15 +128,6 @@ void ks_reply_scored(fc_slice name, double score, bool scores, fc_resp_out *out)
     ks_reply_text(out, name);
     if (scores)
         fc_resp_put_double(out, score);
-}
-
-static int zcard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_zero);
-    if (e)
-        fc_resp_put_integer(out, zset_count(entry_value(e)));
-    return 0;
 }
 
 static void reply_score(const zset *z, fc_slice name, fc_resp_out *out)
@@ -184,8 +159,10 @@ static int zmscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return 0;
 }
 
-static int reply_rank(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, bool reverse)
+static int reply_rank(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                      bool reverse)
 {
+    (void)argc;
     const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, fc_resp_put_null);
     if (e == NULL)
         return 0;
@@ -200,17 +177,8 @@ static int reply_rank(fc_keyspace *k, const fc_slice *args, const fc_call *call,
     return 0;
 }
 
-static int zrank(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    return reply_rank(k, args, call, out, false);
-}
-
-static int zrevrank(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    return reply_rank(k, args, call, out, true);
-}
+static KS_VARIANT(zrank, reply_rank, false);
+static KS_VARIANT(zrevrank, reply_rank, true);
 
 #define SORTED .group = "sorted-set"
 #define READS .flags = FC_COMMAND_READS
@@ -223,8 +191,9 @@ const fc_command ks_zset_commands[] = {
                "Add members to a sorted set, or update their scores", GROWS, ONE_KEY, SORTED),
     KS_COMMAND("zincrby", 4, zincrby, "1.2.0", "key increment member", "Add to a member's score", GROWS, ONE_KEY,
                SORTED),
-    KS_COMMAND("zrem", -3, zrem, "1.2.0", "key member...", "Remove members", WRITES, ONE_KEY, SORTED),
-    KS_COMMAND("zcard", 2, zcard, "1.2.0", "key", "Get the number of members in a sorted set", READS, ONE_KEY, SORTED),
+    KS_COMMAND("zrem", -3, ks_cmd_zrem, "1.2.0", "key member...", "Remove members", WRITES, ONE_KEY, SORTED),
+    KS_COMMAND("zcard", 2, ks_cmd_zcard, "1.2.0", "key", "Get the number of members in a sorted set", READS, ONE_KEY,
+               SORTED),
     KS_COMMAND("zscore", 3, zscore, "1.2.0", "key member", "Get a member's score", READS, ONE_KEY, SORTED),
     KS_COMMAND("zmscore", -3, zmscore, "6.2.0", "key member...", "Get the scores of several members", READS, ONE_KEY,
                SORTED),

@@ -150,8 +150,7 @@ static bool find_sources(fc_keyspace *k, const fc_slice *keys, request *r, const
         } else if (e && entry_type(e) == KV_ZSET) {
             r->from[i].sorted = entry_value(e);
         } else if (e) {
-            ks_reply_wrong_type(out);
-            return false;
+            return ks_reply_wrong_type(out);
         }
     }
     return true;
@@ -160,10 +159,8 @@ static bool find_sources(fc_keyspace *k, const fc_slice *keys, request *r, const
 static bool read_weights(const fc_slice *args, request *r, fc_resp_out *out)
 {
     for (uint32_t i = 0; i < r->n; i++)
-        if (!ks_read_double(args[i], &r->from[i].weight)) {
-            ks_reply_error(out, "ERR weight value is not a float");
-            return false;
-        }
+        if (!ks_read_double(args[i], &r->from[i].weight))
+            return ks_reply_error(out, "ERR weight value is not a float");
     return true;
 }
 
@@ -172,8 +169,7 @@ static bool read_aggregate(fc_slice word, request *r, fc_resp_out *out)
     r->aggregate = fc_arg_is(word, "min") ? MIN : fc_arg_is(word, "max") ? MAX : SUM;
     if (r->aggregate != SUM || fc_arg_is(word, "sum"))
         return true;
-    ks_reply_syntax(out);
-    return false;
+    return ks_reply_syntax(out);
 }
 
 static bool read_options(const fc_slice *args, uint32_t argc, request *r, options allowed, fc_resp_out *out)
@@ -196,8 +192,7 @@ static bool read_options(const fc_slice *args, uint32_t argc, request *r, option
                 return false;
             i += 2;
         } else {
-            ks_reply_syntax(out);
-            return false;
+            return ks_reply_syntax(out);
         }
     }
     return true;
@@ -211,10 +206,8 @@ static bool read_request(fc_keyspace *k, const fc_slice *args, uint32_t argc, ui
     *r = (request){0};
     if (!ks_read_integer_or_reply(args[at], &n, out))
         return false;
-    if (n < 1 || n > argc - at - 1) {
-        ks_reply_error(out, n < 1 ? no_keys : "ERR syntax error");
-        return false;
-    }
+    if (n < 1 || n > argc - at - 1)
+        return ks_reply_error(out, n < 1 ? no_keys : "ERR syntax error");
     r->n = (uint32_t)n;
     r->from = ks_malloc(r->n * sizeof *r->from);
     const fc_slice *keys = args + at + 1;
@@ -264,35 +257,12 @@ static int store(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     return 0;
 }
 
-int ks_cmd_zinter(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_result(k, args, argc, call, out, intersect, WEIGHTS | SCORES, NO_KEYS("zinter"));
-}
-
-int ks_cmd_zunion(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_result(k, args, argc, call, out, unite, WEIGHTS | SCORES, NO_KEYS("zunion"));
-}
-
-int ks_cmd_zdiff(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_result(k, args, argc, call, out, subtract, SCORES, NO_KEYS("zdiff"));
-}
-
-int ks_cmd_zinterstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return store(k, args, argc, call, out, intersect, WEIGHTS, NO_KEYS("zinterstore"));
-}
-
-int ks_cmd_zunionstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return store(k, args, argc, call, out, unite, WEIGHTS, NO_KEYS("zunionstore"));
-}
-
-int ks_cmd_zdiffstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return store(k, args, argc, call, out, subtract, 0, NO_KEYS("zdiffstore"));
-}
+KS_VARIANT(ks_cmd_zinter, reply_result, intersect, WEIGHTS | SCORES, NO_KEYS("zinter"));
+KS_VARIANT(ks_cmd_zunion, reply_result, unite, WEIGHTS | SCORES, NO_KEYS("zunion"));
+KS_VARIANT(ks_cmd_zdiff, reply_result, subtract, SCORES, NO_KEYS("zdiff"));
+KS_VARIANT(ks_cmd_zinterstore, store, intersect, WEIGHTS, NO_KEYS("zinterstore"));
+KS_VARIANT(ks_cmd_zunionstore, store, unite, WEIGHTS, NO_KEYS("zunionstore"));
+KS_VARIANT(ks_cmd_zdiffstore, store, subtract, 0, NO_KEYS("zdiffstore"));
 
 int ks_cmd_zintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {

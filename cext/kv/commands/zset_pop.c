@@ -31,10 +31,8 @@ static uint32_t at_most(const edit *x, int64_t count)
 static int pop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool last)
 {
     int64_t count = 1;
-    if (argc > 3) {
-        ks_reply_syntax(out);
-        return 0;
-    }
+    if (argc > 3)
+        return ks_reply_syntax(out);
     if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
         return 0;
     edit x = edit_existing(k, args[1], KV_ZSET, call, out, ks_reply_empty_array);
@@ -47,15 +45,8 @@ static int pop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     return 0;
 }
 
-int ks_cmd_zpopmin(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return pop(k, args, argc, call, out, false);
-}
-
-int ks_cmd_zpopmax(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return pop(k, args, argc, call, out, true);
-}
+KS_VARIANT(ks_cmd_zpopmin, pop, false);
+KS_VARIANT(ks_cmd_zpopmax, pop, true);
 
 /* Pops from the first non-empty sorted set in `keys`, and replies with its key and up to `count` (member, score) pairs.
  * A `count` of 0 selects the reply format of BZPOPMIN: the key, one member and its score. Returns 1 without a reply if

@@ -41,16 +41,13 @@ static bool read_name(fc_slice text, bool is_max, zset_bound *e)
 static bool read_bounds(const fc_slice *args, range *r, fc_resp_out *out)
 {
     const fc_slice min = args[r->reverse], max = args[!r->reverse];
-    const char *error = NULL;
     if (r->kind == RANKS && !(ks_read_integer(args[0], &r->start) && ks_read_integer(args[1], &r->stop)))
-        error = "ERR value is not an integer or out of range";
-    else if (r->kind == SCORES && !(read_score(min, false, &r->min) && read_score(max, true, &r->max)))
-        error = "ERR min or max is not a float";
-    else if (r->kind == NAMES && !(read_name(min, false, &r->min) && read_name(max, true, &r->max)))
-        error = "ERR min or max not valid string range item";
-    if (error)
-        ks_reply_error(out, error);
-    return error == NULL;
+        return ks_reply_not_integer(out);
+    if (r->kind == SCORES && !(read_score(min, false, &r->min) && read_score(max, true, &r->max)))
+        return ks_reply_error(out, "ERR min or max is not a float");
+    if (r->kind == NAMES && !(read_name(min, false, &r->min) && read_name(max, true, &r->max)))
+        return ks_reply_error(out, "ERR min or max not valid string range item");
+    return true;
 }
 
 /* --- ranks -------------------------------------------------------------------------------------------------------- */
@@ -113,22 +110,19 @@ static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool direc
         } else if (r->kind == ANY && (fc_arg_is(args[i], "bylex") || fc_arg_is(args[i], "byscore"))) {
             r->kind = fc_arg_is(args[i], "bylex") ? NAMES : SCORES;
         } else {
-            ks_reply_syntax(out);
-            return false;
+            return ks_reply_syntax(out);
         }
     }
     if (r->kind == ANY)
         r->kind = RANKS;
     if (r->kind == RANKS) /* For a range by rank, Redis accepts and ignores "LIMIT offset -1". */
         r->offset = 0;
-    const char *error = NULL;
     if (limited && r->kind == RANKS)
-        error = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
-    else if (scores && *scores && r->kind == NAMES)
-        error = "ERR syntax error, WITHSCORES not supported in combination with BYLEX";
-    if (error)
-        ks_reply_error(out, error);
-    return error == NULL && read_bounds(args + 1, r, out);
+        return ks_reply_error(out,
+                              "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX");
+    if (scores && *scores && r->kind == NAMES)
+        return ks_reply_error(out, "ERR syntax error, WITHSCORES not supported in combination with BYLEX");
+    return read_bounds(args + 1, r, out);
 }
 
 static int reply_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
@@ -149,35 +143,12 @@ static int reply_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     return 0;
 }
 
-int ks_cmd_zrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_range(k, args, argc, call, out, (range){0}, false);
-}
-
-int ks_cmd_zrevrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_range(k, args, argc, call, out, (range){.kind = RANKS, .reverse = true}, true);
-}
-
-int ks_cmd_zrangebyscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_range(k, args, argc, call, out, (range){.kind = SCORES}, true);
-}
-
-int ks_cmd_zrevrangebyscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_range(k, args, argc, call, out, (range){.kind = SCORES, .reverse = true}, true);
-}
-
-int ks_cmd_zrangebylex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_range(k, args, argc, call, out, (range){.kind = NAMES}, true);
-}
-
-int ks_cmd_zrevrangebylex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    return reply_range(k, args, argc, call, out, (range){.kind = NAMES, .reverse = true}, true);
-}
+KS_VARIANT(ks_cmd_zrange, reply_range, (range){0}, false);
+KS_VARIANT(ks_cmd_zrevrange, reply_range, (range){.kind = RANKS, .reverse = true}, true);
+KS_VARIANT(ks_cmd_zrangebyscore, reply_range, (range){.kind = SCORES}, true);
+KS_VARIANT(ks_cmd_zrevrangebyscore, reply_range, (range){.kind = SCORES, .reverse = true}, true);
+KS_VARIANT(ks_cmd_zrangebylex, reply_range, (range){.kind = NAMES}, true);
+KS_VARIANT(ks_cmd_zrevrangebylex, reply_range, (range){.kind = NAMES, .reverse = true}, true);
 
 int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -208,8 +179,9 @@ int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 
 /* --- counting and removing ---------------------------------------------------------------------------------------- */
 
-static int count(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, kind by)
+static int count(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, kind by)
 {
+    (void)argc;
     range r = {.kind = by, .limit = -1};
     const entry *e =
         read_bounds(args + 2, &r, out) ? ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_zero) : NULL;
@@ -221,20 +193,13 @@ static int count(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_r
     return 0;
 }
 
-int ks_cmd_zcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+KS_VARIANT(ks_cmd_zcount, count, SCORES);
+KS_VARIANT(ks_cmd_zlexcount, count, NAMES);
+
+static int remove_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                        kind by)
 {
     (void)argc;
-    return count(k, args, call, out, SCORES);
-}
-
-int ks_cmd_zlexcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    return count(k, args, call, out, NAMES);
-}
-
-static int remove_range(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, kind by)
-{
     range r = {.kind = by, .limit = -1};
     if (!read_bounds(args + 2, &r, out))
         return 0;
@@ -249,20 +214,6 @@ static int remove_range(fc_keyspace *k, const fc_slice *args, const fc_call *cal
     return 0;
 }
 
-int ks_cmd_zremrangebyrank(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    return remove_range(k, args, call, out, RANKS);
-}
-
-int ks_cmd_zremrangebyscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    return remove_range(k, args, call, out, SCORES);
-}
-
-int ks_cmd_zremrangebylex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    return remove_range(k, args, call, out, NAMES);
-}
+KS_VARIANT(ks_cmd_zremrangebyrank, remove_range, RANKS);
+KS_VARIANT(ks_cmd_zremrangebyscore, remove_range, SCORES);
+KS_VARIANT(ks_cmd_zremrangebylex, remove_range, NAMES);

@@ -115,7 +115,7 @@ static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value)
     const pack *p = d->pack;
     for (uint32_t at = p->begin, next; at < p->end; at = next) {
         fc_slice text = pack_get(p, at, &next);
-        if (text.n == name.n && memcmp(text.p, name.p, name.n) == 0) {
+        if (fc_slice_equal(text, name)) {
             *value = next;
             return at;
         }

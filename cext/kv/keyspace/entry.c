@@ -156,8 +156,7 @@ bool ks_check_type(const entry *e, kv_type type, fc_resp_out *out)
 {
     if (e == NULL || e->type == type)
         return true;
-    ks_reply_wrong_type(out);
-    return false;
+    return ks_reply_wrong_type(out);
 }
 
 entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
@@ -166,7 +165,10 @@ entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *
     entry *e = ks_find(k, key, call);
     if (e != NULL && e->type == type)
         return e;
-    (e == NULL ? absent : ks_reply_wrong_type)(out);
+    if (e == NULL)
+        absent(out);
+    else
+        ks_reply_wrong_type(out);
     return NULL;
 }
 

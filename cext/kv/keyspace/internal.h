@@ -106,13 +106,15 @@ bool ks_read_double(fc_slice text, double *v);
  * string, leading spaces, overflow and underflow. */
 bool ks_read_lenient_double(fc_slice text, double *v);
 void ks_reply_ok(fc_resp_out *out);
-void ks_reply_wrong_type(fc_resp_out *out);
-void ks_reply_not_integer(fc_resp_out *out);
-void ks_reply_not_float(fc_resp_out *out);
-void ks_reply_syntax(fc_resp_out *out);
 void ks_reply_zero(fc_resp_out *out);
 void ks_reply_empty_array(fc_resp_out *out);
-void ks_reply_error(fc_resp_out *out, const char *text); /* `text` includes the error code, such as "ERR". */
+/* These functions write an error reply and always return false, so that an argument parser can fail, or a command
+ * handler can return 0, in the same statement. */
+bool ks_reply_error(fc_resp_out *out, const char *text); /* `text` includes the error code, such as "ERR". */
+bool ks_reply_wrong_type(fc_resp_out *out);
+bool ks_reply_not_integer(fc_resp_out *out);
+bool ks_reply_not_float(fc_resp_out *out);
+bool ks_reply_syntax(fc_resp_out *out);
 /* Appends `buffer` to `out` and frees `buffer`. A RESP array starts with its length, so a command that does not know
  * the length in advance first collects the elements in such a buffer. */
 void ks_reply_buffered(fc_resp_out *out, fc_resp_out *buffer);

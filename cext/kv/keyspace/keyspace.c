@@ -85,10 +85,8 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
         if (FC_UNLIKELY(k->lazy_free_n > 0 || k->flushed != NULL))
             ks_lazy_free_step(k, 16);
         if (FC_UNLIKELY(k->t.bytes > call->memory.soft) && (c->flags & FC_COMMAND_GROWS) && !call->waited &&
-            ks_exceeds_limit(k, 0, call->memory.soft)) {
-            ks_reply_error(out, FC_KEYSPACE_FULL);
-            return 0;
-        }
+            ks_exceeds_limit(k, 0, call->memory.soft))
+            return ks_reply_error(out, FC_KEYSPACE_FULL);
     }
     k->count_lookups = c->flags & FC_COMMAND_READS;
     int waits = c->run(k, args, argc, call, out);

@@ -45,7 +45,7 @@ static bool find_packed(const pack *p, fc_slice name, uint32_t *at, uint32_t *ne
 {
     for (*at = p->begin; *at < p->end; *at = *next) {
         zset_item item = packed_item(p, *at, next);
-        if (item.name.n == name.n && memcmp(item.name.p, name.p, name.n) == 0) {
+        if (fc_slice_equal(item.name, name)) {
             if (score)
                 *score = item.score;
             return true;

@@ -25,10 +25,8 @@ const char *kvs_script_push_reply(lua_State *L, const char *p)
         lua_pushnumber(L, (lua_Number)n);
         return next;
     case FC_RESP_SIMPLE:
-        push_table_of(L, "ok", p + 1, (size_t)(line - p - 1));
-        return next;
     case FC_RESP_ERROR:
-        push_table_of(L, "err", p + 1, (size_t)(line - p - 1));
+        push_table_of(L, *p == FC_RESP_ERROR ? "err" : "ok", p + 1, (size_t)(line - p - 1));
         return next;
     }
     if (n < 0) {

@@ -26,11 +26,7 @@ static bool list_next(const char *p, size_t n, size_t *at, fc_slice *member)
     const char *comma = memchr(p + first, ',', n - first);
     size_t end = comma ? (size_t)(comma - p) : n;
     *at = end + 1;
-    while (first < end && is_blank(p[first]))
-        first++;
-    while (end > first && is_blank(p[end - 1]))
-        end--;
-    *member = (fc_slice){p + first, end - first};
+    *member = fc_slice_trim((fc_slice){p + first, end - first});
     return true;
 }
 

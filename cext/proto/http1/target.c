@@ -2,6 +2,7 @@
 #include <arpa/inet.h>
 #include <string.h>
 
+#include "fc/base/slice.h"
 #include "proto/scan.h"
 #include "rules.h"
 
@@ -56,7 +57,7 @@ static size_t scheme_len(const char *p, size_t n)
     static const char *const schemes[] = {"http://", "https://"};
     for (unsigned i = 0; i < FC_ARRAY_LEN(schemes); i++) {
         size_t len = strlen(schemes[i]), same = 0;
-        while (same < len && same < n && (p[same] | (p[same] >= 'A' && p[same] <= 'Z' ? 0x20 : 0)) == schemes[i][same])
+        while (same < len && same < n && fc_ascii_lower(p[same]) == schemes[i][same])
             same++;
         if (same == len)
             return len;
