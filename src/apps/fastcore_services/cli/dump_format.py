@@ -20,18 +20,16 @@ def escaped(data: bytes) -> str:
 
 def unescaped(text: str) -> bytes:
     """Decode the escape sequences that `escaped` produces. Raises ValueError for an unknown sequence."""
-    parts = []
-    offset = 0
-    for match in re.finditer(r"\\(x[0-9a-fA-F]{2}|.|$)", text, re.DOTALL):
-        code = match[1]
+
+    def decode(match: re.Match[bytes]) -> bytes:
+        code = match[1].decode("latin-1")
         if code not in _PLAIN and len(code) != 3:
             raise ValueError(
                 f"{text!r} has an invalid escape: write \\\\ for a backslash, \\n, \\r, \\t, or \\xNN for any byte"
             )
-        parts.append(text[offset : match.start()].encode("utf-8", "surrogateescape"))
-        parts.append(_PLAIN[code] if code in _PLAIN else bytes.fromhex(code[1:]))
-        offset = match.end()
-    return b"".join((*parts, text[offset:].encode("utf-8", "surrogateescape")))
+        return _PLAIN[code] if code in _PLAIN else bytes.fromhex(code[1:])
+
+    return re.sub(rb"\\(x[0-9a-fA-F]{2}|.|$)", decode, text.encode("utf-8", "surrogateescape"), flags=re.DOTALL)
 
 
 def text_line(key: bytes, value: bytes) -> str:

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from pydantic import BaseModel
-from pydantic_core import PydanticUndefined
 
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.kv.config import Kv
@@ -27,12 +26,8 @@ MODELS: dict[str, type[BaseModel]] = {"gateway": Gateway, "tasks": Tasks, "realt
 def reference(model: type[BaseModel]) -> str:
     """Return one Markdown table per section of `model`, with each key's type, default and description."""
     schema = model.model_json_schema(mode="serialization")
-    definitions = {**schema.get("$defs", {})}
     out = []
-    for title, section in [
-        ("Top level", schema),
-        *((name, definitions[name]) for name in _section_order(schema, definitions)),
-    ]:
+    for title, section in _sections(schema).items():
         out += [f"### {title}", "", "| key | value | default | meaning |", "|---|---|---|---|"]
         required = section.get("required", ())
         for key, info in section["properties"].items():
@@ -43,16 +38,17 @@ def reference(model: type[BaseModel]) -> str:
     return "\n".join(out).rstrip() + "\n"
 
 
-def _section_order(schema: dict[str, Any], definitions: dict[str, Any]) -> list[str]:
-    """Return the section names in the order in which they are first referenced, breadth first."""
-    names: list[str] = []
+def _sections(schema: dict[str, Any]) -> dict[str, Any]:
+    """Return each section's schema by title, in the order in which the sections are first referenced, breadth first."""
+    definitions = schema.get("$defs", {})
+    sections = {"Top level": schema}
     pending = [schema]
     while pending:
         for name in _references(pending.pop(0).get("properties", {})):
-            if name in definitions and name not in names:
-                names.append(name)
+            if name in definitions and name not in sections:
+                sections[name] = definitions[name]
                 pending.append(definitions[name])
-    return names
+    return sections
 
 
 def _references(node: Any) -> Iterator[str]:
@@ -99,9 +95,9 @@ def _bounds(info: dict[str, Any]) -> str:
 
 
 def _default(info: dict[str, Any]) -> str:
-    default = info.get("default", PydanticUndefined)
-    if default is PydanticUndefined:
+    if "default" not in info:
         return ""
+    default = info["default"]
     if default is None:
         return "none"
     if isinstance(default, dict):

@@ -2,17 +2,9 @@
 
 import argparse
 
-from fastcore_services.cli.commands.common import command, flags
+from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.service import run_service
-from fastcore_services.cli.kv import backup as kv_backup
-from fastcore_services.cli.kv import bench as kv_bench
-from fastcore_services.cli.kv import bootstrap as kv_bootstrap
-from fastcore_services.cli.kv import cluster as kv_cluster
-from fastcore_services.cli.kv import remove as kv_remove
-from fastcore_services.cli.kv import repair as kv_repair
-from fastcore_services.cli.kv import setup as kv_setup
-from fastcore_services.cli.kv import status as kv_status
-from fastcore_services.cli.kv import verify as kv_verify
+from fastcore_services.cli.kv import backup, bench, bootstrap, cluster, remove, repair, setup, status, verify
 from fastcore_services.kv.config import CONFIG_VARIABLE
 from fastcore_services.kv.serving import SERVICE
 
@@ -42,9 +34,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         choices=["flushed", "quorum", "local", "memory"],
         help="durability level at which writes are acknowledged (flushed)",
     )
-    parser.add_argument(
-        "--listen", metavar="ADDRESS", action="append", help="host:port, [ipv6]:port or unix:/path; may be repeated"
-    )
+    add_listen_flag(parser)
     parser.add_argument("--control", metavar="ADDRESS", help="address of the control plane (127.0.0.1:6381)")
     parser.add_argument(
         "--read",
@@ -53,15 +43,8 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     )
     parser.set_defaults(run=run)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
-    kv_setup.add(commands)
-    kv_bootstrap.add(commands)
-    kv_status.add(commands)
-    kv_verify.add(commands)
-    kv_repair.add(commands)
-    kv_remove.add(commands)
-    kv_cluster.add(commands)
-    kv_bench.add(commands)
-    kv_backup.add(commands)
+    for subcommand in (setup, bootstrap, status, verify, repair, remove, cluster, bench, backup):
+        subcommand.add(commands)
 
 
 def run(arguments: argparse.Namespace) -> int:

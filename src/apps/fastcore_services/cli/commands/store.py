@@ -61,14 +61,13 @@ def _action(
     summary: str,
     examples: str,
     run: Callable[[argparse.Namespace], int],
+    requires_store: bool = True,
 ) -> argparse.ArgumentParser:
     parser = command(actions, name, summary, examples, EXIT_STATUSES)
     parser.set_defaults(run=lambda arguments: _run_action(run, arguments))
+    if requires_store:
+        parser.add_argument("dir", metavar="DIR", help="the store's directory")
     return parser
-
-
-def _add_directory_argument(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("dir", metavar="DIR", help="the store's directory")
 
 
 def _run_action(run: Callable[[argparse.Namespace], int], arguments: argparse.Namespace) -> int:
@@ -115,7 +114,6 @@ def _add_verify(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") 
 Reads every block of every table, the manifest and the log, and changes nothing. Unreferenced files are harmless:
 the store removes them when it is opened."""
     parser = _action(actions, "verify", "Read a whole store and report any damage.", examples, _verify)
-    _add_directory_argument(parser)
     parser.add_argument("--json", action="store_true", help="print the whole report as JSON")
 
 
@@ -179,7 +177,6 @@ Keeps intact tables and the intact blocks of damaged tables, reads the log past 
 from the tables. Damaged files are moved to DIR/lost, and lost data is listed with its key range. If a deletion is lost,
 an older value may reappear. An undamaged store is not modified."""
     parser = _action(actions, "repair", "Repair a damaged store, keeping all intact data.", examples, _repair)
-    _add_directory_argument(parser)
     parser.add_argument("--json", action="store_true", help="print the whole report as JSON")
 
 
@@ -242,7 +239,6 @@ def _add_stats(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -
   fastcore store stats /var/lib/app/store
   fastcore store stats /var/lib/app/store --json | jq '.keyspaces.default.levels'"""
     parser = _action(actions, "stats", "Print keyspaces, levels and sizes of a store.", examples, _stats)
-    _add_directory_argument(parser)
     parser.add_argument("--json", action="store_true", help="print all statistics as JSON")
 
 
@@ -301,7 +297,6 @@ def _add_dump(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") ->
 text: one tab-separated key and value per line, with the escapes \n, \r, \t, \\ and \xNN.
 json: one object per line with "key" and "value", or "key_base64" and "value_base64" for data that is not UTF-8."""
     parser = _action(actions, "dump", "Print keys and values in order.", examples, _dump)
-    _add_directory_argument(parser)
     parser.add_argument(
         "--keyspace", default="default", metavar="NAME", help="the keyspace to print (default: `default`)"
     )
@@ -351,7 +346,6 @@ def _add_checkpoint(actions: "argparse._SubParsersAction[argparse.ArgumentParser
 A checkpoint is an independent store whose table files are hard links, so it must be on the same filesystem. It is quick
 to create and uses space only as the stores diverge. It is not a backup: corruption of a shared file affects both."""
     parser = _action(actions, "checkpoint", "Copy a store using hard links.", examples, _checkpoint)
-    _add_directory_argument(parser)
     parser.add_argument("path", metavar="PATH", help="a new directory on the same filesystem")
 
 
@@ -367,7 +361,9 @@ def _add_backup(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") 
   fastcore store backup /var/lib/app/store /mnt/backups/app            create an incremental backup
   fastcore store backup /var/lib/app/store /mnt/backups/app --keep 7   also remove all but the newest seven
   fastcore store backup --list /mnt/backups/app"""
-    parser = _action(actions, "backup", "Back up a store, or list its backups.", examples, _backup)
+    parser = _action(
+        actions, "backup", "Back up a store, or list its backups.", examples, _backup, requires_store=False
+    )
     parser.add_argument("dir", metavar="DIR", nargs="?", help="the store's directory (omit with --list)")
     parser.add_argument("backups", metavar="BACKUPS", help="the backup directory; created if it does not exist")
     parser.add_argument(
@@ -403,7 +399,7 @@ def _add_restore(actions: "argparse._SubParsersAction[argparse.ArgumentParser]")
   fastcore store restore /mnt/backups/app /var/lib/app/store --number 12
 
 Every block is checked first, unless --no-verify is given."""
-    parser = _action(actions, "restore", "Restore a store from a backup.", examples, _restore)
+    parser = _action(actions, "restore", "Restore a store from a backup.", examples, _restore, requires_store=False)
     parser.add_argument("backups", metavar="BACKUPS", help="the backup directory")
     parser.add_argument("path", metavar="PATH", help="a new or empty directory, such as the root of a new volume")
     parser.add_argument("--number", type=positive, metavar="N", help="the backup to restore (default: the newest)")

@@ -2,7 +2,7 @@
 
 import argparse
 
-from fastcore_services.cli.commands.common import command, flags
+from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.service import run_service
 from fastcore_services.tasks.config import CONFIG_VARIABLE
 from fastcore_services.tasks.serving import SERVICE
@@ -23,9 +23,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (env: {CONFIG_VARIABLE})")
     parser.add_argument("--data", metavar="DIR", help="data directory of the embedded store (default: var/tasks)")
     parser.add_argument("--store", metavar="URL", help="store jobs in PostgreSQL: postgresql://user@host/database")
-    parser.add_argument(
-        "--listen", metavar="ADDRESS", action="append", help="host:port, [ipv6]:port or unix:/path; may be repeated"
-    )
+    add_listen_flag(parser)
     parser.add_argument("--control", metavar="ADDRESS", help="address of the HTTP API, web UI and metrics")
     parser.add_argument("--grpc", metavar="ADDRESS", help="also serve gRPC on this address, e.g. 127.0.0.1:7421")
     parser.set_defaults(run=run)

@@ -111,15 +111,14 @@ def _services(addresses: ServiceAddresses, files: Files) -> list[Child]:
     realtime = _fastcore("realtime", "-c", files.realtime(addresses.realtime, addresses.realtime_control))
     kv = _fastcore("kv", "-c", files.kv(addresses.kv, addresses.kv_control))
     return [
-        Child("the task queue", tasks, [addresses.tasks, addresses.tasks_control], readyz=addresses.tasks_control),
-        Child(
-            "the real-time backend",
-            realtime,
-            [addresses.realtime, addresses.realtime_control],
-            readyz=addresses.realtime_control,
-        ),
-        Child("the key-value store", kv, [addresses.kv, addresses.kv_control], readyz=addresses.kv_control),
+        _service("the task queue", tasks, addresses.tasks, addresses.tasks_control),
+        _service("the real-time backend", realtime, addresses.realtime, addresses.realtime_control),
+        _service("the key-value store", kv, addresses.kv, addresses.kv_control),
     ]
+
+
+def _service(name: str, command_line: list[str], listen: Address, control: Address) -> Child:
+    return Child(name, command_line, [listen, control], readyz=control)
 
 
 def _demo(addresses: ServiceAddresses, files: Files) -> list[Child]:

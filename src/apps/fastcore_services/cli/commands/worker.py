@@ -5,6 +5,7 @@ import inspect
 import os
 import traceback
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, get_args
 
 from fastcore.logformat import LogFormat, LogLevel
@@ -67,32 +68,22 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     def flag(name: str, text: str, default: str | None = None, **options: Any) -> None:
         parser.add_argument(name, help=text, default=os.environ.get(_variable(name), default), **options)
 
+    def duration_flag(name: str, text: str, default: str) -> None:
+        flag(name, f"{text} (default: {default})", default, type=_seconds, metavar="TIME")
+
+    count_flag = partial(flag, type=positive, metavar="N")
+    size_flag = partial(flag, type=partial(parse_argument, parse_size), metavar="SIZE")
+
     flag("--pool", f"execution pool: {', '.join(SLOTS)} (default: processes)", "processes", metavar="POOL")
-    flag(
-        "--concurrency",
-        "number of processes, or concurrent jobs per process for the other pools",
-        type=positive,
-        metavar="N",
-    )
-    flag(
-        "--workers",
-        "number of processes for the threads, greenlets and asyncio pools (default: 1)",
-        type=positive,
-        metavar="N",
-    )
+    count_flag("--concurrency", "number of processes, or concurrent jobs per process for the other pools")
+    count_flag("--workers", "number of processes for the threads, greenlets and asyncio pools (default: 1)")
     flag(
         "--autoscale",
         "scale the number of processes with the backlog, within this range",
         type=_range,
         metavar="MIN:MAX",
     )
-    flag(
-        "--target-wait",
-        "target 95th percentile of queue wait time for --autoscale (default: 5s)",
-        "5s",
-        type=_seconds,
-        metavar="TIME",
-    )
+    duration_flag("--target-wait", "target 95th percentile of queue wait time for --autoscale", "5s")
     flag(
         "--log-level",
         "debug, info, warning, error or critical (default: info)",
@@ -107,31 +98,14 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         type=_one_of(LogFormat),
         metavar="FORMAT",
     )
-    flag(
-        "--grace", "time for running jobs to finish after SIGTERM (default: 25s)", "25s", type=_seconds, metavar="TIME"
+    duration_flag("--grace", "time for running jobs to finish after SIGTERM", "25s")
+    duration_flag("--cleanup-timeout", "time for a timed-out task to clean up before its process is killed", "10s")
+    duration_flag(
+        "--heartbeat-timeout", "time without a heartbeat after which the broker requeues a process's jobs", "15s"
     )
-    flag(
-        "--cleanup-timeout",
-        "time for a timed-out task to clean up before its process is killed (default: 10s)",
-        "10s",
-        type=_seconds,
-        metavar="TIME",
-    )
-    flag(
-        "--heartbeat-timeout",
-        "time without a heartbeat after which the broker requeues a process's jobs (default: 15s)",
-        "15s",
-        type=_seconds,
-        metavar="TIME",
-    )
-    flag("--max-jobs", "replace a process after this many jobs", type=positive, metavar="N")
-    flag("--max-memory", "gracefully replace a process that uses more memory than this", type=_size, metavar="SIZE")
-    flag(
-        "--kill-memory",
-        "kill a process that uses more memory than this, and fail its running jobs",
-        type=_size,
-        metavar="SIZE",
-    )
+    count_flag("--max-jobs", "replace a process after this many jobs")
+    size_flag("--max-memory", "gracefully replace a process that uses more memory than this")
+    size_flag("--kill-memory", "kill a process that uses more memory than this, and fail its running jobs")
     flag("--ca", "PEM file of CAs that verify the broker's certificate (default: the system's CAs)", metavar="FILE")
     flag("--certificate", "PEM file with a client certificate and private key for the broker", metavar="FILE")
     flag("--health", "serve /livez, /readyz and /metrics on this address", type=_address, metavar="HOST:PORT")
@@ -162,10 +136,6 @@ def _range(text: str) -> tuple[int, int]:
 
 def _seconds(text: str) -> float:
     return parse_argument(parse_duration, text) / 1000
-
-
-def _size(text: str) -> int:
-    return parse_argument(parse_size, text)
 
 
 def _address(text: str) -> tuple[str, int]:

@@ -3,7 +3,7 @@
 import argparse
 import ssl
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -78,22 +78,17 @@ def restore(arguments: argparse.Namespace) -> int:
     return OK
 
 
-@contextmanager
-def _connect(arguments: argparse.Namespace) -> "Iterator[StoreClient]":
+def _connect(arguments: argparse.Namespace) -> "closing[StoreClient]":
     from fastcore_services.kv.backup.client import StoreClient
 
     address = (arguments.host, arguments.port)
     secret, tls = read_password(arguments.password_file), _tls(arguments)
     try:
-        store = StoreClient(address, secret, tls)
+        return closing(StoreClient(address, secret, tls))
     except OSError as error:
         raise CommandError(
             f"cannot connect to {address[0]}:{address[1]}: {error.strerror or error}", UNAVAILABLE
         ) from None
-    try:
-        yield store
-    finally:
-        store.close()
 
 
 def _tls(arguments: argparse.Namespace) -> ssl.SSLContext | None:

@@ -3,7 +3,6 @@
 import argparse
 import http.client
 import json
-import os
 import ssl
 from contextlib import closing
 from typing import Any
@@ -11,14 +10,13 @@ from typing import Any
 import msgspec
 
 from fastcore_services.cli.commands.common import flags
-from fastcore_services.cli.settings_errors import translate_settings_errors
+from fastcore_services.cli.kv.node_directory import read_settings
 from fastcore_services.common.config.referenced_files import describe_error
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.control.client import connect, pinned_context
 from fastcore_services.common.control.guard import bearer_header
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.view import ClusterView
-from fastcore_services.kv.config import CONFIG_VARIABLE, checked
 
 TIMEOUT = 15.0
 """The HTTP request timeout in seconds. It is longer than the node's internal timeout, so that the node's error arrives
@@ -51,9 +49,7 @@ class ControlClient:
     """An HTTP client for a KV node's admin API. The node's address comes from the flags or the config file."""
 
     def __init__(self, arguments: argparse.Namespace):
-        with translate_settings_errors():
-            settings = checked(arguments.config or os.environ.get(CONFIG_VARIABLE), flags(arguments)).settings
-        assert settings is not None
+        settings = read_settings(arguments.config, flags(arguments))
         self._address = settings.control
         self._token = settings.control_token or settings.password
         try:

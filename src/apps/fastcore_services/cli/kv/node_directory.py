@@ -18,7 +18,7 @@ from fastcore_services.common.config.referenced_files import describe_error, rea
 from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, CommandError
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.startup import bootstrap_local
-from fastcore_services.kv.config import checked
+from fastcore_services.kv.config import CONFIG_VARIABLE, Flags, Kv, checked
 
 # These are file names, not secrets.
 PEERS_SECRET = "peers.secret"  # noqa: S105
@@ -71,6 +71,14 @@ def _recover(directory: Path, configs: str, data: str) -> None:
             durable.remove(file)
 
 
+def read_settings(file: str | None, flags: Flags | None = None) -> Kv:
+    """Load a node's settings from `file`, which defaults to $FASTCORE_KV_CONFIG. Raises CommandError on failure."""
+    with translate_settings_errors():
+        settings = checked(file or os.environ.get(CONFIG_VARIABLE), flags).settings
+    assert settings is not None
+    return settings
+
+
 def write_settings(file: Path, settings: Mapping[str, Any]) -> None:
     """Write a config file. The values are in JSON, which is valid YAML."""
     lines = "".join(f"{key}: {json.dumps(value)}\n" for key, value in settings.items())
@@ -79,8 +87,7 @@ def write_settings(file: Path, settings: Mapping[str, Any]) -> None:
 
 def bootstrap_nodes(files: Sequence[Path]) -> str:
     """Initialize the data directories of a new cluster, given each node's config file. Return the cluster ID."""
-    with translate_settings_errors():
-        return bootstrap_local([settings for file in files if (settings := checked(str(file)).settings)])
+    return bootstrap_local([read_settings(str(file)) for file in files])
 
 
 def create_cluster(nodes: Mapping[Path, Mapping[str, Any]]) -> str:

@@ -1,15 +1,13 @@
 """`fastcore kv repair`: make a stopped node's data directory usable again."""
 
 import argparse
-import os
 import re
 from pathlib import Path
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.settings_errors import translate_settings_errors
+from fastcore_services.cli.kv.node_directory import read_settings
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.kv.cluster.metadata.state import EntryId
-from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked
 
 EXAMPLES = """\
   fastcore kv repair --data /srv/kv --dry-run        name the problems and what would be lost; exit with 1 if any
@@ -90,7 +88,7 @@ def run(arguments: argparse.Namespace) -> int:
 
     if (arguments.merge or arguments.allow_empty_groups) and not arguments.force_new_cluster:
         raise CommandError("--merge and --allow-empty-groups require --force-new-cluster", USAGE)
-    settings = None if arguments.data else _load_settings(arguments.config)
+    settings = None if arguments.data else read_settings(arguments.config)
     path = Path(settings.data if settings else arguments.data)
     for given in path, *arguments.merge:
         if not given.is_dir():
@@ -114,10 +112,3 @@ def run(arguments: argparse.Namespace) -> int:
         message = f"{error.filename or path}: {error.strerror or error}. Remove the cause and run the repair again"
         raise CommandError(message, FAILED) from None
     return FAILED if needed and arguments.dry_run else OK
-
-
-def _load_settings(file: str | None) -> Kv:
-    with translate_settings_errors():
-        settings = checked(file or os.environ.get(CONFIG_VARIABLE), {}).settings
-    assert settings is not None
-    return settings

@@ -63,11 +63,9 @@ def assess_health(cluster: ClusterView) -> str:
     """
     if cluster.membership_error or not all(group.leader for group in cluster.groups if group.slots):
         return "unavailable"
-    return (
-        "degraded"
-        if any(diagnostic.severe or diagnostic.degraded for diagnostic in diagnose_cluster(cluster))
-        else HEALTHY
-    )
+    if any(diagnostic.severe or diagnostic.degraded for diagnostic in diagnose_cluster(cluster)):
+        return "degraded"
+    return HEALTHY
 
 
 def format_status(cluster: ClusterView) -> Iterator[str]:
