@@ -1,14 +1,13 @@
 """Prometheus metrics of a node. The C server counts them, and they are copied to the registry on demand."""
 
 import logging
-import time
 from collections import Counter
 
 from fastcore._internal.kvserver import Node
 from fastcore.metrics import Metrics
 from fastcore_services.common.control.history import Columns
 from fastcore_services.kv.cluster.runtime import ClusterRuntime
-from fastcore_services.kv.cluster.view import build_view, find_degraded_groups
+from fastcore_services.kv.cluster.view import find_degraded_groups
 from fastcore_services.kv.config import Limits
 from fastcore_services.kv.storage_errors import has_failed
 
@@ -96,6 +95,22 @@ GAUGES = {
         "Partitions of leaderless keys that this node must still transfer to other nodes",
     ),
 }
+# These tables map the names of computed gauges to their help texts.
+HEALTH_GAUGES = {
+    "read_only": "1 if the log has failed and the node rejects all writes",
+    "snapshot_failed": "1 if the last snapshot failed, so the log cannot be truncated",
+    "clock_error_seconds": "How far the system clock is ahead of the cluster's time; 0 within 5 s",
+}
+CLUSTER_GAUGES = {
+    "pending_moves": "Replicas that still have to move to another node",
+    "degraded_groups": "Groups with a replica that is down, lagging or missing",
+    "diverged_groups": "Groups whose replicas have different checksums",
+    "lag_entries": "Committed log entries that this node lacks",
+    "stalled": "1 while this node avoids leadership because its disk or CPU is overloaded",
+    "clock_skew_seconds": "Distance of this node's clock from the cluster's median, rounded",
+    "foreign_nodes": "Nodes of other clusters that were recently refused",
+    "cluster_joined": "1 while this node is a working cluster member",
+}
 
 
 class NodeMetrics:
@@ -106,15 +121,7 @@ class NodeMetrics:
         self._published = dict.fromkeys(COUNTERS, 0)
         self._counters = {key: metrics.counter(f"{PREFIX}_{name}", text) for key, (name, text) in COUNTERS.items()}
         self._gauges = {key: metrics.gauge(f"{PREFIX}_{name}", text) for key, (name, text) in GAUGES.items()}
-        self._read_only = metrics.gauge(
-            f"{PREFIX}_read_only", "1 if the log has failed and the node rejects all writes"
-        )
-        self._snapshot_failed = metrics.gauge(
-            f"{PREFIX}_snapshot_failed", "1 if the last snapshot failed, so the log cannot be truncated"
-        )
-        self._clock_error = metrics.gauge(
-            f"{PREFIX}_clock_error_seconds", "How far the system clock is ahead of the cluster's time; 0 within 5 s"
-        )
+        self._health = {name: metrics.gauge(f"{PREFIX}_{name}", text) for name, text in HEALTH_GAUGES.items()}
         self._syncs = metrics.histogram(f"{PREFIX}_log_sync_seconds", "Duration of write-ahead log fsyncs")
         self._published_syncs: dict[float, int] = {}
         self._cluster = ClusterMetrics(cluster, metrics) if cluster else None
@@ -142,9 +149,9 @@ class NodeMetrics:
             self._published[key] = stats[key]
         for key, gauge in self._gauges.items():
             gauge.set(stats[key])
-        self._read_only.set(int(has_failed(stats)))
-        self._snapshot_failed.set(int(stats["snapshot_error"] != 0))
-        self._clock_error.set(stats["clock_error_ms"] // 1000)
+        self._health["read_only"].set(int(has_failed(stats)))
+        self._health["snapshot_failed"].set(int(stats["snapshot_error"] != 0))
+        self._health["clock_error_seconds"].set(stats["clock_error_ms"] // 1000)
         syncs = self._node.sync_times()
         for seconds, count in syncs.items():
             self._syncs.observe(seconds, count - self._published_syncs.get(seconds, 0))
@@ -164,32 +171,19 @@ class ClusterMetrics:
             state: metrics.gauge(f"{PREFIX}_nodes", text, state=state)
             for state in ("up", "down", "failed", "draining", "drained")
         }
-        self._moves = metrics.gauge(f"{PREFIX}_pending_moves", "Replicas that still have to move to another node")
-        self._degraded = metrics.gauge(
-            f"{PREFIX}_degraded_groups", "Groups with a replica that is down, lagging or missing"
-        )
-        self._diverged = metrics.gauge(f"{PREFIX}_diverged_groups", "Groups whose replicas have different checksums")
-        self._lag = metrics.gauge(f"{PREFIX}_lag_entries", "Committed log entries that this node lacks")
-        self._stalled = metrics.gauge(
-            f"{PREFIX}_stalled", "1 while this node avoids leadership because its disk or CPU is overloaded"
-        )
-        self._clock_skew = metrics.gauge(
-            f"{PREFIX}_clock_skew_seconds", "Distance of this node's clock from the cluster's median, rounded"
-        )
-        self._foreign = metrics.gauge(f"{PREFIX}_foreign_nodes", "Nodes of other clusters that were recently refused")
-        self._joined = metrics.gauge(f"{PREFIX}_cluster_joined", "1 while this node is a working cluster member")
+        self._gauges = {name: metrics.gauge(f"{PREFIX}_{name}", text) for name, text in CLUSTER_GAUGES.items()}
 
     def publish(self) -> None:
-        cluster = build_view(self._cluster.agent, self._cluster.members, time.monotonic())
+        cluster = self._cluster.view()
         states = Counter(node.state for node in cluster.nodes)
         for state, gauge in self._nodes.items():
             gauge.set(states[state])
-        self._moves.set(cluster.pending_moves)
-        self._degraded.set(len(find_degraded_groups(cluster)))
-        self._diverged.set(sum(group.mismatch is not None for group in cluster.groups))
+        self._gauges["pending_moves"].set(cluster.pending_moves)
+        self._gauges["degraded_groups"].set(len(find_degraded_groups(cluster)))
+        self._gauges["diverged_groups"].set(sum(group.mismatch is not None for group in cluster.groups))
         me = next((node for node in cluster.nodes if node.id == cluster.node), None)
-        self._lag.set(me.lag if me else 0)
-        self._stalled.set(int(me.stalled) if me else 0)
-        self._clock_skew.set(round(abs(me.clock_offset)) if me else 0)
-        self._foreign.set(len(cluster.foreign))
-        self._joined.set(int(not cluster.membership_error))
+        self._gauges["lag_entries"].set(me.lag if me else 0)
+        self._gauges["stalled"].set(int(me.stalled) if me else 0)
+        self._gauges["clock_skew_seconds"].set(round(abs(me.clock_offset)) if me else 0)
+        self._gauges["foreign_nodes"].set(len(cluster.foreign))
+        self._gauges["cluster_joined"].set(int(not cluster.membership_error))

@@ -7,7 +7,7 @@ from pathlib import Path
 from fastcore import directories, durable
 from fastcore.resp import ReplyError
 from fastcore_services.kv.backup import leaderless
-from fastcore_services.kv.backup.client import RETRYABLE_ERRORS, SLOTS, Connection, StoreClient
+from fastcore_services.kv.backup.client import RETRYABLE_ERRORS, SLOTS, StoreClient
 from fastcore_services.kv.backup.manifest import Backup, Progress, SnapshotFile, verify, write_manifest
 
 CHUNK_BYTES = 256 << 10
@@ -27,7 +27,7 @@ def create_backup(store: StoreClient, directory: Path, progress: Progress = lamb
     groups: list[SnapshotFile] = []
     slot = 0
     while slot < SLOTS:
-        group = _download_snapshot(store, slot, directory, _ProgressEstimator(groups, progress))
+        group = _download_snapshot(store, slot, directory, sum(group.bytes for group in groups), progress)
         groups.append(group)
         slot = group.last + 1
     backup = Backup(created, groups)
@@ -41,19 +41,10 @@ def create_backup(store: StoreClient, directory: Path, progress: Progress = lamb
     return verify(directory)
 
 
-class _ProgressEstimator:
-    """Reports a backup's progress in bytes, estimating the total from the sizes of the snapshots seen so far."""
+def _download_snapshot(store: StoreClient, slot: int, directory: Path, saved: int, progress: Progress) -> SnapshotFile:
+    """Download the snapshot of the Raft group that owns `slot`, starting over if its leader changes.
 
-    def __init__(self, before: list[SnapshotFile], progress: Progress):
-        self._done, self._progress = sum(group.bytes for group in before), progress
-
-    def __call__(self, group: SnapshotFile, done: int) -> None:
-        self._progress(self._done + done, (self._done + group.bytes) * SLOTS // (group.last + 1))
-
-
-def _download_snapshot(store: StoreClient, slot: int, directory: Path, progress: _ProgressEstimator) -> SnapshotFile:
-    """Download the snapshot of the Raft group that owns `slot`. Start over if its leader changes during the
-    transfer.
+    `saved` is the size in bytes of the backup's earlier snapshots, which is used to report the overall progress.
     """
     writes = store.execute(slot, "BACKUP", "BEGIN", slot)
     for address in store.attempts(slot):
@@ -63,7 +54,12 @@ def _download_snapshot(store: StoreClient, slot: int, directory: Path, progress:
                 time.sleep(POLL_SECONDS)
             number, *fields = opened
             group = SnapshotFile(f"{number}.copy", *fields)
-            _download_file(connection, directory / group.file, group, progress)
+            estimated_total = (saved + group.bytes) * SLOTS // (group.last + 1)
+            done = 0
+            with durable.replacing(directory / group.file) as writer:
+                while done < group.bytes:
+                    done += writer.write(connection.execute("BACKUP", "READ", done, CHUNK_BYTES))
+                    progress(saved + done, estimated_total)
         except ReplyError as error:
             if not str(error).startswith(RETRYABLE_ERRORS):
                 raise
@@ -72,11 +68,3 @@ def _download_snapshot(store: StoreClient, slot: int, directory: Path, progress:
         else:
             return group
     raise AssertionError
-
-
-def _download_file(connection: Connection, file: Path, group: SnapshotFile, progress: _ProgressEstimator) -> None:
-    done = 0
-    with durable.replacing(file) as writer:
-        while done < group.bytes:
-            done += writer.write(connection.execute("BACKUP", "READ", done, CHUNK_BYTES))
-            progress(group, done)

@@ -99,7 +99,7 @@ def read_manifest(directory: Path) -> Backup:
     except (ValueError, KeyError, AttributeError):  # msgspec's errors are subclasses of ValueError.
         is_intact = False
     if not is_intact:
-        raise OSError(errno.EBADMSG, "the backup manifest is damaged", str(file))
+        raise _damaged(file, "the backup manifest is damaged")
     if backup.format != FORMAT:
         raise OSError(
             errno.ENOTSUP, "the backup was made by a later version of fastcore; upgrade to read it", str(file)
@@ -111,22 +111,20 @@ def verify(directory: Path, progress: Progress = lambda done, total: None) -> Ba
     """Verify the checksums of all files and return the manifest. Raises OSError, which names the damaged file."""
     backup, done = read_manifest(directory), 0
     for group in backup.groups:
-        with SnapshotReader(directory / group.file) as snapshot:
+        file = directory / group.file
+        with SnapshotReader(file) as snapshot:
             while snapshot.verify():
                 progress(done + snapshot.position, backup.bytes)
             if snapshot.position != group.bytes:
-                raise OSError(
-                    errno.EBADMSG,
-                    "the backup file is damaged: the file size does not match the manifest",
-                    str(directory / group.file),
-                )
+                raise _damaged(file, "the backup file is damaged: the file size does not match the manifest")
         done += group.bytes
     for entry in backup.leaderless:
-        if digest(directory / entry.file) != entry.checksum:
-            raise OSError(
-                errno.EBADMSG,
-                "the file is damaged: its checksum does not match the backup manifest",
-                str(directory / entry.file),
-            )
+        file = directory / entry.file
+        if digest(file) != entry.checksum:
+            raise _damaged(file, "the file is damaged: its checksum does not match the backup manifest")
         progress(done := done + entry.bytes, backup.bytes)
     return backup
+
+
+def _damaged(file: Path, message: str) -> OSError:
+    return OSError(errno.EBADMSG, message, str(file))

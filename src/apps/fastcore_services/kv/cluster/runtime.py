@@ -29,6 +29,7 @@ from fastcore_services.kv.cluster.node_record import Record, save, save_with_new
 from fastcore_services.kv.cluster.prefixes import PrefixPolicy, reconcile_prefixes
 from fastcore_services.kv.cluster.reports import STATUS_TTL
 from fastcore_services.kv.cluster.resolver import PeerResolver
+from fastcore_services.kv.cluster.view import ClusterView, build_view
 from fastcore_services.kv.events import log_events
 
 log = logging.getLogger("fastcore.kv.cluster")
@@ -145,6 +146,10 @@ class ClusterRuntime:
     def members(self) -> dict[int, MemberUpdate]:
         """The gossip state of each node."""
         return self._gossip.member.members
+
+    def view(self) -> ClusterView:
+        """Return the current state of the cluster according to this node."""
+        return build_view(self.agent, self.members, time.monotonic())
 
     # --- cluster ID --------------------------------------------------------------------------------------------------
 

@@ -12,7 +12,8 @@ from fastcore_services.kv.cluster.bootstrap import BootstrapError, PeersMissingE
 from fastcore_services.kv.cluster.metadata.commands import Command, Drain, Fail, Remove, Replicate, Resume
 from fastcore_services.kv.cluster.metadata.state import Replicas
 from fastcore_services.kv.cluster.runtime import ClusterRuntime
-from fastcore_services.kv.cluster.view import ClusterView, build_view
+from fastcore_services.kv.cluster.view import ClusterView
+from fastcore_services.kv.control.node import send_json
 from fastcore_services.kv.control.state import ServiceState
 
 
@@ -106,10 +107,10 @@ class ClusterViews:
 
         Having no Raft replicas is not enough, because the node may still store leaderless keys.
         """
-        [state] = [node.state for node in self._view().nodes if node.id == number]
+        [state] = [node.state for node in self._runtime().view().nodes if node.id == number]
         if state not in ("drained", "failed"):
             advice = (
-                ("mark it as failed if it will not return")
+                "mark it as failed if it will not return"
                 if state == "down"
                 else "drain it and wait until it is drained"
             )
@@ -117,13 +118,8 @@ class ClusterViews:
                 description=f"node {number} is {state}, and may have keys that others lack: {advice}"
             )
 
-    def _view(self) -> ClusterView:
-        runtime = self._runtime()
-        return build_view(runtime.agent, runtime.members, time.monotonic())
-
     def _show(self, req: falcon.Request, resp: falcon.Response) -> None:
-        resp.data = msgspec.json.encode(self._view())
-        resp.content_type = falcon.MEDIA_JSON
+        send_json(resp, self._runtime().view())
 
     def _bootstrap(self, req: falcon.Request, resp: falcon.Response) -> None:
         try:
@@ -157,7 +153,7 @@ class ClusterViews:
             for i in numbers
         }
         agent.request_checksums(numbers)
-        resp.data, resp.content_type = msgspec.json.encode(ChecksumsRequested(applied)), falcon.MEDIA_JSON
+        send_json(resp, ChecksumsRequested(applied))
 
     def _runtime(self) -> ClusterRuntime:
         if self._service.cluster is None:

@@ -1,6 +1,5 @@
 """The endpoints for this node's diagnostics, slow log and clients."""
 
-import time
 from datetime import UTC, datetime
 from typing import Any
 
@@ -9,7 +8,6 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.kv.cluster.view import build_view
 from fastcore_services.kv.control import diagnostics
 from fastcore_services.kv.control.diagnostics import Diagnostic
 from fastcore_services.kv.control.local_client import NAME, LocalCommandError, execute
@@ -86,21 +84,17 @@ class NodeViews:
     def _diagnostics(self, req: falcon.Request, resp: falcon.Response) -> None:
         service, found = self._service, list[Diagnostic]()
         if service.cluster is not None:
-            found += diagnostics.diagnose_cluster(
-                build_view(service.cluster.agent, service.cluster.members, time.monotonic())
-            )
+            found += diagnostics.diagnose_cluster(service.cluster.view())
         if service.node is not None:
             found += diagnostics.diagnose_node(service.node.stats(), service.settings.limits.memory)
-        _send_json(resp, found)
+        send_json(resp, found)
 
     def _slowlog(self, req: falcon.Request, resp: falcon.Response) -> None:
-        _send_json(
-            resp,
-            [
-                SlowlogEntry(number, datetime.fromtimestamp(at, UTC).isoformat(), took / 1e6, command, address, name)
-                for number, at, took, command, address, name in self._execute("SLOWLOG", "GET", RESULTS_MAX)
-            ],
-        )
+        entries = [
+            SlowlogEntry(number, datetime.fromtimestamp(at, UTC).isoformat(), took / 1e6, command, address, name)
+            for number, at, took, command, address, name in self._execute("SLOWLOG", "GET", RESULTS_MAX)
+        ]
+        send_json(resp, entries)
 
     def _clients(self, req: falcon.Request, resp: falcon.Response) -> None:
         if self._service.node is not None and self._service.node.stats()["clients"] > CLIENTS_MAX:
@@ -112,7 +106,7 @@ class NodeViews:
             one for line in self._execute("CLIENT", "LIST").splitlines() if (one := _parse_client(line)).name != NAME
         ]
         clients.sort(key=lambda client: (-client.output_bytes, client.idle, client.id))
-        _send_json(resp, clients[:RESULTS_MAX])
+        send_json(resp, clients[:RESULTS_MAX])
 
     def _close(self, req: falcon.Request, resp: falcon.Response, client: str) -> None:
         if not client.isdecimal() or not self._execute("CLIENT", "KILL", "ID", client):
@@ -140,5 +134,6 @@ def _parse_client(line: str) -> Client:
     )
 
 
-def _send_json(resp: falcon.Response, found: Any) -> None:
+def send_json(resp: falcon.Response, found: Any) -> None:
+    """Set the response body to `found`, encoded as JSON. It may contain msgspec structs."""
     resp.data, resp.content_type = msgspec.json.encode(found), falcon.MEDIA_JSON

@@ -242,9 +242,8 @@ class Membership:
                     # Ping the target on behalf of another member. Use a short timeout, so that we can report a missing
                     # reply to that member before its own probe times out.
                     until = self._time + 0.6 * (self.options.interval - self.options.timeout)
-                    self._number += 1
-                    self._relays[self._number] = _Relay(source, number, until)
-                    self._send((host, port), Ping(self.node, self._number, self._select_updates(to), to))
+                    ping_number = self._ping(to, (host, port))
+                    self._relays[ping_number] = _Relay(source, number, until)
             case Ack(sender, number):
                 if relay := self._relays.pop(number, None):
                     self._send(relay.to, Ack(self.node, relay.number, self._select_updates(sender)))
@@ -373,8 +372,7 @@ class Membership:
         targets = [(member.node, self._address(member.node)) for member in dead] + [(0, seed) for seed in seeds]
         alone = not any(member.up and member.node != self.node for member in self._table)
         for node, address in targets if alone else self._random.sample(targets, min(1, len(targets))):
-            self._number += 1
-            self._send(address, Ping(self.node, self._number, self._select_updates(node), node))
+            self._ping(node, address)
 
     # --- helpers ---
 
@@ -386,9 +384,9 @@ class Membership:
         others = [member.node for member in self._table if member.up and member.node != self.node]
         return self._random.sample(others, min(count, len(others)))
 
-    def _ping(self, node: int) -> int:
+    def _ping(self, node: int, address: Address | None = None) -> int:
         self._number += 1
-        self._send(self._address(node), Ping(self.node, self._number, self._select_updates(node), node))
+        self._send(address or self._address(node), Ping(self.node, self._number, self._select_updates(node), node))
         return self._number
 
     def _select_updates(self, recipient: int = 0) -> list[MemberUpdate]:

@@ -39,6 +39,10 @@ export const nodes = (cluster) =>
 
 const change = (node, action) => post(["cluster", "nodes", String(node.id), action]);
 
+/** Renders a button that opens a confirmation dialog. The button is labelled with the dialog's action. */
+const confirmButton = (dialog) =>
+  h("button", { class: dialog.danger && "danger", onclick: () => openDialog(dialog) }, `${dialog.action}…`);
+
 function buttons(node) {
   const isLeaving = node.state === "draining" || node.state === "drained";
   const isEmpty = node.replicas + node.incoming_replicas === 0;
@@ -49,52 +53,29 @@ function buttons(node) {
     isLeaving &&
       h("button", { onclick: () => act(() => change(node, "resume").then(() => `Resumed ${name}.`)) }, "Resume"),
     node.state === "up" &&
-      h(
-        "button",
-        {
-          onclick: () =>
-            openDialog({
-              title: `Drain ${name}?`,
-              text: "Its data moves to other nodes. It serves until then, and can be removed afterwards.",
-              action: "Drain",
-              run: () => change(node, "drain").then(() => `Draining ${name}.`),
-            }),
-        },
-        "Drain…",
-      ),
+      confirmButton({
+        title: `Drain ${name}?`,
+        text: "Its data moves to other nodes. It serves until then, and can be removed afterwards.",
+        action: "Drain",
+        run: () => change(node, "drain").then(() => `Draining ${name}.`),
+      }),
     node.state === "down" &&
-      h(
-        "button",
-        {
-          class: "danger",
-          onclick: () =>
-            openDialog({
-              title: `Mark ${name} as failed?`,
-              danger: true,
-              text: "Its replicas are rebuilt on other nodes immediately. If it returns, it receives replicas again.",
-              action: "Mark as failed",
-              run: () => change(node, "fail").then(() => `Rebuilding the replicas of ${name}.`),
-            }),
-        },
-        "Mark as failed…",
-      ),
+      confirmButton({
+        title: `Mark ${name} as failed?`,
+        danger: true,
+        text: "Its replicas are rebuilt on other nodes immediately. If it returns, it receives replicas again.",
+        action: "Mark as failed",
+        run: () => change(node, "fail").then(() => `Rebuilding the replicas of ${name}.`),
+      }),
     (node.state === "drained" || node.state === "failed") &&
       isEmpty &&
-      h(
-        "button",
-        {
-          class: "danger",
-          onclick: () =>
-            openDialog({
-              title: `Remove ${name}?`,
-              danger: true,
-              text: "The node leaves the cluster permanently. Its data directory can then be deleted.",
-              action: "Remove",
-              run: () => change(node, "remove").then(() => `Removed ${name}.`),
-            }),
-        },
-        "Remove…",
-      ),
+      confirmButton({
+        title: `Remove ${name}?`,
+        danger: true,
+        text: "The node leaves the cluster permanently. Its data directory can then be deleted.",
+        action: "Remove",
+        run: () => change(node, "remove").then(() => `Removed ${name}.`),
+      }),
   );
 }
 
