@@ -1,16 +1,14 @@
 """The data plane's WSGI app, which routes requests to the WebSocket endpoints and the server API."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import parse_qs
 
 from fastcore_services.realtime.api import create_app
+from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.session import Session
 from fastcore_services.realtime.data.upgrade import UpgradeHandler, UpgradeRejectedError
-
-if TYPE_CHECKING:
-    from fastcore_services.realtime.collab.room_manager import RoomManager
 
 WEBSOCKET_PATH = "/connection/websocket"
 COLLAB_PREFIX = "/collab/"
@@ -19,7 +17,7 @@ COLLAB_PREFIX = "/collab/"
 class DataPlaneApp:
     """The WSGI application that serves client traffic on the addresses in the `listen` setting."""
 
-    def __init__(self, node: Node, upgrade_handler: UpgradeHandler, rooms: "RoomManager | None" = None):
+    def __init__(self, node: Node, upgrade_handler: UpgradeHandler, rooms: RoomManager | None = None):
         """Create the app. `rooms` is None if collaborative editing is disabled."""
         self._node, self._upgrade_handler, self._rooms = node, upgrade_handler, rooms
         self._api = create_app(node, rooms)
@@ -29,8 +27,7 @@ class DataPlaneApp:
         path = environ["PATH_INFO"]
         is_editor = self._rooms is not None and path.startswith(COLLAB_PREFIX)
         if path != WEBSOCKET_PATH and not is_editor:
-            response: Iterable[bytes] = self._api(environ, start_response)
-            return response
+            return self._api(environ, start_response)
         headers = {name: environ[key] for key, name in self._forwarded_headers.items() if key in environ}
         try:
             if self._rooms is not None and is_editor:

@@ -1,7 +1,7 @@
 """Routes and API key check for `POST /api/<method>`."""
 
 import hmac
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import falcon
 
@@ -9,16 +9,14 @@ from fastcore_services.common.control import openapi, problems
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.realtime.api.documents import Documents
 from fastcore_services.realtime.api.methods import Methods
-
-if TYPE_CHECKING:
-    from fastcore_services.realtime.collab.room_manager import RoomManager
-    from fastcore_services.realtime.data.node import Node
+from fastcore_services.realtime.collab.room_manager import RoomManager
+from fastcore_services.realtime.data.node import Node
 
 BODY_BYTES = 8 << 20
 OPENAPI_PATH = "/api/openapi.json"
 
 
-def create_app(node: "Node", rooms: "RoomManager | None" = None) -> "falcon.App[Any, Any]":
+def create_app(node: Node, rooms: RoomManager | None = None) -> "falcon.App[Any, Any]":
     """Create the Falcon app of the server API. If `rooms` is given, it includes the `collab_*` methods."""
     key = node.settings.api_key.get_secret_value() if node.settings.api_key else None
     app: falcon.App[Any, Any] = falcon.App(middleware=[KeyGuard(key)])

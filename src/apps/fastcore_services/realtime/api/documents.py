@@ -2,19 +2,16 @@
 
 import contextlib
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
 from fastcore_services.realtime.api.methods import Method
 from fastcore_services.realtime.collab.document_cache import UnreadableDocumentError
 from fastcore_services.realtime.collab.log_sync import SyncFailedError
+from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.collab.store import StorageLimitError
 from fastcore_services.realtime.core.codes import INTERNAL, LIMIT_EXCEEDED, CommandError, ErrorCode
 from fastcore_services.realtime.core.messages import encode
-
-if TYPE_CHECKING:
-    from fastcore_services.realtime.collab.room_manager import RoomManager
 
 LISTED_MAX = 10_000
 
@@ -43,7 +40,7 @@ class WriteRequest(Struct, frozen=True):
 class Documents:
     """Implements the `collab_*` methods of the server API. `table` maps each method name to its handler."""
 
-    def __init__(self, rooms: "RoomManager"):
+    def __init__(self, rooms: RoomManager):
         self._rooms = rooms
         self.table = {
             "collab_list": Method("List the stored documents.", ListRequest, self.listing),

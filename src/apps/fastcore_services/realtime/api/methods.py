@@ -3,21 +3,19 @@
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
 from fastcore_services.realtime.api import requests
+from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import claims, codes
 from fastcore_services.realtime.core.codes import CommandError, ErrorCode
 from fastcore_services.realtime.core.messages import UNSET, ClientInfo, encode, one_line
-from fastcore_services.realtime.core.publications import Entry, Position
+from fastcore_services.realtime.core.publications import Entry
+from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.request_handlers import presence_object, read_history, run_function, stats_object
 from fastcore_services.realtime.engine.base import EngineError
-
-if TYPE_CHECKING:
-    from fastcore_services.realtime.config.settings import ChannelOptions
-    from fastcore_services.realtime.data.node import Node
 
 COMMANDS_MAX = 1_000  # Maximum number of commands in a batch.
 
@@ -33,9 +31,9 @@ class Method(NamedTuple):
 class Methods:
     """Decodes and executes server API requests. `table` maps method names to methods."""
 
-    def __init__(self, node: "Node", extra_methods: Mapping[str, Method]):
+    def __init__(self, node: Node, extra_methods: Mapping[str, Method]):
         self._node = node
-        table = {
+        self.table = {
             "publish": Method("Publish a message to a channel.", requests.Publish, self.publish),
             "broadcast": Method("Publish one message to several channels.", requests.Broadcast, self.broadcast),
             "subscribe": Method("Subscribe a user's clients to a channel.", requests.Subscribe, self.subscribe),
@@ -58,8 +56,7 @@ class Methods:
             "batch": Method("Execute several methods in one request.", requests.Batch, self.batch),
             **extra_methods,
         }
-        self.table: Mapping[str, Method] = table
-        self._decoders = {name: msgspec.json.Decoder(method.request) for name, method in table.items()}
+        self._decoders = {name: msgspec.json.Decoder(method.request) for name, method in self.table.items()}
 
     def handle(self, name: str, body: bytes) -> bytes:
         """Execute an API method and return the response body: `{"result":...}`, `{"error":...}` or a batch's
@@ -118,7 +115,7 @@ class Methods:
             history=not request.skip_history,
         )
         self._node.metrics.published(channel)
-        return _position_object(position)
+        return encode({"offset": position.offset, "epoch": position.epoch}) if position.epoch else b"{}"
 
     # --- queries ---
 
@@ -230,7 +227,7 @@ class Methods:
                 replies.append(_error(rejection.error))
         return b'{"replies":[%s]}' % b",".join(replies)
 
-    def _options(self, channel: str, setting: str) -> "ChannelOptions":
+    def _options(self, channel: str, setting: str) -> ChannelOptions:
         options = self._node.rules.options(channel)
         if not getattr(options, setting):
             raise CommandError(codes.NOT_AVAILABLE)
@@ -245,10 +242,6 @@ def _entry(request: requests.Publish | requests.Broadcast) -> Entry:
             raise ValueError("data or b64data is required to publish a message")
         data = one_line(bytes(request.data))
     return Entry(data, b"", encode(request.tags) if request.tags else b"")
-
-
-def _position_object(position: Position) -> bytes:
-    return encode({"offset": position.offset, "epoch": position.epoch}) if position.epoch else b"{}"
 
 
 def _error(error: ErrorCode) -> bytes:

@@ -95,9 +95,7 @@ class RoomManager:
         try:
             name = self.authorizer.parse_room_name(path.encode("latin-1"))
             permit = self.authorizer.authorize(name, environ["QUERY_STRING"], headers)
-            room = self._rooms.get(name)
-            if room is None:
-                room = self._open(name)
+            room = self._rooms.get(name) or self._open(name)
             if len(room.editors) >= self._settings.limits.editors:
                 raise AccessDeniedError(BUSY, "too many editors in this room (collab.limits.editors)")
         except AccessDeniedError as denied:

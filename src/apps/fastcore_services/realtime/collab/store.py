@@ -216,12 +216,11 @@ class Store:
 
         Only names that start with `prefix` and sort after `after` are included.
         """
-        found: list[tuple[str, int, int]] = self._db.execute(
+        return self._db.execute(
             "SELECT name, bytes, used FROM rooms WHERE name > ? AND name >= ? AND substr(name, 1, ?) = ?"
             " ORDER BY name LIMIT ?",
             (after, prefix, len(prefix), prefix, limit),
         ).fetchall()
-        return found
 
     def unrelayed(self) -> list[tuple[int, str, bytes | None]]:
         """Return the Yjs updates that were stored but have not been marked as sent to the room's editors.

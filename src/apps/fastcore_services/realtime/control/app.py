@@ -15,6 +15,7 @@ from fastcore_services.realtime.control.channels import ChannelViews
 from fastcore_services.realtime.control.clients import ClientViews
 from fastcore_services.realtime.control.queries import Workers
 from fastcore_services.realtime.control.service_state import ServiceState
+from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.metrics import CHART_COLUMNS
 
 STATISTICS = (
@@ -26,7 +27,7 @@ STATISTICS = (
 def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
     """Create the WSGI app that serves health checks, metrics, the admin API and the web UI for `service`."""
     workers = Workers(service)
-    return create_control_app(
+    app = create_control_app(
         "fastcore realtime: control plane",
         Plane(service, workers),
         [
@@ -39,6 +40,12 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
         data_plane=_data_plane_auth(service.settings),
         outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log)],
     )
+    app.add_error_handler(EngineError, _handle_engine_error)
+    return app
+
+
+def _handle_engine_error(req: falcon.Request, resp: falcon.Response, error: Exception, params: dict[str, Any]) -> None:
+    raise falcon.HTTPServiceUnavailable(description=str(error)) from None
 
 
 def _data_plane_auth(settings: Realtime) -> DataPlaneAuth | None:

@@ -13,7 +13,6 @@ from fastcore_services.realtime.control.queries import PAGING, Workers, check_qu
 from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.core.messages import one_line
 from fastcore_services.realtime.core.publications import Entry
-from fastcore_services.realtime.engine.base import EngineError
 
 PUBLICATIONS_MAX = 20  # Maximum number of recent publications in a channel's details.
 PRESENCE_MAX = 100  # Maximum number of presence entries in a channel's details.
@@ -93,7 +92,7 @@ class ChannelViews:
             channels.sort(key=lambda channel: getattr(channel, order), reverse=True)
         elif len(names) >= limit:
             link_next(req, resp, names[limit - 1])
-        resp.media = [msgspec.to_builtins(channel) for channel in channels[:limit]]
+        resp.media = msgspec.to_builtins(channels[:limit])
 
     def _summaries(self, names: list[str]) -> list[Channel]:
         replies = self._workers.query("describe_channels", names=names) if names else []
@@ -107,16 +106,11 @@ class ChannelViews:
         node = self._workers.node
         options = self._options(channel)
         [stats] = self._summaries([channel])
-        try:
-            latest, position = node.engine.history(channel, options, None, PUBLICATIONS_MAX, True)
-            presence = list(node.engine.get_presence(channel).values()) if options.presence else []
-        except EngineError as error:
-            raise falcon.HTTPServiceUnavailable(description=str(error)) from None
+        latest, position = node.engine.history(channel, options, None, PUBLICATIONS_MAX, True)
+        presence = list(node.engine.get_presence(channel).values()) if options.presence else []
         resp.media = msgspec.to_builtins(
             ChannelDetails(
-                channel=channel,
-                clients=stats.clients,
-                rate=stats.rate,
+                **msgspec.structs.asdict(stats),
                 settings=masking.dump(options, exclude_defaults=True),
                 offset=position.offset,
                 epoch=position.epoch,
@@ -135,8 +129,6 @@ class ChannelViews:
             position = self._workers.node.engine.publish(channel, Entry(one_line(data)), options)
         except (UnicodeDecodeError, msgspec.DecodeError, RecursionError) as error:
             raise falcon.HTTPBadRequest(description=f"the request body must be valid JSON: {error}") from None
-        except EngineError as error:
-            raise falcon.HTTPServiceUnavailable(description=str(error)) from None
         self._workers.node.metrics.published(channel)
         details(req).update(bytes=len(data))
         resp.media = {"offset": position.offset, "epoch": position.epoch} if position.epoch else {}

@@ -1,15 +1,11 @@
 """Helpers for admin endpoints: querying all workers, validating query parameters, and pagination."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import falcon
 
 from fastcore_services.realtime.control.service_state import ServiceState
-from fastcore_services.realtime.engine.base import EngineError
-
-if TYPE_CHECKING:
-    from fastcore_services.realtime.data.node import Node
-
+from fastcore_services.realtime.data.node import Node
 
 PAGE_SIZE, PAGE_SIZE_MAX = 100, 1_000
 PAGING = {
@@ -25,7 +21,7 @@ class Workers:
         self._service = service
 
     @property
-    def node(self) -> "Node":
+    def node(self) -> Node:
         """This worker's real-time server, which holds its client sessions. Raises HTTP 503 if it has not started."""
         node = self._service.node
         if node is None:
@@ -37,12 +33,9 @@ class Workers:
     def query(self, kind: str, **details: Any) -> list[Any]:
         """Send the query named `kind`, with the parameters `details`, to all workers, and return their replies.
 
-        Replies that are None are omitted. Raises HTTP 503 if the pub/sub backend that carries the query fails.
+        Replies that are None are omitted. Raises EngineError if the pub/sub backend that carries the query fails.
         """
-        try:
-            return [reply for reply in self.node.query(kind, **details) if reply is not None]
-        except EngineError as error:
-            raise falcon.HTTPServiceUnavailable(description=str(error)) from None
+        return [reply for reply in self.node.query(kind, **details) if reply is not None]
 
 
 def check_query_params(req: falcon.Request, *names: str) -> None:

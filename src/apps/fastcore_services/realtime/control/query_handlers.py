@@ -6,13 +6,11 @@ For paginated lists, each worker returns its first `limit` client IDs or channel
 
 from collections.abc import Iterable, Mapping
 from heapq import nlargest, nsmallest
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from fastcore_services.realtime.core.codes import CloseReason
-
-if TYPE_CHECKING:
-    from fastcore_services.realtime.data.node import Node
-    from fastcore_services.realtime.data.session import Session
+from fastcore_services.realtime.data.node import Node
+from fastcore_services.realtime.data.session import Session
 
 Details = Mapping[str, Any]
 
@@ -20,7 +18,7 @@ Details = Mapping[str, Any]
 class QueryHandlers:
     """Responds to the admin API's queries about this worker's clients and channels. Create one in every worker."""
 
-    def __init__(self, node: "Node"):
+    def __init__(self, node: Node):
         self._node = node
         for kind in ("list_clients", "describe_client", "list_channels", "describe_channels"):
             node.register_command(kind, getattr(self, f"_{kind}"))
@@ -40,12 +38,12 @@ class QueryHandlers:
             found = [client for client in found if client > details["after"]]
         return [self._summary(sessions[client]) for client in nsmallest(details["limit"], found)]
 
-    def _sessions_of(self, user: str) -> "Iterable[Session]":
+    def _sessions_of(self, user: str) -> Iterable[Session]:
         if user:
             return self._node.users.of(user)
         return [session for session in self._node.sessions.values() if not session.user]
 
-    def _summary(self, session: "Session") -> dict[str, Any]:
+    def _summary(self, session: Session) -> dict[str, Any]:
         return {
             "client": session.id,
             "user": session.user,

@@ -3,7 +3,6 @@ ValueError.
 """
 
 import base64
-import binascii
 import time
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -117,7 +116,7 @@ def json_field(fields: Fields, name: str) -> bytes:
     encoded = _text(fields, f"b64{name}")
     try:
         return validate_json(base64.b64decode(encoded, validate=True)) if encoded else b""
-    except (binascii.Error, ValueError):
+    except ValueError:
         raise ValueError(f"the field b64{name} must be base64-encoded JSON") from None
 
 

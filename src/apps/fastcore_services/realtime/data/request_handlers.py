@@ -1,7 +1,7 @@
 """Handlers for the `publish`, `presence`, `presence_stats`, `history` and `rpc` commands."""
 
 import logging
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import gevent
 import msgspec
@@ -147,12 +147,8 @@ def run_function(node: "Node", method: str, text: bytes | msgspec.Raw, client: C
     except Exception:
         log.exception("RPC function %s failed", method)
         raise CommandError(codes.INTERNAL) from None
-    return b'{"data":%s}' % _as_json(method, result)
-
-
-def _as_json(method: str, result: Any) -> bytes:
     try:
-        return encode(result)
+        return b'{"data":%s}' % encode(result)
     except (TypeError, ValueError, RecursionError) as error:
         log.error("RPC function %s returned a value that cannot be encoded as JSON: %s", method, error)
         raise CommandError(codes.INTERNAL) from None

@@ -281,9 +281,7 @@ def _end(session: "Session", subscription: Subscription, close_reason: CloseReas
     if session.subscriptions.get(subscription.channel) is subscription:
         del session.subscriptions[subscription.channel]
         _release(session, subscription)
-        session.push(
-            subscription.channel, "unsubscribe", encode({"code": close_reason.code, "reason": close_reason.reason})
-        )
+        session.push(subscription.channel, "unsubscribe", encode(close_reason._asdict()))
         session.update_next_expiry()
 
 

@@ -4,6 +4,7 @@ import { get, page, post } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { json, number, short } from "./format.js";
+import { searchForm } from "./search.js";
 import { table } from "./table.js";
 
 const ORDERS = { clients: "Most clients", rate: "Most messages", name: "By name" };
@@ -25,26 +26,7 @@ export async function channels({ query }) {
         h("a", { href: listLink({ order: to }), "aria-current": to === order && "true" }, name),
       ),
     ),
-    h(
-      "form",
-      {
-        class: "search",
-        role: "search",
-        onsubmit: (event) => {
-          event.preventDefault();
-          location.hash = listLink({ text: new FormData(event.target).get("text") });
-        },
-      },
-      h("input", {
-        type: "search",
-        name: "text",
-        value: text,
-        placeholder: "Filter by name",
-        "aria-label": "Filter by name",
-        autocomplete: "off",
-      }),
-      h("button", {}, "Find"),
-    ),
+    searchForm("text", text, "Filter by name", (text) => listLink({ text })),
     found.length === 0
       ? h("p", { class: "card empty" }, text ? "No matching channels." : "No active channels.")
       : table(

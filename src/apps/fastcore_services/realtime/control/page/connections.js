@@ -4,6 +4,7 @@ import { get, page, remove } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { moment, number } from "./format.js";
+import { searchForm } from "./search.js";
 import { table } from "./table.js";
 
 const size = (n) => (n >= 1 << 20 ? `${(n / (1 << 20)).toFixed(1)} MB` : `${Math.ceil(n / 1024)} KB`);
@@ -22,7 +23,7 @@ export async function connections({ query }) {
         found.length > 0 &&
         h("button", { class: "danger", onclick: () => disconnectUser(filters.user) }, `Disconnect all of ${filters.user}…`),
     ),
-    search(filters),
+    searchForm("term", filters.user, "User or client ID", (term) => searchLink(term.trim())),
     found.length === 0
       ? h("p", { class: "card empty" }, emptyMessage(filters))
       : table(
@@ -52,33 +53,10 @@ const emptyMessage = ({ user, slow }) =>
       ? `${user} is not connected.`
       : "No connections. Clients connect at /connection/websocket.";
 
-/** Render the search form, which filters by user or opens the client with the given ID. */
-function search({ user }) {
-  return h(
-    "form",
-    {
-      class: "search",
-      role: "search",
-      onsubmit: (event) => {
-        event.preventDefault();
-        const term = new FormData(event.target).get("term").trim();
-        location.hash = /^[0-9a-f]{8}-[0-9a-f-]{27}$/.test(term)
-          ? `#/connection/${term}`
-          : term
-            ? userLink(term)
-            : "#/connections";
-      },
-    },
-    h("input", {
-      type: "search",
-      name: "term",
-      value: user,
-      placeholder: "User or client ID",
-      "aria-label": "User or client ID",
-      autocomplete: "off",
-    }),
-    h("button", {}, "Find"),
-  );
+/** Returns the link for a search term: the client's page for a client ID, and otherwise the user's connections. */
+function searchLink(term) {
+  if (/^[0-9a-f]{8}-[0-9a-f-]{27}$/.test(term)) return `#/connection/${term}`;
+  return term ? userLink(term) : "#/connections";
 }
 
 export async function connection({ about }) {

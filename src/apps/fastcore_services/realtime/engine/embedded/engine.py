@@ -95,7 +95,9 @@ class EmbeddedEngine:
                 raise EngineError(str(error)) from None
             if not numbered:
                 return Position()
-            return self._position(channel) if head is None else Position(head.offset, epoch_text(head.epoch))
+            if head is None:
+                head = self._channels.position(channel)
+            return Position(head.offset, epoch_text(head.epoch))
 
         return self._keys.publish_once(channel, key, send) if key else send()
 
@@ -108,10 +110,6 @@ class EmbeddedEngine:
                 f"a publication of {size} bytes is too long for the history: the limit is {limit} bytes, about a "
                 f"sixteenth of memory.history"
             )
-
-    def _position(self, channel: str) -> Position:
-        head = self._channels.position(channel)
-        return Position(head.offset, epoch_text(head.epoch))
 
     def push(self, channel: str, message: bytes) -> None:
         self._channels.publish(channel, message)

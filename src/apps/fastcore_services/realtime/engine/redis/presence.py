@@ -105,11 +105,10 @@ class SharedPresence:
             # Renew immediately after a reconnect, because Redis may have restarted without its data.
             self._topics.has_reconnected.wait(RENEW_SECONDS)
             self._topics.has_reconnected.clear()
-            commands = []
-            for channel, clients in _by_channel(self._table.own_entries()):
-                pairs = [part for client, info in clients for part in (client, info)]
-                command = scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, *pairs)
-                commands.append((channel, command))
+            commands = [
+                (channel, scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, *chain(*clients)))
+                for channel, clients in _by_channel(self._table.own_entries())
+            ]
             self._report_orphans(
                 (channel, info) for channel, expired in self._execute_all(commands) for info in expired
             )
@@ -129,7 +128,7 @@ class SharedPresence:
             for channel, command in commands[begin : begin + PIPELINE_DEPTH]:
                 result: gevent.event.AsyncResult[Any] = gevent.event.AsyncResult()
                 try:
-                    self._topics.servers.link_for(self._topics.key(channel)).send(*command, on_reply=result.set)
+                    self._topics.link(channel).send(*command, on_reply=result.set)
                 except EngineError:
                     continue
                 waiting.append((channel, result))

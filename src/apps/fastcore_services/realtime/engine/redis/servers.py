@@ -2,8 +2,7 @@
 
 import logging
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -41,7 +40,7 @@ class Servers(Protocol):
         """Return the connection to the server that owns the channel `key` and all its related keys."""
 
     def execute(self, key: bytes, *command: object) -> Any:
-        """Execute a command on the server that owns `key`, and return the reply. Raises EngineError."""
+        """Execute a command on the server that owns `key`, and return the reply. Raises EngineError or RedisError."""
 
     def refresh_topology(self) -> None:
         """Reload the mapping from slots to servers. May block."""
@@ -62,8 +61,7 @@ class Shards:
         return self._links[jump_hash(siphash13(key), len(self._links))]
 
     def execute(self, key: bytes, *command: object) -> Any:
-        with _translate_errors():
-            return self.link_for(key).execute(*command)
+        return self.link_for(key).execute(*command)
 
     def refresh_topology(self) -> None:
         pass
@@ -90,16 +88,15 @@ class Cluster:
 
     def execute(self, key: bytes, *command: object) -> Any:
         deadline = time.monotonic() + MIGRATION_TIMEOUT_SECONDS
-        with _translate_errors():
-            while True:
-                try:
-                    return self._execute_once(key, command)
-                except redis.exceptions.MovedError:
-                    self.refresh_topology()
-                except redis.exceptions.TryAgainError:  # Only some of the channel's keys have migrated so far.
-                    gevent.sleep(0.02)
-                if time.monotonic() > deadline:
-                    raise EngineError("timed out while the channel's slot was migrating between Redis Cluster nodes")
+        while True:
+            try:
+                return self._execute_once(key, command)
+            except redis.exceptions.MovedError:
+                self.refresh_topology()
+            except redis.exceptions.TryAgainError:  # Only some of the channel's keys have migrated so far.
+                gevent.sleep(0.02)
+            if time.monotonic() > deadline:
+                raise EngineError("timed out while the channel's slot was migrating between Redis Cluster nodes")
 
     def _execute_once(self, key: bytes, command: tuple[object, ...]) -> Any:
         try:
@@ -152,11 +149,3 @@ def connect(settings: Redis, listener: LinkListener) -> Servers:
 
 def _options(url: str) -> dict[str, Any]:
     return dict(parse_url(url))  # type: ignore[no-untyped-call]
-
-
-@contextmanager
-def _translate_errors() -> Iterator[None]:
-    try:
-        yield
-    except redis.RedisError as error:
-        raise EngineError(f"Redis command failed: {error}") from None

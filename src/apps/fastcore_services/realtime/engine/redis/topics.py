@@ -123,7 +123,10 @@ class Topics:
 
     def execute(self, channel: str, *command: object) -> Any:
         """Execute a command on the Redis server that owns `channel`, and return the reply. Raises EngineError."""
-        return self.servers.execute(self.key(channel), *command)
+        try:
+            return self.servers.execute(self.key(channel), *command)
+        except redis.RedisError as error:
+            raise EngineError(f"Redis command failed: {error}") from None
 
     def link(self, channel: str) -> Link:
         """Return the connection to the Redis server that owns the channel."""
