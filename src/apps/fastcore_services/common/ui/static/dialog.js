@@ -71,3 +71,7 @@ export function openDialog({ title, text, fields = [], action, danger, run }) {
   dialog.showModal();
   if (danger) cancel.focus();
 }
+
+/** Renders a button for a destructive action. Clicking it asks for confirmation by passing `dialog` to `openDialog`. */
+export const dangerButton = (label, dialog) =>
+  h("button", { class: "danger", onclick: () => openDialog({ ...dialog, danger: true }) }, label);

@@ -30,10 +30,8 @@ export async function job({ about }) {
     ),
     job.reasons?.length > 0 &&
       !(job.died_at && job.failure) &&
-      h(
-        "section",
-        { class: "card" },
-        h("h2", {}, job.state === "leased" ? "Lease" : "Why it is not running"),
+      card(
+        job.state === "leased" ? "Lease" : "Why it is not running",
         h(
           "ul",
           {},
@@ -41,21 +39,17 @@ export async function job({ about }) {
         ),
       ),
     job.percent !== undefined &&
-      h(
-        "section",
-        { class: "card" },
-        h("h2", {}, "Progress"),
+      card(
+        "Progress",
         h("progress", { max: 100, value: job.percent }),
         ` ${job.percent} % `,
         h("span", { class: "soft" }, job.desc || ""),
       ),
     job.failure && failure(job.failure),
-    isStored && h("section", { class: "card" }, h("h2", {}, "Arguments"), h("pre", {}, json(job.args))),
-    job.result !== undefined && h("section", { class: "card" }, h("h2", {}, "Result"), h("pre", {}, json(job.result))),
-    h(
-      "section",
-      { class: "card" },
-      h("h2", {}, "Details"),
+    isStored && card("Arguments", h("pre", {}, json(job.args))),
+    job.result !== undefined && card("Result", h("pre", {}, json(job.result))),
+    card(
+      "Details",
       h(
         "dl",
         {},
@@ -67,6 +61,8 @@ export async function job({ about }) {
       h("details", { class: "card" }, h("summary", {}, "Other fields"), h("pre", {}, json(job.extra_fields))),
   ];
 }
+
+const card = (title, ...content) => h("section", { class: "card" }, h("h2", {}, title), content);
 
 const hasEntries = (object) => object && Object.keys(object).length > 0;
 

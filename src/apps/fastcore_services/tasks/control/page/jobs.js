@@ -1,7 +1,7 @@
 // The job list page, with search, per-job actions and bulk actions.
 
 import { get, page, post, remove } from "./api.js";
-import { act, openDialog, showToast } from "./dialog.js";
+import { act, dangerButton, openDialog, showToast } from "./dialog.js";
 import { h } from "./dom.js";
 import { moment, number } from "./format.js";
 import { table } from "./table.js";
@@ -110,45 +110,27 @@ export function actions(jid, state) {
     { onclick: () => act(() => post(["jobs", jid, "retry"]), `${name} was requeued.`) },
     state === "dead" ? "Retry" : "Run now",
   );
-  const cancel = h(
-    "button",
-    {
-      class: "danger",
-      onclick: () =>
-        openDialog({
-          title: "Cancel this job?",
-          danger: true,
-          action: "Cancel the job",
-          text:
-            state === "leased"
-              ? "The worker will be signalled to stop the job, and it will not be retried."
-              : "The job will be permanently deleted without running.",
-          run: async () =>
-            (await post(["jobs", jid, "cancel"])).state === "leased"
-              ? "The worker will be notified with its next heartbeat."
-              : "Job deleted.",
-        }),
+  const cancel = dangerButton("Cancel…", {
+    title: "Cancel this job?",
+    action: "Cancel the job",
+    text:
+      state === "leased"
+        ? "The worker will be signalled to stop the job, and it will not be retried."
+        : "The job will be permanently deleted without running.",
+    run: async () =>
+      (await post(["jobs", jid, "cancel"])).state === "leased"
+        ? "The worker will be notified with its next heartbeat."
+        : "Job deleted.",
+  });
+  const discard = dangerButton("Discard…", {
+    title: "Discard this job?",
+    action: "Discard",
+    text: "The job and its failure details will be permanently deleted.",
+    run: async () => {
+      await remove(["jobs", jid]);
+      return "Job deleted.";
     },
-    "Cancel…",
-  );
-  const discard = h(
-    "button",
-    {
-      class: "danger",
-      onclick: () =>
-        openDialog({
-          title: "Discard this job?",
-          danger: true,
-          action: "Discard",
-          text: "The job and its failure details will be permanently deleted.",
-          run: async () => {
-            await remove(["jobs", jid]);
-            return "Job deleted.";
-          },
-        }),
-    },
-    "Discard…",
-  );
+  });
   return h(
     "div",
     { class: "buttons" },

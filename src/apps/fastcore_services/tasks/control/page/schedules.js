@@ -1,7 +1,7 @@
 // The page that lists and edits periodic job schedules.
 
 import { get, post, put, remove } from "./api.js";
-import { act, openDialog } from "./dialog.js";
+import { act, dangerButton, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { duration, json, moment } from "./format.js";
 import { table } from "./table.js";
@@ -40,21 +40,12 @@ function buttons(schedule) {
       ? h("button", { onclick: () => act(() => remove([...at, "pause"]), `${schedule.name} was resumed.`) }, "Resume")
       : h("button", { onclick: () => act(() => put([...at, "pause"]), `${schedule.name} is paused.`) }, "Pause"),
     h("button", { onclick: () => edit(schedule) }, "Edit…"),
-    h(
-      "button",
-      {
-        class: "danger",
-        onclick: () =>
-          openDialog({
-            title: `Remove ${schedule.name}?`,
-            danger: true,
-            action: "Remove",
-            text: "The job will no longer be enqueued.",
-            run: () => remove(at).then(() => `${schedule.name} was removed.`),
-          }),
-      },
-      "Remove…",
-    ),
+    dangerButton("Remove…", {
+      title: `Remove ${schedule.name}?`,
+      action: "Remove",
+      text: "The job will no longer be enqueued.",
+      run: () => remove(at).then(() => `${schedule.name} was removed.`),
+    }),
   );
 }
 

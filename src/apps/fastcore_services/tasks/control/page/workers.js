@@ -1,7 +1,7 @@
 // The page that lists workers and their running jobs.
 
 import { get, post } from "./api.js";
-import { act, openDialog } from "./dialog.js";
+import { act, dangerButton } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { bytes, moment } from "./format.js";
 import { table } from "./table.js";
@@ -63,20 +63,11 @@ function buttons(worker) {
     worker.state === "running" &&
       h("button", { onclick: () => act(() => signal("quiet", `${worker.wid} will stop fetching.`)) }, "Quiet"),
     worker.state !== "terminate" &&
-      h(
-        "button",
-        {
-          class: "danger",
-          onclick: () =>
-            openDialog({
-              title: `Terminate ${worker.wid}?`,
-              danger: true,
-              action: "Terminate",
-              text: "The worker is signalled with its next heartbeat. Unfinished jobs will be requeued.",
-              run: () => signal("terminate", `${worker.wid} will terminate.`),
-            }),
-        },
-        "Terminate…",
-      ),
+      dangerButton("Terminate…", {
+        title: `Terminate ${worker.wid}?`,
+        action: "Terminate",
+        text: "The worker is signalled with its next heartbeat. Unfinished jobs will be requeued.",
+        run: () => signal("terminate", `${worker.wid} will terminate.`),
+      }),
   );
 }
