@@ -5,7 +5,7 @@ from typing import TypeVar
 
 import msgspec
 
-from fastcore_services.tasks.rpc.connection import BrokerConnection, BrokerEndpoint, ConnectionLostError, connect
+from fastcore_services.tasks.rpc.connection import BrokerConnection, BrokerEndpoint, connect
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.reconnect import ReconnectingConnection
@@ -44,20 +44,16 @@ class BrokerClient:
 
     async def wait_for_end(self, jid: str) -> bytes:
         """Wait up to 2 seconds for a job to end, and return its status as JSON. Raises CallError on failure."""
-        try:
-            async with self._waiters:
-                connection = await self._acquire_connection()
-                try:
-                    reply = await connection.request("TRACK", b"WAIT " + jid.encode(), WAIT_SECONDS)
-                except BaseException:
-                    # Do not reuse the connection: this request's reply may still arrive and be mistaken for the next
-                    # one's.
-                    connection.abort()
-                    raise
-                self._idle.append(connection)
-                return reply
-        except ConnectionLostError as error:
-            raise CallError(pb.REASON_UNAVAILABLE, str(error)) from None
+        async with self._waiters:
+            connection = await self._acquire_connection()
+            try:
+                reply = await connection.request("TRACK", b"WAIT " + jid.encode(), WAIT_SECONDS)
+            except BaseException:
+                # Do not reuse the connection: this request's reply may still arrive and be mistaken for the next one's.
+                connection.abort()
+                raise
+            self._idle.append(connection)
+            return reply
 
     async def _acquire_connection(self) -> BrokerConnection:
         while self._idle:

@@ -22,8 +22,11 @@ REPLY_BYTES_MAX = 64 << 20
 _PENDING: Any = object()
 
 
-class ConnectionLostError(Exception):
+class ConnectionLostError(CallError):
     """The connection failed or closed. The request may or may not have been executed."""
+
+    def __init__(self, text: str):
+        super().__init__(pb.REASON_UNAVAILABLE, text)
 
 
 class BrokerEndpoint(NamedTuple):
@@ -178,12 +181,10 @@ async def connect(endpoint: BrokerEndpoint, hello: Mapping[str, Any]) -> BrokerC
         raise ConnectionLostError(f"cannot connect to the broker at {address}: {str(error) or 'timeout'}") from None
     try:
         await connection.handshake(hello, address.password)
-    except CallError as rejection:
+    except BaseException as error:
         connection.abort()
-        raise CallError(
-            pb.REASON_UNAVAILABLE, f"the broker rejected the gRPC server's handshake: {rejection}"
-        ) from None
-    except BaseException:
-        connection.abort()
+        if isinstance(error, CallError) and not isinstance(error, ConnectionLostError):
+            reason = f"the broker rejected the gRPC server's handshake: {error}"
+            raise CallError(pb.REASON_UNAVAILABLE, reason) from None
         raise
     return connection

@@ -135,13 +135,11 @@ def job_from_json(text: bytes) -> Any:
     The job's options stay in its `custom` metadata, so that a client can submit the message again unchanged.
     """
     template = _read_scheduled(text)
-    job = pb.Job(
+    return pb.Job(
         job_type=template.jobtype,
         queue=template.queue,
         args=bytes(template.args),
         retries=template.retry,
         custom=bytes(template.custom),
+        reserve_for=to_duration(template.reserve_for) if template.reserve_for else None,
     )
-    if template.reserve_for:
-        job.reserve_for.CopyFrom(to_duration(template.reserve_for))
-    return job

@@ -22,10 +22,10 @@ class ReconnectingConnection:
 
     async def ensure_open(self) -> BrokerConnection:
         """Return an open connection. Raises CallError if the broker is unreachable."""
-        try:
-            return await self._ensure_open()
-        except ConnectionLostError as error:
-            raise CallError(pb.REASON_UNAVAILABLE, str(error)) from None
+        async with self._opening:
+            if self._connection is None or self._connection.ended.is_set():
+                self._connection = await connect(self._endpoint, self._hello())
+            return self._connection
 
     async def request(self, command: str, argument: bytes = b"") -> bytes:
         """Send an idempotent command and return its reply, retrying once if the connection breaks.
@@ -33,23 +33,18 @@ class ReconnectingConnection:
         Raises:
             CallError: The broker replied with an error or is unreachable.
         """
+        connection = await self.ensure_open()
         try:
+            return await connection.request(command, argument)
+        except ConnectionLostError:  # The connection may have broken while idle, so retry on a new one.
             return await (await self.ensure_open()).request(command, argument)
-        except ConnectionLostError:  # The connection may have broken while idle, so retry below on a new one.
-            pass
-        try:
-            return await (await self.ensure_open()).request(command, argument)
-        except ConnectionLostError as error:
-            raise CallError(pb.REASON_UNAVAILABLE, str(error)) from None
 
     async def request_with_retry(self, command: str, argument: bytes = b"", wait: float = 0.0) -> bytes:
         """Send a command, retrying with backoff for as long as the broker or its store is unavailable."""
         pause = BACKOFF_SECONDS[0]
         while True:
             try:
-                return await (await self._ensure_open()).request(command, argument, wait)
-            except ConnectionLostError:
-                pass
+                return await (await self.ensure_open()).request(command, argument, wait)
             except CallError as error:
                 if error.reason != pb.REASON_UNAVAILABLE:
                     raise
@@ -64,9 +59,3 @@ class ReconnectingConnection:
     def abort(self) -> None:
         if self._connection is not None:
             self._connection.abort()
-
-    async def _ensure_open(self) -> BrokerConnection:
-        async with self._opening:
-            if self._connection is None or self._connection.ended.is_set():
-                self._connection = await connect(self._endpoint, self._hello())
-            return self._connection
