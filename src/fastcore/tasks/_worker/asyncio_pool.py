@@ -29,17 +29,15 @@ class AsyncioPool:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(TIMEOUT_SIGNAL, self._interrupt)
         free = asyncio.Semaphore(self._inflight.slots)
-        while True:
-            await free.acquire()
-            index = await self._next()
-            if index == END:
-                break
+        while (index := await self._next(free)) != END:
             task = self._running[index] = loop.create_task(self._run(index))
             task.add_done_callback(lambda _: free.release())
         if self._running:
             await asyncio.wait(self._running.values())
 
-    async def _next(self) -> int:
+    async def _next(self, free: asyncio.Semaphore) -> int:
+        """Wait until another job may start, and return its job table index, or END at shutdown."""
+        await free.acquire()
         loop, pipe = asyncio.get_running_loop(), self._inflight.pipe.fd
         while (index := self._inflight.next_nowait()) is None:
             readable = loop.create_future()

@@ -25,11 +25,7 @@ class GreenletPool:
 
     def run(self) -> None:
         gevent.signal_handler(TIMEOUT_SIGNAL, self._interrupt)
-        while True:
-            self._free.acquire()
-            index = self._next()
-            if index == END:
-                break
+        while (index := self._next()) != END:
             self._running[index] = gevent.spawn(self._run, index)
         gevent.joinall(list(self._running.values()))
 
@@ -40,6 +36,8 @@ class GreenletPool:
                 greenlet.kill(SoftTimeLimitError(), block=False)
 
     def _next(self) -> int:
+        """Wait until another job may start, and return its job table index, or END at shutdown."""
+        self._free.acquire()
         while (index := self._inflight.next_nowait()) is None:
             wait_read(self._inflight.pipe.fd)
         return index

@@ -19,7 +19,7 @@ from fastcore_services.tasks.control.store_access import (
     require_found,
     time_slices,
 )
-from fastcore_services.tasks.store.interface import Filter, JobStore, State
+from fastcore_services.tasks.store.interface import JobStore
 
 CHUNK_SIZE = 50  # Number of jobs changed per acquisition of the store lock.
 
@@ -82,7 +82,7 @@ class JobActionViews:
                 Endpoint(
                     f"/bulk/{action}",
                     f"{text} Runs for up to {TIME_BUDGET_SECONDS:g} s, then returns the cursor `after` to continue.",
-                    self._bulk(action),
+                    partial(self.bulk, action=action),
                     method="POST",
                     body=BulkRequest,
                     schema=BulkResponse,
@@ -127,30 +127,23 @@ class JobActionViews:
         resp.status = falcon.HTTP_202 if done == "told" else falcon.HTTP_200
         resp.media = NewState(jid, "leased" if done == "told" else "cancelled")
 
-    def _bulk(self, action: str) -> Callable[..., None]:
-        def handle(req: falcon.Request, resp: falcon.Response) -> None:
-            request = decode_body(req, BulkRequest)
-            job_filter = build_filter(request.queue, request.jobtype, request.text, request.jids)
-            response = BulkResponse(0, request.after)
-            for _ in time_slices():
-                self._access.change(
-                    lambda store, now: _change_page(store, now, action, request.state, job_filter, response)
-                )
-                if response.after is None:
-                    break
-            details(req).update(msgspec.to_builtins(request), changed=response.changed)
-            resp.media = response
+    def bulk(self, req: falcon.Request, resp: falcon.Response, action: str) -> None:
+        request = decode_body(req, BulkRequest)
+        job_filter = build_filter(request.queue, request.jobtype, request.text, request.jids)
+        response = BulkResponse(0, request.after)
 
-        return handle
+        def change_page(store: JobStore, now: int) -> None:
+            change = {"retry": store.requeue, "kill": store.kill, "discard": store.discard}[action]
+            page = read_page(store, now, request.state, job_filter, response.after, CHUNK_SIZE)
+            response.changed += sum(change(job.jid, now) for job in page.jobs)
+            response.after = page.after
 
-
-def _change_page(
-    store: JobStore, now: int, action: str, state: State, job_filter: Filter, response: BulkResponse
-) -> None:
-    change = {"retry": store.requeue, "kill": store.kill, "discard": store.discard}[action]
-    page = read_page(store, now, state, job_filter, response.after, CHUNK_SIZE)
-    response.changed += sum(change(job.jid, now) for job in page.jobs)
-    response.after = page.after
+        for _ in time_slices():
+            self._access.change(change_page)
+            if response.after is None:
+                break
+        details(req).update(msgspec.to_builtins(request), changed=response.changed)
+        resp.media = response
 
 
 def _require_enqueued(store: JobStore, now: int, jid: str) -> None:

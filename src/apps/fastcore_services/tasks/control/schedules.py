@@ -46,13 +46,14 @@ class ScheduleViews:
         path, not_found = "/schedules/{name}", {404: "no such schedule"}
         done = {204: "the change was applied"}
         change = partial(Endpoint, responses=done, errors=not_found)
+        pause, resume = partial(self.set_paused, paused=True), partial(self.set_paused, paused=False)
         self.endpoints = (
             Endpoint("/schedules", "List schedules, sorted by name.", self.list_all, schema=list[Schedule]),
             Endpoint(path, "Get a schedule.", self.show, schema=Schedule, errors=not_found),
             Endpoint(path, "Create or replace a schedule.", self.put, method="PUT", body=Schedule, responses=done),
             change(path, "Delete a schedule.", self.remove, method="DELETE"),
-            change(f"{path}/pause", "Pause a schedule, skipping its runs.", self.pause, method="PUT"),
-            change(f"{path}/pause", "Resume a schedule.", self.resume, method="DELETE"),
+            change(f"{path}/pause", "Pause a schedule, skipping its runs.", pause, method="PUT"),
+            change(f"{path}/pause", "Resume a schedule.", resume, method="DELETE"),
             Endpoint(f"{path}/run", "Enqueue a schedule's job now.", self.run, method="POST", errors=not_found),
         )
 
@@ -91,13 +92,7 @@ class ScheduleViews:
         self._access.change(lambda store, now: require_found(store.remove_schedule(name) or None, "schedule"))
         resp.status = falcon.HTTP_204
 
-    def pause(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        self._pause(resp, name, True)
-
-    def resume(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        self._pause(resp, name, False)
-
-    def _pause(self, resp: falcon.Response, name: str, paused: bool) -> None:
+    def set_paused(self, req: falcon.Request, resp: falcon.Response, name: str, paused: bool) -> None:
         def update(store: JobStore, now: int) -> None:
             schedule = msgspec.structs.replace(_find(store, name), paused=paused)
             store.set_schedule(schedule, now)

@@ -1,7 +1,7 @@
 """HTTP endpoints that list workers and signal them to stop."""
 
 from functools import partial
-from typing import Any, Literal
+from typing import Any
 
 import falcon
 from msgspec import Struct
@@ -39,11 +39,12 @@ class WorkerViews:
         accepted = {202: "the worker receives the signal with its next heartbeat"}
         not_found = {404: "no such worker"}
         signal = partial(Endpoint, method="POST", schema=Worker, responses=accepted, errors=not_found)
+        quiet, terminate = partial(self.signal, state="quiet"), partial(self.signal, state="terminate")
         self.endpoints = (
             Endpoint("/workers", "List workers and their running jobs.", self.list_all, schema=list[Worker]),
             Endpoint("/workers/{wid}", "Get a worker.", self.show, schema=Worker, errors=not_found),
-            signal("/workers/{wid}/quiet", "Signal a worker to finish its current jobs and stop fetching.", self.quiet),
-            signal("/workers/{wid}/terminate", "Signal a worker to exit.", self.terminate),
+            signal("/workers/{wid}/quiet", "Signal a worker to finish its current jobs and stop fetching.", quiet),
+            signal("/workers/{wid}/terminate", "Signal a worker to exit.", terminate),
         )
 
     def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:
@@ -52,13 +53,7 @@ class WorkerViews:
     def show(self, req: falcon.Request, resp: falcon.Response, wid: str) -> None:
         resp.media = _to_response(require_found(self._workers_by_id().get(wid), "worker"))
 
-    def quiet(self, req: falcon.Request, resp: falcon.Response, wid: str) -> None:
-        self._signal(resp, wid, "quiet")
-
-    def terminate(self, req: falcon.Request, resp: falcon.Response, wid: str) -> None:
-        self._signal(resp, wid, "terminate")
-
-    def _signal(self, resp: falcon.Response, wid: str, state: Literal["quiet", "terminate"]) -> None:
+    def signal(self, req: falcon.Request, resp: falcon.Response, wid: str, state: str) -> None:
         require_found(self._workers_by_id().get(wid), "worker")
         self._access.change(lambda store, now: store.signal_worker(wid, state))
         resp.status = falcon.HTTP_202

@@ -18,13 +18,11 @@ from msgspec import Meta, Raw, Struct
 
 from fastcore_services.tasks.core.job import InvalidJobError, read_job
 
-Name = Annotated[str, Meta(min_length=1, max_length=200)]
-
 
 class Schedule(Struct, omit_defaults=True):
     """A periodic job, which runs according to a cron expression (`cron`) or at a fixed interval (`every`)."""
 
-    name: Name
+    name: Annotated[str, Meta(min_length=1, max_length=200)]
     job: Raw
     """The job to enqueue on each run. It must not set an id (`jid`) or a start time (`at`)."""
     cron: str = ""

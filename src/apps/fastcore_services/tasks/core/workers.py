@@ -66,9 +66,7 @@ class WorkerRegistry:
 
         `hello` holds the fields of its HELLO handshake, and `timeout` is its heartbeat timeout in milliseconds.
         """
-        worker = self.by_wid.get(wid)
-        if worker is None:
-            worker = self.by_wid[wid] = Worker(wid, timeout, now, started=now)
+        worker = self.by_wid.setdefault(wid, Worker(wid, timeout, now, started=now))
         worker.timeout, worker.hello, worker.seen = timeout, hello, now
         worker.connections += 1
         self._track_expiry(worker)

@@ -288,9 +288,8 @@ class InlineExecutor:
                 if data is None:
                     client.send_replies(by_client.pop(client, []))
                     client.close()
-                elif self.failed and not data.startswith(b"-"):
-                    by_client.setdefault(client, []).append(self._read_only())
                 else:
-                    by_client.setdefault(client, []).append(data)
+                    reply = self._read_only() if self.failed and not data.startswith(b"-") else data
+                    by_client.setdefault(client, []).append(reply)
             for client, replies in by_client.items():
                 client.send_replies(replies)

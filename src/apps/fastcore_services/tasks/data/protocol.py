@@ -36,10 +36,10 @@ class LineSplitter:
         If a line is longer than `bytes_max`, the marker TOO_LONG is returned in its place and all later input is
         ignored.
         """
-        if data.endswith(b"\r\n") and not self._pieces and data.find(b"\n") == len(data) - 1 <= self.bytes_max:
-            return [] if self._ended else [data[:-2]]  # Fast path: exactly one complete request.
         if self._ended:
             return []
+        if data.endswith(b"\r\n") and not self._pieces and data.find(b"\n") == len(data) - 1 <= self.bytes_max:
+            return [data[:-2]]  # Fast path: exactly one complete request.
         first, *others = data.split(b"\n")
         self._size += len(first)
         if self._size > self.bytes_max:

@@ -56,12 +56,9 @@ class AdminMixin:
         leased = Counter(lease.queue for lease in memory.leases.values())
         held_back = +memory.waiting.held_back
         names = {*memory.waiting.ready.queues(), *memory.queues, *leased, *held_back}
-        found = {name: self._queue_stats(name, now) for name in names}
-        for name, stats in found.items():
-            stats.leased, stats.held_back = leased[name], held_back[name]
-        return [found[name] for name in sorted(found)]
+        return [self._queue_stats(name, leased[name], held_back[name], now) for name in sorted(names)]
 
-    def _queue_stats(self, name: str, now: int) -> QueueStats:
+    def _queue_stats(self, name: str, leased: int, held_back: int, now: int) -> QueueStats:
         memory, counters = self._memory, self.counters
         depth = memory.waiting.ready.depth(name, now)
         settings = memory.queues.get(name, QueueSettings())
@@ -70,6 +67,8 @@ class AdminMixin:
             name=name,
             ready=depth.ready,
             delayed=depth.delayed,
+            held_back=held_back,
+            leased=leased,
             paused=settings.paused,
             oldest=oldest if depth.ready else None,
             limit=settings.limit,
@@ -141,15 +140,14 @@ class AdminMixin:
         position = bytes.fromhex(text) if text else None
         for at, (index, queue) in enumerate(sources[int(number or 0) :], int(number or 0)):
             while True:
-                page, next_position = index.page(queue, position, 1, **when)
+                page, position = index.page(queue, position, 1, **when)
                 for found in page:
-                    yield str(found.id), f"{at}:{next_position.hex()}" if next_position is not None else f"{at + 1}:"
-                position = next_position
-                if next_position is None:
+                    yield str(found.id), f"{at}:{position.hex()}" if position is not None else f"{at + 1}:"
+                if position is None:
                     break
 
     def requeue(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, lambda txn, job: txn.requeue(job))
+        return self._change_job(jid, now, Transaction.requeue)
 
     def kill(self, jid: str, now: int) -> bool:
         return self._change_job(jid, now, lambda txn, job: None if job.died else txn.kill(job))

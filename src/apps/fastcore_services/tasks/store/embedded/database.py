@@ -103,9 +103,6 @@ class Database:
         self.schedules, self.queues = space("schedules"), space("queues")
         self.starts, self.meta = space("starts"), space("meta")
 
-    def batch(self) -> lsm.WriteBatch:
-        return self.store.write_batch()
-
     @contextmanager
     def errors(self) -> Iterator[None]:
         """Translate a full disk into RejectedError, and other storage errors into StoreUnavailableError."""
@@ -149,9 +146,8 @@ class Database:
 
     def clear(self) -> None:
         """Delete all records except schedules and metadata."""
-        batch = self.batch()
-        kept = (self.schedules, self.meta)
+        batch = self.store.write_batch()
         for name in self.store.keyspaces():
-            if name not in [space.name for space in kept]:
+            if name not in (self.schedules.name, self.meta.name):
                 batch.delete_range(keyspace=self.store.keyspace(name))
         self.write(batch)

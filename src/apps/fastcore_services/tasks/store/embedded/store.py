@@ -128,16 +128,15 @@ class EmbeddedStore(AdminMixin, PushMixin):
         return self._memory.rules.jobs_max - len(self._memory.waiting) - len(self._memory.leases)
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
-        txn, outcomes = self._begin(now), {}
+        txn, outcomes = self._begin(now), dict.fromkeys(jids, "unknown")
         leases = []
-        for jid in dict.fromkeys(jids):
-            lease = self._memory.leases.get(jid)
-            job = None if lease is not None else self._memory.find(jid)
-            if lease is not None:
+        for jid in outcomes:
+            if (lease := self._memory.leases.get(jid)) is not None:
+                outcomes[jid] = "told"
                 leases.append(lease)
-            elif job is not None and not job.died:
+            elif (job := self._memory.find(jid)) is not None and not job.died:
+                outcomes[jid] = "cancelled"
                 txn.drop(job, "cancelled")
-            outcomes[jid] = "told" if lease is not None else "unknown" if job is None or job.died else "cancelled"
         txn.commit()
         for lease in leases:
             lease.cancelled = True

@@ -31,8 +31,8 @@ class Transaction:
     """A single-use set of changes. `commit` applies them atomically."""
 
     def __init__(self, memory: MemoryState, now: int, rng: Random):
-        self._memory, self._now, self._rng = memory, now, rng
-        self._batch = memory.db.batch()
+        self._memory, self._db, self._now, self._rng = memory, memory.db, now, rng
+        self._batch = memory.db.store.write_batch()
         self._added: dict[str, Job] = {}
         """Jobs to add to the index of waiting jobs."""
         self._removed: list[Job] = []
@@ -89,12 +89,12 @@ class Transaction:
                 for tick in ticks:
                     self.admit(build_job(schedule.job_at(tick), self._now), forced=True)
                 ticked = msgspec.structs.replace(schedule, last=ticks[-1])
-                self._batch.put(schedule.name.encode(), encode_schedule(ticked), keyspace=self._memory.db.schedules)
+                self._batch.put(schedule.name.encode(), encode_schedule(ticked), keyspace=self._db.schedules)
                 self._ticked[schedule.name] = ticked
 
     def _holder_of_id(self, job: Job) -> Job | duplicates.Receipt | None:
         existing = self._added.get(job.jid) or self._dead_lettered.get(job.jid) or self._memory.find(job.jid)
-        if existing is None and job.linked and (packed := self._memory.db.receipts.get(job.jid.encode())) is not None:
+        if existing is None and job.linked and (packed := self._db.receipts.get(job.jid.encode())) is not None:
             receipt, options = decode_receipt(packed), job.options
             return receipt if options.uses_receipts and receipt.applies_to(options, self._now) else None
         return existing
@@ -102,7 +102,7 @@ class Transaction:
     def _unique_holder(self, job: Job) -> str:
         """Return the id of the job that currently holds the uniqueness lock that `job` needs, or "" if it is free."""
         holder = self._unique_keys.get(job.unique)
-        return (self._memory.db.unique.get(job.unique) or b"").decode() if holder is None else holder
+        return (self._db.unique.get(job.unique) or b"").decode() if holder is None else holder
 
     def _link(self, job: Job, forced: bool, inherits_position: bool) -> RejectedError | None:
         options = job.options
@@ -113,7 +113,7 @@ class Transaction:
             return RejectedError("ERR", f"there is no open batch {options.bid}; create or reopen it before adding jobs")
         if job.unique:
             self._unique_keys[job.unique] = job.jid
-            self._batch.put(job.unique, job.jid.encode(), ttl=options.unique_for, keyspace=self._memory.db.unique)
+            self._batch.put(job.unique, job.jid.encode(), ttl=options.unique_for, keyspace=self._db.unique)
         if not inherits_position:
             self._join_batch(job, options)
         self._index_steps(job, options)
@@ -121,12 +121,12 @@ class Transaction:
 
     def _index_steps(self, job: Job, options: Custom) -> None:
         for jid in options.later_steps:
-            self._batch.put(jid.encode(), JOB_PARENT + job.jid.encode(), keyspace=self._memory.db.steps)
+            self._batch.put(jid.encode(), JOB_PARENT + job.jid.encode(), keyspace=self._db.steps)
 
     def _unindex_steps(self, job: Job, options: Custom) -> None:
         for jid in options.later_steps:
-            if self._memory.db.steps.get(jid.encode()) == JOB_PARENT + job.jid.encode():
-                self._batch.delete(jid.encode(), keyspace=self._memory.db.steps)
+            if self._db.steps.get(jid.encode()) == JOB_PARENT + job.jid.encode():
+                self._batch.delete(jid.encode(), keyspace=self._db.steps)
 
     def _join_batch(self, job: Job, options: Custom) -> None:
         if options.bid and (group := self._group(options.bid)) is not None:
@@ -150,7 +150,7 @@ class Transaction:
 
     def done(self, lease: Lease, result: bytes) -> None:
         """Complete a leased job and enqueue the next step of its chain. `result` is JSON, or empty."""
-        key, db = lease.jid.encode(), self._memory.db
+        key = lease.jid.encode()
         if lease.linked:
             job = self._memory.job(lease.jid)
             options = job.options
@@ -160,29 +160,29 @@ class Transaction:
                 successor = build_job(chains.next_step(options.then, result or b"null", options.bid), self._now)
                 successor.batch_position = job.batch_position
                 self._enqueue_step(successor, inherits_position=bool(options.bid))
-        self._batch.delete(key, keyspace=db.jobs)
-        self._batch.delete(key, keyspace=db.leases)
+        self._batch.delete(key, keyspace=self._db.jobs)
+        self._batch.delete(key, keyspace=self._db.leases)
         self._ended_leases[lease.jid] = lease
 
     def failed(self, lease: Lease, report: Failed) -> None:
         """End a lease with a failure, and retry, dead-letter or drop the job."""
         job = self._memory.job(lease.jid)
         next_state = reports.fail(job, report, self._now, self._rng, self._memory.rules.crashes_max)
-        if lease.cancelled:
-            next_state = "gone"
-        self._batch.delete(lease.jid.encode(), keyspace=self._memory.db.leases)
+        self._batch.delete(lease.jid.encode(), keyspace=self._db.leases)
         self._ended_leases[lease.jid] = lease
-        if next_state == "waiting":
+        if lease.cancelled:
+            self._remove(job, "cancelled")
+        elif next_state == "waiting":
             self._save_waiting(job)
         elif next_state == "dead":
             self.dead_letter(job)
         else:
-            self._remove(job, "cancelled" if lease.cancelled else "dead")
+            self._remove(job, "dead")
 
     def released(self, lease: Lease, seconds: float) -> None:
         """Requeue a leased job after `seconds` without counting a failure, or remove it if it was cancelled."""
         job = self._memory.job(lease.jid)
-        self._batch.delete(lease.jid.encode(), keyspace=self._memory.db.leases)
+        self._batch.delete(lease.jid.encode(), keyspace=self._db.leases)
         self._ended_leases[lease.jid] = lease
         if lease.cancelled:
             self._remove(job, "cancelled")
@@ -194,9 +194,9 @@ class Transaction:
         """Add a leased, waiting or new job to the dead set."""
         job.died = self._now
         self._dead_lettered[job.jid] = job
-        db, key = self._memory.db, job.jid.encode()
-        self._batch.put(key, encode(job), keyspace=db.jobs)
-        self._batch.put(self._now.to_bytes(8, "big") + key, b"", keyspace=db.dead)
+        key = job.jid.encode()
+        self._batch.put(key, encode(job), keyspace=self._db.jobs)
+        self._batch.put(self._now.to_bytes(8, "big") + key, b"", keyspace=self._db.dead)
         self._dead += 1
         if job.linked:
             options = job.options
@@ -219,9 +219,9 @@ class Transaction:
 
     def purge(self, job: Job) -> None:
         """Delete a dead job."""
-        db, key = self._memory.db, job.jid.encode()
-        self._batch.delete(key, keyspace=db.jobs)
-        self._batch.delete(job.died.to_bytes(8, "big") + key, keyspace=db.dead)
+        key = job.jid.encode()
+        self._batch.delete(key, keyspace=self._db.jobs)
+        self._batch.delete(job.died.to_bytes(8, "big") + key, keyspace=self._db.dead)
         self._dead -= 1
         if job.linked:
             self._unindex_steps(job, job.options)
@@ -229,7 +229,7 @@ class Transaction:
     def requeue(self, job: Job) -> None:
         """Make a waiting or dead job due now."""
         if job.died:
-            self._batch.delete(job.died.to_bytes(8, "big") + job.jid.encode(), keyspace=self._memory.db.dead)
+            self._batch.delete(job.died.to_bytes(8, "big") + job.jid.encode(), keyspace=self._db.dead)
             job.died = job.failures = job.crashes = 0
             self._dead -= 1
             if job.linked:
@@ -240,11 +240,11 @@ class Transaction:
         self._save_waiting(job)
 
     def _save_waiting(self, job: Job) -> None:
-        self._batch.put(job.jid.encode(), encode(job), keyspace=self._memory.db.jobs)
+        self._batch.put(job.jid.encode(), encode(job), keyspace=self._db.jobs)
         self._added[job.jid] = job
 
     def _remove(self, job: Job, state: str) -> None:
-        self._batch.delete(job.jid.encode(), keyspace=self._memory.db.jobs)
+        self._batch.delete(job.jid.encode(), keyspace=self._db.jobs)
         if job.linked:
             self._unlink(job, job.options, state, b"")
 
@@ -252,8 +252,7 @@ class Transaction:
 
     def lease(self, lease: Lease, job: Job) -> None:
         """Store a worker's new lease on `job`, and record the job's start for rate limiting."""
-        db = self._memory.db
-        self._batch.put(lease.jid.encode(), encode(lease), keyspace=db.leases)
+        self._batch.put(lease.jid.encode(), encode(lease), keyspace=self._db.leases)
         waiting = self._memory.waiting
         if lease.limit:
             self._save_starts("key:" + lease.limit, waiting.key_limits[lease.limit])
@@ -266,7 +265,7 @@ class Transaction:
         if limit_state.limit.rate is not None:
             seconds = (limits.window_end(limit_state.limit, limit_state.usage) - self._now) / 1000
             started = encode((limit_state.limit, limit_state.usage.starts))
-            self._batch.put(name.encode(), started, ttl=seconds, keyspace=self._memory.db.starts)
+            self._batch.put(name.encode(), started, ttl=seconds, keyspace=self._db.starts)
 
     # --- unique keys, results and batches ---
 
@@ -277,7 +276,7 @@ class Transaction:
         self._ended += abandoned
         if (receipt := duplicates.make_receipt(options, state == "success", self._now)) is not None:
             seconds = (receipt.until - self._now) / 1000
-            self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._memory.db.receipts)
+            self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._db.receipts)
             self._memory.receipts.add(receipt.until, self._now)
         # If the job belongs to a batch, update the batch's count of ended jobs. A chain of jobs (`then`) counts as one
         # member of the batch, so it ends only when its last job succeeds or one of its jobs does not.
@@ -289,15 +288,13 @@ class Transaction:
             failure = b"" if job.failure is None or state == "success" else to_json(job.failure_info())
             record = Tracked(self._now, state, 100 if state == "success" else None, None, result, failure)
             for jid in (job.jid, *abandoned):
-                self._batch.put(
-                    jid.encode(), encode(record), ttl=options.track_seconds, keyspace=self._memory.db.tracks
-                )
+                self._batch.put(jid.encode(), encode(record), ttl=options.track_seconds, keyspace=self._db.tracks)
 
     def _save_result(self, job: Job, options: Custom, result: bytes) -> None:
         if options.bid and result and (group := self._group(options.bid)) is not None and group.collects_results:
             key = options.bid.encode() + b"\0" + job.batch_position.to_bytes(4, "big")
             self._results[key] = result
-            self._batch.put(key, result, ttl=GROUP_SECONDS, keyspace=self._memory.db.results)
+            self._batch.put(key, result, ttl=GROUP_SECONDS, keyspace=self._db.results)
 
     def _release_unique_key(self, job: Job, options: Custom) -> None:
         """Release the job's uniqueness lock, so that an identical job can be enqueued.
@@ -306,13 +303,13 @@ class Transaction:
         """
         if not job.unique or options.unique_until == "end":
             return
-        if (self._memory.db.unique.get(job.unique) or b"").decode() == job.jid:
-            self._batch.delete(job.unique, keyspace=self._memory.db.unique)
+        if (self._db.unique.get(job.unique) or b"").decode() == job.jid:
+            self._batch.delete(job.unique, keyspace=self._db.unique)
             self._unique_keys[job.unique] = ""
 
     def _group(self, bid: str) -> Group | None:
         group = self._groups.get(bid)
-        if group is None and (packed := self._memory.db.groups.get(bid.encode())) is not None:
+        if group is None and (packed := self._db.groups.get(bid.encode())) is not None:
             group = self._groups[bid] = decode_group(packed)
         return group
 
@@ -324,7 +321,7 @@ class Transaction:
         self._groups[group.bid] = group
         for jid in group.pending_steps():
             parent = BATCH_PARENT + group.bid.encode()
-            self._batch.put(jid.encode(), parent, ttl=GROUP_SECONDS, keyspace=self._memory.db.steps)
+            self._batch.put(jid.encode(), parent, ttl=GROUP_SECONDS, keyspace=self._db.steps)
 
     def _count_in_batch(self, options: Custom, *, ended: int = 0, done: int = 0) -> None:
         if options.bid and (group := self._group(options.bid)) is not None:
@@ -342,14 +339,14 @@ class Transaction:
                     called = True
                     self._enqueue_step(build_job(chains.callback(text, self._collect_results(group)), self._now))
         for bid, group in self._groups.items():
-            self._batch.put(bid.encode(), encode(group), ttl=GROUP_SECONDS, keyspace=self._memory.db.groups)
+            self._batch.put(bid.encode(), encode(group), ttl=GROUP_SECONDS, keyspace=self._db.groups)
 
     def _collect_results(self, group: Group) -> bytes:
         """Return the results of a batch's jobs as a JSON array, with null for each job that has no result."""
         if not group.collects_results:
             return b"null"
         prefix = group.bid.encode() + b"\0"
-        found = dict(self._memory.db.results.scan(prefix=prefix))
+        found = dict(self._db.results.scan(prefix=prefix))
         found |= {position: result for position, result in self._results.items() if position.startswith(prefix)}
         results = [found.get(prefix + position.to_bytes(4, "big"), b"null") for position in range(group.total)]
         return msgspec.json.encode([msgspec.Raw(result) for result in results])

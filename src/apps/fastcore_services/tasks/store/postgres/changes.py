@@ -142,16 +142,13 @@ class Outcome(Struct):
 class ChangeWriter:
     """Writes `Change` objects to the database, merging those of concurrent callers into one SQL statement.
 
-    Calling an instance commits the given change. It raises ConflictError if rows that the change depends on were
+    `apply(change)` commits one change. It raises ConflictError if rows that the change depends on were
     modified after the caller read them.
     """
 
     def __init__(self, db: ConnectionPool):
         self._db = db
-        self._apply = CallBatcher(self._apply_batch)
-
-    def __call__(self, change: Change) -> Outcome:
-        return self._apply(change)
+        self.apply = CallBatcher(self._apply_batch)
 
     def _apply_batch(self, changes: list[Change]) -> Sequence[Outcome | BaseException]:
         results: dict[int, Outcome | BaseException] = {}

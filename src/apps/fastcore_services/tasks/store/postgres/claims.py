@@ -67,7 +67,7 @@ class UncertainClaim(Struct):
 class Claims:
     """Leases jobs to workers.
 
-    Calling an instance with a `ClaimRequest` returns the database rows of the leased jobs.
+    Calling `claim` with a `ClaimRequest` returns the database rows of the leased jobs.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Claims:
     ):
         self._db, self._lanes, self._limits = db, lanes, limits
         self._leases, self._membership = leases, membership
-        self._claim = CallBatcher(self._claim_all)
+        self.claim = CallBatcher(self._claim_all)
         self._admission = Admission(limits, committer)
         self._claimed_from: set[Lane] = set()
         self.recent: dict[str, Lease] = {}
@@ -92,9 +92,6 @@ class Claims:
         self._number = 0
         self._uncertain: dict[int, UncertainClaim] = {}
         """Job-leasing queries whose results may have been lost with their connection, by query sequence number."""
-
-    def __call__(self, request: ClaimRequest) -> list[JobRow]:
-        return self._claim(request)
 
     def _claim_all(self, requests: list[ClaimRequest]) -> Sequence[list[JobRow]]:
         now = max(request.now for request in requests)

@@ -70,7 +70,7 @@ class Committer:
         while True:
             extended = self._with_callbacks(txn, finishing, closed) if finishing else txn
             try:
-                outcome = self._changes(extended.change)
+                outcome = self._changes.apply(extended.change)
                 break
             except ConflictError as conflict:
                 groups = {name.removeprefix("group ") for name in conflict.names if name.startswith("group ")}

@@ -55,6 +55,14 @@ class JobIds:
                     found[jid] = receipt
         return found
 
+    def reject_new(self, jobs: Sequence[Job], error: RejectedError, now: int) -> dict[str, RejectedError | None]:
+        """Return the replies, by job id, to a request to enqueue `jobs` in a store that is full.
+
+        New jobs get `error`. A job whose id is already in use gets the same reply as if the store had space.
+        """
+        holders = self.holders(jobs, now)
+        return {job.jid: self.resolve_conflict(job, holders[job.jid]) if job.jid in holders else error for job in jobs}
+
     def holder_of_step(self, job: Job, now: int) -> Job | Receipt | None:
         """Check whether the id of `job`, the next job of a workflow, is already in use.
 

@@ -4,7 +4,6 @@ from fastcore_services.tasks.store.interface import StoreRules
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.inbox import Inbox
 from fastcore_services.tasks.store.postgres.leases import AUDIT_MS, Leases
-from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
@@ -32,7 +31,6 @@ class Maintenance:
         self,
         db: ConnectionPool,
         committer: Committer,
-        limits: Limits,
         leases: Leases,
         inbox: Inbox,
         schedules: Schedules,
@@ -40,9 +38,8 @@ class Maintenance:
         rules: StoreRules,
         now: int,
     ):
-        self._db, self._committer, self._limits, self._rules = db, committer, limits, rules
+        self._db, self._committer, self._inbox, self._rules = db, committer, inbox, rules
         self._leases, self._schedules, self._membership = leases, schedules, membership
-        self._inbox = inbox
         self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._purge_at = now
         self._limit_cursor = ""
         """Name of the last rate or concurrency limit that `_sweep_limits` checked. The next sweep starts after it."""
@@ -51,15 +48,8 @@ class Maintenance:
         """Return when maintenance is next due, in Unix milliseconds, or None if this broker is not the leader."""
         if self._membership.term is None:
             return None
-        times = (
-            self._inbox_at,
-            self._sweep_at,
-            self._audit_at,
-            self._expire_at,
-            self._purge_at,
-            self._schedules.next_tick,
-        )
-        return min(time for time in times if time is not None)
+        due = min(self._inbox_at, self._sweep_at, self._audit_at, self._expire_at, self._purge_at)
+        return due if self._schedules.next_tick is None else min(due, self._schedules.next_tick)
 
     def run(self, now: int) -> None:
         """Run the periodic work that is due, such as expiring leases. Does nothing unless this broker is the leader."""

@@ -95,15 +95,7 @@ class PostgresStore(AdminMixin, PushMixin):
         self._schedules = Schedules(db, self._committer, self._membership)
         self._inbox = Inbox(db, self._committer, membership)
         self._maintenance = Maintenance(
-            db,
-            self._committer,
-            self._limits,
-            self._leases,
-            self._inbox,
-            self._schedules,
-            membership,
-            self._rules,
-            clock(),
+            db, self._committer, self._leases, self._inbox, self._schedules, membership, self._rules, clock()
         )
         self.on_change: Callable[[], None] = lambda: None
         self._awaited: dict[str, int] = {}
@@ -137,23 +129,15 @@ class PostgresStore(AdminMixin, PushMixin):
     def _push_distinct(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
         ids = self._committer.ids
         if not self._job_counts.has_capacity(len(jobs), self._rules.jobs_max, now):
-            holders = ids.holders(jobs, now)
-            full = f"the limit of {self._rules.jobs_max} jobs has been reached (limits.jobs)"
-            return [
-                ids.resolve_conflict(job, holders[job.jid]) if job.jid in holders else RejectedError("FULL", full)
-                for job in jobs
-            ]
+            full = RejectedError("FULL", f"the limit of {self._rules.jobs_max} jobs has been reached (limits.jobs)")
+            return list(ids.reject_new(jobs, full, now).values())
         txn, lost_results = self._committer.begin(now), self._db.lost_results
         refused: dict[str, RejectedError | None] = {}
         admitted = jobs
         if ids.receipts >= self._rules.receipts_max:
             admitted = [job for job in jobs if not job.options.uses_receipts]
             others = [job for job in jobs if job.options.uses_receipts]
-            holders, limit_error = ids.holders(others, now), too_many_receipts(self._rules.receipts_max)
-            refused = {
-                job.jid: ids.resolve_conflict(job, holders[job.jid]) if job.jid in holders else limit_error
-                for job in others
-            }
+            refused = ids.reject_new(others, too_many_receipts(self._rules.receipts_max), now)
         for job in admitted:
             try:
                 txn.admit(job)
@@ -233,7 +217,7 @@ class PostgresStore(AdminMixin, PushMixin):
             self._sessions.flush()
         if worker.quiet:
             return []
-        rows = self._claims(ClaimRequest(worker.wid, epoch, tuple(queues), n, now))
+        rows = self._claims.claim(ClaimRequest(worker.wid, epoch, tuple(queues), n, now))
         for row in rows:
             self.counters.started(row.job.queue, max(0, now - row.run_at))
         return [row.job.to_wire(row.token) for row in rows]
@@ -386,22 +370,14 @@ class PostgresStore(AdminMixin, PushMixin):
             self._leases.set_timers([(row, max(now, reserve_until))], replace=True)
 
     def open_group(self, group: Group, now: int) -> None:
-        bid, until = storable(group.bid), now + GROUP_MS
+        bid, until, packed = storable(group.bid), now + GROUP_MS, msgspec.msgpack.encode(group)
         rows = self._db.run(
             "WITH steps AS (INSERT INTO fastcore.workflow_steps SELECT unnest(%s::text[]), %s, %s"
             " ON CONFLICT (jid) DO UPDATE SET parent = excluded.parent, until = excluded.until)"
             " INSERT INTO fastcore.groups AS g (bid, until, told, gathers) VALUES (%s, %s, %s, %s)"
             " ON CONFLICT (bid) DO UPDATE SET committed = false WHERE g.complete_state = '' AND g.success_state = ''"
             " RETURNING bid",
-            (
-                list(group.pending_steps()),
-                bid,
-                until,
-                bid,
-                until,
-                msgspec.msgpack.encode(group),
-                group.collects_results,
-            ),
+            (list(group.pending_steps()), bid, until, bid, until, packed, group.collects_results),
         )
         if not rows:
             raise cannot_reopen_batch(group.bid)

@@ -188,14 +188,14 @@ class Transaction:
         job = row.job
         next_state = reports.fail(job, report, self.now, self._rng, self._rules.crashes_max)
         if row.state == CANCELLED:
-            next_state = "gone"
-        if next_state == "waiting":
+            self.drop(row, "cancelled")
+        elif next_state == "waiting":
             self._release_limits(job)
             self._move(row, WAITING, job.run_at, changed=True)
         elif next_state == "dead":
             self.dead_letter(row)
         else:
-            self.drop(row, "cancelled" if row.state == CANCELLED else "dead")
+            self.drop(row, "dead")
 
     def released(self, row: JobRow, seconds: float) -> None:
         """Requeue a leased job after `seconds` without counting a failure, or remove it if it was cancelled."""
