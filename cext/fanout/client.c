@@ -103,7 +103,7 @@ static void flush(fc_client *c)
     } else if (c->conn.out.len) {
         fanout_arm_deadline(c);
     } else if (c->lagging && c->conn.writable) {
-        list_append(&c->fanout->lagging, c);
+        list_append(&c->fanout->lagging, &c->link);
         fanout_schedule(c->fanout);
     }
 }
@@ -227,13 +227,10 @@ static void count_incomplete(fc_client *c, size_t size)
     fc_fanout *f = c->fanout;
     uint32_t bytes = size > INPUT_BYTES && c->policy->incomplete_max ? (uint32_t)size : 0;
     if (bytes && !c->incomplete_bytes) {
-        c->incomplete = (fc_client_link){&f->incomplete, f->incomplete.prev};
-        f->incomplete.prev->next = &c->incomplete;
-        f->incomplete.prev = &c->incomplete;
+        list_append(&f->incomplete, &c->incomplete);
         c->incomplete_since_ms = now_ms(c);
     } else if (!bytes && c->incomplete_bytes) {
-        c->incomplete.next->prev = c->incomplete.prev;
-        c->incomplete.prev->next = c->incomplete.next;
+        list_remove(&c->incomplete);
     }
     f->incomplete_bytes = f->incomplete_bytes - c->incomplete_bytes + bytes;
     c->incomplete_bytes = bytes;
@@ -386,7 +383,7 @@ static void on_sent(fc_conn *conn)
     c->conn.out_high = c->policy->queue_max;
     if (c->lagging) {
         fanout_note_progress(c);
-        list_append(&c->fanout->lagging, c);
+        list_append(&c->fanout->lagging, &c->link);
         fanout_schedule(c->fanout);
     }
 }

@@ -117,7 +117,7 @@ static void match_subscribers(fc_fanout *f, fc_topic *t)
             continue;
         uint64_t due = FC_LIKELY(!m->fresh) ? t->due : filter_by_start(f, m, t->due);
         if (due)
-            list_append(&f->batch.due, c);
+            list_append(&f->batch.due, &c->link);
         c->due |= due;
     }
 }

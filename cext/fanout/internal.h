@@ -80,26 +80,28 @@ struct fc_fanout {
     char input[INPUT_BYTES];
 };
 
-/* --- circular client lists with a sentinel node; a client is in at most one */
+/* --- circular client lists with a sentinel node; a link is in at most one */
 static inline void list_init(fc_client_link *list) { list->next = list->prev = list; }
 static inline bool list_empty(const fc_client_link *list) { return list->next == list; }
 
-static inline void list_append(fc_client_link *list, fc_client *c)
+/* Append `link` to the list, unless it is already in one. */
+static inline void list_append(fc_client_link *list, fc_client_link *link)
 {
-    if (c->link.next)
+    if (link->next)
         return;
-    c->link = (fc_client_link){list, list->prev};
-    list->prev->next = &c->link;
-    list->prev = &c->link;
+    *link = (fc_client_link){list, list->prev};
+    list->prev->next = link;
+    list->prev = link;
 }
 
-static inline void list_remove(fc_client *c)
+/* Remove `link` from its list, if it is in one. */
+static inline void list_remove(fc_client_link *link)
 {
-    if (!c->link.next)
+    if (!link->next)
         return;
-    c->link.next->prev = c->link.prev;
-    c->link.prev->next = c->link.next;
-    c->link.next = NULL;
+    link->next->prev = link->prev;
+    link->prev->next = link->next;
+    link->next = NULL;
 }
 
 /* Remove and return the first client, or NULL if the list is empty. */
@@ -108,7 +110,7 @@ static inline fc_client *list_pop(fc_client_link *list)
     if (list_empty(list))
         return NULL;
     fc_client *c = FC_CONTAINER_OF(list->next, fc_client, link);
-    list_remove(c);
+    list_remove(&c->link);
     return c;
 }
 

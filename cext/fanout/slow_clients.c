@@ -19,10 +19,10 @@ void fanout_start_lagging(fc_client *c, uint64_t position)
     c->lagging = true;
     c->cursor = position;
     c->due = 0;
-    list_remove(c);
+    list_remove(&c->link);
     /* If the socket is still busy, on_sent schedules the delivery of the missed messages later. */
     if (c->conn.writable && !c->conn.out.len) {
-        list_append(&f->lagging, c);
+        list_append(&f->lagging, &c->link);
         fanout_schedule(f);
     }
     fanout_arm_deadline(c);
@@ -33,7 +33,7 @@ void fanout_stop_lagging(fc_client *c)
     if (c->lagging)
         c->fanout->stats.lagging--;
     c->lagging = c->missed = false;
-    list_remove(c); /* A callback may have put the client back on the list of lagging clients. */
+    list_remove(&c->link); /* A callback may have put the client back on the list of lagging clients. */
 }
 
 /* Handle a client whose unread messages were overwritten in the ring buffer: skip to the current position and notify
@@ -125,5 +125,5 @@ void fanout_catch_up(fc_client *c)
         send_missed_batch(c, &scanned);
     fc_grow_reset(&c->fanout->missed, 4 * BATCH_BYTES);
     if (can_catch_up(c))
-        list_append(&c->fanout->lagging, c);
+        list_append(&c->fanout->lagging, &c->link);
 }

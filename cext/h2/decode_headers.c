@@ -14,8 +14,7 @@ static fc_slice slice_of(nghttp2_rcbuf *rc)
     return (fc_slice){(const char *)v.base, v.len};
 }
 
-static bool equals(fc_slice s, const char *name, size_t n) { return s.n == n && memcmp(s.p, name, n) == 0; }
-#define EQUALS(s, literal) equals((s), (literal), sizeof(literal) - 1)
+#define EQUALS(s, literal) fc_slice_equal((s), (fc_slice){(literal), sizeof(literal) - 1})
 
 static void release(nghttp2_rcbuf **rc)
 {
@@ -115,12 +114,10 @@ void h2_block_begin(fc_h2 *h2, fc_h2_stream *s, bool trailers)
 
 static int store_pseudo(h2_block *b, fc_slice name, nghttp2_rcbuf *value)
 {
-    static const struct {
-        const char *name;
-        uint8_t n;
-    } names[H2_PSEUDOS] = {{":method", 7}, {":scheme", 7}, {":authority", 10}, {":path", 5}, {":status", 7}};
+    static const fc_slice names[H2_PSEUDOS] = {
+        {":method", 7}, {":scheme", 7}, {":authority", 10}, {":path", 5}, {":status", 7}};
     for (unsigned i = 0; i < H2_PSEUDOS; i++)
-        if (equals(name, names[i].name, names[i].n)) {
+        if (fc_slice_equal(name, names[i])) {
             retain(&b->pseudo[i], value);
             return 0;
         }
@@ -170,8 +167,8 @@ static int put_framing(fc_h2 *h2, bool end_stream)
      * ("Trailers-Only") is excluded: it is presented as an empty chunked body, so that no Content-Length is added to
      * it. */
     bool bare = !b->length && end_stream && !(b->grpc && !h2->server);
-    bool no_body = !h2->server && (s->method == FC_METHOD_HEAD || equals(slice_of(b->pseudo[H2_STATUS]), "204", 3) ||
-                                   equals(slice_of(b->pseudo[H2_STATUS]), "304", 3));
+    bool no_body = !h2->server && (s->method == FC_METHOD_HEAD || EQUALS(slice_of(b->pseudo[H2_STATUS]), "204") ||
+                                   EQUALS(slice_of(b->pseudo[H2_STATUS]), "304"));
     if (no_body)
         return b->length ? put_line(h2, (fc_slice){"Content-Length", 14}, slice_of(b->length)) : 0;
     if (bare)
@@ -231,18 +228,16 @@ int h2_block_end(fc_h2 *h2, bool end_stream)
 {
     h2_block *b = &h2->block;
     fc_h2_stream *s = b->stream;
-    int rc = 0;
     /* Discard the header block if nothing will read it. Also discard trailers unless the body is chunked, because
      * HTTP/1.1 has no other way to carry them. */
     if (!s || (b->trailers && (!s->conn || !s->in_chunked))) {
         h2_block_clear(b);
         return 0;
     }
-    rc = put_start_line(h2);
+    int rc = put_start_line(h2);
     bool interim = !h2->server && is_interim(b);
-    if (rc == 0 && b->cookies && (rc = PUT(h2, "Cookie: ")) == 0 &&
-        (rc = put(h2, &b->buf, b->cookies->data, b->cookies->used)) == 0)
-        rc = PUT(h2, "\r\n");
+    if (rc == 0 && b->cookies)
+        rc = put_line(h2, (fc_slice){"Cookie", 6}, (fc_slice){b->cookies->data, b->cookies->used});
     if (rc == 0 && !b->trailers && !interim)
         rc = put_framing(h2, end_stream);
     if (rc == 0)

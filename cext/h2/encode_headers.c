@@ -76,11 +76,9 @@ static int find_head(fc_h2_stream *s, head_text *t)
     ssize_t n = fc_outq_peek(q, t->hold->data, t->hold->cap, &p);
     if (n > 0)
         parse(s, p, (size_t)n, t);
-    if (n <= 0 || t->len <= 0) {
+    if (n <= 0 || t->len <= 0)
         fc_buf_clear(&t->hold);
-        return n < 0 ? FC_HTTP1_ERROR : t->len;
-    }
-    return t->len;
+    return n < 0 ? FC_HTTP1_ERROR : t->len;
 }
 
 static size_t put_fields(nghttp2_nv *out, size_t n, const char *base, const fc_http1_head *head, bool request)

@@ -4,6 +4,7 @@
 #include <string.h>
 #include <sys/epoll.h>
 
+#include "fc/base/bytes.h"
 #include "internal.h"
 
 /* Buffers read before yielding to other connections. */
@@ -222,16 +223,9 @@ static int on_stream_close(nghttp2_session *session, int32_t id, uint32_t code, 
 int h2_put(fc_h2 *h2, const char *p, size_t n)
 {
     while (n) {
-        if (!h2->framing || !fc_buf_available(h2->framing)) {
-            fc_buf_clear(&h2->framing);
-            if (!(h2->framing = fc_buf_get(h2->conn->loop->bufs, FC_BUF_SMALL)))
-                return -ENOMEM;
-        }
-        size_t part = fc_buf_available(h2->framing) < n ? fc_buf_available(h2->framing) : n;
-        char *at = h2->framing->data + h2->framing->used;
-        memcpy(at, p, part);
-        h2->framing->used += (uint32_t)part;
-        int rc = fc_conn_write(h2->conn, h2->framing, at, part);
+        size_t space = h2->framing && fc_buf_available(h2->framing) ? fc_buf_available(h2->framing) : FC_BUF_SMALL;
+        size_t part = space < n ? space : n;
+        int rc = fc_outq_push_small(&h2->conn->out, h2->conn->loop->bufs, &h2->framing, p, part);
         if (rc < 0)
             return rc;
         h2->queued += part;
@@ -290,10 +284,7 @@ static void put_goaway(fc_h2 *h2, uint32_t code)
 {
     uint32_t last = h2->server ? (uint32_t)nghttp2_session_get_last_proc_stream_id(h2->session) : 0;
     char frame[17] = {0, 0, 8, NGHTTP2_GOAWAY};
-    for (int i = 0; i < 4; i++) {
-        frame[9 + i] = (char)(last >> (24 - 8 * i));
-        frame[13 + i] = (char)(code >> (24 - 8 * i));
-    }
+    fc_store_be64(frame + 9, (uint64_t)last << 32 | code);
     h2_put(h2, frame, sizeof frame);
 }
 
@@ -446,11 +437,10 @@ static int submit_preface(fc_h2 *h2)
         {h2->server ? NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS : NGHTTP2_SETTINGS_ENABLE_PUSH,
          h2->server ? s->streams_max : 0},
     };
-    return nghttp2_submit_settings(h2->session, NGHTTP2_FLAG_NONE, entries, FC_ARRAY_LEN(entries)) ||
-                   nghttp2_session_set_local_window_size(h2->session, NGHTTP2_FLAG_NONE, 0,
-                                                         (int32_t)s->connection_window)
-               ? -ENOMEM
-               : 0;
+    if (nghttp2_submit_settings(h2->session, NGHTTP2_FLAG_NONE, entries, FC_ARRAY_LEN(entries)) ||
+        nghttp2_session_set_local_window_size(h2->session, NGHTTP2_FLAG_NONE, 0, (int32_t)s->connection_window))
+        return -ENOMEM;
+    return 0;
 }
 
 fc_h2 *fc_h2_new(fc_conn *conn, bool server, bool secure, const fc_h2_settings *settings, const fc_h2_ops *ops,

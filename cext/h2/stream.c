@@ -113,20 +113,13 @@ fc_transport *fc_h2_transport(fc_h2_stream *s, fc_conn *conn)
     return &s->base;
 }
 
-bool fc_h2_refused(const fc_conn *c)
-{
-    return c->transport && c->transport->ops == &transport_ops && stream_of(c)->error == -ECONNREFUSED;
-}
+static bool is_stream(const fc_conn *c) { return c->transport && c->transport->ops == &transport_ops; }
 
-bool fc_h2_rejected(const fc_conn *c)
-{
-    return c->transport && c->transport->ops == &transport_ops && stream_of(c)->rejected;
-}
+bool fc_h2_refused(const fc_conn *c) { return is_stream(c) && stream_of(c)->error == -ECONNREFUSED; }
 
-bool fc_h2_collateral(const fc_conn *c)
-{
-    return c->transport && c->transport->ops == &transport_ops && stream_of(c)->collateral;
-}
+bool fc_h2_rejected(const fc_conn *c) { return is_stream(c) && stream_of(c)->rejected; }
+
+bool fc_h2_collateral(const fc_conn *c) { return is_stream(c) && stream_of(c)->collateral; }
 
 void h2_stream_event(fc_h2_stream *s, uint32_t events)
 {
@@ -161,13 +154,11 @@ static const char *stream_error_text(const fc_h2_stream *s)
     return !s->h2 ? s->error_text : s->h2->error_text ? s->h2->error_text : fc_conn_error_text(s->h2->conn);
 }
 
-static int error_of(uint32_t code) { return code == NGHTTP2_REFUSED_STREAM ? -ECONNREFUSED : -ECONNRESET; }
-
 void h2_stream_closed(fc_h2_stream *s, uint32_t code)
 {
     closed(s);
     if (code != NGHTTP2_NO_ERROR || !s->in_end)
-        s->error = error_of(code);
+        s->error = code == NGHTTP2_REFUSED_STREAM ? -ECONNREFUSED : -ECONNRESET;
     if (s->error)
         h2_stream_event(s, EPOLLIN | EPOLLOUT | EPOLLERR);
     free_if_unused(s, s->h2->conn->loop);

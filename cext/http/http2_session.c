@@ -5,11 +5,9 @@
 
 #include "conn_internal.h"
 
-static fc_http_conn *http_conn_of(fc_h2 *h2) { return fc_h2_owner(h2); }
-
 static int on_opened(fc_h2 *h2, fc_h2_stream *stream)
 {
-    fc_http_conn *c = http_conn_of(h2);
+    fc_http_conn *c = fc_h2_owner(h2);
     c->requests++;
     c->idle_extended = false;
     return fc_http_conn_start_stream(c->server, c, stream);
@@ -18,7 +16,7 @@ static int on_opened(fc_h2 *h2, fc_h2_stream *stream)
 /* Update the session's read deadline and idle state, and enforce requests_max. */
 static void on_changed(fc_h2 *h2)
 {
-    fc_http_conn *c = http_conn_of(h2);
+    fc_http_conn *c = fc_h2_owner(h2);
     const fc_http_settings *s = &c->server->settings;
     bool idle = fc_h2_streams(h2) == 0, in_header = fc_h2_in_header(h2);
     uint32_t max = s->requests_max;
@@ -39,7 +37,7 @@ static void on_changed(fc_h2 *h2)
 
 static void on_flush(fc_h2 *h2)
 {
-    fc_http_conn *c = http_conn_of(h2);
+    fc_http_conn *c = fc_h2_owner(h2);
     c->queued = fc_h2_queued(h2);
     fc_http_conn_flush(c);
 }
@@ -47,7 +45,7 @@ static void on_flush(fc_h2 *h2)
 static void on_failed(fc_h2 *h2, const char *why)
 {
     (void)why;
-    fc_http_conn *c = http_conn_of(h2);
+    fc_http_conn *c = fc_h2_owner(h2);
     bool graceful = fc_h2_is_draining(h2);
     if (!graceful)
         c->server->stats.h2_failed++;
@@ -68,7 +66,7 @@ static void on_failed(fc_h2 *h2, const char *why)
     fc_http_conn_after_response(c);
 }
 
-static void on_stalled(fc_h2 *h2) { fc_http_conn_stalled(http_conn_of(h2)); }
+static void on_stalled(fc_h2 *h2) { fc_http_conn_stalled(fc_h2_owner(h2)); }
 
 static const fc_h2_ops session_ops = {
     .opened = on_opened,
@@ -106,19 +104,17 @@ static int start_session(fc_http_conn *c)
 int fc_http_session_detect(fc_http_conn *c)
 {
     size_t n = input_len(c) < FC_H2_PREFACE_LEN ? input_len(c) : FC_H2_PREFACE_LEN;
-    bool negotiated = false;
     if (c->secure) {
         fc_slice protocol = c->conn.transport->ops->protocol(&c->conn);
-        negotiated = protocol.n == 2 && memcmp(protocol.p, "h2", 2) == 0;
-        if (!negotiated)
+        if (protocol.n != 2 || memcmp(protocol.p, "h2", 2) != 0)
             return 0; /* Over TLS, HTTP/2 requires ALPN (RFC 9113 3.2). */
     }
     if (n == 0)
         return -EAGAIN;
     bool matches_preface = memcmp(c->in->data + c->pos, FC_H2_PREFACE, n) == 0;
-    if (!negotiated && !matches_preface)
+    if (!c->secure && !matches_preface)
         return 0;
-    if (!negotiated && n < FC_H2_PREFACE_LEN)
+    if (!c->secure && n < FC_H2_PREFACE_LEN)
         return -EAGAIN;
     if (start_session(c) < 0)
         fc_http_conn_kill(c, FC_HTTP_NO_MEMORY);

@@ -153,8 +153,7 @@ void fc_http_conn_req_free(fc_http_conn *c)
 {
     fc_http_req *req = c->req;
     c->req = NULL;
-    if (req->head_buf)
-        fc_buf_unref(req->head_buf);
+    fc_buf_clear(&req->head_buf);
     fc_buf_unref(req->mem);
 }
 
@@ -332,18 +331,15 @@ static void begin_request(fc_http_conn *c, int head_len)
         server->ops->body_end(req, NULL, NULL);
 }
 
-static void refuse(fc_http_conn *c, fc_http1_error error)
+/* Have the application reject a request with invalid or incomplete headers. The connection closes afterwards. */
+static void refuse(fc_http_conn *c, int status, const char *reason)
 {
-    c->req->head.error = (uint8_t)error;
     c->req->body_done = true;
     c->req->started_ns = c->conn.loop->now_ns;
-    c->requests++;
     c->state = FC_HTTP_RESPONSE;
     c->close_after = true;
-    c->linger_left = FC_HTTP_LINGER_BYTES;
     c->server->stats.refused++;
-    fc_http_conn_read_deadline(c, 0);
-    c->server->ops->refuse(c->req, fc_http1_error_status(error), fc_http1_error_text(error));
+    c->server->ops->refuse(c->req, status, reason);
 }
 
 /* Parse the buffered request headers and dispatch the request. Returns false if more input is needed. */
@@ -367,10 +363,15 @@ static bool parse_head(fc_http_conn *c)
     }
     req->base = base;
     req->head_buf = fc_buf_ref(c->in);
-    if (rc > 0)
+    if (rc > 0) {
         begin_request(c, rc);
-    else
-        refuse(c, (fc_http1_error)req->head.error);
+    } else {
+        fc_http1_error error = (fc_http1_error)req->head.error;
+        c->requests++;
+        c->linger_left = FC_HTTP_LINGER_BYTES;
+        fc_http_conn_read_deadline(c, 0);
+        refuse(c, fc_http1_error_status(error), fc_http1_error_text(error));
+    }
     return true;
 }
 
@@ -405,11 +406,9 @@ static void read_heads(fc_http_conn *c)
         ssize_t n = fc_http_conn_input_read(c);
         if (n > 0)
             continue;
-        if (n == 0) {
+        if (n == 0)
             fc_http_conn_finish(c); /* A partly received request gets no response. */
-            break;
-        }
-        if (n != -EAGAIN)
+        else if (n != -EAGAIN)
             fc_http_conn_kill(c, FC_HTTP_CLIENT_CLOSED);
         break;
     }
@@ -506,12 +505,7 @@ static void head_timeout(fc_http_conn *c)
     *head = (fc_http1_head){.fields = head->fields, .fields_max = head->fields_max};
     req->head_buf = fc_buf_ref(c->in);
     req->base = c->in->data + c->pos;
-    req->body_done = true;
-    req->started_ns = c->conn.loop->now_ns;
-    c->state = FC_HTTP_RESPONSE;
-    c->close_after = true;
-    c->server->stats.refused++;
-    c->server->ops->refuse(req, 408, "timed out waiting for the request headers");
+    refuse(c, 408, "timed out waiting for the request headers");
 }
 
 static void on_timeout(fc_conn *conn)
@@ -569,8 +563,7 @@ static void on_timeout(fc_conn *conn)
 static void on_broken(fc_conn *conn, int err)
 {
     (void)err;
-    fc_http_conn *c = http_conn_of(conn);
-    fc_http_conn_kill(c, FC_HTTP_CLIENT_CLOSED);
+    fc_http_conn_kill(http_conn_of(conn), FC_HTTP_CLIENT_CLOSED);
 }
 
 static const fc_conn_ops conn_ops = {

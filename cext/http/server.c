@@ -1,7 +1,6 @@
 /* The HTTP server's listeners and shutdown. The code that serves each accepted connection is in http_conn.c. */
 #include <errno.h>
 #include <stdlib.h>
-#include <string.h>
 #include <sys/epoll.h>
 
 #include "conn_internal.h"
@@ -50,11 +49,7 @@ fc_http_settings fc_http_settings_default(void)
 void fc_http_server_init(fc_http_server *server, fc_loop *loop, const fc_http_ops *ops, void *app,
                          const fc_http_settings *settings)
 {
-    memset(server, 0, sizeof *server);
-    server->loop = loop;
-    server->ops = ops;
-    server->app = app;
-    server->settings = *settings;
+    *server = (fc_http_server){.loop = loop, .ops = ops, .app = app, .settings = *settings};
     /* Keep the header size limit below the largest buffer size, so that the parser rejects oversized headers before the
      * buffer is full. */
     if (server->settings.parse.head_bytes_max > FC_BUF_LARGE - 1)

@@ -37,9 +37,7 @@ static void pop(fc_outq *q)
     q->head = (q->head + 1) & (q->cap - 1);
     if (--q->len == 0 && q->segs != q->local) {
         free(q->segs);
-        size_t bytes = q->bytes;
         fc_outq_init(q);
-        q->bytes = bytes;
     }
 }
 

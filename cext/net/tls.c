@@ -193,14 +193,11 @@ fail:
     return NULL;
 }
 
+/* Return a NUL-terminated copy of p[0..n), or NULL if out of memory. */
 static void *copy(const void *p, size_t n)
 {
-    void *result = malloc(n + 1);
-    if (result) {
-        memcpy(result, p, n);
-        ((char *)result)[n] = 0;
-    }
-    return result;
+    void *result = calloc(1, n + 1);
+    return result ? memcpy(result, p, n) : NULL;
 }
 
 fc_tls *fc_tls_new(const fc_tls_options *options, char why[FC_TLS_ERROR_MAX])
@@ -388,11 +385,7 @@ static int secure(fc_securer *self, fc_conn *c, const char *name, uint64_t peer_
     return tls_conn_new(slot->tls, c, name && slot->name ? slot->name : name, peer_key);
 }
 
-void fc_tls_slot_init(fc_tls_slot *slot)
-{
-    memset(slot, 0, sizeof *slot);
-    slot->securer.secure = secure;
-}
+void fc_tls_slot_init(fc_tls_slot *slot) { *slot = (fc_tls_slot){.securer.secure = secure}; }
 
 void fc_tls_slot_set(fc_tls_slot *slot, fc_tls *tls)
 {

@@ -61,6 +61,10 @@ static void put_string(fc_text *out, fc_slice s)
     FC_TEXT_LIT(out, "\"");
 }
 
+/* Write a JSON member with a string or number value. `name` must be a string literal. */
+#define PUT_STRING(out, name, ...) (KEY(out, name), put_string(out, __VA_ARGS__))
+#define PUT_NUMBER(out, name, value) (KEY(out, name), fc_text_u64(out, value))
+
 /* Write an RFC 3339 timestamp with milliseconds. The part up to the seconds is cached, which saves 200 ns per line. */
 static void put_time(fc_proxy *proxy, fc_text *out)
 {
@@ -136,14 +140,11 @@ static void put_request(fc_exchange *ex, fc_text *out)
     const fc_http1_head *head = &req->head;
     char client[FC_ADDR_TEXT_MAX], lower[FC_HOST_MAX];
     fc_addr address = exchange_client(req);
-    KEY(out, "client");
-    put_string(out, (fc_slice){client, fc_addr_text(&address, client)});
-    KEY(out, "method");
-    put_string(out, head->method.len ? clip(fc_http_slice(req, head->method), METHOD_MAX) : (fc_slice){"-", 1});
-    KEY(out, "host");
-    put_string(out, exchange_host(req, lower));
-    KEY(out, "path");
-    put_string(out, clip(fc_http_slice(req, head->path), TARGET_MAX));
+    PUT_STRING(out, "client", (fc_slice){client, fc_addr_text(&address, client)});
+    PUT_STRING(out, "method",
+               head->method.len ? clip(fc_http_slice(req, head->method), METHOD_MAX) : (fc_slice){"-", 1});
+    PUT_STRING(out, "host", exchange_host(req, lower));
+    PUT_STRING(out, "path", clip(fc_http_slice(req, head->path), TARGET_MAX));
     if (head->has_query) {
         KEY(out, "query");
         put_query(ex, out);
@@ -166,26 +167,19 @@ static uint64_t head_bytes(const fc_http1_head *head)
 static void put_sizes(fc_exchange *ex, fc_text *out)
 {
     const fc_http_req *req = ex->req;
-    KEY(out, "status");
-    fc_text_u64(out, ex->status);
-    if (ex->grpc_status >= 0) {
-        KEY(out, "grpc_status");
-        fc_text_u64(out, (uint64_t)ex->grpc_status);
-    }
-    KEY(out, "bytes_in");
-    fc_text_u64(out, head_bytes(&req->head) + req->body_in);
-    KEY(out, "bytes_out");
-    fc_text_u64(out, req->bytes_out);
-    KEY(out, "duration_us");
-    fc_text_u64(out, (req->server->loop->now_ns - req->started_ns) / FC_NS_PER_US);
+    PUT_NUMBER(out, "status", ex->status);
+    if (ex->grpc_status >= 0)
+        PUT_NUMBER(out, "grpc_status", (uint64_t)ex->grpc_status);
+    PUT_NUMBER(out, "bytes_in", head_bytes(&req->head) + req->body_in);
+    PUT_NUMBER(out, "bytes_out", req->bytes_out);
+    PUT_NUMBER(out, "duration_us", (req->server->loop->now_ns - req->started_ns) / FC_NS_PER_US);
 }
 
 static void put_upstream(fc_exchange *ex, fc_text *out)
 {
     if (!ex->route)
         return;
-    KEY(out, "route");
-    put_string(out, ex->route->name);
+    PUT_STRING(out, "route", ex->route->name);
     if (!ex->lease.label[0])
         return;
     KEY(out, "upstream");
@@ -194,27 +188,19 @@ static void put_upstream(fc_exchange *ex, fc_text *out)
     FC_TEXT_LIT(out, "/");
     put_escaped(out, (fc_slice){ex->lease.label, strlen(ex->lease.label)});
     FC_TEXT_LIT(out, "\"");
-    if (ex->first_byte_ns) {
-        KEY(out, "upstream_us");
-        fc_text_u64(out, (ex->first_byte_ns - ex->leased_ns) / FC_NS_PER_US);
-    }
-    if (ex->lease.attempts > 1) {
-        KEY(out, "tries");
-        fc_text_u64(out, ex->lease.attempts);
-    }
+    if (ex->first_byte_ns)
+        PUT_NUMBER(out, "upstream_us", (ex->first_byte_ns - ex->leased_ns) / FC_NS_PER_US);
+    if (ex->lease.attempts > 1)
+        PUT_NUMBER(out, "tries", ex->lease.attempts);
 }
 
 static void put_limits(const fc_exchange *ex, fc_text *out)
 {
     const fc_limit *refused = exchange_rejecting_limit(ex), *dry_run = exchange_dry_run_limit(ex);
-    if (refused) {
-        KEY(out, "limit");
-        put_string(out, refused->name);
-    }
-    if (dry_run) {
-        KEY(out, "limit_dry_run");
-        put_string(out, dry_run->name);
-    }
+    if (refused)
+        PUT_STRING(out, "limit", refused->name);
+    if (dry_run)
+        PUT_STRING(out, "limit_dry_run", dry_run->name);
 }
 
 /* Write the request ID and the optional log fields. If User-Agent or Referer is repeated, log its first value. */
@@ -230,36 +216,25 @@ static void put_fields(fc_exchange *ex, fc_text *out)
         else if (f->id == FC_FIELD_REFERER && !referer.p)
             referer = v;
     }
-    KEY(out, "request_id");
-    put_string(out, (fc_slice){ex->request_id, ex->request_id_len});
-    if (ex->subject.n && proxy_of(req)->settings.log_subject) {
-        KEY(out, "subject");
-        put_string(out, ex->subject);
-    }
+    PUT_STRING(out, "request_id", (fc_slice){ex->request_id, ex->request_id_len});
+    if (ex->subject.n && proxy_of(req)->settings.log_subject)
+        PUT_STRING(out, "subject", ex->subject);
     char id[32];
-    if (exchange_trace_id(ex, id)) {
-        KEY(out, "trace");
-        put_string(out, (fc_slice){id, sizeof id});
-    }
-    if (agent.n) {
-        KEY(out, "user_agent");
-        put_string(out, clip(agent, AGENT_MAX));
-    }
+    if (exchange_trace_id(ex, id))
+        PUT_STRING(out, "trace", (fc_slice){id, sizeof id});
+    if (agent.n)
+        PUT_STRING(out, "user_agent", clip(agent, AGENT_MAX));
     if (referer.n) {
         const char *query = memchr(referer.p, '?', referer.n);
-        KEY(out, "referer");
-        put_string(out, clip((fc_slice){referer.p, query ? (size_t)(query - referer.p) : referer.n}, AGENT_MAX));
+        PUT_STRING(out, "referer",
+                   clip((fc_slice){referer.p, query ? (size_t)(query - referer.p) : referer.n}, AGENT_MAX));
     }
     put_limits(ex, out);
     const char *cached = ex->cache ? exchange_cache_log_status(ex) : NULL;
-    if (cached) {
-        KEY(out, "cache");
-        put_string(out, (fc_slice){cached, strlen(cached)});
-    }
-    if (ex->error) {
-        KEY(out, "error");
-        put_string(out, (fc_slice){ex->error, strlen(ex->error)});
-    }
+    if (cached)
+        PUT_STRING(out, "cache", (fc_slice){cached, strlen(cached)});
+    if (ex->error)
+        PUT_STRING(out, "error", (fc_slice){ex->error, strlen(ex->error)});
 }
 
 void proxy_write_access_log(fc_exchange *ex)

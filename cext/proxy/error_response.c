@@ -67,11 +67,11 @@ enum problem proxy_problem_for_status(int status)
     return PROBLEM_BAD_REQUEST;
 }
 
+/* Decide whether to keep the client connection open, and write the headers that all generated responses have. */
 static void put_common(fc_exchange *ex, fc_text *out, const char *extra)
 {
-    FC_TEXT_LIT(out, "\r\nDate: ");
-    fc_text_put(out, fc_date_now(&proxy_of(ex->req)->date), FC_DATE_LEN);
-    FC_TEXT_LIT(out, "\r\n");
+    ex->keep_client = fc_http_can_keep_alive(ex->req) && ex->req->body_done;
+    put_header(out, "Date: ", (fc_slice){fc_date_now(&proxy_of(ex->req)->date), FC_DATE_LEN});
     if (extra)
         fc_text_put(out, extra, strlen(extra));
     /* If the route's headers do not fit, omit them instead of sending a truncated line. */
@@ -111,8 +111,6 @@ void proxy_send_response(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
 {
     fc_http_req *req = ex->req;
     ex->status = status;
-    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done;
-    out->p -= 2; /* Remove the final CRLF, because put_common starts with one. */
     put_common(ex, out, NULL);
     FC_TEXT_LIT(out, "\r\n");
     if (out->overflow) {
@@ -141,7 +139,7 @@ void proxy_send_response(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
 static void send_grpc_error(fc_exchange *ex, fc_buf *buf, enum problem problem, const char *detail, const char *extra)
 {
     fc_text out = fc_text_at(buf->data, buf->cap);
-    FC_TEXT_LIT(&out, "HTTP/1.1 200 OK\r\nContent-Type: application/grpc");
+    FC_TEXT_LIT(&out, "HTTP/1.1 200 OK\r\nContent-Type: application/grpc\r\n");
     put_common(ex, &out, extra);
     exchange_put_grpc_headers(ex, problem, detail, &out);
     FC_TEXT_LIT(&out, "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n");
@@ -161,7 +159,6 @@ void proxy_send_error_with(fc_exchange *ex, enum problem problem, const char *de
     ex->status = problems[problem].status;
     ex->error = problems[problem].log_code;
     fc_lease_cancel(&ex->lease);
-    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done;
     char body[PROBLEM_BYTES];
     fc_buf *buf = proxy_alloc_response(ex, sizeof body + HEAD_BYTES + (extra ? strlen(extra) : 0) +
                                                exchange_route_headers_size(ex));
@@ -189,12 +186,9 @@ void proxy_send_error_with(fc_exchange *ex, enum problem problem, const char *de
         fc_text_put(&json, members, strlen(members));
     FC_TEXT_LIT(&json, "}\n");
     fc_text out = fc_text_at(buf->data, buf->cap);
-    FC_TEXT_LIT(&out, "HTTP/1.1 ");
-    fc_text_u64(&out, ex->status);
-    FC_TEXT_LIT(&out, " ");
-    fc_text_put(&out, title, strlen(title));
-    FC_TEXT_LIT(&out, "\r\nContent-Type: application/problem+json\r\nCache-Control: no-store\r\nContent-Length: ");
-    fc_text_u64(&out, fc_text_len(&json));
+    put_status_line(&out, ex->status, (fc_slice){title, strlen(title)});
+    FC_TEXT_LIT(&out, "Content-Type: application/problem+json\r\nCache-Control: no-store\r\n");
+    put_number_header(&out, "Content-Length: ", fc_text_len(&json));
     put_common(ex, &out, extra);
     FC_TEXT_LIT(&out, "\r\n");
     if (req->head.method_id != FC_METHOD_HEAD)
@@ -204,14 +198,12 @@ void proxy_send_error_with(fc_exchange *ex, enum problem problem, const char *de
 
 void proxy_send_options(fc_exchange *ex)
 {
-    fc_http_req *req = ex->req;
     ex->status = 204;
-    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done;
     fc_buf *buf = proxy_alloc_response(ex, FC_BUF_SMALL);
     if (!buf)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);
-    FC_TEXT_LIT(&out, "HTTP/1.1 204 No Content");
+    FC_TEXT_LIT(&out, "HTTP/1.1 204 No Content\r\n");
     put_common(ex, &out, "Allow: GET, HEAD, POST, PUT, DELETE, OPTIONS, PATCH, QUERY\r\n");
     FC_TEXT_LIT(&out, "\r\n");
     finish(ex, buf, &out);

@@ -25,9 +25,9 @@ void exchange_finish(fc_exchange *ex)
     if (ex->encoder)
         exchange_encode_free(ex);
     if (ex->response_decoder)
-        exchange_decode_free(ex);
+        exchange_decode_free(&ex->response_decoder);
     if (ex->request_decoder)
-        exchange_decode_request_free(ex);
+        exchange_decode_free(&ex->request_decoder);
     if (ex->admitted_ns)
         exchange_admit_end(ex);
     uint64_t *row = proxy->metrics.row;
@@ -51,14 +51,10 @@ void exchange_finish(fc_exchange *ex)
         exchange_limit_end(ex);
     if (ex->cache)
         exchange_cache_end(ex);
-    if (ex->identity)
-        fc_buf_unref(ex->identity);
-    if (ex->head_out)
-        fc_buf_unref(ex->head_out);
-    if (ex->in)
-        fc_buf_unref(ex->in);
-    if (ex->framing)
-        fc_buf_unref(ex->framing);
+    fc_buf_clear(&ex->identity);
+    fc_buf_clear(&ex->head_out);
+    fc_buf_clear(&ex->in);
+    fc_buf_clear(&ex->framing);
     if (ex->table)
         fc_route_table_unref(ex->table);
     /* The task ex->flush may still be queued. That is safe: its memory stays allocated, and it does nothing once
@@ -115,17 +111,15 @@ static void on_total(fc_timer *timer, void *ctx)
 {
     (void)ctx;
     fc_exchange *ex = FC_CONTAINER_OF(timer, fc_exchange, total);
-    if (ex->state == EX_AUTH_WAIT) { /* A timeout during authentication is not an upstream failure. */
+    /* A timeout during authentication or while waiting for Redis is not an upstream failure. */
+    if (ex->state == EX_AUTH_WAIT)
         proxy_send_error(ex, (enum problem)(PROBLEM_AUTH + FC_AUTH_UNAVAILABLE), "credential verification timed out",
                          "Retry-After: 1\r\n");
-        return;
-    }
-    if (ex->state == EX_QUOTA) { /* A timeout while waiting for Redis is not an upstream failure. */
+    else if (ex->state == EX_QUOTA)
         proxy_send_error(ex, PROBLEM_TOTAL_TIMEOUT, "the route's total timeout expired during the rate limit check",
                          NULL);
-        return;
-    }
-    exchange_fail(ex, PROBLEM_TOTAL_TIMEOUT, "the request exceeded the route's total timeout", NULL);
+    else
+        exchange_fail(ex, PROBLEM_TOTAL_TIMEOUT, "the request exceeded the route's total timeout", NULL);
 }
 
 /* --- from the client ---------------------------------------------------------------------------------------------- */

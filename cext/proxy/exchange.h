@@ -345,7 +345,8 @@ enum decode_state exchange_decode_pump(fc_exchange *ex);
 bool exchange_decode_pending(const fc_exchange *ex);
 /* Mark the end of the compressed response. The exchange ends once all output is queued. */
 void exchange_decode_end(fc_exchange *ex);
-void exchange_decode_free(fc_exchange *ex);
+/* Free the request or response decompressor in *decoder, and set *decoder to NULL. */
+void exchange_decode_free(struct decompressor **decoder);
 /* Start decompressing the request body. Call this before building the request head. */
 void exchange_decode_request_begin(fc_exchange *ex, fc_coding coding);
 /* Decompress and forward request bytes, pausing the client while input is pending. REQUIRES ex->request_decoder. */
@@ -353,7 +354,6 @@ void exchange_decode_request(fc_exchange *ex, fc_buf *buf, const char *p, size_t
 void exchange_decode_request_end(fc_exchange *ex);
 /* Resume request decompression after the upstream's output queue has drained. */
 void exchange_decode_request_drained(fc_exchange *ex);
-void exchange_decode_request_free(fc_exchange *ex);
 
 /* --- upstream/mirror.c -------------------------------------------------------------------------------------------- */
 

@@ -46,13 +46,12 @@ static void flush_later(fc_exchange *ex)
  * come first: the `drain` callback that resumes reading fires only after a write has blocked. */
 static void flush_or_pause(fc_exchange *ex)
 {
-    fc_http_req *req = ex->req;
     flush_request(ex);
     if (ex->finished || !ex->lease.conn || !fc_conn_full(exchange_upstream(ex)))
         return;
     if (ex->state == EX_AWAIT)
         fc_lease_resume(&ex->lease);
-    fc_http_pause(req);
+    fc_http_pause(ex->req);
 }
 
 /* --- the lease ---------------------------------------------------------------------------------------------------- */

@@ -1,8 +1,8 @@
 /* gRPC support: call detection, deadlines, and translation of gateway errors to gRPC statuses. */
-#include <string.h>
 #include <strings.h>
 
 #include "exchange.h"
+#include "percent.h"
 
 /* The subset of google.rpc.Code that the gateway uses. */
 enum {
@@ -91,18 +91,14 @@ uint32_t exchange_grpc_timeout(const fc_http_req *req)
 
 static void put_status(fc_exchange *ex, int status, const char *detail, fc_text *out)
 {
-    static const char hex[] = "0123456789ABCDEF";
     ex->grpc_status = (int8_t)status;
-    FC_TEXT_LIT(out, "grpc-status: ");
-    fc_text_u64(out, (uint64_t)ex->grpc_status);
-    FC_TEXT_LIT(out, "\r\ngrpc-message: ");
+    put_number_header(out, "grpc-status: ", (uint64_t)status);
+    FC_TEXT_LIT(out, "grpc-message: ");
     for (const char *p = detail; *p; p++) {
-        if (*p >= ' ' && *p < 0x7F && *p != '%') {
+        if (*p >= ' ' && *p < 0x7F && *p != '%')
             fc_text_put(out, p, 1);
-        } else {
-            char coded[3] = {'%', hex[(unsigned char)*p >> 4], hex[*p & 15]};
-            fc_text_put(out, coded, 3);
-        }
+        else
+            percent_put_escape(out, (unsigned char)*p);
     }
     FC_TEXT_LIT(out, "\r\n");
 }
@@ -116,7 +112,7 @@ void exchange_grpc_read_status(fc_exchange *ex, const char *base, const fc_http1
 {
     for (uint32_t i = 0; i < fields->fields_len; i++) {
         const fc_http1_field *f = &fields->fields[i];
-        if (f->name.len != 11 || strncasecmp(base + f->name.off, "grpc-status", 11) != 0)
+        if (!fc_slice_is_nocase(fc_slice_at(base, f->name), "grpc-status"))
             continue;
         const char *v = base + f->value.off;
         bool digits = f->value.len && v[0] >= '0' && v[0] <= '9' && (f->value.len == 1 || (v[1] >= '0' && v[1] <= '9'));

@@ -173,16 +173,10 @@ static void put_upgrade_fields(fc_text *out, const char *base, const fc_http1_he
 static void put_edited(fc_text *out, const char *base, const fc_http1_field *field, const fc_edits *edits,
                        uint64_t *seen)
 {
-    fc_slice renamed;
-    switch (exchange_edit(edits, fc_slice_at(base, field->name), seen, &renamed)) {
-    case FC_ACTION_DROP:
-        return;
-    case FC_ACTION_KEEP:
-        put_field(out, base, field);
-        return;
-    case FC_ACTION_RENAME:
-        put_named_header(out, renamed, fc_slice_at(base, field->value));
-    }
+    fc_slice name = fc_slice_at(base, field->name), renamed;
+    fc_edit_action action = exchange_edit(edits, name, seen, &renamed);
+    if (action != FC_ACTION_DROP)
+        put_named_header(out, action == FC_ACTION_RENAME ? renamed : name, fc_slice_at(base, field->value));
 }
 
 /* --- client address ----------------------------------------------------------------------------------------------- */
@@ -206,7 +200,7 @@ fc_addr exchange_client(const fc_http_req *req)
 {
     const fc_proxy *proxy = proxy_of(req);
     fc_addr client = req->conn->peer;
-    if (!proxy->settings.trusted_len || !trusted(proxy, &client))
+    if (!exchange_peer_is_trusted(req))
         return client;
     for (uint32_t i = req->head.fields_len; i-- > 0;) {
         const fc_http1_field *f = &req->head.fields[i];
@@ -449,10 +443,9 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     for (uint32_t i = 0; i < route->parts_len; i++)
         /* A path parameter cannot be longer than the request target. */
         literal += route->parts[i].text.n + head->target.len;
-    size_t identity = ex->identity_fields.n;
     fc_span last = head->fields_len ? head->fields[head->fields_len - 1].value : head->target;
     size_t head_len = last.off + last.len;
-    size_t capacity = head_len + 2 * head->fields_len + literal + route->host.n + identity + EXTRA_BYTES;
+    size_t capacity = head_len + 2 * head->fields_len + literal + route->host.n + ex->identity_fields.n + EXTRA_BYTES;
     if (route->request_edits)
         capacity += exchange_edits_size(ex, route->request_edits);
     if (route->query_edits)
@@ -565,16 +558,13 @@ static bool is_cors(fc_slice name) { return name.n > 15 && strncasecmp(name.p, "
 /* Write an ETag as weak, because a strong one is invalid once the content encoding changes (RFC 9110 8.8.1). */
 static void put_weak_etag(fc_text *out, const char *base, const fc_http1_field *field)
 {
-    fc_slice value = fc_slice_at(base, field->value);
     fc_text_slice(out, fc_slice_at(base, field->name));
-    FC_TEXT_LIT(out, ": W/");
-    fc_text_slice(out, value);
-    FC_TEXT_LIT(out, "\r\n");
+    put_header(out, ": W/", fc_slice_at(base, field->value));
 }
 
 static bool is_strong_etag(const char *base, const fc_http1_field *field)
 {
-    return field->name.len == 4 && strncasecmp(base + field->name.off, "ETag", 4) == 0 && field->value.len &&
+    return fc_slice_is_nocase(fc_slice_at(base, field->name), "ETag") && field->value.len &&
            base[field->value.off] == '"';
 }
 

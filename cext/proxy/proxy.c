@@ -4,8 +4,6 @@
 
 #include "exchange.h"
 
-static char *copy_text(const char *text) { return strdup(text ? text : ""); }
-
 static void on_stalled(fc_http_server *server, const fc_addr *peer)
 {
     (void)peer;
@@ -20,7 +18,7 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
     /* A head and the headers that the gateway adds must fit in one buffer. Longer heads are rejected with 431. */
     if (proxy->settings.http.parse.head_bytes_max > FC_PROXY_HEAD_BYTES_MAX)
         proxy->settings.http.parse.head_bytes_max = FC_PROXY_HEAD_BYTES_MAX;
-    proxy->settings.name = copy_text(settings->name);
+    proxy->settings.name = strdup(settings->name ? settings->name : "");
     proxy->settings.trusted = malloc((settings->trusted_len + 1) * sizeof(fc_net));
     proxy->scratch = fc_router_scratch_new();
     proxy->random = seed;

@@ -28,10 +28,9 @@ bool fc_query_next(fc_slice *query, fc_slice *name, fc_slice *value)
 
 static char next_decoded(fc_slice text, size_t *at)
 {
-    int escaped = percent_escape_at(text, *at);
-    char c = text.p[*at];
-    *at += escaped < 0 ? 1 : 3;
-    return escaped >= 0 ? (char)escaped : c == '+' ? ' ' : c;
+    bool is_plus = text.p[*at] == '+';
+    char c = percent_decode_next(text, at);
+    return is_plus ? ' ' : c;
 }
 
 bool fc_query_equals(fc_slice encoded, fc_slice plain)

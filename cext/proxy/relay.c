@@ -58,11 +58,11 @@ int exchange_end_encoded(fc_exchange *ex)
     return rc < 0 ? rc : fc_http_send(ex->req, NULL, "0\r\n\r\n", 5);
 }
 
-/* Send p[0..n), which lies in ex->in, as one HTTP chunk. The chunk header and the final CRLF are written around the
- * data in place; reserve_input and on_read leave space for both. */
-static int send_chunk(fc_exchange *ex, char *p, size_t n)
+/* Send the body bytes p[0..n), which lie in ex->in. For a chunked response, the chunk header and the final CRLF are
+ * written around the data in place; reserve_input and on_read leave space for both. */
+static int send_input(fc_exchange *ex, char *p, size_t n)
 {
-    if (ex->encoder || ex->response_decoder || ex->hook_buffering)
+    if (!ex->reply_chunked || ex->encoder || ex->response_decoder || ex->hook_buffering)
         return send_reply(ex, ex->in, p, n);
     char head[FC_CHUNK_HEAD_MAX];
     size_t head_len = fc_chunk_head(head, n);
@@ -94,10 +94,7 @@ static enum relayed relay_close(fc_exchange *ex)
     size_t n = ex->in->used - ex->pos;
     char *p = ex->in->data + ex->pos;
     ex->pos = ex->in->used;
-    if (n == 0)
-        return RELAY_MORE;
-    int rc = ex->reply_chunked ? send_chunk(ex, p, n) : send_reply(ex, ex->in, p, n);
-    return rc < 0 ? RELAY_NO_MEMORY : RELAY_MORE;
+    return n && send_input(ex, p, n) < 0 ? RELAY_NO_MEMORY : RELAY_MORE;
 }
 
 static enum relayed relay_trailers(fc_exchange *ex)
@@ -152,7 +149,7 @@ static enum relayed relay_chunked(fc_exchange *ex)
         }
     } while (got == FC_CHUNK_DATA);
     size_t n = (size_t)(to - start);
-    if (n && (ex->reply_chunked ? send_chunk(ex, start, n) : send_reply(ex, ex->in, start, n)) < 0)
+    if (n && send_input(ex, start, n) < 0)
         return RELAY_NO_MEMORY;
     if (got == FC_CHUNK_ERROR)
         return RELAY_BAD;
@@ -181,14 +178,12 @@ static void oversized_reply(fc_exchange *ex, const char *detail)
 static bool relay(fc_exchange *ex)
 {
     enum relayed result = RELAY_DONE;
-    if (ex->state == EX_TUNNEL)
+    if (ex->state == EX_TUNNEL || ex->reply_framing == FC_BODY_CLOSE)
         result = relay_close(ex);
     else if (ex->reply_framing == FC_BODY_LENGTH)
         result = relay_length(ex);
     else if (ex->reply_framing == FC_BODY_CHUNKED)
         result = relay_chunked(ex);
-    else if (ex->reply_framing == FC_BODY_CLOSE)
-        result = relay_close(ex);
     switch (result) {
     case RELAY_MORE:
         /* Flush the compressor when a streaming response pauses, so that events are not delayed. */

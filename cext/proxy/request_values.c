@@ -1,13 +1,11 @@
 /* Lookup of request headers, cookies and query parameters by name, for hashing, limits and transforms. */
-#include <strings.h>
-
 #include "exchange.h"
 
 fc_slice exchange_header(const fc_http_req *req, fc_slice name)
 {
     for (uint32_t i = 0; i < req->head.fields_len; i++) {
         const fc_http1_field *f = &req->head.fields[i];
-        if (f->name.len == name.n && strncasecmp(req->base + f->name.off, name.p, name.n) == 0)
+        if (fc_slice_equal_nocase(fc_http_slice(req, f->name), name))
             return fc_http_slice(req, f->value);
     }
     return (fc_slice){NULL, 0};

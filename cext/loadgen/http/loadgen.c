@@ -9,6 +9,7 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
+#include "fc/ds/list.h"
 #include "slot.h"
 
 /* Maximum concurrent connection attempts during set-up. 128 is the smallest common listen backlog. */
@@ -27,9 +28,7 @@ static bool is_open_loop(const fc_load *load) { return load->options.rate > 0; }
 
 static void list_add(slot_list *list, slot *s)
 {
-    s->next = NULL;
-    s->link = list->end;
-    *list->end = s;
+    FC_LIST_PUSH(list->end, s);
     list->end = &s->next;
 }
 
@@ -41,10 +40,7 @@ void load_unlist(slot *s)
     slot_list *list = load->ready.end == &s->next ? &load->ready : load->spare.end == &s->next ? &load->spare : NULL;
     if (list)
         list->end = s->link;
-    else
-        s->next->link = s->link;
-    *s->link = s->next;
-    s->link = NULL;
+    FC_LIST_REMOVE(s);
 }
 
 /* --- request scheduling --- */
@@ -301,16 +297,9 @@ bool fc_load_run(fc_load *load, uint64_t slice_ns)
 
 void fc_load_stop(fc_load *load)
 {
-    fc_load_status *st = &load->status;
-    uint64_t now_ns = fc_monotonic_ns();
-    if (st->phase == FC_LOAD_DONE)
+    if (load->status.phase == FC_LOAD_DONE)
         return;
-    if (st->phase == FC_LOAD_PRIME)
-        st->begin_ns = now_ns;
-    if (st->phase < FC_LOAD_DRAIN)
-        st->unsent = backlog(load, now_ns);
-    if (now_ns < st->end_ns)
-        st->end_ns = now_ns > st->begin_ns ? now_ns : st->begin_ns;
+    load->status = fc_load_status_now(load);
     close_all(load);
 }
 

@@ -59,11 +59,16 @@ fc_reply_event fc_reply_next(fc_reply *r, fc_http_method method, const char *p, 
         *used = at;
         switch (r->stage) {
         case HEAD:
+        case TRAILERS:
             if (at == n)
                 return FC_REPLY_MORE;
             part = (size_t)parse(r, method, p + at, n - at, &head, &event);
             if (!part)
                 return event;
+            if (r->stage == TRAILERS) {
+                *used = at + part;
+                return done(r);
+            }
             if (head.status >= 200 || head.status == 101)
                 choose_body(r, &head);
             break;
@@ -86,14 +91,6 @@ fc_reply_event fc_reply_next(fc_reply *r, fc_http_method method, const char *p, 
                 break;
             }
             break;
-        case TRAILERS:
-            if (at == n)
-                return FC_REPLY_MORE;
-            part = (size_t)parse(r, method, p + at, n - at, &head, &event);
-            if (!part)
-                return event;
-            *used = at + part;
-            return done(r);
         default: /* The body extends until the server closes the connection. */
             *used = n;
             return FC_REPLY_MORE;

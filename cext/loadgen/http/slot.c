@@ -169,7 +169,7 @@ static void handle_disconnect(slot *s, int err)
 }
 
 /* Parse and record the responses in the first `n` bytes of the read buffer, load->in. Returns false if the connection
- * was closed. */
+ * must be closed. */
 static bool consume(slot *s, size_t n, uint64_t now_ns)
 {
     fc_load *load = s->load;
@@ -179,7 +179,6 @@ static bool consume(slot *s, size_t n, uint64_t now_ns)
         if (!s->queued) {
             load->status.unsolicited++;
             s->back_off = !s->got_response;
-            load_slot_close(s);
             return false;
         }
         fc_reply_event event = fc_reply_next(&s->reply, load->options.method, p, n, &used);
@@ -189,13 +188,10 @@ static bool consume(slot *s, size_t n, uint64_t now_ns)
             break;
         if (event == FC_REPLY_BAD) {
             fail(s, s->len, FC_LOAD_BAD, s->reply.error);
-            load_slot_close(s);
             return false;
         }
-        if (!complete(s, now_ns)) {
-            load_slot_close(s);
+        if (!complete(s, now_ns))
             return false;
-        }
     }
     fc_buf_clear(&s->carry);
     if (!n)
@@ -203,7 +199,6 @@ static bool consume(slot *s, size_t n, uint64_t now_ns)
     s->carry = fc_buf_get(load->loop->bufs, n);
     if (!s->carry) {
         fail(s, s->len, FC_LOAD_BAD, FC_HTTP1_HEAD_TOO_LARGE);
-        load_slot_close(s);
         return false;
     }
     memcpy(s->carry->data, p, n);
@@ -230,8 +225,10 @@ static void on_read(fc_conn *c)
             load->status.window_bytes += (uint64_t)n;
         if (kept)
             memcpy(load->in, s->carry->data, kept);
-        if (!consume(s, kept + (size_t)n, now_ns))
+        if (!consume(s, kept + (size_t)n, now_ns)) {
+            load_slot_close(s);
             return;
+        }
     }
     if (c->readable)
         fc_conn_schedule_read(c);

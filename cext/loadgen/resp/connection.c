@@ -61,8 +61,7 @@ static void fail_connection(node_conn *k, fc_slice why)
 {
     respload_conn_close(k);
     while (k->len) {
-        request r = pop(k);
-        respload_unreachable(k, r.key);
+        respload_unreachable(k, pop(k).key);
         respload_failed(k->owner, why);
     }
 }
@@ -226,11 +225,7 @@ static void on_connected(fc_conn *c)
     respload_conn_flush(k);
 }
 
-static void on_timeout(fc_conn *c)
-{
-    node_conn *k = FC_CONTAINER_OF(c, node_conn, conn);
-    fail_connection(k, WORD("timeout"));
-}
+static void on_timeout(fc_conn *c) { fail_connection(FC_CONTAINER_OF(c, node_conn, conn), WORD("timeout")); }
 
 static void on_broken(fc_conn *c, int err)
 {

@@ -122,8 +122,7 @@ void respload_unreachable(const node_conn *k, uint64_t key)
 
 /* Parse "MOVED 3999 127.0.0.1:6381" or "MOVED 3999 ::1:6381". An empty host means the sender's. Returns false if the
  * reply is malformed or the host is not an IP address. */
-static bool parse_moved(const node *sender, fc_slice where, uint32_t *slot, struct sockaddr_storage *addr,
-                        uint32_t *len)
+static bool parse_moved(const node *sender, fc_slice where, uint32_t *slot, node *target)
 {
     char text[128], host[64] = "";
     unsigned port;
@@ -134,17 +133,16 @@ static bool parse_moved(const node *sender, fc_slice where, uint32_t *slot, stru
     *colon = 0;
     if (sscanf(text, "MOVED %u %63s", slot, host) < 1 || *slot >= FC_CRC16_SLOTS)
         return false;
-    *addr = sender->addr;
-    *len = sender->addr_len;
-    struct sockaddr_in *v4 = (struct sockaddr_in *)addr;
-    struct sockaddr_in6 *v6 = (struct sockaddr_in6 *)addr;
+    *target = *sender;
+    struct sockaddr_in *v4 = (struct sockaddr_in *)&target->addr;
+    struct sockaddr_in6 *v6 = (struct sockaddr_in6 *)&target->addr;
     if (host[0] && inet_pton(AF_INET, host, &v4->sin_addr) == 1) {
-        addr->ss_family = AF_INET;
-        *len = sizeof *v4;
+        target->addr.ss_family = AF_INET;
+        target->addr_len = sizeof *v4;
     } else if (host[0]) {
         memset(v6, 0, sizeof *v6);
-        addr->ss_family = AF_INET6;
-        *len = sizeof *v6;
+        target->addr.ss_family = AF_INET6;
+        target->addr_len = sizeof *v6;
         if (inet_pton(AF_INET6, host, &v6->sin6_addr) != 1)
             return false;
     }
@@ -156,13 +154,13 @@ void respload_moved(node_conn *k, request r, fc_slice where)
 {
     client *c = k->owner;
     fc_respload *load = c->load;
-    struct sockaddr_storage addr;
-    uint32_t slot, len;
+    node target;
+    uint32_t slot;
     int to = -1;
     load->status.redirected++;
     if (load->options.cluster && r.redirects++ < REDIRECTS_MAX &&
-        parse_moved(&load->nodes[k->node], where, &slot, &addr, &len))
-        to = fc_respload_node(load, (const struct sockaddr *)&addr, len);
+        parse_moved(&load->nodes[k->node], where, &slot, &target))
+        to = fc_respload_node(load, (const struct sockaddr *)&target.addr, target.addr_len);
     if (to >= 0)
         load->slots[slot] = (uint8_t)to;
     if (to < 0 || !send_to(c, (uint32_t)to, r))

@@ -198,15 +198,12 @@ static int number(const char *p, int digits)
 static int64_t seconds_of(const char *day, const char *month, const char *year, int year_digits, const char *clock)
 {
     struct tm tm = {0};
-    const char *found = NULL;
-    for (int i = 0; i < 12 && !found; i++)
-        if (strncmp(months + 3 * i, month, 3) == 0)
-            found = months + 3 * i;
+    while (tm.tm_mon < 12 && strncmp(months + 3 * tm.tm_mon, month, 3) != 0)
+        tm.tm_mon++;
     tm.tm_mday = number(day, 2);
     int y = number(year, year_digits);
-    if (!found || tm.tm_mday < 1 || tm.tm_mday > 31 || y < 0 || clock[2] != ':' || clock[5] != ':')
+    if (tm.tm_mon == 12 || tm.tm_mday < 1 || tm.tm_mday > 31 || y < 0 || clock[2] != ':' || clock[5] != ':')
         return -1;
-    tm.tm_mon = (int)(found - months) / 3;
     tm.tm_hour = number(clock, 2);
     tm.tm_min = number(clock + 3, 2);
     tm.tm_sec = number(clock + 6, 2);

@@ -76,7 +76,7 @@ typedef struct cached_context {
     bool bypass;         /* The response is not stored, because another request is revalidating the entry. */
     const char *forward; /* The `fwd` reason for Cache-Status, or NULL if the request was not forwarded. */
     const char *detail;
-    uint32_t age, ttl_s; /* Age and remaining lifetime of the entry, in seconds. */
+    uint32_t age; /* Age of the entry, in seconds. */
     uint16_t forward_status;
     uint64_t wait_until_ns, wait_step_ms;
     fc_timer timer;

@@ -80,11 +80,9 @@ void exchange_cache_drain(fc_exchange *ex)
         use->body_at += bytes.n;
         use->body_left -= bytes.n;
     }
-    if (ex->encoder && exchange_end_encoded(ex) < 0) {
+    if (ex->encoder && exchange_end_encoded(ex) < 0)
         exchange_abort(ex);
-        return;
-    }
-    if (ex->response_decoder)
+    else if (ex->response_decoder)
         exchange_decode_end(ex);
     else
         exchange_end(ex);
@@ -192,7 +190,7 @@ bool exchange_cache_serve(fc_exchange *ex)
         if (ex->encoder)
             exchange_encode_free(ex);
         if (ex->response_decoder)
-            exchange_decode_free(ex);
+            exchange_decode_free(&ex->response_decoder);
         fc_buf_unref(buf);
         return false;
     }
@@ -333,8 +331,7 @@ static bool may_claim(const fc_exchange *ex)
 
 static enum lookup_result forward_to_origin(fc_exchange *ex, const char *why)
 {
-    cached_context *use = ex->cache;
-    use->forward = why;
+    ex->cache->forward = why;
     fc_cache_count(proxy_of(ex->req)->cache, false);
     count(proxy_of(ex->req), FC_CELL_CACHE_MISSES, 1);
     return CACHE_FORWARD;
@@ -396,22 +393,19 @@ static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
                            .must_revalidate = h->must_revalidate,
                            .no_cache = h->no_cache,
                            .invalidated = state == FC_CACHE_STALE && h->lifetime > use->age};
-    use->ttl_s = h->lifetime > use->age ? h->lifetime - use->age : 0;
     switch (fc_may_reuse(&info, &use->request.cc, policy->ignore_client)) {
     case FC_REUSE_FRESH:
     case FC_REUSE_STALE:
         return exchange_cache_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
     case FC_REUSE_WHILE_REVALIDATE:
         /* One request revalidates the entry, while the others get the stale response. */
-        use->validating = true;
         if (ex->req->head.method_id != FC_METHOD_GET || only_if_cached(ex) ||
             fc_cache_claim(proxy_of(ex->req)->cache, key_slice(use->key), now_ns(ex) + policy->wait_ms * FC_NS_PER_MS,
                            now_ns(ex)) == 0) {
-            use->validating = false;
             count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
             return exchange_cache_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
         }
-        use->claimed = true;
+        use->validating = use->claimed = true;
         return forward_to_origin(ex, "stale");
     case FC_REUSE_VALIDATE:
         if (only_if_cached(ex))
@@ -607,7 +601,7 @@ void exchange_put_cache_headers(const fc_exchange *ex, fc_text *out)
             FC_TEXT_LIT(out, "-");
             fc_text_u64(out, use->age - use->head.lifetime);
         } else {
-            fc_text_u64(out, use->ttl_s);
+            fc_text_u64(out, use->head.lifetime - use->age);
         }
     }
     if (use->waited && use->hit)

@@ -217,8 +217,7 @@ static bool has_header(const fc_http1_head *head, const char *base, fc_slice nam
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice other = fc_slice_at(base, head->fields[i].name), text = fc_slice_at(base, head->fields[i].value);
-        if (fc_slice_equal_nocase(other, name) &&
-            (!value || (text.n == value->n && memcmp(text.p, value->p, text.n) == 0)))
+        if (fc_slice_equal_nocase(other, name) && (!value || fc_slice_equal(text, *value)))
             return true;
     }
     return false;
@@ -294,7 +293,6 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
     use->text = text;
     memcpy(&use->head, text->data, sizeof use->head);
     use->age = use->head.initial_age;
-    use->ttl_s = use->head.lifetime > use->age ? use->head.lifetime - use->age : 0;
     if (!fc_may_store(&use->request, info, ex->route->cache, &use->detail) ||
         (use->detail = begin(ex, base, head, info, text, use->item.value_len)) || !copy_body(ex)) {
         /* The updated response was not stored, so the cache entry stays stale and the next request revalidates it. */
@@ -330,7 +328,6 @@ static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh,
         fc_http1_head head = old;
         fc_response_info info;
         head.fields = merged;
-        head.fields_max = CACHED_FIELDS_MAX;
         merge(&old, both->data, fresh, base, (uint32_t)old_len, &head);
         fc_response_info_parse(&head, both->data, wall_s(), &info);
         usable = replace(ex, both->data, &head, old_len + fresh_len, &info);

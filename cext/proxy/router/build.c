@@ -231,10 +231,8 @@ static uint32_t literal_child(build *w, uint32_t parent, fc_slice text)
 
 static uint32_t param_child(build *w, uint32_t parent)
 {
-    if (w->r->nodes[parent].param == 0) {
-        uint32_t child = new_node(w, parent, true, (fc_slice){NULL, 0});
-        w->r->nodes[parent].param = child;
-    }
+    if (w->r->nodes[parent].param == 0)
+        w->r->nodes[parent].param = new_node(w, parent, true, (fc_slice){NULL, 0});
     return w->r->nodes[parent].param;
 }
 
@@ -303,8 +301,7 @@ static uint64_t count_segments(const build *w)
     for (uint32_t i = 0; i < w->drafts_len; i++) {
         const rule *u = w->drafts[i].rule;
         fc_slice path = u->kind == FC_ROUTER_REGEX ? whole_segments(w, u->regex->literal) : u->path;
-        for (size_t at = 0; at < path.n; at++)
-            n += path.p[at] == '/';
+        n += count_char(path, '/');
     }
     return n;
 }

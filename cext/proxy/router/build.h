@@ -45,6 +45,14 @@ struct fc_router_builder {
     uint32_t entries_len; /* Number of (rule, host) pairs. */
 };
 
+static inline size_t count_char(fc_slice text, char c)
+{
+    size_t n = 0;
+    for (size_t i = 0; i < text.n; i++)
+        n += text.p[i] == c;
+    return n;
+}
+
 /* Compare two `cond` values, for sorting and duplicate detection. */
 int fc_router_compare_conds(const void *a, const void *b);
 

@@ -15,16 +15,6 @@
 
 /* --- conditions --------------------------------------------------------------------------------------------------- */
 
-static bool is_name(fc_slice lower, const char *p, size_t n)
-{
-    if (lower.n != n)
-        return false;
-    for (size_t i = 0; i < n; i++)
-        if (fc_ascii_lower(p[i]) != lower.p[i])
-            return false;
-    return true;
-}
-
 static bool value_holds(const cond *c, const char *p, size_t n, fc_regex_scratch *regex)
 {
     if (c->test == FC_COND_EQUALS)
@@ -63,7 +53,7 @@ static bool header_holds(const cond *c, const fc_router_request *q, fc_router_sc
         fc_slice name = {q->buf + f->name.off, f->name.len};
         if (!fc_header_name_same(name, c->name))
             continue;
-        bool exact = is_name(c->name, name.p, name.n);
+        bool exact = fc_slice_equal_nocase(c->name, name);
         *ambiguous |= !exact || (repeated && tests_value) || (q->is_stripped && q->is_stripped(q->context, f));
         repeated = true;
         found = found || (exact && value_holds(c, q->buf + f->value.off, f->value.len, s->regex));

@@ -5,13 +5,6 @@
 
 #include "proxy/percent.h"
 
-/* Return whether `c` never needs percent-encoding (RFC 3986 2.3). */
-static bool is_unreserved(unsigned char c)
-{
-    unsigned char lower = c | 0x20;
-    return (lower >= 'a' && lower <= 'z') || (c >= '0' && c <= '9') || c == '-' || c == '.' || c == '_' || c == '~';
-}
-
 bool fc_path_is_plain(const char *in, size_t n)
 {
     char before = 0;
@@ -44,7 +37,7 @@ static fc_path_result copy_segment(const char *in, size_t n, uint32_t flags, siz
             return FC_PATH_NUL;
         if ((c == '/' || c == '\\') && (flags & FC_PATH_REFUSE_ENCODED_SLASH))
             return FC_PATH_ENCODED_SLASH;
-        if (is_unreserved(c)) {
+        if (percent_is_unreserved(c)) {
             out[o++] = (char)c;
         } else {
             out[o++] = '%';

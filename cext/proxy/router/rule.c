@@ -107,13 +107,7 @@ static int add_hosts(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
 
 /* --- paths -------------------------------------------------------------------------------------------------------- */
 
-static size_t count_braces(fc_slice path)
-{
-    size_t n = 0;
-    for (size_t i = 0; i < path.n; i++)
-        n += path.p[i] == '{' || path.p[i] == '}';
-    return n;
-}
+static size_t count_braces(fc_slice path) { return count_char(path, '{') + count_char(path, '}'); }
 
 /* Convert a rule's path to the form that requests are matched in. */
 static int normalise_path(fc_router_builder *b, fc_slice in, fc_slice *out, fc_router_error *error)
@@ -156,19 +150,13 @@ static int add_param(rule *u, fc_slice name, uint8_t segment, fc_slice path, fc_
     return 0;
 }
 
-static size_t count_params(fc_slice path)
-{
-    size_t n = 0;
-    for (size_t i = 0; i < path.n; i++)
-        n += path.p[i] == '{';
-    return n < FC_ROUTER_PARAMS_MAX ? n : FC_ROUTER_PARAMS_MAX;
-}
-
 /* Parse a template. Collects its parameter names and replaces them with {} and {*}, so that equivalent templates
  * compare equal. */
 static int read_template(fc_router_builder *b, rule *u, fc_slice path, fc_router_error *error)
 {
-    u->params = fc_arena_array(&b->arena, count_params(path), sizeof *u->params);
+    size_t params = count_char(path, '{');
+    u->params =
+        fc_arena_array(&b->arena, params < FC_ROUTER_PARAMS_MAX ? params : FC_ROUTER_PARAMS_MAX, sizeof *u->params);
     char *shape = fc_arena_alloc(&b->arena, u->depth);
     char *text = fc_arena_alloc(&b->arena, path.n);
     if (u->params == NULL || shape == NULL || text == NULL)
@@ -181,7 +169,7 @@ static int read_template(fc_router_builder *b, rule *u, fc_slice path, fc_router
         fc_slice seg = {p + 1, (size_t)((stop != NULL ? stop : end) - p - 1)};
         p += 1 + seg.n;
         text[len++] = '/';
-        if (memchr(seg.p, '{', seg.n) == NULL && memchr(seg.p, '}', seg.n) == NULL) {
+        if (count_braces(seg) == 0) {
             memcpy(text + len, seg.p, seg.n);
             len += seg.n;
             continue;
@@ -219,9 +207,7 @@ static int add_path(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_
         u->below = true;
         u->path.n--;
     }
-    uint32_t depth = 0;
-    for (size_t i = 0; i < u->path.n; i++)
-        depth += u->path.p[i] == '/';
+    size_t depth = count_char(u->path, '/');
     if (depth > b->limits.segments_max)
         return fail(error, "the path '%.*s' has more than %u segments.", QUOTED(path), b->limits.segments_max);
     u->depth = (uint8_t)depth;
@@ -253,8 +239,7 @@ static int add_methods(fc_router_builder *b, rule *u, const fc_router_rule *in, 
     for (uint32_t i = 0; i < in->other_methods_len; i++)
         if (copy_slice(b, &u->other_methods[i], in->other_methods[i], error) != 0)
             return -1;
-    if (u->other_methods_len > 0)
-        qsort(u->other_methods, u->other_methods_len, sizeof *u->other_methods, compare_slice_items);
+    qsort(u->other_methods, u->other_methods_len, sizeof *u->other_methods, compare_slice_items);
     return 0;
 }
 
@@ -282,8 +267,7 @@ static int add_conds(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
         if (c->test == FC_COND_REGEX && add_program(b, from->program, &c->program, &c->regex, error) != 0)
             return -1;
     }
-    if (u->conds_len > 0)
-        qsort(u->conds, u->conds_len, sizeof *u->conds, fc_router_compare_conds);
+    qsort(u->conds, u->conds_len, sizeof *u->conds, fc_router_compare_conds);
     uint32_t count = u->conds_len + (u->methods != 0 || u->other_methods_len > 0);
     u->conditions = count < UINT8_MAX ? (uint8_t)count : UINT8_MAX;
     return 0;

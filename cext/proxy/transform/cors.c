@@ -2,6 +2,10 @@
  * script cannot read a 401 without these headers. */
 #include "proxy/exchange.h"
 
+static const fc_slice ORIGIN = {"Origin", 6};
+static const fc_slice REQUEST_METHOD = {"Access-Control-Request-Method", 29};
+static const fc_slice REQUEST_HEADERS = {"Access-Control-Request-Headers", 30};
+
 /* Return whether `s` is one or more DNS labels. This keeps a wildcard from matching across a scheme or port. */
 static bool is_labels(fc_slice s)
 {
@@ -33,19 +37,14 @@ bool fc_cors_allows(const fc_cors *cors, fc_slice origin)
     return cors->any;
 }
 
-static fc_slice origin_of(const fc_exchange *ex)
-{
-    static const fc_slice name = {"Origin", 6};
-    return exchange_unique_header(ex->req, name);
-}
+static fc_slice origin_of(const fc_exchange *ex) { return exchange_unique_header(ex->req, ORIGIN); }
 
 /* Return the maximum size of the CORS headers, including the values echoed from the request. */
 size_t exchange_cors_size(const fc_exchange *ex)
 {
     const fc_cors *cors = ex->route->cors;
-    static const fc_slice request_header = {"Access-Control-Request-Headers", 30};
     return 400 + origin_of(ex).n + cors->methods.n + cors->headers.n + cors->expose.n +
-           exchange_header(ex->req, request_header).n;
+           exchange_header(ex->req, REQUEST_HEADERS).n;
 }
 
 void exchange_put_cors_headers(const fc_exchange *ex, fc_text *out)
@@ -68,18 +67,16 @@ void exchange_put_cors_headers(const fc_exchange *ex, fc_text *out)
 
 bool exchange_wants_preflight(const fc_http_req *req, fc_slice *method)
 {
-    static const fc_slice origin = {"Origin", 6}, request_header = {"Access-Control-Request-Method", 29};
     if (req->head.method_id != FC_METHOD_OPTIONS)
         return false;
-    *method = exchange_unique_header(req, request_header);
-    return method->n && exchange_unique_header(req, origin).n;
+    *method = exchange_unique_header(req, REQUEST_METHOD);
+    return method->n && exchange_unique_header(req, ORIGIN).n;
 }
 
 void exchange_preflight(fc_exchange *ex, fc_slice method)
 {
-    static const fc_slice request_header = {"Access-Control-Request-Headers", 30};
     const fc_cors *cors = ex->route->cors;
-    fc_slice headers = exchange_header(ex->req, request_header);
+    fc_slice headers = exchange_header(ex->req, REQUEST_HEADERS);
     fc_buf *buf = proxy_alloc_response(ex, 256 + exchange_route_headers_size(ex));
     if (!buf)
         return;

@@ -36,8 +36,10 @@ static struct decompressor *decompressor_new(fc_exchange *ex, fc_coding coding, 
     return u;
 }
 
-static void decompressor_free(struct decompressor *u)
+void exchange_decode_free(struct decompressor **decoder)
 {
+    struct decompressor *u = *decoder;
+    *decoder = NULL;
     fc_loop_timer_cancel(exchange_loop(u->ex), &u->resume_timer);
     fc_buf_clear(&u->input);
     fc_decoder_free(u->decoder);
@@ -94,12 +96,6 @@ static void on_response_resume(fc_timer *timer, void *ctx)
 void exchange_decode_begin(fc_exchange *ex, fc_coding coding)
 {
     ex->response_decoder = decompressor_new(ex, coding, on_response_resume);
-}
-
-void exchange_decode_free(fc_exchange *ex)
-{
-    decompressor_free(ex->response_decoder);
-    ex->response_decoder = NULL;
 }
 
 void exchange_decode(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
@@ -168,12 +164,6 @@ void exchange_decode_request_begin(fc_exchange *ex, fc_coding coding)
 {
     if ((ex->request_decoder = decompressor_new(ex, coding, on_request_resume)))
         ex->request_chunked = true;
-}
-
-void exchange_decode_request_free(fc_exchange *ex)
-{
-    decompressor_free(ex->request_decoder);
-    ex->request_decoder = NULL;
 }
 
 static enum decode_state reject_request(fc_exchange *ex, int rc)

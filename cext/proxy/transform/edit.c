@@ -1,5 +1,6 @@
 /* Header and query transforms, and expansion of their value templates. */
 #include "proxy/exchange.h"
+#include "proxy/percent.h"
 
 /* --- values ------------------------------------------------------------------------------------------------------- */
 
@@ -85,15 +86,12 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const 
  * value comes from a URL and its escapes are kept. */
 static void put_encoded(fc_text *out, fc_slice s, bool has_escapes)
 {
-    static const char hex[] = "0123456789ABCDEF";
     for (size_t i = 0; i < s.n; i++) {
         unsigned char c = (unsigned char)s.p[i];
-        bool plain = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '-' ||
-                     c == '.' || c == '_' || c == '~' || (c == '%' && has_escapes);
-        if (plain)
+        if (percent_is_unreserved(c) || (c == '%' && has_escapes))
             fc_text_put(out, (const char *)&c, 1);
         else
-            fc_text_put(out, (const char[]){'%', hex[c >> 4], hex[c & 15]}, 3);
+            percent_put_escape(out, c);
     }
 }
 

@@ -2,6 +2,7 @@
 
 #include <math.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "fc/base/hash.h"
 #include "fc/ds/rendezvous.h"
@@ -132,8 +133,7 @@ static uint32_t least_conn(fc_balancer *b, const uint64_t *from)
         if (load > best)
             continue;
         if (load < best) {
-            for (uint32_t word = 0; word <= i / 64; word++)
-                equals[word] = 0;
+            memset(equals, 0, (i / 64 + 1) * sizeof *equals);
             least = t;
         }
         equals[i / 64] |= 1ull << (i % 64);
@@ -141,16 +141,17 @@ static uint32_t least_conn(fc_balancer *b, const uint64_t *from)
     return smooth_round_robin(b, equals);
 }
 
-static double decayed(const fc_balancer *b, const target *t, uint64_t now)
+/* Return the weight, from 0 to 1, that the target's latency estimate still has at time `now`. */
+static double decay(const fc_balancer *b, const target *t, uint64_t now)
 {
     uint64_t elapsed = now > t->at ? now - t->at : 0;
-    return t->latency * exp(-(double)elapsed / (double)b->options.tau_ns);
+    return exp(-(double)elapsed / (double)b->options.tau_ns);
 }
 
 static double cost(const fc_balancer *b, uint32_t i, uint64_t now)
 {
     const target *t = &b->targets[i];
-    double latency = decayed(b, t, now);
+    double latency = t->latency * decay(b, t, now);
     /* The target has no latency sample yet. Assume a high latency until its first request completes. */
     if (t->at == 0 && t->active > 0)
         latency = (double)b->options.failed_ns;
@@ -199,8 +200,7 @@ static uint32_t by_hash(const fc_balancer *b, uint64_t *from, uint64_t key)
         FOR_EACH_IN(from, i, b)
         if (b->targets[i].active < ceil(per_weight * b->targets[i].weight))
             below[i / 64] |= 1ull << (i % 64);
-        for (uint32_t word = 0; word < b->words; word++)
-            from[word] = below[word];
+        memcpy(from, below, b->words * sizeof *from);
     }
     uint32_t first = b->slots[fc_maglev_slot(key, FC_MAGLEV_SLOTS)];
     return has(from, first) ? first : rendezvous(b, from, key);
@@ -244,14 +244,8 @@ void fc_balancer_finished(fc_balancer *b, uint32_t target_index, uint64_t now_ns
     }
     if (failed && latency_ns < b->options.failed_ns)
         latency_ns = b->options.failed_ns;
-    double sample = (double)latency_ns, before = decayed(b, t, now_ns);
-    if (t->at == 0 || sample > before) {
-        t->latency = sample;
-    } else {
-        uint64_t elapsed = now_ns > t->at ? now_ns - t->at : 0;
-        double keep = exp(-(double)elapsed / (double)b->options.tau_ns);
-        t->latency = t->latency * keep + sample * (1 - keep);
-    }
+    double sample = (double)latency_ns, keep = decay(b, t, now_ns), before = t->latency * keep;
+    t->latency = t->at == 0 || sample > before ? sample : before + sample * (1 - keep);
     t->at = now_ns > t->at ? now_ns : t->at;
     if (t->at == 0)
         t->at = 1;
@@ -261,5 +255,5 @@ uint32_t fc_balancer_active(const fc_balancer *b, uint32_t target) { return b->t
 
 double fc_balancer_latency_ns(const fc_balancer *b, uint32_t target, uint64_t now_ns)
 {
-    return decayed(b, &b->targets[target], now_ns);
+    return b->targets[target].latency * decay(b, &b->targets[target], now_ns);
 }

@@ -23,7 +23,6 @@ typedef struct fc_upstream_session {
 } fc_upstream_session;
 
 static fc_upstream_session *session_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_upstream_session, conn); }
-static fc_upstream_session *owner(fc_h2 *h2) { return fc_h2_owner(h2); }
 
 static void close_session(fc_upstream_session *session)
 {
@@ -41,7 +40,7 @@ static void close_session(fc_upstream_session *session)
  * used for new requests is closed immediately. */
 static void on_changed(fc_h2 *h2)
 {
-    fc_upstream_session *session = owner(h2);
+    fc_upstream_session *session = fc_h2_owner(h2);
     if (!fc_h2_is_connected(h2))
         return; /* The handshake is unfinished, so leave the connect timeout in place. */
     uint64_t now = fc_loop_now_ms(session->conn.loop);
@@ -54,7 +53,7 @@ static void on_changed(fc_h2 *h2)
 
 static void on_flush(fc_h2 *h2)
 {
-    fc_upstream_session *session = owner(h2);
+    fc_upstream_session *session = fc_h2_owner(h2);
     /* Defer a write error to the read callback at the end of the event batch. Closing the session here could free a
      * stream that is calling us. */
     if (fc_conn_flush(&session->conn) < 0)
@@ -70,7 +69,7 @@ static void fail_session(fc_upstream_session *session, int error, const char *wh
 
 static void on_failed(fc_h2 *h2, const char *why)
 {
-    fc_upstream_session *session = owner(h2);
+    fc_upstream_session *session = fc_h2_owner(h2);
     fc_conn_flush(&session->conn);
     fail_session(session, -EPROTO, why);
 }

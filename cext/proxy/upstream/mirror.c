@@ -371,17 +371,15 @@ void exchange_mirror(fc_exchange *ex, const fc_mirror *spec)
     m->lease.extra_among = (uint32_t)proxy->server.stats.open;
     m->lease.is_mirror = true;
     m->request_done = ex->request_done;
-    bool stored = !ex->has_body || exchange_hook_put_body(ex, &m->pending) == 0;
     m->method = ex->req->head.method_id;
     FC_LIST_PUSH(&proxy->mirrors, m);
     proxy->mirrors_len++;
     ex->mirror = m;
     count(proxy, FC_CELL_MIRRORS, 1);
-    if (!stored) {
+    if (ex->has_body && exchange_hook_put_body(ex, &m->pending) < 0)
         drop(m);
-        return;
-    }
-    fc_upstream_acquire(m->route->upstream, &m->lease, &lease_ops, ex->hash, false);
+    else
+        fc_upstream_acquire(m->route->upstream, &m->lease, &lease_ops, ex->hash, false);
 }
 
 void exchange_mirrors_end(fc_proxy *proxy)

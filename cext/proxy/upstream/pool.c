@@ -221,24 +221,17 @@ static fc_lease_failure failure_of(const fc_lease *lease, fc_choice choice, bool
 static void wait_remove(fc_lease *lease)
 {
     fc_lease_queue *q = lease->queue;
-    *lease->link = lease->next;
-    if (lease->next)
-        lease->next->link = lease->link;
-    else
+    if (!lease->next)
         q->end = lease->link;
-    lease->link = NULL;
+    FC_LIST_REMOVE(lease);
     q->len--;
 }
 
 static void wait_insert(fc_lease_queue *q, fc_lease *lease, fc_lease **at)
 {
     lease->queue = q;
-    lease->next = *at;
-    lease->link = at;
-    *at = lease;
-    if (lease->next)
-        lease->next->link = &lease->next;
-    else
+    FC_LIST_PUSH(at, lease);
+    if (!lease->next)
         q->end = &lease->next;
     q->len++;
 }
@@ -517,12 +510,10 @@ static void on_connected(fc_conn *conn)
 static void on_read(fc_conn *conn)
 {
     fc_upconn *c = upconn_of(conn);
-    if (c->lease && !c->established)
-        return; /* A failed connect also reports readability. The EPOLLOUT handler deals with it. */
-    if (c->lease)
-        c->lease->ops->read(c->lease);
-    else
+    if (!c->lease)
         drop(c);
+    else if (c->established) /* A failed connect also reports readability. The EPOLLOUT handler deals with it. */
+        c->lease->ops->read(c->lease);
 }
 
 static void on_drain(fc_conn *conn)
