@@ -105,6 +105,7 @@ cdef extern from "fc/base/addr.h" nogil:
         uint16_t port
         uint8_t is_ip, is_v4
 
+    bint fc_addr_parse(const char *p, size_t n, fc_addr *out)
     size_t fc_addr_text(const fc_addr *a, char *out)
 
 
@@ -153,6 +154,9 @@ cdef extern from "fc/net/http_server.h" nogil:
         void (*drain)(fc_http_req *req) noexcept
         void (*failed)(fc_http_req *req, fc_http_failure why) noexcept
 
+    ctypedef struct fc_h2_settings:
+        uint32_t streams_max, stream_window, connection_window, head_bytes_max, control_burst, control_rate
+
     ctypedef struct fc_http_settings:
         fc_http1_limits parse
         uint32_t fields_max, chunk_ext_max, trailer_bytes_max
@@ -160,10 +164,12 @@ cdef extern from "fc/net/http_server.h" nogil:
         uint32_t body_rate_min, requests_max, connections_max
         uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms, drain_idle_ms
         uint32_t out_high, out_low, app_bytes
+        bint h2
+        fc_h2_settings streams
 
     ctypedef struct fc_http_stats:
-        uint64_t accepted, requests, refused, accept_errors
-        uint32_t open, idle
+        uint64_t accepted, requests, refused, accept_errors, h2_sessions, h2_failed
+        uint32_t open, idle, streams
 
     ctypedef struct fc_http_server:
         fc_loop *loop

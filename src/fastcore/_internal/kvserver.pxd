@@ -1,20 +1,12 @@
 # Declarations of the key-value server (fc/kv/kvserver.h) for other compiled modules.
 from libc.stdint cimport int8_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
-from fastcore._internal.cnet cimport fc_loop, fc_securer
+from fastcore._internal.cnet cimport fc_addr, fc_addr_parse, fc_loop, fc_securer
 from fastcore.disk cimport Disk, fc_disk
 from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport fc_wal_report
 from fastcore._internal.cbase cimport fc_slice
-
-
-cdef extern from "fc/base/addr.h" nogil:
-    ctypedef struct fc_addr:
-        uint16_t port
-        uint8_t is_ip
-
-    bint fc_addr_parse(const char *p, size_t n, fc_addr *out)
 
 
 cdef extern from "fc/kv/keyspace.h" nogil:
@@ -86,8 +78,9 @@ cdef extern from "fc/kv/leaderless.h" nogil:
         bint leaves
 
     ctypedef struct fc_leaderless_stats:
-        uint64_t keys, commands, errors, forwarded, unknown, hints, hint_bytes, hints_missed, hints_delivered
-        uint64_t read_repairs, anti_entropy_sessions, anti_entropy_keys, rejected_messages, leaving, joining
+        uint64_t keys, commands, forwarded, hints, hints_delivered, rejected_messages, leaving, joining
+        uint64_t write_timeouts "unknown", hints_dropped "hints_missed"
+        uint64_t repairs "read_repairs", exchanged "anti_entropy_keys"
         int error
 
 
@@ -169,12 +162,14 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         const fc_kv_ops *ops
         void *owner
 
+    # Node.stats() converts this struct and its nested structs to a dict, so the field names declared here are its keys.
     ctypedef struct fc_kv_stats:
         uint64_t connections, refused, too_slow, timed_out, commands, errors, entries, bytes_in, bytes_out
-        uint64_t published, snapshots_created, snapshot_bytes, last_snapshot_ms
+        uint64_t published, snapshots_created, snapshot_bytes
         uint32_t clients, blocked, subscribers
         fc_keyspace_stats keyspace
-        uint64_t log_bytes, syncs, sync_ns, waiting, peers_waiting, http_requests, slow, clock_jumps
+        uint64_t log_bytes, syncs, sync_ns, http_requests, slow, clock_jumps
+        uint64_t log_pending_bytes "waiting", peer_pending_bytes "peers_waiting"
         int64_t clock_jump_ms, clock_error_ms
         int error, snapshot_error
         uint32_t groups, led_groups, groups_without_leader, connected

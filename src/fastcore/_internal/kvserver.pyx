@@ -606,62 +606,9 @@ cdef class Node:
         `error`, `snapshot_error` and `leaderless_error` are negative error codes, or 0. `ready` is true if the node can
         serve or redirect a command on any key.
         """
-        cdef fc_kv_stats n = fc_kvserver_stats(self.use())
-        return {
-            "connections": n.connections,
-            "refused": n.refused,
-            "too_slow": n.too_slow,
-            "timed_out": n.timed_out,
-            "commands": n.commands,
-            "errors": n.errors,
-            "entries": n.entries,
-            "bytes_in": n.bytes_in,
-            "bytes_out": n.bytes_out,
-            "published": n.published,
-            "clients": n.clients,
-            "blocked": n.blocked,
-            "subscribers": n.subscribers,
-            "log_bytes": n.log_bytes,
-            "syncs": n.syncs,
-            "sync_ns": n.sync_ns,
-            "http_requests": n.http_requests,
-            "slow": n.slow,
-            "clock_jumps": n.clock_jumps,
-            "clock_jump_ms": n.clock_jump_ms,
-            "clock_error_ms": n.clock_error_ms,
-            "error": n.error,
-            "groups": n.groups,
-            "connected": n.connected,
-            "full": n.full,
-            "ready": n.ready,
-            "keys": n.keyspace.keys,
-            "expires": n.keyspace.expires,
-            "bytes": n.keyspace.bytes,
-            "hits": n.keyspace.hits,
-            "misses": n.keyspace.misses,
-            "expired": n.keyspace.expired,
-            "snapshots_created": n.snapshots_created,
-            "snapshots_received": n.snapshots_received,
-            "snapshot_bytes": n.snapshot_bytes,
-            "snapshot_error": n.snapshot_error,
-            "log_pending_bytes": n.waiting,
-            "peer_pending_bytes": n.peers_waiting,
-            "led_groups": n.led_groups,
-            "groups_without_leader": n.groups_without_leader,
-            "leaderless_keys": n.leaderless.keys,
-            "leaderless_commands": n.leaderless.commands,
-            "leaderless_forwarded": n.leaderless.forwarded,
-            "leaderless_write_timeouts": n.leaderless.unknown,
-            "leaderless_hints": n.leaderless.hints,
-            "leaderless_hints_dropped": n.leaderless.hints_missed,
-            "leaderless_hints_delivered": n.leaderless.hints_delivered,
-            "leaderless_repairs": n.leaderless.read_repairs,
-            "leaderless_exchanged": n.leaderless.anti_entropy_keys,
-            "leaderless_rejected_messages": n.leaderless.rejected_messages,
-            "leaderless_leaving": n.leaderless.leaving,
-            "leaderless_joining": n.leaderless.joining,
-            "leaderless_error": n.leaderless.error,
-        }
+        cdef dict stats = fc_kvserver_stats(self.use())
+        keyspace, leaderless = stats.pop("keyspace"), stats.pop("leaderless")
+        return stats | keyspace | {f"leaderless_{name}": value for name, value in leaderless.items()}
 
     def sync_times(self):
         """Return a histogram of all log fsyncs, as a mapping from approximate seconds to a count."""

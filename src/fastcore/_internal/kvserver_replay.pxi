@@ -3,6 +3,7 @@
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport SIZE_MAX, UINT64_MAX
 
+from fastcore._internal.cbase cimport fc_grow
 from fastcore.wal cimport FC_WAL_EFORMAT, fc_wal_strerror
 
 
@@ -70,14 +71,11 @@ cdef extern from "fc/kv/hlc.h":
 cdef extern from "fc/kv/crdt.h" nogil:
     enum:
         FC_CRDT_ENOMEM
-    ctypedef struct crdt_buffer "fc_grow":
-        char *p
-        size_t len, cap, max
     ctypedef struct fc_crdt_side:
         fc_slice state
         uint64_t horizon
     int fc_crdt_check(fc_slice state, fc_crdt_kind kind, uint64_t latest)
-    int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, crdt_buffer *out)
+    int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, fc_grow *out)
     bint fc_crdt_exists(fc_slice state, uint64_t now_ms)
 
 
@@ -103,7 +101,7 @@ def crdt_merge(bytes first not None, uint64_t first_horizon, bytes second not No
     """
     cdef fc_crdt_side a = fc_crdt_side(checked_state(first), first_horizon)
     cdef fc_crdt_side b = fc_crdt_side(checked_state(second), second_horizon)
-    cdef crdt_buffer out = crdt_buffer(NULL, 0, 0, SIZE_MAX)
+    cdef fc_grow out = fc_grow(NULL, 0, 0, SIZE_MAX)
     cdef int error = fc_crdt_merge(a, b, &out)
     try:
         if error:

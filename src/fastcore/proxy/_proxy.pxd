@@ -3,6 +3,7 @@ from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.hashing cimport fc_hash_key
 from fastcore._internal.pikevm cimport fc_slice
+from fastcore.proxy.balance cimport fc_balance_policy
 from fastcore.proxy.limits cimport fc_quota_queue, fc_route_limits
 from fastcore.reactor cimport fc_loop
 from fastcore.proxy.resilience cimport (
@@ -11,7 +12,10 @@ from fastcore.proxy.resilience cimport (
 from fastcore.proxy.router cimport fc_router, fc_router_scratch
 from fastcore.sharedcache cimport fc_cache
 from fastcore.proxy.spans cimport fc_records
-from fastcore._internal.cnet cimport fc_securer
+from fastcore._internal.cnet cimport (
+    fc_h2_settings, fc_http1_limits, fc_http_server, fc_http_server_drain, fc_http_server_listen, fc_http_settings,
+    fc_http_settings_default, fc_http_stats, fc_securer,
+)
 
 
 cdef extern from "<sys/socket.h>" nogil:
@@ -26,17 +30,7 @@ cdef extern from "fc/base/addr.h" nogil:
     bint fc_net_parse(const char *p, size_t n, fc_net *out)
 
 
-cdef extern from "fc/proxy/balance.h" nogil:
-    ctypedef enum fc_balance_policy:
-        FC_BALANCE_ROUND_ROBIN
-        FC_BALANCE_LEAST_CONN
-        FC_BALANCE_P2C_EWMA
-        FC_BALANCE_HASH
-
-
 cdef extern from "fc/proxy/upstream.h" nogil:
-    ctypedef struct fc_h2_settings:
-        uint32_t streams_max, stream_window, connection_window, head_bytes_max, control_burst, control_rate
     ctypedef struct fc_upstream_settings:
         fc_balance_policy balance
         double load_factor
@@ -82,32 +76,6 @@ cdef extern from "fc/proxy/upstream.h" nogil:
     int fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table,
                                  uint32_t pid)
     void fc_upstream_touch(fc_upstream *u)
-
-
-cdef extern from "fc/net/http_server.h" nogil:
-    ctypedef struct fc_http1_limits:
-        uint32_t flags, head_bytes_max, target_bytes_max
-    ctypedef struct fc_http_settings:
-        fc_http1_limits parse
-        uint32_t fields_max, chunk_ext_max, trailer_bytes_max
-        uint64_t body_bytes_max
-        uint32_t body_rate_min, requests_max, connections_max
-        uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms, drain_idle_ms
-        uint32_t out_high, out_low, app_bytes
-        bint h2
-        fc_h2_settings streams
-    ctypedef struct fc_http_stats:
-        uint64_t accepted, requests, refused, accept_errors
-        uint64_t h2_sessions, h2_failed
-        uint32_t open, idle, streams
-    ctypedef struct fc_http_server:
-        fc_http_settings settings
-        fc_http_stats stats
-        bint draining
-        int accept_errno
-    fc_http_settings fc_http_settings_default()
-    int fc_http_server_listen(fc_http_server *server, int fd, fc_securer *securer)
-    void fc_http_server_drain(fc_http_server *server)
 
 
 cdef extern from "fc/base/logfile.h" nogil:

@@ -37,6 +37,7 @@ from fastcore.shm cimport Region
 from fastcore.proxy.spans cimport SpanQueue
 from fastcore.tls cimport Context
 
+from fastcore.proxy.balance import POLICIES
 from fastcore.proxy.resilience import Retry
 from fastcore.shm import RegionError
 
@@ -84,12 +85,7 @@ cdef extern from *:
     int fc_py_sockaddr_unix(sockaddr_storage *sa, socklen_t *len, const char *path, size_t n)
 
 
-BALANCE = {
-    "round_robin": FC_BALANCE_ROUND_ROBIN,
-    "least_connections": FC_BALANCE_LEAST_CONN,
-    "p2c_ewma": FC_BALANCE_P2C_EWMA,
-    "consistent_hash": FC_BALANCE_HASH,
-}
+BALANCE = dict(POLICIES)
 
 RETRY_ON = {"reset": FC_RETRY_RESET, "timeout": FC_RETRY_TIMEOUT}
 
@@ -741,12 +737,9 @@ cdef class Proxy:
 
         They include the numbers of lines accepted and dropped, and the errno of the last write.
         """
-        cdef fc_logfile_stats s
         if self.handle.log is NULL:
             return None
-        s = fc_logfile_get_stats(self.handle.log)
-        return {"lines": s.lines, "dropped_full": s.dropped_full, "dropped_error": s.dropped_error,
-                "last_errno": s.last_errno}
+        return fc_logfile_get_stats(self.handle.log)
 
     # --- Shutdown and statistics ---
 

@@ -7,15 +7,9 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from fastcore.limiter cimport fc_gcra, fc_hash_key, fc_limiter
 from fastcore.metrics cimport Metrics
 from fastcore._internal.pikevm cimport fc_slice
-from fastcore._internal.cnet cimport fc_loop
+from fastcore._internal.cnet cimport fc_addr, fc_addr_parse, fc_loop
 from fastcore.reactor cimport Reactor
 from fastcore.shm cimport Region
-
-
-cdef extern from "fc/base/addr.h" nogil:
-    ctypedef struct fc_addr:
-        uint8_t ip[16]
-    bint fc_addr_parse(const char *p, size_t n, fc_addr *out)
 
 
 cdef extern from "fc/shm/inflight.h" nogil:

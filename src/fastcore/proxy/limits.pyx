@@ -20,6 +20,7 @@ from cpython.ref cimport PyObject
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy
 
+from fastcore._internal.cbase cimport fc_monotonic_ns
 from fastcore.limiter cimport (
     FC_GCRA_TIME_MAX,
     FC_LIMITER_EBUSY,
@@ -46,9 +47,6 @@ __all__ = [
     "CONCURRENT_MAX", "CAPACITY", "CAPACITY_MAX", "LIMITS_MAX", "PARTS_MAX", "SHARED_RATE_MAX", "SOURCES", "Limit",
     "Limits", "QuotaRequest", "QuotaQueue",
 ]
-
-cdef extern from "fc/base/clock.h" nogil:
-    uint64_t fc_monotonic_ns()
 
 # Default number of rate limit keys that can be tracked at once. Each takes 32 bytes; untouched pages use no memory.
 CAPACITY = 65536

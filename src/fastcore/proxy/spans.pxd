@@ -1,6 +1,7 @@
 # C-level interface of the shared memory queue in which the proxy records tracing spans.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
+from fastcore._internal.cbase cimport fc_monotonic_ns
 from fastcore.shm cimport Region
 
 
@@ -31,10 +32,6 @@ cdef extern from "fc/proto/trace.h" nogil:
         char host[64]
         char client_address[46]
         char path[130]
-
-
-cdef extern from "fc/base/clock.h" nogil:
-    uint64_t fc_monotonic_ns()
 
 
 cdef class SpanQueue:
