@@ -20,9 +20,6 @@ from fastcore_services.common.jwt.parser import CredentialError, base64url
 
 # Maximum allowed clock skew in ms. RFC 7519, section 4.1.4, suggests "no more than a few minutes".
 LEEWAY_MAX = 300_000
-Algorithm = Literal[
-    "HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"
-]
 
 
 def issuer_url(value: str) -> str:
@@ -44,7 +41,7 @@ def _bracketed(host: str) -> str:
 class TokenKey(Section):
     """A static verification key, read from a file or an environment variable."""
 
-    alg: Algorithm
+    alg: jwk.Algorithm
     """The only algorithm that this key is used with. A token's `alg` header must match it."""
     file: str | None = None
     """File with a PEM public key or certificate, or with the secret for HS algorithms. One trailing newline is removed
@@ -81,7 +78,7 @@ class KeySources(Section):
     """Minimum time between two fetches of the JWK Set, even after a failure or for a token with an unknown key."""
     jwks_timeout: Timeout = 5_000
     """Total time limit for one fetch of the JWK Set."""
-    algorithms: Annotated[tuple[Algorithm, ...], Listed] = ()
+    algorithms: Annotated[tuple[jwk.Algorithm, ...], Listed] = ()
     """Algorithms allowed for keys from a JWK Set; by default all except HS. A key without `alg` uses the one allowed
     algorithm that matches its type. An RSA key without `alg` uses RS256 if that is allowed.
     """
@@ -120,12 +117,11 @@ def check_sources(path: Path, sources: KeySources, environ: Mapping[str, str]) -
         except (ValueError, OSError) as error:
             yield (*path, "keys", index), describe_error(error)
     try:
-        _, skipped = _parse_sets(sources)
+        _, problems = _parse_sets(sources)
     except (ValueError, OSError) as error:
-        yield (*path, "jwks_file" if sources.jwks_file else "jwks"), describe_error(error)
-    else:
-        for reason in skipped:
-            yield (*path, "jwks_file" if sources.jwks_file else "jwks"), reason
+        problems = [describe_error(error)]
+    for problem in problems:
+        yield (*path, "jwks_file" if sources.jwks_file else "jwks"), problem
 
 
 def _read_key(key: TokenKey, environ: Mapping[str, str]) -> None:

@@ -8,14 +8,14 @@ import functools
 import hashlib
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal, get_args
 
 from fastcore_services.common.jwt.parser import KID_MAX, CredentialError, base64url, json_object
 
-ALGORITHMS = (
-    *(f"{family}{bits}" for family in ("HS", "RS", "PS", "ES") for bits in (256, 384, 512)),
-    "EdDSA",
-)
+Algorithm = Literal[
+    "HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"
+]
+ALGORITHMS: tuple[str, ...] = get_args(Algorithm)
 
 RSA_BITS_MIN = 2048  # Minimum RSA key size, as RFC 7518, section 3.3, requires.
 SET_KEYS_MAX = 64

@@ -12,7 +12,7 @@ from fastcore_services.common.config.service_settings import ServiceSettings
 from fastcore_services.common.config.tls import check_control_tls
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.gateway.config import provider_keys, validation
-from fastcore_services.gateway.config.auth import Auth, Provider
+from fastcore_services.gateway.config.auth import Provider
 from fastcore_services.gateway.config.cache import check_cache
 from fastcore_services.gateway.config.compression import check_compress
 from fastcore_services.gateway.config.hooks import check_hooks, check_imports
@@ -35,70 +35,62 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     Sections that failed schema validation are skipped, because their errors have already been reported.
     """
     data = loaded.data
-    upstreams = _valid_upstreams(loaded)
-    routes = _valid_routes(loaded)
-    listen, control = _addresses(loaded)
-    tls = _tls(loaded)
+    raw_upstreams, raw_routes = _as_dict(data.get("upstreams")), _as_list(data.get("routes"))
+    raw_providers = _as_dict(_as_dict(data.get("auth")).get("providers"))
+    control: Address | None
+    if settings := loaded.settings:
+        # Use the loaded auth providers instead of copies, because the keys read during validation are stored on them.
+        upstreams, routes, providers = settings.upstreams, dict(enumerate(settings.routes)), settings.auth.providers
+        listen, control, tls = settings.listen, settings.control, settings.tls
+    else:
+        upstreams = _valid_sections(Upstream, raw_upstreams.items())
+        routes = _valid_sections(Route, enumerate(raw_routes))
+        providers = _valid_sections(Provider, raw_providers.items())
+        listen, control = _valid_addresses(data)
+        tls = _valid_sections(GatewayTls, [("tls", data.get("tls", {}))]).get("tls", GatewayTls())
     if control is not None:
         has_token = data.get("control_token") is not None or data.get("control_token_file") is not None
         yield from check_addresses(listen, tls.listen, control, has_token)
     yield from check_gateway_tls(tls)
-    if loaded.settings:
-        yield from check_control_tls(loaded.settings.control_tls, loaded.settings.control)
-        yield from check_tracing(loaded.settings.tracing)
-        yield from check_http2(loaded.settings.http2)
-        yield from check_compress(("compress",), loaded.settings.compress)
+    if settings:
+        yield from check_control_tls(settings.control_tls, settings.control)
+        yield from check_tracing(settings.tracing)
+        yield from check_http2(settings.http2)
+        yield from check_compress(("compress",), settings.compress)
     for name, upstream in upstreams.items():
         yield from validation.check_upstream(name, upstream)
-    for index, raw in enumerate(_as_list(data.get("routes"))):
+    for index, raw in enumerate(raw_routes):
         if isinstance(raw, dict):
             yield from validation.check_route_shape(index, raw)
-    defined = set(_as_dict(data.get("upstreams")))
-    providers = _valid_providers(loaded)
+    defined = set(raw_upstreams)
     for index, route in routes.items():
         yield from validation.check_route(index, route, defined)
         yield from validation.check_route_transforms(index, route, providers)
-        if loaded.settings:
-            yield from check_cache(("routes", index, "cache"), route.cache, loaded.settings.cache.memory)
+        if settings:
+            yield from check_cache(("routes", index, "cache"), route.cache, settings.cache.memory)
             yield from check_hooks(("routes", index, "hooks"), route.hooks, route.cache is not None)
-    if loaded.settings:
+    if settings:
         hooks = {index: route.hooks for index, route in routes.items() if route.hooks is not None}
-        yield from check_imports(hooks, loaded.settings.hooks.directory)
+        yield from check_imports(hooks, settings.hooks.directory)
     yield from validation.check_names(routes)
     yield from _limit_findings(loaded, routes)
-    yield from _auth_findings(loaded, routes, environ)
-    default_limits = loaded.settings.default_rate_limits if loaded.settings else ()
+    yield from _auth_findings(providers, set(raw_providers), routes, environ)
+    default_limits = settings.default_rate_limits if settings else ()
     yield from check_table(
         routes, default_limits, lambda at, text: loaded.warnings.append(str(loaded.problem(at, text)))
     )
 
 
 def _auth_findings(
-    loaded: Loaded[Gateway], routes: Mapping[int, Route], environ: Mapping[str, str]
+    valid: Mapping[str, Provider], defined: set[str], routes: Mapping[int, Route], environ: Mapping[str, str]
 ) -> Iterator[Finding]:
-    defined = _raw_providers(loaded)
-    valid = _valid_providers(loaded)
     for name, provider in valid.items():
         yield from provider_keys.check_provider(name, provider, environ)
-    yield from provider_keys.check_claim_headers(Auth.model_construct(providers=valid))
+    yield from provider_keys.check_claim_headers(valid)
     for index, route in routes.items():
         if route.auth is not None:
-            yield from provider_keys.check_route_auth(("routes", index, "auth"), route.auth, set(defined))
+            yield from provider_keys.check_route_auth(("routes", index, "auth"), route.auth, defined)
     yield from provider_keys.check_scopes(route.auth for route in routes.values() if route.auth)
-
-
-def _raw_providers(loaded: Loaded[Gateway]) -> dict[str, Any]:
-    return _as_dict(_as_dict(loaded.data.get("auth")).get("providers"))
-
-
-def _valid_providers(loaded: Loaded[Gateway]) -> dict[str, Provider]:
-    """Return the auth providers that pass schema validation, by name.
-
-    The objects in `loaded.settings` are reused if they exist, because keys read during validation are stored on them.
-    """
-    if loaded.settings:
-        return dict(loaded.settings.auth.providers)
-    return _valid_sections(Provider, _raw_providers(loaded).items())
 
 
 def _limit_findings(loaded: Loaded[Gateway], routes: Mapping[int, Route]) -> Iterator[Finding]:
@@ -121,25 +113,6 @@ def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else []
 
 
-def _tls(loaded: Loaded[Gateway]) -> GatewayTls:
-    if loaded.settings:
-        return loaded.settings.tls
-    sections: dict[str, GatewayTls] = _valid_sections(GatewayTls, [("tls", loaded.data.get("tls", {}))])
-    return sections.get("tls", GatewayTls())
-
-
-def _valid_upstreams(loaded: Loaded[Gateway]) -> dict[str, Upstream]:
-    if loaded.settings:
-        return dict(loaded.settings.upstreams)
-    return _valid_sections(Upstream, _as_dict(loaded.data.get("upstreams")).items())
-
-
-def _valid_routes(loaded: Loaded[Gateway]) -> dict[int, Route]:
-    if loaded.settings:
-        return dict(enumerate(loaded.settings.routes))
-    return _valid_sections(Route, enumerate(_as_list(loaded.data.get("routes"))))
-
-
 def _valid_sections(kind: type[Kind], items: Iterable[tuple[Any, Any]]) -> dict[Any, Kind]:
     sections = {}
     for key, raw in items:
@@ -150,13 +123,11 @@ def _valid_sections(kind: type[Kind], items: Iterable[tuple[Any, Any]]) -> dict[
     return sections
 
 
-def _addresses(loaded: Loaded[Gateway]) -> tuple[tuple[Address, ...], Address | None]:
-    if loaded.settings:
-        return loaded.settings.listen, loaded.settings.control
+def _valid_addresses(data: Mapping[str, Any]) -> tuple[tuple[Address, ...], Address | None]:
     defaults = Gateway()
-    raw = loaded.data.get("listen")
+    raw = data.get("listen")
     listen = [address for text in _as_list(listed(raw)) if (address := _address(text))]
-    control = _address(loaded.data["control"]) if "control" in loaded.data else defaults.control
+    control = _address(data["control"]) if "control" in data else defaults.control
     return tuple(listen) if raw is not None else defaults.listen, control
 
 

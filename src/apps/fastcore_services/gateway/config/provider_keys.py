@@ -6,7 +6,7 @@ from fastcore_services.common.config.base import Finding
 from fastcore_services.common.config.referenced_files import describe_error, find_problem
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt.config import check_sources, file_or_variable
-from fastcore_services.gateway.config.auth import SCOPES_MAX, Auth, Introspection, Provider, RouteAuth
+from fastcore_services.gateway.config.auth import SCOPES_MAX, Introspection, Provider, RouteAuth
 
 
 def check_provider(name: str, provider: Provider, environ: Mapping[str, str]) -> Iterator[Finding]:
@@ -58,12 +58,12 @@ def check_scopes(routes: Iterator[RouteAuth]) -> Iterator[Finding]:
         yield ("routes",), f"routes require {len(scopes)} different scopes, but at most {SCOPES_MAX} are supported"
 
 
-def check_claim_headers(auth: Auth) -> Iterator[Finding]:
+def check_claim_headers(providers: Mapping[str, Provider]) -> Iterator[Finding]:
     """Yield an error for each header that is configured both to carry API keys and to forward a token claim."""
     key_headers = {
-        p.api_keys.header.lower().replace("_", "-") for p in auth.providers.values() if p.api_keys and p.api_keys.header
+        p.api_keys.header.lower().replace("_", "-") for p in providers.values() if p.api_keys and p.api_keys.header
     }
-    for name, provider in auth.providers.items():
+    for name, provider in providers.items():
         for header in provider.headers:
             if header.lower().replace("_", "-") in key_headers:
                 yield (

@@ -84,15 +84,13 @@ def check_route_shape(index: int, raw: Mapping[str, Any]) -> Iterator[Finding]:
 def check_route_transforms(index: int, route: Route, providers: Mapping[str, Provider]) -> Iterator[Finding]:
     """Yield the errors in a route's transforms and their template placeholders."""
     at = ("routes", index)
-    parameters = template_parameters(route.template) if route.template else frozenset[str]()
-    parameters |= regex_parameters(route.regex) if route.regex else frozenset()
+    parameters = _path_parameters(route)
     provider_names = route.auth.providers if route.auth else ()
     claims = {field.lower() for name in provider_names if name in providers for field in providers[name].headers}
 
     def placeholder_error(part: Part) -> str | None:
         if part.kind == "param" and part.text not in parameters:
-            known = f"known: {', '.join(sorted(parameters))}" if parameters else "this route has no parameters"
-            return f"{{param.{part.text}}} is not a parameter of this route ({known})"
+            return _unknown_parameter(f"param.{part.text}", parameters)
         if part.kind in ("user", "claim") and not provider_names:
             return f"{{{part.kind}}} requires `auth` on this route"
         if part.kind == "claim" and part.text.lower() not in claims:
@@ -134,13 +132,10 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
         if route.split.by == "path":
             yield (
                 (*at, "split", "by"),
-                ("split.by must be random, client_ip, user, header:NAME, cookie:NAME or query:NAME"),
+                "split.by must be random, client_ip, user, header:NAME, cookie:NAME or query:NAME",
             )
     if route.regex is not None and (escape := re.search(r"%[0-9A-Fa-f]{2}", route.regex)):
-        yield (
-            (*at, "regex"),
-            f"{escape[0]} must be written as \\x{escape[0][1:]}: a regex matches the decoded path",
-        )
+        yield (*at, "regex"), f"{escape[0]} must be written as \\x{escape[0][1:]}: a regex matches the decoded path"
     rewrite = route.rewrite
     for key in ("path", "add_prefix"):
         if {".", ".."} & set((getattr(rewrite, key) or "").split("/")):
@@ -148,11 +143,9 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
     if rewrite.path is not None:
         if rewrite.strip_prefix is not None or rewrite.add_prefix is not None:
             yield (*at, "rewrite", "path"), "path cannot be combined with strip_prefix or add_prefix"
-        parameters = template_parameters(route.template) if route.template else frozenset[str]()
-        parameters |= regex_parameters(route.regex) if route.regex else frozenset()
+        parameters = _path_parameters(route)
         for name in sorted(rewrite_parameters(rewrite.path) - parameters):
-            known = f"known: {', '.join(sorted(parameters))}" if parameters else "this route has no parameters"
-            yield (*at, "rewrite", "path"), f"{{{name}}} is not a parameter of this route ({known})"
+            yield (*at, "rewrite", "path"), _unknown_parameter(name, parameters)
     if (
         rewrite.strip_prefix is not None
         and route.path is not None
@@ -167,6 +160,16 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
         conditions: dict[str, Condition] = getattr(route, group)
         for name, condition in conditions.items():
             yield from _check_condition((*at, group, name), condition)
+
+
+def _path_parameters(route: Route) -> frozenset[str]:
+    parameters = template_parameters(route.template) if route.template else frozenset[str]()
+    return parameters | regex_parameters(route.regex) if route.regex else parameters
+
+
+def _unknown_parameter(placeholder: str, parameters: frozenset[str]) -> str:
+    known = f"known: {', '.join(sorted(parameters))}" if parameters else "this route has no parameters"
+    return f"{{{placeholder}}} is not a parameter of this route ({known})"
 
 
 def _check_upstream_name(at: Path, name: str, upstreams: set[str]) -> Iterator[Finding]:

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 import falcon
 
-from fastcore_services.common.control.app import create_control_app
+from fastcore_services.common.control.app import Plane, create_control_app
 from fastcore_services.common.control.audit import AuditTrail, details
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.ui import pages
@@ -38,20 +38,11 @@ DRAIN_SCHEMA = {
 }
 
 
-class Service(Revoker, CacheService, Protocol):
+class Service(Plane, Revoker, CacheService, Protocol):
     """The control plane's view of the data plane. Methods run on the worker's event loop and must not block it."""
 
-    settings: Gateway
-    started: float
-    """Wall-clock time the service started, in seconds."""
-
-    def not_ready(self) -> list[str]:
-        """Return the reasons why the gateway is not ready for traffic, or an empty list if it is ready."""
-        ...
-
-    def status(self) -> dict[str, Any]:
-        """Return the data for /status, with a list of `workers` and their pid, drain state and connections."""
-        ...
+    @property
+    def settings(self) -> Gateway: ...
 
     def routes(self) -> list[dict[str, Any]]:
         """Return the name and the non-default settings of each route, in file order."""
@@ -81,10 +72,6 @@ class Service(Revoker, CacheService, Protocol):
             ValueError: `key` does not match the limit's `by` setting.
             OSError: Redis is unreachable, so the key was reset on this machine only.
         """
-        ...
-
-    def exposition(self, accept: str | None) -> tuple[str, bytes]:
-        """Return the content type and body of the /metrics response, summed over all workers."""
         ...
 
 

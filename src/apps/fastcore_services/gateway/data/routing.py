@@ -1,7 +1,7 @@
 """Converts route settings to the proxy engine's routes. Does no I/O."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -51,17 +51,14 @@ def rewritten_path(route: Route) -> tuple[Piece, ...] | None:
         return tuple(_pieces(rewrite.path))
     if rewrite.strip_prefix is None and rewrite.add_prefix is None:
         return None
-    pieces: list[Piece] = [Literal(rewrite.add_prefix)] if rewrite.add_prefix else []
-    pieces.append(Tail(rewrite.strip_prefix or ""))
-    return tuple(pieces)
+    tail = Tail(rewrite.strip_prefix or "")
+    return (Literal(rewrite.add_prefix), tail) if rewrite.add_prefix else (tail,)
 
 
-def _pieces(path: str) -> list[Piece]:
-    pieces: list[Piece] = []
+def _pieces(path: str) -> Iterator[Piece]:
     for position, text in enumerate(re.split(r"\{([^{}]*)\}", path)):
         if text:
-            pieces.append(Parameter(text.removesuffix("*")) if position % 2 else Literal(text))
-    return pieces
+            yield Parameter(text.removesuffix("*")) if position % 2 else Literal(text)
 
 
 def upstreams_of(route: Route) -> tuple[str, ...]:

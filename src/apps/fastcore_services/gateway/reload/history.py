@@ -166,12 +166,9 @@ class History:
         """Return configuration `number`. Raises KeyError if it is missing or unreadable."""
         try:
             data = (self.directory / f"{number:d}.settings").read_bytes()
-        except FileNotFoundError:
-            raise KeyError(number) from None
-        try:
             compiled: Compiled = pickle.loads(data)  # noqa: S301
-        except (ImportError, AttributeError, EOFError, pickle.UnpicklingError):
-            # The file is damaged or from another release.
+        except (FileNotFoundError, ImportError, AttributeError, EOFError, pickle.UnpicklingError):
+            # The file is missing, damaged or from another release.
             raise KeyError(number) from None
         return compiled
 

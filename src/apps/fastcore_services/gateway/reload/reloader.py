@@ -55,6 +55,7 @@ WORKER_POLL_SECONDS = 0.005
 # A reload yields to the event loop after this much work, so that requests are still served. Applying 5,000 routes in
 # one step would block them for 50 ms.
 TIME_SLICE_SECONDS = 0.0001
+REFUSAL_MESSAGE = "new settings refused; keeping the active configuration. Fix these errors:\n%s"
 
 
 class Reloader:
@@ -375,11 +376,7 @@ class Reloader:
         try:
             text = in_thread(read_settings, str(file))
             if is_empty(text):  # An editor may have truncated the file; its next write triggers another reload.
-                log.error(
-                    "new settings refused; keeping the active configuration. Fix these errors:\n%s: %s",
-                    file,
-                    EMPTY_CONFIG,
-                )
+                log.error(REFUSAL_MESSAGE, f"{file}: {EMPTY_CONFIG}")
                 return
             in_thread(sync_files, [str(file)])
             compiled = self._compiler.compile(text)
@@ -392,7 +389,7 @@ class Reloader:
                 self._apply(compiled, "file", "")
         except (InvalidSettingsError, FileError, NeedsReloadError) as error:
             self._rejected.inc()
-            log.error("new settings refused; keeping the active configuration. Fix these errors:\n%s", error)
+            log.error(REFUSAL_MESSAGE, error)
         except OSError as error:
             log.error("cannot load the new settings: %s; keeping the active configuration", error)
 
@@ -427,7 +424,10 @@ class Reloader:
         if entry is None or entry.number <= self._last_attempted:
             return False
         try:
-            self._apply_entry(entry)
+            if self._switch_to(in_thread(self._history.load, entry.number)):
+                self._record_applied(entry)
+            else:
+                log.info("settings: configuration %d needs new workers", entry.number)
         except Exception as error:
             if isinstance(error, OSError) and error.errno in TRANSIENT_ERRNOS:
                 raise
@@ -437,12 +437,6 @@ class Reloader:
             )
         self._last_attempted = entry.number
         return True
-
-    def _apply_entry(self, entry: Entry) -> None:
-        if self._switch_to(in_thread(self._history.load, entry.number)):
-            self._record_applied(entry)
-        else:
-            log.info("settings: configuration %d needs new workers", entry.number)
 
     def _switch_to(self, compiled: Compiled) -> bool:
         """Apply the configuration `compiled` in this worker. Return False, changing nothing, if it needs new

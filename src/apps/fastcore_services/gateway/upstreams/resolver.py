@@ -62,6 +62,7 @@ class Resolver:
         self.settled = gevent.event.Event()
         """Set once a lookup has been attempted for every host name."""
         self._upstream = upstream
+        self._dns_addresses = [target.address for target in upstream.targets if not is_numeric(target.address)]
         self._apply = apply
         self._replaces = known is not None
         self.known: dict[Address, list[tuple[str, int]]] = dict(known or {})
@@ -77,7 +78,7 @@ class Resolver:
             self.settled.set()
         if self.settled.is_set() or not self._replaces:
             self._publish()
-        if any(not is_numeric(target.address) for target in self._upstream.targets):
+        if self._dns_addresses:
             self._greenlet = background.spawn(self._run)
 
     def stop(self) -> None:
@@ -87,17 +88,12 @@ class Resolver:
     @property
     def unresolved(self) -> list[str]:
         """The targets whose host names have not yet been resolved successfully."""
-        return [
-            str(target.address)
-            for target in self._upstream.targets
-            if not is_numeric(target.address) and target.address not in self.known
-        ]
+        return [str(address) for address in self._dns_addresses if address not in self.known]
 
     def _run(self) -> None:
         retry = FIRST_RETRY_SECONDS
         while True:
-            complete = self._refresh()
-            if complete:
+            if self._refresh():
                 retry = FIRST_RETRY_SECONDS
                 if not self._upstream.resolve_interval:
                     return
@@ -108,15 +104,11 @@ class Resolver:
                 retry = min(retry * 2, MAX_RETRY_SECONDS)
 
     def _refresh(self) -> bool:
-        complete = True
-        for target in self._upstream.targets:
-            if is_numeric(target.address):
-                continue
-            name = str(target.address)
+        for address in self._dns_addresses:
+            name = str(address)
             try:
-                self.known[target.address] = resolve(target.address)
+                self.known[address] = resolve(address)
             except OSError as error:
-                complete = False
                 reason = error.strerror or str(error)
                 if self.errors.get(name) != reason:
                     log.warning("upstream %s: cannot resolve %s: %s", self.name, name, reason)
@@ -125,7 +117,7 @@ class Resolver:
                 self.errors.pop(name, None)
         self._publish()
         self.settled.set()
-        return complete
+        return not self.errors
 
     def _publish(self) -> None:
         endpoints: dict[tuple[str, int] | str, Endpoint] = {}

@@ -73,13 +73,12 @@ class UpstreamSet:
     def commit(self, prepared: dict[str, ManagedUpstream]) -> None:
         """Switch to the upstreams that `prepare` returned, and stop the old ones that were replaced or removed."""
         before, self._members = self._members, prepared
-        resolvers = {id(member.resolver) for member in prepared.values()}
         for name, member in before.items():
             replacement = prepared.get(name)
             if replacement is None or replacement.engine is not member.engine:
                 member.stop()
                 self._retired.add(member.engine)
-            elif id(member.resolver) not in resolvers:
+            elif replacement.resolver is not member.resolver:
                 member.resolver.stop()
                 # Start the new DNS resolver here and not in `prepare`, because starting it changes the targets of a
                 # live upstream.
