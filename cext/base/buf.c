@@ -2,6 +2,7 @@
 
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/queue.h>
 
 /* Poison released buffers, so that AddressSanitizer detects use after release. */
 #ifdef __SANITIZE_ADDRESS__
@@ -21,7 +22,7 @@ static const uint32_t class_bytes[CLASSES] = {4096, 16384, 65536};
 /* Header of a slab, stored in its first block. A slab is aligned to its size, so masking a block's address yields the
  * header. With 64 KB blocks the header wastes that much address space, but only one page of memory. */
 typedef struct slab {
-    struct slab *next, *prev; /* Links in the partial or unused list. A fully allocated slab is in neither. */
+    LIST_ENTRY(slab) link; /* Links in the partial or unused list. A fully allocated slab is in neither. */
     fc_buf *free;
     uint32_t size_class;
     uint32_t in_use;
@@ -30,7 +31,7 @@ typedef struct slab {
 
 /* The slabs of one buffer size. Allocation prefers partly used slabs, so that empty ones can be unmapped. */
 typedef struct slab_class {
-    slab *partial, *unused;
+    LIST_HEAD(, slab) partial, unused;
     /* Length of the `unused` list, and the shortest that it has been since the last call of fc_bufpool_trim. */
     uint32_t unused_len, unused_low;
 } slab_class;
@@ -43,25 +44,6 @@ struct fc_bufpool {
 static uint32_t slab_blocks(uint32_t size_class) { return SLAB_BYTES / class_bytes[size_class]; }
 
 static slab *slab_of(fc_buf *buf) { return (slab *)((uintptr_t)buf & ~(uintptr_t)(SLAB_BYTES - 1)); }
-
-static void list_push(slab **list, slab *s)
-{
-    s->prev = NULL;
-    s->next = *list;
-    if (s->next)
-        s->next->prev = s;
-    *list = s;
-}
-
-static void list_remove(slab **list, slab *s)
-{
-    if (s->prev)
-        s->prev->next = s->next;
-    else
-        *list = s->next;
-    if (s->next)
-        s->next->prev = s->prev;
-}
 
 static void slab_unmap(fc_bufpool *pool, slab *s)
 {
@@ -85,8 +67,8 @@ void fc_bufpool_free(fc_bufpool *pool)
     if (!pool)
         return;
     for (int c = 0; c < CLASSES; c++)
-        for (slab *s = pool->classes[c].unused, *next; s; s = next) {
-            next = s->next;
+        for (slab *s = LIST_FIRST(&pool->classes[c].unused), *next; s; s = next) {
+            next = LIST_NEXT(s, link);
             slab_unmap(pool, s);
         }
     free(pool);
@@ -108,8 +90,8 @@ bool fc_bufpool_trim(fc_bufpool *pool)
     for (int c = 0; c < CLASSES; c++) {
         slab_class *k = &pool->classes[c];
         for (; k->unused_low; k->unused_low--, k->unused_len--) {
-            slab *s = k->unused;
-            list_remove(&k->unused, s);
+            slab *s = LIST_FIRST(&k->unused);
+            LIST_REMOVE(s, link);
             slab_unmap(pool, s);
         }
         k->unused_low = k->unused_len;
@@ -135,7 +117,7 @@ static slab *slab_map(fc_bufpool *pool, uint32_t size_class)
     s->size_class = size_class;
     s->fresh = 1;
     pool->mapped += SLAB_BYTES;
-    list_push(&pool->classes[size_class].partial, s);
+    LIST_INSERT_HEAD(&pool->classes[size_class].partial, s, link);
     return s;
 }
 
@@ -143,13 +125,13 @@ static slab *slab_map(fc_bufpool *pool, uint32_t size_class)
 static slab *slab_find(fc_bufpool *pool, uint32_t size_class)
 {
     slab_class *k = &pool->classes[size_class];
-    slab *s = k->unused;
-    if (k->partial)
-        return k->partial;
+    slab *s = LIST_FIRST(&k->unused);
+    if (!LIST_EMPTY(&k->partial))
+        return LIST_FIRST(&k->partial);
     if (!s)
         return slab_map(pool, size_class);
-    list_remove(&k->unused, s);
-    list_push(&k->partial, s);
+    LIST_REMOVE(s, link);
+    LIST_INSERT_HEAD(&k->partial, s, link);
     if (--k->unused_len < k->unused_low)
         k->unused_low = k->unused_len;
     return s;
@@ -175,7 +157,7 @@ fc_buf *fc_buf_get(fc_bufpool *pool, size_t n)
     s->in_use++;
     pool->in_use += class_bytes[c];
     if (!s->free && s->fresh == slab_blocks(c))
-        list_remove(&pool->classes[c].partial, s);
+        LIST_REMOVE(s, link);
     UNPOISON(buf);
     buf->refs = 1;
     buf->used = 0;
@@ -195,10 +177,10 @@ void fc_buf_recycle(fc_buf *buf)
     pool->in_use -= class_bytes[s->size_class];
     if (s->in_use == 0) {
         if (!was_full)
-            list_remove(&k->partial, s);
-        list_push(&k->unused, s);
+            LIST_REMOVE(s, link);
+        LIST_INSERT_HEAD(&k->unused, s, link);
         k->unused_len++;
     } else if (was_full) {
-        list_push(&k->partial, s);
+        LIST_INSERT_HEAD(&k->partial, s, link);
     }
 }

@@ -1,15 +1,10 @@
 #include "fc/base/date.h"
 
+#include <stdio.h>
 #include <string.h>
 #include <time.h>
 
 #include "fc/base/clock.h"
-
-static void put_two_digits(char *at, int v)
-{
-    at[0] = (char)('0' + v / 10);
-    at[1] = (char)('0' + v % 10);
-}
 
 const char *fc_date_now(fc_date *cache)
 {
@@ -20,16 +15,11 @@ const char *fc_date_now(fc_date *cache)
     cache->second = now;
     time_t t = (time_t)now;
     struct tm tm;
+    char text[80];
     gmtime_r(&t, &tm);
     /* strftime is not used because it depends on the locale. */
-    memcpy(cache->text, "Sun, 00 Jan 0000 00:00:00 GMT", FC_DATE_LEN);
-    memcpy(cache->text, days + 3 * tm.tm_wday, 3);
-    put_two_digits(cache->text + 5, tm.tm_mday);
-    memcpy(cache->text + 8, months + 3 * tm.tm_mon, 3);
-    put_two_digits(cache->text + 12, (tm.tm_year + 1900) / 100);
-    put_two_digits(cache->text + 14, tm.tm_year % 100);
-    put_two_digits(cache->text + 17, tm.tm_hour);
-    put_two_digits(cache->text + 20, tm.tm_min);
-    put_two_digits(cache->text + 23, tm.tm_sec);
+    snprintf(text, sizeof text, "%.3s, %02d %.3s %04d %02d:%02d:%02d GMT", days + 3 * tm.tm_wday, tm.tm_mday,
+             months + 3 * tm.tm_mon, tm.tm_year + 1900, tm.tm_hour, tm.tm_min, tm.tm_sec);
+    memcpy(cache->text, text, FC_DATE_LEN);
     return cache->text;
 }

@@ -54,8 +54,7 @@ void fc_md5(uint32_t out[4], const void *p, size_t n)
     if (left > 0)
         memcpy(last, at, left);
     last[left] = 0x80;
-    for (unsigned i = 0; i < 8; i++) /* Append the length in bits (RFC 1321, section 3.2). */
-        last[size - 8 + i] = (unsigned char)((uint64_t)n << 3 >> (8 * i));
+    fc_put64((char *)last + size - 8, (uint64_t)n * 8); /* Append the length in bits (RFC 1321, section 3.2). */
     process_block(out, last);
     if (size == 128)
         process_block(out, last + 64);

@@ -3,6 +3,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "fc/base/slice.h"
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
@@ -206,13 +207,6 @@ static int same_kind(const fc_metrics *m, int i, const fc_metrics_family_def *d)
     return same ? i : FC_METRICS_EKIND;
 }
 
-static char *put(char *to, fc_slice s)
-{
-    if (s.n > 0)
-        memcpy(to, s.p, s.n);
-    return to + s.n;
-}
-
 static int append_family(fc_metrics *m, const fc_metrics_family_def *d)
 {
     head *h = head_of(m);
@@ -229,7 +223,7 @@ static int append_family(fc_metrics *m, const fc_metrics_family_def *d)
     if (i == m->limits.families || cells_of(&new) > m->limits.cells - cell ||
         d->name.n + d->unit.n + d->help.n > m->limits.text - text)
         return FC_METRICS_EFULL;
-    put(put(put(AT(m, text, char) + text, d->name), d->unit), d->help);
+    fc_slice_write(fc_slice_write(fc_slice_write(AT(m, text, char) + text, d->name), d->unit), d->help);
     AT(m, families, family)[i] = new;
     __atomic_store_n(&h->families, i + 1, __ATOMIC_RELEASE);
     return (int)i;
@@ -310,7 +304,7 @@ static int64_t append_series(fc_metrics *m, uint32_t family_no, fc_slice labels,
     get_usage(m, &cell, &text);
     if (h->series == m->limits.series || cells_of(f) > m->limits.cells - cell || labels.n > m->limits.text - text)
         return f->overflow;
-    put(AT(m, text, char) + text, labels);
+    fc_slice_write(AT(m, text, char) + text, labels);
     AT(m, series, series)
     [h->series] = (series){.hash = hash, .family = family_no, .text = text, .len = (uint32_t)labels.n, .cell = cell};
     __atomic_store_n(&h->series, h->series + 1, __ATOMIC_RELEASE);

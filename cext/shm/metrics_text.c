@@ -73,11 +73,10 @@ static void put_meta(writer *w, const fc_metrics_family_info *f)
 {
     static const char *const types[] = {"", " counter\n", " gauge\n", " histogram\n"};
     /* A counter's family name includes _total in the Prometheus format, but not in OpenMetrics. */
-    bool total = f->type == FC_METRICS_COUNTER && w->format == FC_METRICS_PROMETHEUS;
+    const char *suffix = f->type == FC_METRICS_COUNTER && w->format == FC_METRICS_PROMETHEUS ? "_total" : "";
     PUT(w, "# TYPE ");
     put_slice(w, f->name);
-    if (total)
-        PUT(w, "_total");
+    put(w, suffix, strlen(suffix));
     put(w, types[f->type], strlen(types[f->type]));
     if (f->unit.n > 0 && w->format == FC_METRICS_OPENMETRICS) {
         PUT(w, "# UNIT ");
@@ -89,8 +88,7 @@ static void put_meta(writer *w, const fc_metrics_family_info *f)
     if (f->help.n > 0) {
         PUT(w, "# HELP ");
         put_slice(w, f->name);
-        if (total)
-            PUT(w, "_total");
+        put(w, suffix, strlen(suffix));
         PUT(w, " ");
         put_help(w, f->help);
         PUT(w, "\n");

@@ -157,8 +157,6 @@ static int64_t append(fc_region *r, const char *name, uint64_t size, uint64_t al
 
 int64_t fc_region_section(fc_region *r, const char *name, uint64_t size, uint64_t align)
 {
-    if (align == 0)
-        align = FC_CACHE_LINE;
     if (!name_ok(name))
         return FC_REGION_ENAME;
     if ((align & (align - 1)) != 0 || align > MAX_ALIGN)

@@ -125,8 +125,6 @@ int fc_cache_delete(fc_cache *c, fc_slice key, uint64_t now)
     return found;
 }
 
-static void set64(uint64_t *p, uint64_t v) { __atomic_store_n(p, v, __ATOMIC_RELEASE); }
-
 int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t keep_until, const fc_cache_stamp *stamp,
                    uint64_t now)
 {
@@ -146,9 +144,9 @@ int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t kee
             cache_cursor to = {b, sizeof(cache_entry)};
             cache_copy_in(c, s, &to, stamp->tags, 8 * stamp->len);
         }
-        set64(&e->keep_until, keep_until > fresh_until ? keep_until : fresh_until);
-        set64(&e->fresh_until, fresh_until);
-        set64(&e->claimed, 0);
+        cache_word_put(&e->keep_until, keep_until > fresh_until ? keep_until : fresh_until);
+        cache_word_put(&e->fresh_until, fresh_until);
+        cache_word_put(&e->claimed, 0);
     }
     cache_unlock(c, shard_index);
     return found;
@@ -167,20 +165,14 @@ int fc_cache_claim(fc_cache *c, fc_slice key, uint64_t until, uint64_t now)
         return FC_CACHE_EBUSY;
     uint32_t b = cache_lookup(c, s, hash, key);
     cache_entry *e = b != 0 ? cache_entry_of(c, s, b) : NULL;
-    switch (e ? cache_state(c, s, b, e, now) : FC_CACHE_MISS) {
-    case FC_CACHE_MISS: {
+    fc_cache_state state = e ? cache_state(c, s, b, e, now) : FC_CACHE_MISS;
+    if (state == FC_CACHE_MISS) {
         cache_entry head = cache_head_for(&n, hash, now);
         head.pending = 1;
         result = insert(c, s, &head, &n, now) ? 1 : FC_CACHE_EFULL;
-        break;
-    }
-    case FC_CACHE_STALE:
-        result = now >= e->claimed;
-        if (result)
-            set64(&e->claimed, until);
-        break;
-    default:
-        break;
+    } else if (state == FC_CACHE_STALE && now >= e->claimed) {
+        cache_word_put(&e->claimed, until);
+        result = 1;
     }
     cache_unlock(c, shard_index);
     return result;

@@ -25,7 +25,7 @@ typedef struct fc_channels_slot {
     uint32_t epoch;
     uint32_t version_epoch;
     uint64_t version;
-    /* Tenant ID of the last publisher to this channel's history. Eviction prefers the tenant with the most channels. */
+    /* Time at which the newest message in this channel's history expires. */
     uint64_t history_until_ms : 48;
     uint64_t tenant : 16; /* Identifies the latest publisher to this channel's history, for fair eviction. */
 } channels_slot;
@@ -74,7 +74,8 @@ void channels_wake(const fc_channels *c, uint64_t readers, uint32_t max_delay_ms
 void channels_reap_readers(const fc_channels *c);
 
 /* --- slots.c: all functions except channels_lock require the lock --- */
-int channels_lock(const fc_channels *c); /* Lock the channel table. Returns 0, or FC_CHANNELS_EBUSY on timeout. */
+/* Hash the channel `name` into `id`, and then lock the channel table. Returns false on timeout. */
+bool channels_lock(const fc_channels *c, fc_slice name, uint64_t id[2]);
 void channels_unlock(const fc_channels *c);
 void channels_commit(const fc_channels *c, const channels_intent *next);
 channels_slot *channels_find(const fc_channels *c, const uint64_t id[2]); /* Return the channel's slot, or NULL. */

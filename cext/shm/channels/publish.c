@@ -163,10 +163,9 @@ int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, 
     size_t n = p->before.n + (p->after.n ? DIGITS_MAX + p->after.n : 0);
     if (n + fc_ws_head_size(n, false) > fc_channels_frame_max(c))
         return FC_CHANNELS_EBIG;
-    fc_hash128(&c->head->key, name.p, name.n, id);
-    int rc = channels_lock(c);
-    if (rc < 0)
-        return rc;
+    if (!channels_lock(c, name, id))
+        return FC_CHANNELS_EBUSY;
+    int rc = 0;
     channels_slot *s = channels_find(c, id);
     if (!s && ((p->history && c->history) || p->version) && !(s = channels_create(c, id, now_ms, true)))
         rc = FC_CHANNELS_EFULL;
@@ -182,10 +181,9 @@ int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, 
 int fc_channels_set_position(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms)
 {
     uint64_t id[2], readers = 0;
-    fc_hash128(&c->head->key, name.p, name.n, id);
-    int rc = channels_lock(c);
-    if (rc < 0)
-        return rc;
+    if (!channels_lock(c, name, id))
+        return FC_CHANNELS_EBUSY;
+    int rc = 0;
     channels_slot *s = channels_find(c, id);
     if (!s && !(s = channels_create(c, id, now_ms, false)))
         rc = FC_CHANNELS_EFULL;

@@ -32,13 +32,14 @@ void channels_commit(const fc_channels *c, const channels_intent *next)
     apply_intent(c);
 }
 
-int channels_lock(const fc_channels *c)
+bool channels_lock(const fc_channels *c, fc_slice name, uint64_t id[2])
 {
+    fc_hash128(&c->head->key, name.p, name.n, id);
     if (fc_pidlock_acquire(&c->head->lock, FC_CHANNELS_WAIT_NS) != 0)
-        return FC_CHANNELS_EBUSY;
+        return false;
     if (FC_UNLIKELY(c->head->intent.is_set)) /* The previous lock owner died during an update. */
         apply_intent(c);
-    return 0;
+    return true;
 }
 
 void channels_unlock(const fc_channels *c) { fc_pidlock_release(&c->head->lock); }
@@ -177,10 +178,8 @@ void channels_position(const fc_channels *c, const channels_slot *s, fc_channels
 int fc_channels_lookup(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *position)
 {
     uint64_t id[2];
-    fc_hash128(&c->head->key, name.p, name.n, id);
-    int rc = channels_lock(c);
-    if (rc < 0)
-        return rc;
+    if (!channels_lock(c, name, id))
+        return FC_CHANNELS_EBUSY;
     channels_slot *s = channels_find(c, id);
     if (s)
         s->used_ms = now_ms;
@@ -192,10 +191,8 @@ int fc_channels_lookup(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channe
 int fc_channels_subscribe(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *position)
 {
     uint64_t id[2];
-    fc_hash128(&c->head->key, name.p, name.n, id);
-    int rc = channels_lock(c);
-    if (rc < 0)
-        return rc;
+    if (!channels_lock(c, name, id))
+        return FC_CHANNELS_EBUSY;
     channels_slot *s = channels_find(c, id);
     if (!s)
         s = channels_create(c, id, now_ms, false);
@@ -216,10 +213,8 @@ void fc_channels_unsubscribe(fc_channels *c, uint32_t number)
 int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms)
 {
     uint64_t id[2];
-    fc_hash128(&c->head->key, name.p, name.n, id);
-    int rc = channels_lock(c);
-    if (rc < 0)
-        return rc;
+    if (!channels_lock(c, name, id))
+        return FC_CHANNELS_EBUSY;
     channels_slot *s = channels_find(c, id);
     if (s) {
         s->used_ms = now_ms;

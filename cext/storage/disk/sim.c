@@ -193,12 +193,12 @@ static int sim_list(fc_disk *disk, const char *directory, fc_disk_name_fn fn, vo
     if (!step(d) || !sim_is_dir(d, directory, &dir))
         return unlock_disk(d, d->off ? -EIO : -ENOENT);
     for (sim_name *at = d->names; at != NULL; at = at->next)
-        count += at->cached && at->dir == dir;
+        count += at->file && at->dir == dir;
     char (*found)[FC_DISK_NAME_MAX + 1] = calloc(count + 1, sizeof *found);
     if (found == NULL)
         return unlock_disk(d, -ENOMEM);
     for (sim_name *at = d->names; at != NULL; at = at->next)
-        if (at->cached && at->dir == dir)
+        if (at->file && at->dir == dir)
             strcpy(found[i++], at->text);
     unlock_disk(d, 0);
     int stop = 0;

@@ -36,16 +36,6 @@ static int bytes_write(sim_bytes *b, uint64_t offset, const char *p, uint64_t n)
     return 0;
 }
 
-static int bytes_copy(sim_bytes *to, const sim_bytes *from)
-{
-    to->n = 0;
-    if (bytes_resize(to, from->n) < 0)
-        return -ENOMEM;
-    if (from->n)
-        memcpy(to->p, from->p, from->n);
-    return 0;
-}
-
 sim_inode *sim_new_inode(sim_disk *d, bool is_dir)
 {
     sim_inode *node = calloc(1, sizeof *node);
@@ -143,7 +133,7 @@ int sim_persist_writes(sim_inode *node)
 static sim_name *find_in(sim_disk *d, const sim_inode *dir, const char *text, size_t n)
 {
     for (sim_name *at = d->names; at != NULL; at = at->next)
-        if (at->cached && at->dir == dir && strlen(at->text) == n && memcmp(at->text, text, n) == 0)
+        if (at->file && at->dir == dir && strlen(at->text) == n && memcmp(at->text, text, n) == 0)
             return at;
     return NULL;
 }
@@ -200,7 +190,7 @@ bool sim_is_dir(sim_disk *d, const char *text, sim_inode **dir)
 bool sim_is_empty(sim_disk *d, const sim_inode *dir)
 {
     for (sim_name *n = d->names; n != NULL; n = n->next)
-        if (n->cached && n->dir == dir)
+        if (n->file && n->dir == dir)
             return false;
     return true;
 }
@@ -214,20 +204,11 @@ int sim_check_name(sim_disk *d, const char *text)
     return walk(d, text, &dir, &last) && *last ? 0 : -ENOENT;
 }
 
-static void set_cached(sim_disk *d, sim_name *n, bool exists, sim_inode *file)
+static void set_inode(sim_disk *d, sim_inode **reference, sim_inode *file)
 {
     sim_ref(file);
-    sim_unref(d, n->file);
-    n->cached = exists;
-    n->file = file;
-}
-
-static void set_durable(sim_disk *d, sim_name *n, bool exists, sim_inode *file)
-{
-    sim_ref(file);
-    sim_unref(d, n->durable_file);
-    n->durable = exists;
-    n->durable_file = file;
+    sim_unref(d, *reference);
+    *reference = file;
 }
 
 int sim_change_names(sim_disk *d, const char *set, sim_inode *file, sim_name *unset)
@@ -243,18 +224,18 @@ int sim_change_names(sim_disk *d, const char *set, sim_inode *file, sim_name *un
     *d->pending_last = c;
     d->pending_last = &c->next;
     if (named != NULL)
-        set_cached(d, named, true, file);
+        set_inode(d, &named->file, file);
     if (unset != NULL)
-        set_cached(d, unset, false, NULL);
+        set_inode(d, &unset->file, NULL);
     return 0;
 }
 
 static void persist_name_change(sim_disk *d, const sim_name_change *c)
 {
     if (c->set != NULL)
-        set_durable(d, c->set, true, c->file);
+        set_inode(d, &c->set->durable_file, c->file);
     if (c->unset != NULL)
-        set_durable(d, c->unset, false, NULL);
+        set_inode(d, &c->unset->durable_file, NULL);
 }
 
 /* Free unreferenced directory entries, because a WAL goes through thousands of file names. */
@@ -264,7 +245,7 @@ static void sweep_names(sim_disk *d)
         return;
     for (sim_name **at = &d->names; *at != NULL;) {
         sim_name *n = *at;
-        if (n->cached || n->durable || n->locked) {
+        if (n->file || n->durable_file || n->locked) {
             at = &n->next;
             continue;
         }
@@ -319,7 +300,8 @@ static int tear(sim_disk *d, sim_inode *node)
         }
     }
     sim_discard_writes(node);
-    return bytes_copy(&node->cache, &node->durable);
+    node->cache.n = 0;
+    return node->durable.n ? bytes_write(&node->cache, 0, node->durable.p, node->durable.n) : 0;
 }
 
 static bool is_reachable(const sim_disk *d, const sim_inode *dir)
@@ -327,7 +309,7 @@ static bool is_reachable(const sim_disk *d, const sim_inode *dir)
     if (dir == NULL)
         return true;
     for (const sim_name *n = d->names; n != NULL; n = n->next)
-        if (n->durable && n->durable_file == dir)
+        if (n->durable_file == dir)
             return is_reachable(d, n->dir);
     return false;
 }
@@ -338,8 +320,8 @@ static void lose_orphans(sim_disk *d)
     for (sim_name *n = d->names; n != NULL; n = n->next) {
         if (is_reachable(d, n->dir))
             continue;
-        set_cached(d, n, false, NULL);
-        set_durable(d, n, false, NULL);
+        set_inode(d, &n->file, NULL);
+        set_inode(d, &n->durable_file, NULL);
     }
 }
 
@@ -361,7 +343,7 @@ int sim_crash_state(sim_disk *d)
     int error = 0;
     free_pending(d, true);
     for (sim_name *n = d->names; n != NULL; n = n->next) {
-        set_cached(d, n, n->durable, n->durable_file);
+        set_inode(d, &n->file, n->durable_file);
         n->locked = false;
     }
     lose_orphans(d);

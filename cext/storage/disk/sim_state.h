@@ -32,11 +32,10 @@ typedef struct sim_inode {
 
 typedef struct sim_name {
     struct sim_name *next;
-    sim_inode *dir;       /* Reference to the parent directory; NULL for the root. */
-    sim_inode *file;      /* File or directory inode. */
-    bool cached, durable; /* Whether the entry exists in the cache and in durable storage. */
+    sim_inode *dir; /* Reference to the parent directory; NULL for the root. */
+    /* The entry's inode in the cache and in durable storage. Each is NULL if the entry does not exist there. */
+    sim_inode *file, *durable_file;
     bool locked;
-    sim_inode *durable_file;
     char text[FC_DISK_NAME_MAX + 1];
 } sim_name;
 

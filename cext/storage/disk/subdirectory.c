@@ -18,64 +18,53 @@ typedef struct path {
 
 static fc_disk *parent_of(fc_disk *d) { return ((subdir_disk *)d)->parent; }
 
-static const char *join_path(path *p, fc_disk *d, const char *name)
+static path join_path(fc_disk *d, const char *name)
 {
-    snprintf(p->text, sizeof p->text, *name ? "%s/%.255s" : "%s", ((subdir_disk *)d)->name, name);
-    return p->text;
+    path p;
+    snprintf(p.text, sizeof p.text, *name ? "%s/%.255s" : "%s", ((subdir_disk *)d)->name, name);
+    return p;
 }
 
 static int subdir_open(fc_disk *d, const char *name, int mode, fc_file **out)
 {
-    path p;
-    return *name ? fc_disk_file(parent_of(d), join_path(&p, d, name), mode, out) : -ENOENT;
+    return *name ? fc_disk_file(parent_of(d), join_path(d, name).text, mode, out) : -ENOENT;
 }
 
 static int subdir_rename(fc_disk *d, const char *from, const char *to)
 {
-    path a, b;
-    return fc_disk_rename(parent_of(d), join_path(&a, d, from), join_path(&b, d, to));
+    return fc_disk_rename(parent_of(d), join_path(d, from).text, join_path(d, to).text);
 }
 
 static int subdir_link(fc_disk *d, const char *from, const char *to)
 {
-    path a, b;
-    return fc_disk_link(parent_of(d), join_path(&a, d, from), join_path(&b, d, to));
+    return fc_disk_link(parent_of(d), join_path(d, from).text, join_path(d, to).text);
 }
 
-static int subdir_remove(fc_disk *d, const char *name)
-{
-    path p;
-    return fc_disk_remove(parent_of(d), join_path(&p, d, name));
-}
+static int subdir_remove(fc_disk *d, const char *name) { return fc_disk_remove(parent_of(d), join_path(d, name).text); }
 
 static int subdir_make_dir(fc_disk *d, const char *name)
 {
-    path p;
-    return fc_disk_make_dir(parent_of(d), join_path(&p, d, name));
+    return fc_disk_make_dir(parent_of(d), join_path(d, name).text);
 }
 
 static int subdir_remove_dir(fc_disk *d, const char *name)
 {
-    path p;
-    return fc_disk_remove_dir(parent_of(d), join_path(&p, d, name));
+    return fc_disk_remove_dir(parent_of(d), join_path(d, name).text);
 }
 
 static int subdir_list(fc_disk *d, const char *dir, fc_disk_name_fn fn, void *ctx)
 {
-    path p;
-    return fc_disk_list(parent_of(d), join_path(&p, d, dir), fn, ctx);
+    return fc_disk_list(parent_of(d), join_path(d, dir).text, fn, ctx);
 }
 
 static int subdir_sync_dir(fc_disk *d, const char *dir)
 {
-    path p;
-    return fc_disk_sync_dir(parent_of(d), join_path(&p, d, dir));
+    return fc_disk_sync_dir(parent_of(d), join_path(d, dir).text);
 }
 
 static int subdir_lock(fc_disk *d, const char *name, fc_file **out)
 {
-    path p;
-    return fc_disk_lock(parent_of(d), join_path(&p, d, name), out);
+    return fc_disk_lock(parent_of(d), join_path(d, name).text, out);
 }
 
 static int64_t subdir_free_bytes(fc_disk *d) { return fc_disk_free_bytes(parent_of(d)); }

@@ -190,11 +190,9 @@ static const fc_iter_ops OPS = {level_seek, level_first, level_last, level_next,
 
 fc_iter *fc_level_iter(const fc_level *l, const fc_read_options *read_options)
 {
-    level_iter *li = calloc(1, sizeof *li);
+    level_iter *li = malloc(sizeof *li);
     if (li == NULL)
         return NULL;
-    li->it.ops = &OPS;
-    li->l = l;
-    li->read_options = read_options ? read_options : &UNBOUNDED;
+    *li = (level_iter){.it.ops = &OPS, .l = l, .read_options = read_options ? read_options : &UNBOUNDED};
     return &li->it;
 }

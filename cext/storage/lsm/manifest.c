@@ -27,8 +27,7 @@ static int write_record(fc_manifest *m, manifest_type type, fc_slice payload)
     if (!bytes_reserve(&m->buffer, n))
         return fail(m, -ENOMEM);
     memset(m->buffer.p, 0, n);
-    if (payload.n)
-        memcpy(m->buffer.p + MANIFEST_RECORD, payload.p, payload.n);
+    fc_slice_write(m->buffer.p + MANIFEST_RECORD, payload);
     manifest_head head = {(uint32_t)payload.n, (uint32_t)(m->bytes - m->batch), (uint8_t)type};
     manifest_seal(m->buffer.p, m->number, m->bytes, head);
     int error = fc_file_write(m->file, m->buffer.p, n, m->bytes);
@@ -100,11 +99,8 @@ int fc_manifest_create(fc_disk *disk, uint64_t number, const fc_edit *state, fc_
     m->number = number;
     fc_manifest_name(name, number);
     int error = fc_disk_file(disk, name, FC_FILE_CREATE, &m->file);
-    if (error < 0) {
-        free(m);
-        return error;
-    }
-    error = begin(m, disk, state);
+    if (error == 0)
+        error = begin(m, disk, state);
     if (error < 0) {
         fc_manifest_close(m);
         return error;

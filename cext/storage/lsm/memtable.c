@@ -182,8 +182,7 @@ int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key
         return FC_MEMTABLE_EFULL;
     v->tag = fc_tag(seq, type);
     v->value_n = (uint32_t)value.n;
-    if (value.n)
-        memcpy(v->value, value.p, value.n);
+    fc_slice_write(v->value, value);
     uint64_t word = ref | (uint64_t)key.n << 32;
     if (head == NULL) {
         fc_skiplist_item item;
@@ -254,10 +253,8 @@ int fc_memtable_delete_range(fc_memtable *m, uint64_t seq, fc_slice begin, fc_sl
     }
     mem_ranges *fresh = (mem_ranges *)(void *)p;
     char *bytes = p + sets + fc_range_set_bytes(n);
-    if (begin.n)
-        memcpy(bytes, begin.p, begin.n);
-    if (end.n)
-        memcpy(bytes + begin.n, end.p, end.n);
+    fc_slice_write(bytes, begin);
+    fc_slice_write(bytes + begin.n, end);
     ranges[0] = (fc_range){{bytes, begin.n}, {bytes + begin.n, end.n}, seq};
     size_t filled = 1;
     for (size_t i = kept; old && i < old->n; i++) {

@@ -60,14 +60,7 @@ static void mem_seek(fc_iter *it, fc_slice user, uint64_t tag)
         select_newest(mi, fc_skiplist_next(&mi->m->list, &mi->at));
 }
 
-static void mem_first(fc_iter *it)
-{
-    mem_iter *mi = (mem_iter *)it;
-    if (mi->read_options->bounded_below)
-        mem_seek(it, mi->read_options->lower, UINT64_MAX);
-    else
-        select_newest(mi, fc_skiplist_seek(&mi->m->list, (fc_slice){"", 0}, FC_SKIPLIST_FIRST, &mi->at));
-}
+static void mem_first(fc_iter *it) { mem_seek(it, (fc_slice){"", 0}, UINT64_MAX); }
 
 static void mem_last(fc_iter *it)
 {
@@ -103,11 +96,9 @@ static const fc_iter_ops OPS = {mem_seek, mem_first, mem_last, mem_next, mem_pre
 
 fc_iter *fc_memtable_iter(const fc_memtable *m, const fc_read_options *read_options)
 {
-    mem_iter *mi = calloc(1, sizeof *mi);
+    mem_iter *mi = malloc(sizeof *mi);
     if (mi == NULL)
         return NULL;
-    mi->it.ops = &OPS;
-    mi->m = m;
-    mi->read_options = read_options ? read_options : &UNBOUNDED;
+    *mi = (mem_iter){.it.ops = &OPS, .m = m, .read_options = read_options ? read_options : &UNBOUNDED};
     return &mi->it;
 }

@@ -10,11 +10,11 @@ typedef struct child {
 /* A k-way merge. Valid child iterators form a heap, and heap[0] has the current entry. */
 typedef struct merge {
     fc_iter it;
-    child *children;
     size_t n;
     child **heap;
     size_t heap_n;
     bool backwards;
+    child children[];
 } merge;
 
 static bool before(const merge *m, const child *a, const child *b)
@@ -155,7 +155,6 @@ static void merge_close(fc_iter *it)
     merge *m = (merge *)it;
     for (size_t i = 0; i < m->n; i++)
         fc_iter_close(m->children[i].it);
-    free(m->children);
     free(m->heap);
     free(m);
 }
@@ -164,27 +163,19 @@ static const fc_iter_ops OPS = {merge_seek, merge_first, merge_last, merge_next,
 
 fc_iter *fc_merge_iter(const fc_source *sources, size_t n)
 {
-    merge *m = calloc(1, sizeof *m);
-    bool ok = m != NULL && n <= FC_SOURCES_MAX;
-    if (ok) {
-        m->children = calloc(n + 1, sizeof *m->children);
-        m->heap = calloc(n + 1, sizeof(child *));
-        ok = m->children && m->heap;
-    }
+    merge *m = n <= FC_SOURCES_MAX ? malloc(sizeof *m + n * sizeof(child)) : NULL;
+    child **heap = m ? calloc(n + 1, sizeof(child *)) : NULL;
+    bool ok = heap != NULL;
     for (size_t i = 0; i < n; i++)
         ok = ok && sources[i].points;
     if (!ok) {
         for (size_t i = 0; i < n; i++)
             fc_iter_close(sources[i].points);
-        if (m) {
-            free(m->children);
-            free(m->heap);
-        }
+        free(heap);
         free(m);
         return NULL;
     }
-    m->it.ops = &OPS;
-    m->n = n;
+    *m = (merge){.it.ops = &OPS, .n = n, .heap = heap};
     for (size_t i = 0; i < n; i++)
         m->children[i] = (child){sources[i].points, sources[i].last_seq};
     return &m->it;

@@ -173,11 +173,9 @@ static const fc_iter_ops OPS = {table_seek, table_first, table_last, table_next,
 
 fc_iter *fc_table_iter(fc_table *t, const fc_read_options *read_options)
 {
-    table_iter *ti = calloc(1, sizeof *ti);
+    table_iter *ti = malloc(sizeof *ti);
     if (ti == NULL)
         return NULL;
-    ti->it.ops = &OPS;
-    ti->t = t;
-    ti->read_options = read_options ? read_options : &UNBOUNDED;
+    *ti = (table_iter){.it.ops = &OPS, .t = t, .read_options = read_options ? read_options : &UNBOUNDED};
     return &ti->it;
 }

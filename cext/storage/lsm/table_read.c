@@ -113,11 +113,8 @@ int fc_table_open(fc_disk *disk, const char *name, fc_block_cache *cache, const 
     t->cache = cache;
     t->codecs = codecs;
     int error = fc_disk_file(disk, name, FC_FILE_READ, &t->file);
-    if (error < 0) {
-        free(t);
-        return error;
-    }
-    error = open_footer(t, &f);
+    if (error == 0)
+        error = open_footer(t, &f);
     if (error == 0)
         error = open_meta(t, &f);
     if (error == 0 && cache && !(t->cached = fc_block_cache_open(cache, t->index.n)))

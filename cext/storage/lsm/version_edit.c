@@ -101,9 +101,7 @@ void fc_edit_add(fc_edit *e, const fc_edit_item *item)
     bytes_put_varint(&all, item->kind);
     bytes_put_slice(&all, bytes_slice(&body));
     bytes_free(&body);
-    e->p = all.p;
-    e->n = all.n;
-    e->cap = all.cap;
+    *e = (fc_edit){.p = all.p, .n = all.n, .cap = all.cap};
 }
 
 void fc_edit_clear(fc_edit *e)

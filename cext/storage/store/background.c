@@ -29,8 +29,7 @@ int store_state(const fc_store *s) { return s->closed ? FC_STORE_ECLOSED : s->er
 int fc_store_error(fc_store *s)
 {
     int error = LOAD(&s->error);
-    int log = error ? 0 : fc_wal_error(s->log);
-    return error ? error : log;
+    return error ? error : fc_wal_error(s->log);
 }
 
 void store_record_damage(fc_store *s, const fc_damage *damage)
@@ -95,10 +94,8 @@ static void *flush_thread(void *ctx)
                 failed = store_flush_step(s) < 0;
             pthread_mutex_lock(&s->lock);
         }
-        if (failed || !(flush || sweep)) {
-            if (!s->closed)
-                await_flush(s);
-        }
+        if (!s->closed && (failed || !(flush || sweep)))
+            await_flush(s);
     }
     pthread_mutex_unlock(&s->lock);
     return NULL;
@@ -199,14 +196,11 @@ int fc_store_step(fc_store *s)
 
 int store_progress(fc_store *s, const struct timespec *until)
 {
-    int error = 0;
-    if (s->options.threaded) {
-        int wait_error =
-            until ? pthread_cond_timedwait(&s->progress, &s->lock, until) : pthread_cond_wait(&s->progress, &s->lock);
-        return -wait_error;
-    }
+    if (s->options.threaded)
+        return until ? -pthread_cond_timedwait(&s->progress, &s->lock, until)
+                     : -pthread_cond_wait(&s->progress, &s->lock);
     pthread_mutex_unlock(&s->lock);
-    error = fc_store_step(s);
+    int error = fc_store_step(s);
     pthread_mutex_lock(&s->lock);
     return error < 0 ? error : error == 0;
 }

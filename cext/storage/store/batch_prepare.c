@@ -37,8 +37,7 @@ static int extend_end(store_batch_usage *usage, fc_slice key)
         usage->end.p = p;
         usage->end_cap = key.n + 1;
     }
-    if (key.n)
-        memcpy(usage->end.p, key.p, key.n);
+    fc_slice_write(usage->end.p, key);
     usage->end.p[key.n] = '\0';
     usage->end.n = key.n + 1;
     /* Appending a zero byte would exceed the maximum key length, so increment the key's last byte below 0xFF instead.

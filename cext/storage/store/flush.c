@@ -27,15 +27,15 @@ bool store_flush_wanted(const fc_store *s) { return s->flush.stage != FLUSH_IDLE
 
 /* --- steps ------------------------------------------------------------------------------------------------------ */
 
-fc_table_options store_table_options(fc_store *s, uint32_t keyspace, const fc_store_keyspace_options *o,
-                                     uint64_t number)
+fc_table_options store_table_options(const fc_codecs *codecs, fc_hash_key hash_key, uint32_t keyspace,
+                                     const fc_store_keyspace_options *o, uint64_t number)
 {
     return (fc_table_options){.block_bytes = o->block_bytes,
                               .restart_interval = o->restart_interval,
                               .filter_bits = o->filter_bits,
                               .codec = o->codec,
-                              .codecs = &s->codecs,
-                              .hash_key = s->hash_key,
+                              .codecs = codecs,
+                              .hash_key = hash_key,
                               .id = number,
                               .owner = keyspace};
 }
@@ -58,7 +58,7 @@ static int begin(fc_store *s)
     pthread_mutex_unlock(&s->lock);
     f->number = store_new_number(s);
     store_table_name(name, f->number);
-    fc_table_options table = store_table_options(s, ks->id, &options, f->number);
+    fc_table_options table = store_table_options(&s->codecs, s->hash_key, ks->id, &options, f->number);
     f->it = fc_memtable_iter(f->mem->table, NULL);
     if (f->it == NULL || f->snapshots == NULL)
         return -ENOMEM;
@@ -67,15 +67,15 @@ static int begin(fc_store *s)
     return error < 0 ? error : 1;
 }
 
-static int add_ranges(store_flush *f)
+int store_write_ranges(fc_table_writer *writer, const fc_memtable *mem)
 {
-    size_t n = fc_memtable_ranges(f->mem->table, NULL, 0);
+    size_t n = fc_memtable_ranges(mem, NULL, 0);
     fc_range *ranges = calloc(n + 1, sizeof *ranges);
     int error = ranges ? 0 : -ENOMEM;
     if (ranges)
-        fc_memtable_ranges(f->mem->table, ranges, n);
+        fc_memtable_ranges(mem, ranges, n);
     for (size_t i = 0; i < n && error == 0; i++)
-        error = fc_table_add_range(f->writer, &ranges[i]);
+        error = fc_table_add_range(writer, &ranges[i]);
     free(ranges);
     return error;
 }
@@ -105,7 +105,7 @@ static int add_entries(store_flush *f)
     if (error < 0 || f->it->valid)
         return error;
     fc_table_properties p;
-    error = add_ranges(f);
+    error = store_write_ranges(f->writer, f->mem->table);
     if (error == 0)
         error = fc_table_finish(f->writer, &p);
     f->empty = error == 0 && p.entries + p.ranges == 0;
@@ -119,18 +119,14 @@ static int install(fc_store *s)
     store_keyspace *ks = f->version->keyspace;
     fc_damage damage;
     store_table *t = NULL;
-    store_level_table add = {0, NULL};
-    if (!f->empty) {
-        int error = store_table_open(s, f->number, &damage, &t);
-        if (error < 0) {
-            if (error == FC_STORE_ECORRUPT)
-                store_record_damage(s, &damage);
-            return error;
-        }
-        add.table = t;
-    }
+    int error = f->empty ? 0 : store_table_open(s, f->number, &damage, &t);
+    if (error == FC_STORE_ECORRUPT)
+        store_record_damage(s, &damage);
+    if (error < 0)
+        return error;
+    store_level_table add = {0, t};
     store_change change = {.remove_mem = f->mem, .add = &add, .add_n = t != NULL};
-    int error = store_install(s, ks, &change);
+    error = store_install(s, ks, &change);
     if (t && error == FC_STORE_ENOKEYSPACE) {
         store_table_drop(s, t, true);
     } else if (t && error < 0) {
@@ -224,7 +220,8 @@ int store_flush_step(fc_store *s)
 
 /* Manual flush */
 
-int store_await_flushed(fc_store *s, store_keyspace *ks, uint64_t seq)
+/* Wait until the keyspace is flushed up to sequence number `seq`. */
+static int await_flushed(fc_store *s, store_keyspace *ks, uint64_t seq)
 {
     pthread_mutex_lock(&s->lock);
     uint64_t failed = s->failed_flushes;
@@ -262,7 +259,7 @@ int fc_store_flush(fc_store *s, uint32_t keyspace)
     pthread_mutex_unlock(&s->writers);
     if (error < 0)
         return error;
-    error = store_await_flushed(s, ks, seq);
+    error = await_flushed(s, ks, seq);
     store_keyspace_unref(ks);
     return error;
 }

@@ -43,8 +43,7 @@ static void release(fc_store *s)
     fc_manifest_close(s->manifest);
     if (s->log)
         fc_wal_close(s->log);
-    if (s->lock_file)
-        fc_file_close(s->lock_file);
+    fc_file_close(s->lock_file);
     fc_block_cache_free(s->cache);
     fc_codecs_close(&s->codecs);
     pthread_mutex_t *locks[] = {&s->checkpointing, &s->manifest_lock, &s->writers, &s->lock};
@@ -72,12 +71,12 @@ static int random_key(fc_store *s)
  * FC_STORE_ECORRUPT. */
 static int find_store(fc_disk *disk, fc_damage *damage)
 {
-    bool any = false;
     int exists = store_path_exists(disk, "CURRENT");
-    if (exists == 0)
-        exists = store_has_data_files(disk, &any);
-    if (!any)
+    if (exists != 0)
         return exists;
+    int has_data = store_has_data_files(disk);
+    if (has_data <= 0)
+        return has_data;
     *damage = (fc_damage){.name = "CURRENT",
                           .what = "the file is missing, but there are tables or a log in the store's directory"};
     return FC_STORE_ECORRUPT;

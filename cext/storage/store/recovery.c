@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "fc/base/array.h"
+#include "fc/base/grow.h"
 #include "store_internal.h"
 
 #define REPLAY_OPERATIONS 32u
@@ -230,8 +231,7 @@ static int bad_record(fc_damage *damage, fc_wal_pos pos, const char *what)
 /* Operations from consecutive WAL records. Replaying them as one batch is faster, because their memtable nodes can be
  * prefetched together. */
 typedef struct replay_buffer {
-    char *p;
-    size_t n, cap;
+    fc_grow data;
     uint32_t operations;
     uint64_t seq, last; /* First and last sequence number. */
     fc_wal_pos pos;
@@ -242,14 +242,15 @@ static int replay_buffered(fc_store *s, replay_buffer *g)
     int error = 0;
     if (g->operations == 0)
         return 0;
-    while ((error = store_replay(s, (fc_slice){g->p, g->n}, g->operations, g->seq, g->pos)) == FC_STORE_EBUSY) {
+    while ((error = store_replay(s, (fc_slice){g->data.p, g->data.len}, g->operations, g->seq, g->pos)) ==
+           FC_STORE_EBUSY) {
         error = fc_store_wait_writable(s, UINT64_MAX);
         if (error == -ENOSPC)
             s->replay_unflushed = true;
         else if (error < 0)
             return error;
     }
-    g->n = g->operations = 0;
+    g->data.len = g->operations = 0;
     return error;
 }
 
@@ -257,20 +258,12 @@ static int buffer_operations(fc_store *s, replay_buffer *g, fc_slice operations,
                              fc_wal_pos pos)
 {
     bool can_append =
-        seq == g->last + 1 && g->operations + n <= REPLAY_OPERATIONS && g->n + operations.n <= REPLAY_BYTES;
+        seq == g->last + 1 && g->operations + n <= REPLAY_OPERATIONS && g->data.len + operations.n <= REPLAY_BYTES;
     int error = can_append ? 0 : replay_buffered(s, g);
     if (error < 0)
         return error;
-    if (g->n + operations.n > g->cap) {
-        size_t cap = g->n + operations.n > REPLAY_BYTES ? g->n + operations.n : REPLAY_BYTES;
-        char *grown = realloc(g->p, cap);
-        if (grown == NULL)
-            return -ENOMEM;
-        g->p = grown;
-        g->cap = cap;
-    }
-    memcpy(g->p + g->n, operations.p, operations.n);
-    g->n += operations.n;
+    if (!fc_grow_add(&g->data, operations.p, operations.n))
+        return -ENOMEM;
     g->seq = g->operations ? g->seq : seq;
     g->operations += n;
     g->last = seq + n - 1;
@@ -314,7 +307,7 @@ int store_replay_log(fc_store *s, fc_damage *damage)
 {
     fc_wal_reader *r;
     fc_wal_record record;
-    replay_buffer g = {0};
+    replay_buffer g = {.data.max = SIZE_MAX};
     int more;
     int error = fc_wal_reader_open(s->log, s->log_begin, &r);
     if (error < 0)
@@ -325,7 +318,7 @@ int store_replay_log(fc_store *s, fc_damage *damage)
     fc_wal_reader_close(r);
     if (error == 0)
         error = replay_buffered(s, &g);
-    free(g.p);
+    free(g.data.p);
     s->replay_unflushed = false;
     if (error == 0 && more < 0)
         error = more == FC_WAL_ECORRUPT ? bad_record(damage, LOAD(&s->log_end), "the WAL is corrupt") : more;
@@ -335,23 +328,16 @@ int store_replay_log(fc_store *s, fc_damage *damage)
 
 /* Deleting obsolete files */
 
-static bool is_log_file(const char *name)
+static int is_data_file(void *ctx, const char *name)
 {
+    (void)ctx;
+    uint64_t number;
     size_t n = strlen(name);
-    return (n > 4 && strcmp(name + n - 4, ".wal") == 0) || strcmp(name, "wal.state") == 0;
+    return store_parse_table_name(name, &number) || (n > 4 && strcmp(name + n - 4, ".wal") == 0) ||
+           strcmp(name, "wal.state") == 0;
 }
 
-int store_has_data_files(fc_disk *disk, bool *any)
-{
-    store_names l = {0};
-    uint64_t number;
-    int error = store_list(disk, "", &l);
-    *any = false;
-    for (size_t i = 0; i < l.n; i++)
-        *any = *any || store_parse_table_name(l.names[i], &number) || is_log_file(l.names[i]);
-    free(l.names);
-    return error;
-}
+int store_has_data_files(fc_disk *disk) { return fc_disk_list(disk, "", is_data_file, NULL); }
 
 static bool has_table(const fc_store *s, uint64_t number)
 {

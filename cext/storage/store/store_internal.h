@@ -208,8 +208,7 @@ struct fc_store {
     /* While a checkpoint is being taken, its WAL position: newer memtables must not be flushed yet. Otherwise 0.
      * Guarded by the store's `lock`. */
     fc_wal_pos flush_barrier;
-    /* End position of the WAL when an append last failed because the WAL's buffer was full, or 0. Accessed
-     * atomically. */
+    /* Number of keyspaces whose writes are stalled at the memtable limit. Guarded by the store's `lock`. */
     size_t stalls;
     fc_wal_pos log_full; /* WAL position at which the buffer filled up, or 0. Accessed atomically. */
     /* The error that made the store read-only, or 0. Guarded by the store's `lock`, but may be read atomically. */
@@ -411,8 +410,8 @@ int store_begin_manifest(fc_store *s);
 /* Check that the WAL contains the replay position that the manifest records. */
 int store_check_log_range(fc_store *s, fc_damage *damage);
 int store_replay_log(fc_store *s, fc_damage *damage);
-/* Set *any if the directory contains tables or WAL files. */
-int store_has_data_files(fc_disk *disk, bool *any);
+/* Return 1 if the directory contains tables or WAL files, 0 if not, or a negative error. */
+int store_has_data_files(fc_disk *disk);
 
 /* --- flush.c ---------------------------------------------------------------------------------------------------- */
 
@@ -423,8 +422,8 @@ bool store_flush_wanted(const fc_store *s);
 int store_flush_step(fc_store *s);
 /* Abort the running flush and delete its output. */
 void store_flush_abandon(fc_store *s);
-/* Wait until the keyspace is flushed up to `seq`. */
-int store_await_flushed(fc_store *s, store_keyspace *ks, uint64_t seq);
+/* Add all range tombstones of a memtable to a table. Returns 0 or a negative error. */
+int store_write_ranges(fc_table_writer *writer, const fc_memtable *mem);
 
 /* --- background.c ----------------------------------------------------------------------------------------------- */
 
@@ -455,7 +454,7 @@ void store_schedule_compaction(fc_store *s);
 /* Return a malloc'd ascending array of snapshot sequence numbers, or NULL if out of memory. REQUIRES: s->lock is
  * held. */
 uint64_t *store_snapshots(fc_store *s, size_t *n);
-fc_table_options store_table_options(fc_store *s, uint32_t keyspace, const fc_store_keyspace_options *o,
-                                     uint64_t number);
+fc_table_options store_table_options(const fc_codecs *codecs, fc_hash_key hash_key, uint32_t keyspace,
+                                     const fc_store_keyspace_options *o, uint64_t number);
 
 #endif

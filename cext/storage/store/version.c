@@ -313,13 +313,6 @@ void store_unpublish(fc_store *s, store_keyspace *ks)
  * whether there is such a snapshot. */
 bool store_snapshot_needs(const uint64_t *snapshots, size_t n, uint64_t seq, uint64_t newer_seq)
 {
-    size_t from = 0, to = n;
-    while (from < to) {
-        size_t middle = from + (to - from) / 2;
-        if (snapshots[middle] < seq)
-            from = middle + 1;
-        else
-            to = middle;
-    }
-    return from < n && snapshots[from] < newer_seq;
+    size_t i = fc_first_snapshot_seeing(snapshots, n, seq);
+    return i < n && snapshots[i] < newer_seq;
 }

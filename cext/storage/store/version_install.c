@@ -148,8 +148,7 @@ int store_key_set(store_key *k, fc_slice s)
     char *p = realloc(k->p, s.n + 1);
     if (p == NULL)
         return -ENOMEM;
-    if (s.n)
-        memcpy(p, s.p, s.n);
+    fc_slice_write(p, s);
     p[s.n] = '\0';
     *k = (store_key){p, s.n};
     return 0;

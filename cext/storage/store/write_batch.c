@@ -23,13 +23,7 @@ static bool reserve(char **p, size_t n, size_t *cap, size_t more)
     return true;
 }
 
-static char *put_slice(char *p, fc_slice s)
-{
-    p = fc_put_varint(p, s.n);
-    if (s.n)
-        memcpy(p, s.p, s.n);
-    return p + s.n;
-}
+static char *put_slice(char *p, fc_slice s) { return fc_slice_write(fc_put_varint(p, s.n), s); }
 
 /* Validate a key. The largest possible key is reserved, because a range deletion needs an exclusive end key that sorts
  * after every stored key. */
@@ -73,9 +67,7 @@ void fc_batch_put(fc_batch *b, uint32_t keyspace, fc_slice key, fc_slice value, 
     p = fc_put_varint(p, value.n + extra);
     if (extra)
         fc_put64(p, expires_ms);
-    if (value.n)
-        memcpy(p + extra, value.p, value.n);
-    end(b, p + extra + value.n);
+    end(b, fc_slice_write(p + extra, value));
 }
 
 void fc_batch_delete(fc_batch *b, uint32_t keyspace, fc_slice key)

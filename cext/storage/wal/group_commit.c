@@ -12,6 +12,7 @@
 #include "fc/base/array.h"
 #include "fc/base/clock.h"
 #include "fc/base/hash.h"
+#include "fc/base/slice.h"
 #include "fc/base/unsafe.h"
 #include "wal_internal.h"
 
@@ -35,10 +36,9 @@ static int buffer_reserve(wal_buffer *b, size_t n)
         b->data = data;
         b->capacity = capacity;
     }
-    if (b->pieces_len + 2 > b->pieces_cap) { /* An append may touch two segments. */
-        if (!FC_ARRAY_GROW(b->pieces, b->pieces_cap, 8))
-            return -ENOMEM;
-    }
+    /* An append may touch two segments. */
+    if (b->pieces_len + 2 > b->pieces_cap && !FC_ARRAY_GROW(b->pieces, b->pieces_cap, 8))
+        return -ENOMEM;
     return 0;
 }
 
@@ -61,11 +61,8 @@ static void buffer_record(fc_wal *w, uint8_t type, const fc_slice *pieces, size_
 {
     uint64_t bytes = wal_record_bytes(length);
     char *record = allocate_record(w, bytes), *p = record + WAL_RECORD;
-    for (size_t i = 0; i < n; i++) {
-        if (pieces[i].n)
-            memcpy(p, pieces[i].p, pieces[i].n);
-        p += pieces[i].n;
-    }
+    for (size_t i = 0; i < n; i++)
+        p = fc_slice_write(p, pieces[i]);
     wal_seal(record, w->e.salt, w->next, (wal_head){length, (uint32_t)(w->next - w->batch), type});
     w->next += bytes;
     w->active->end = w->next;
@@ -185,12 +182,6 @@ void wal_fail(fc_wal *w, int error)
     if (w->error == 0)
         w->error = w->report.error = error;
     wal_progress(w);
-}
-
-static void notify_durable(fc_wal *w, fc_wal_pos durable, int error)
-{
-    if (w->options.on_durable != NULL)
-        w->options.on_durable(w->options.ctx, durable, error);
 }
 
 /* Write the part of the buffer that belongs to one segment. The last part is followed by zeros, by which recovery
@@ -348,8 +339,8 @@ int wal_commit(fc_wal *w)
     if (wal_needs_maintenance(w))
         pthread_cond_signal(&w->maintenance);
     pthread_mutex_unlock(&w->lock);
-    if (!lazy || error)
-        notify_durable(w, durable, error);
+    if ((!lazy || error) && w->options.on_durable != NULL)
+        w->options.on_durable(w->options.ctx, durable, error);
     pthread_mutex_lock(&w->lock);
     return error;
 }

@@ -187,8 +187,7 @@ static void close_files(fc_wal *w)
             w->segments[i].file = NULL;
         }
     wal_state_close(&w->state_file);
-    if (w->lock_file != NULL)
-        fc_file_close(w->lock_file);
+    fc_file_close(w->lock_file);
     w->lock_file = NULL;
 }
 

@@ -9,6 +9,11 @@
 #include "fc/base/varint.h"
 #include "state_file.h"
 
+/* The start position of a record's segment, the record's offset in that segment, and their sum. */
+typedef struct record_location {
+    uint64_t base, offset, position;
+} record_location;
+
 struct fc_wal_scan {
     fc_disk *disk;
     wal_extent *segments; /* Oldest first. `size` is 0 until the header is read. */
@@ -17,10 +22,7 @@ struct fc_wal_scan {
     wal_state_file state_file;
     bool state_damaged, finished;
     bool searching; /* Set while the scan searches for the next valid record after an invalid one. */
-    struct {
-        size_t segment;
-        uint64_t offset, position;
-    } first_invalid;
+    record_location first_invalid;
     fc_wal_scan_report report;
 };
 
@@ -121,21 +123,13 @@ static char *load(fc_wal_scan *s, size_t i, uint64_t n)
     return p;
 }
 
-static void report_corruption(fc_wal_scan *s, size_t i, uint64_t offset, const char *what, fc_wal_damage_fn fn,
+static void report_corruption(fc_wal_scan *s, uint64_t base, uint64_t offset, const char *what, fc_wal_damage_fn fn,
                               void *ctx)
-{
-    char name[WAL_NAME];
-    wal_name(name, s->segments[i].base);
-    s->report.damages++;
-    fn(ctx, name, offset, what);
-}
-
-static void report_missing(fc_wal_scan *s, uint64_t base, fc_wal_damage_fn fn, void *ctx)
 {
     char name[WAL_NAME];
     wal_name(name, base);
     s->report.damages++;
-    fn(ctx, name, 0, WAL_MISSING_SEGMENT);
+    fn(ctx, name, offset, what);
 }
 
 /* Read the header of segment `i`. A corrupt header is reported, but its checksum salt may be intact, so the scan still
@@ -153,21 +147,12 @@ static int read_header(fc_wal_scan *s, size_t i, fc_wal_damage_fn fn, void *ctx)
         uint64_t size = s->file_bytes[i] & ~(uint64_t)(WAL_ALIGN - 1);
         size = size > WAL_SEGMENT_MAX ? WAL_SEGMENT_MAX : size < WAL_HEADER ? WAL_HEADER : size;
         *e = (wal_extent){base, size, fc_get32(p + 24)};
-        report_corruption(s, i, 0, WAL_DAMAGED_HEADER, fn, ctx);
+        report_corruption(s, base, 0, WAL_DAMAGED_HEADER, fn, ctx);
     } else if (s->file_bytes[i] < e->size) {
-        report_corruption(s, i, s->file_bytes[i], WAL_SHORT_SEGMENT, fn, ctx);
+        report_corruption(s, base, s->file_bytes[i], WAL_SHORT_SEGMENT, fn, ctx);
     }
     free(p);
     return error == FC_WAL_EFORMAT ? error : 0;
-}
-
-/* Record the position of an invalid record, and start searching for the next valid one. */
-static void start_resync(fc_wal_scan *s, size_t i, uint64_t offset)
-{
-    s->searching = true;
-    s->first_invalid.segment = i;
-    s->first_invalid.offset = offset;
-    s->first_invalid.position = s->segments[i].base + offset;
 }
 
 /* Scan a segment's records, resynchronizing after invalid ones. */
@@ -180,7 +165,7 @@ static void scan_segment(fc_wal_scan *s, size_t i, const char *p, fc_wal_damage_
         if (good && s->searching &&
             (e->base + offset - head.batch > s->first_invalid.position ||
              s->state_file.state.synced > s->first_invalid.position)) {
-            report_corruption(s, s->first_invalid.segment, s->first_invalid.offset, WAL_DAMAGED_RECORD, fn, ctx);
+            report_corruption(s, s->first_invalid.base, s->first_invalid.offset, WAL_DAMAGED_RECORD, fn, ctx);
             s->searching = false;
         }
         if (good && head.type == WAL_END && !s->searching && i + 1 < s->n) {
@@ -189,7 +174,8 @@ static void scan_segment(fc_wal_scan *s, size_t i, const char *p, fc_wal_damage_
         }
         /* An end marker without a following segment is treated like an invalid record. */
         if (!s->searching && (!good || head.type == WAL_END)) {
-            start_resync(s, i, offset);
+            s->searching = true;
+            s->first_invalid = (record_location){e->base, offset, e->base + offset};
             s->report.torn_bytes = good ? 0 : wal_unreadable_bytes(p + offset, *e, offset, s->state_file.present);
         }
         if (!good) {
@@ -219,11 +205,11 @@ static void finish(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
         fn(ctx, s->n ? WAL_STATE : WAL_ALL_SEGMENTS, 0, s->n ? WAL_DAMAGED_STATE : WAL_MISSING_LOG);
     } else if (s->state_file.present) {
         if (s->report.first > state.first)
-            report_missing(s, state.first, fn, ctx);
+            report_corruption(s, state.first, 0, WAL_MISSING_SEGMENT, fn, ctx);
         if (state.synced > s->report.beyond)
-            report_missing(s, s->report.beyond, fn, ctx);
+            report_corruption(s, s->report.beyond, 0, WAL_MISSING_SEGMENT, fn, ctx);
         else if (s->searching && state.synced > s->first_invalid.position)
-            report_corruption(s, s->first_invalid.segment, s->first_invalid.offset, WAL_DAMAGED_RECORD, fn, ctx);
+            report_corruption(s, s->first_invalid.base, s->first_invalid.offset, WAL_DAMAGED_RECORD, fn, ctx);
     }
     if (s->report.beyond < state.synced)
         s->report.beyond = state.synced;
@@ -244,7 +230,7 @@ int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
     const wal_extent *e = &s->segments[i], *before = i ? &s->segments[i - 1] : NULL;
     /* A crash cannot leave a gap between segments, so a gap means that a segment is missing. */
     if (before && before->base + before->size != e->base) {
-        report_missing(s, before->base + before->size, fn, ctx);
+        report_corruption(s, before->base + before->size, 0, WAL_MISSING_SEGMENT, fn, ctx);
         s->searching = false;
     }
     char *p = load(s, i, e->size);

@@ -175,8 +175,7 @@ int fc_wal_reader_next(fc_wal_reader *r, fc_wal_record *out)
 
 void fc_wal_reader_close(fc_wal_reader *r)
 {
-    if (r->file != NULL)
-        fc_file_close(r->file);
+    fc_file_close(r->file);
     free(r->window);
     free(r);
 }

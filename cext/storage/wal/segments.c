@@ -276,8 +276,7 @@ static int release_oldest(fc_wal *w)
     pthread_mutex_lock(&w->lock);
     if (error < 0)
         wal_fail(w, error);
-    if (w->segments[0].file != NULL)
-        fc_file_close(w->segments[0].file);
+    fc_file_close(w->segments[0].file);
     memmove(w->segments, w->segments + 1, --w->segments_len * sizeof *w->segments);
     if (error == 0 && recycle)
         w->spare = true;

@@ -102,7 +102,6 @@ int wal_state_write(fc_disk *disk, wal_state_file *f, wal_state state)
 
 void wal_state_close(wal_state_file *f)
 {
-    if (f->file != NULL)
-        fc_file_close(f->file);
+    fc_file_close(f->file);
     f->file = NULL;
 }

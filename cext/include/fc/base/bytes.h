@@ -5,28 +5,15 @@
 #ifndef FC_BASE_BYTES_H
 #define FC_BASE_BYTES_H
 
+#include <endian.h>
 #include <string.h>
 
 #include "fc/base/base.h"
 
 /* Convert between host and big-endian byte order, in either direction. */
-static inline uint64_t fc_be64(uint64_t word)
-{
-#if __BYTE_ORDER__ == __ORDER_BIG_ENDIAN__
-    return word;
-#else
-    return __builtin_bswap64(word);
-#endif
-}
+static inline uint64_t fc_be64(uint64_t word) { return htobe64(word); }
 
-static inline uint64_t fc_le64(uint64_t word)
-{
-#if __BYTE_ORDER__ == __ORDER_BIG_ENDIAN__
-    return __builtin_bswap64(word);
-#else
-    return word;
-#endif
-}
+static inline uint64_t fc_le64(uint64_t word) { return htole64(word); }
 
 static inline uint64_t fc_load_be64(const void *p)
 {

@@ -26,6 +26,14 @@ static inline int fc_slice_compare(fc_slice a, fc_slice b)
     return order != 0 ? order : (a.n > b.n) - (a.n < b.n);
 }
 
+/* Copy the bytes of `s` to `to`, and return a pointer past the last one. If `s` is empty, s.p may be NULL. */
+static inline char *fc_slice_write(char *to, fc_slice s)
+{
+    if (s.n)
+        memcpy(to, s.p, s.n);
+    return to + s.n;
+}
+
 /* Return the length of the longest common prefix. */
 static inline size_t fc_slice_common_prefix(fc_slice a, fc_slice b)
 {

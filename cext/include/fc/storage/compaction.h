@@ -141,4 +141,19 @@ void fc_compaction_get_counts(const fc_compaction *c, fc_compaction_counts *out)
  * Unfinished outputs are listed with zeroed properties. */
 void fc_compaction_close(fc_compaction *c);
 
+/* Return the index of the first of the `n` ascending `snapshots` that is at least `seq`, or `n` if there is none. That
+ * is the oldest snapshot that sees a write with this sequence number. */
+static inline size_t fc_first_snapshot_seeing(const uint64_t *snapshots, size_t n, uint64_t seq)
+{
+    size_t from = 0, to = n;
+    while (from < to) {
+        size_t middle = from + (to - from) / 2;
+        if (snapshots[middle] < seq)
+            from = middle + 1;
+        else
+            to = middle;
+    }
+    return from;
+}
+
 #endif

@@ -142,6 +142,12 @@ static inline int fc_file_writeback(fc_file *f, uint64_t offset, uint64_t n)
 /* Make the file's data and size durable (fdatasync). */
 static inline int fc_file_sync(fc_file *f) { return f->disk->ops->sync(f); }
 static inline int64_t fc_file_size(fc_file *f) { return f->disk->ops->size(f); }
-static inline void fc_file_close(fc_file *f) { f->disk->ops->close_file(f); }
+
+/* Close the file. Does nothing if `f` is NULL. */
+static inline void fc_file_close(fc_file *f)
+{
+    if (f)
+        f->disk->ops->close_file(f);
+}
 
 #endif

@@ -5,12 +5,13 @@
  *
  * Invariants:
  *   1. Sequence numbers, and therefore internal keys, are unique within a store.
- *   2. fc_ikey_decode rejects unknown types, so future types cannot be misread.
+ *   2. Decoders reject unknown types, so future types cannot be misread.
  *
  * All functions are pure. */
 #ifndef FC_STORAGE_IKEY_H
 #define FC_STORAGE_IKEY_H
 
+#include "fc/base/slice.h"
 #include "fc/base/varint.h"
 
 #define FC_SEQ_MAX ((1ull << 56) - 1) /* A snapshot at this sequence number sees all writes. */
@@ -29,11 +30,6 @@ typedef enum fc_key_type {
 
 #define FC_EXPIRY_BYTES 8u
 
-typedef struct fc_ikey {
-    fc_slice user;
-    uint64_t tag;
-} fc_ikey;
-
 static inline uint64_t fc_tag(uint64_t seq, fc_key_type type) { return seq << 8 | type; }
 static inline uint64_t fc_tag_seq(uint64_t tag) { return tag >> 8; }
 static inline fc_key_type fc_tag_type(uint64_t tag) { return (fc_key_type)(tag & 0xFF); }
@@ -51,9 +47,7 @@ static inline int fc_key_compare(fc_slice a, fc_slice b)
         if (x != y)
             return x < y ? -1 : 1;
     }
-    size_t n = a.n < b.n ? a.n : b.n;
-    int c = n ? memcmp(a.p, b.p, n) : 0;
-    return c ? c : (a.n > b.n) - (a.n < b.n);
+    return fc_slice_compare(a, b);
 }
 
 static inline bool fc_key_equal(fc_slice a, fc_slice b)

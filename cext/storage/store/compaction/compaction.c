@@ -11,15 +11,7 @@
 
 static size_t stripe_of(const fc_compaction *c, uint64_t seq)
 {
-    size_t from = 0, to = c->options.snapshots_n;
-    while (from < to) { /* Find the oldest snapshot that sees `seq`. */
-        size_t middle = from + (to - from) / 2;
-        if (c->snapshots[middle] < seq)
-            from = middle + 1;
-        else
-            to = middle;
-    }
-    return from;
+    return fc_first_snapshot_seeing(c->snapshots, c->options.snapshots_n, seq);
 }
 
 static stripe *stripe_find(fc_compaction *c, size_t number)

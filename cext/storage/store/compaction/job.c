@@ -64,19 +64,19 @@ static int begin_merge(fc_store *s)
     if (j->pick.lower_n)
         sources[n++] = fc_source_level(&j->lower, &j->read_options);
     unsigned below = j->pick.output_level + 1;
-    fc_compaction_options options = {.disk = s->disk,
-                                     .table = store_table_options(s, j->version->keyspace->id, o, 0),
-                                     .table_bytes = o->table_bytes,
-                                     .snapshots = j->snapshots,
-                                     .snapshots_n = j->snapshots_n,
-                                     .now_ms = j->now_ms,
-                                     .below = &j->levels[below < FC_STORE_LEVELS ? below : 0],
-                                     .below_n = FC_STORE_LEVELS - below,
-                                     .below_bytes =
-                                         (uint64_t)GRANDPARENT_OVERLAP_FACTOR * o->level_factor * o->table_bytes,
-                                     .new_number = new_number,
-                                     .name = name,
-                                     .ctx = s};
+    fc_compaction_options options = {
+        .disk = s->disk,
+        .table = store_table_options(&s->codecs, s->hash_key, j->version->keyspace->id, o, 0),
+        .table_bytes = o->table_bytes,
+        .snapshots = j->snapshots,
+        .snapshots_n = j->snapshots_n,
+        .now_ms = j->now_ms,
+        .below = &j->levels[below < FC_STORE_LEVELS ? below : 0],
+        .below_n = FC_STORE_LEVELS - below,
+        .below_bytes = (uint64_t)GRANDPARENT_OVERLAP_FACTOR * o->level_factor * o->table_bytes,
+        .new_number = new_number,
+        .name = name,
+        .ctx = s};
     j->merge = fc_compaction_open(sources, n, j->ranges, ranges_n, &options);
     free(sources);
     return j->merge ? 0 : -ENOMEM;
@@ -163,11 +163,10 @@ static int install(fc_store *s, bool *tried)
     store_level_table *removed = calloc(j->pick.upper_n + j->pick.lower_n, sizeof *removed);
     store_change change = {0};
     int error = add && removed ? fill_change(s, add, removed, &change) : -ENOMEM;
-    *tried = error == 0;
-    if (error == 0)
+    if (error == 0) {
         error = store_install(s, j->version->keyspace, &change);
-    if (error == FC_STORE_ENOKEYSPACE)
-        *tried = false;
+        *tried = error != FC_STORE_ENOKEYSPACE;
+    }
     if (error == 0)
         update_stats(j);
     for (size_t i = 0; i < change.add_n && !j->pick.move; i++) {

@@ -27,20 +27,11 @@ static int move_log(fc_store_repair *r)
     return error;
 }
 
-static bool exists(fc_disk *disk, const char *name)
-{
-    fc_file *file;
-    if (fc_disk_file(disk, name, FC_FILE_READ, &file) < 0)
-        return false;
-    fc_file_close(file);
-    return true;
-}
-
 /* Choose an unused name in lost/, which may hold files from an earlier repair. */
 static void choose_name(fc_store_repair *r, repair_name *m)
 {
     snprintf(m->to, sizeof m->to, REPAIR_LOST "/%s", m->from);
-    for (unsigned i = 1; exists(r->disk, m->to); i++)
+    for (unsigned i = 1; store_path_exists(r->disk, m->to) == 1; i++)
         snprintf(m->to, sizeof m->to, REPAIR_LOST "/%s.%u", m->from, i);
 }
 
@@ -122,9 +113,9 @@ static int remove_old(fc_store_repair *r)
         error = m->linked ? fc_disk_remove(r->disk, m->from) : fc_disk_rename(r->disk, m->from, m->to);
         error = error == -ENOENT ? 0 : error;
     }
-    for (size_t i = 0; i < r->created_n && error == 0; i++)
-        if (!inventory_has_table(&r->inventory, r->created[i])) {
-            store_table_name(name, r->created[i]);
+    for (size_t i = 0; i < r->created.n && error == 0; i++)
+        if (!inventory_has_table(&r->inventory, r->created.items[i])) {
+            store_table_name(name, r->created.items[i]);
             error = fc_disk_remove(r->disk, name);
             error = error == -ENOENT ? 0 : error;
         }

@@ -7,19 +7,23 @@
 
 /* --- files ------------------------------------------------------------------------------------------------------ */
 
-static int add(uint64_t **list, size_t *n, size_t *cap, uint64_t number)
+int store_numbers_add(store_numbers *list, uint64_t number)
 {
-    if (*n == *cap && !FC_ARRAY_GROW(*list, *cap, 64))
+    if (list->n == list->cap && !FC_ARRAY_GROW(list->items, list->cap, 64))
         return -ENOMEM;
-    (*list)[(*n)++] = number;
+    list->items[list->n++] = number;
     return 0;
 }
 
-static bool is_segment(const char *name)
+bool store_numbers_contain(const store_numbers *list, uint64_t number)
 {
-    size_t n = strlen(name);
-    return n == 20 && strcmp(name + 16, ".wal") == 0;
+    for (size_t i = 0; i < list->n; i++)
+        if (list->items[i] == number)
+            return true;
+    return false;
 }
+
+static bool is_segment(const char *name) { return strlen(name) == 20 && strcmp(name + 16, ".wal") == 0; }
 
 static int classify_file(void *ctx, const char *name)
 {
@@ -31,8 +35,7 @@ static int classify_file(void *ctx, const char *name)
     if (!table && !fc_manifest_parse_name(name, &number))
         return 0;
     f->largest = number > f->largest ? number : f->largest;
-    return table ? add(&f->tables, &f->tables_n, &f->tables_cap, number)
-                 : add(&f->manifests, &f->manifests_n, &f->manifests_cap, number);
+    return store_numbers_add(table ? &f->tables : &f->manifests, number);
 }
 
 static int ascending(const void *a, const void *b)
@@ -45,17 +48,17 @@ static int list_files(fc_disk *disk, store_files *f)
 {
     *f = (store_files){0};
     int error = fc_disk_list(disk, "", classify_file, f);
-    if (f->tables_n)
-        qsort(f->tables, f->tables_n, sizeof *f->tables, ascending);
-    if (f->manifests_n)
-        qsort(f->manifests, f->manifests_n, sizeof *f->manifests, ascending);
+    if (f->tables.n)
+        qsort(f->tables.items, f->tables.n, sizeof *f->tables.items, ascending);
+    if (f->manifests.n)
+        qsort(f->manifests.items, f->manifests.n, sizeof *f->manifests.items, ascending);
     return error;
 }
 
 void store_files_free(store_files *f)
 {
-    free(f->tables);
-    free(f->manifests);
+    free(f->tables.items);
+    free(f->manifests.items);
     *f = (store_files){0};
 }
 
@@ -85,7 +88,7 @@ int store_lock_and_list(fc_disk *disk, fc_file **lock, store_files *f)
      * the lock is held. */
     int error = list_files(disk, f);
     if (error == 0)
-        error = f->current || f->segments || f->tables_n || f->manifests_n ? lock_store(disk, lock) : FC_STORE_EMISSING;
+        error = f->current || f->segments || f->tables.n || f->manifests.n ? lock_store(disk, lock) : FC_STORE_EMISSING;
     store_files_free(f);
     return error == 0 ? list_files(disk, f) : error;
 }

@@ -6,13 +6,22 @@
 #include "fc/storage/wal_scan.h"
 #include "storage/store/store_internal.h"
 
+/* A growable list of file numbers. */
+typedef struct store_numbers {
+    uint64_t *items;
+    size_t n, cap;
+} store_numbers;
+
+/* Append a file number to the list. Returns 0 or -ENOMEM. */
+int store_numbers_add(store_numbers *list, uint64_t number);
+bool store_numbers_contain(const store_numbers *list, uint64_t number);
+
 /* The files in a store directory, classified by name. */
 typedef struct store_files {
     bool current;
-    uint64_t *tables, *manifests; /* File numbers in ascending order. */
-    size_t tables_n, manifests_n, tables_cap, manifests_cap;
-    bool segments;    /* WAL files exist. */
-    uint64_t largest; /* Highest file number. */
+    store_numbers tables, manifests; /* File numbers in ascending order. */
+    bool segments;                   /* WAL files exist. */
+    uint64_t largest;                /* Highest file number. */
 } store_files;
 
 /* Lock the store and list its files. Returns 0, FC_STORE_EMISSING, FC_STORE_ELOCKED or another error. On a read-only

@@ -47,10 +47,8 @@ int inventory_add_table(inventory_keyspace *ks, uint32_t level, const fc_table_m
     char *bounds = malloc(a.n + b.n + 1);
     if (bounds == NULL)
         return -ENOMEM;
-    if (a.n)
-        memcpy(bounds, a.p, a.n);
-    if (b.n)
-        memcpy(bounds + a.n, b.p, b.n);
+    fc_slice_write(bounds, a);
+    fc_slice_write(bounds + a.n, b);
     inventory_table *t = &ks->tables[ks->n++];
     *t = (inventory_table){.level = level, .meta = *meta, .bounds = bounds};
     t->meta.smallest = (fc_slice){bounds, a.n};
@@ -104,22 +102,6 @@ bool inventory_has_table(const inventory *v, uint64_t number)
     return false;
 }
 
-static int mention(inventory *v, uint64_t number)
-{
-    if (v->mentioned_n == v->mentioned_cap && !FC_ARRAY_GROW(v->mentioned, v->mentioned_cap, 16))
-        return -ENOMEM;
-    v->mentioned[v->mentioned_n++] = number;
-    return 0;
-}
-
-bool inventory_mentions(const inventory *v, uint64_t number)
-{
-    for (size_t i = 0; i < v->mentioned_n; i++)
-        if (v->mentioned[i] == number)
-            return true;
-    return false;
-}
-
 static void clear_tables(inventory_keyspace *ks)
 {
     while (ks->n)
@@ -166,7 +148,7 @@ static int apply_bytes(inventory *v, const fc_edit_item *item)
 static int apply_table(inventory *v, inventory_keyspace *ks, const fc_edit_item *item)
 {
     size_t i = find_table(ks, item->level, item->table.number);
-    int error = mention(v, item->table.number);
+    int error = store_numbers_add(&v->mentioned, item->table.number);
     bool add = item->kind == FC_EDIT_ADD_TABLE;
     if (item->level >= FC_STORE_LEVELS || (i < ks->n) == add)
         v->contradictions++;
@@ -216,7 +198,7 @@ void inventory_free(inventory *v)
 {
     inventory_clear(v);
     free(v->keyspaces);
-    free(v->mentioned);
+    free(v->mentioned.items);
     fc_edit_free(&v->others);
     *v = (inventory){0};
 }

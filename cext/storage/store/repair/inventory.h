@@ -3,7 +3,7 @@
 #ifndef FC_STORAGE_STORE_REPAIR_INVENTORY_H
 #define FC_STORAGE_STORE_REPAIR_INVENTORY_H
 
-#include "storage/store/store_internal.h"
+#include "inspect.h"
 
 typedef struct inventory_table {
     uint32_t level;
@@ -23,8 +23,7 @@ typedef struct inventory_keyspace {
 typedef struct inventory {
     inventory_keyspace *keyspaces;
     size_t n, cap;
-    uint64_t *mentioned; /* All table numbers seen, including removed tables. */
-    size_t mentioned_n, mentioned_cap;
+    store_numbers mentioned; /* All table numbers seen, including removed tables. */
     uint64_t next_file, last_seq, log_begin, next_keyspace;
     char hash_key[16];
     bool hash_key_known;
@@ -53,7 +52,6 @@ void inventory_sort_tables(inventory_keyspace *ks);
 bool inventory_overlaps_previous(const inventory_keyspace *ks, size_t i);
 /* Return whether any keyspace currently has the table with this file number. */
 bool inventory_has_table(const inventory *v, uint64_t number);
-bool inventory_mentions(const inventory *v, uint64_t number);
 /* Return whether the file KEYSPACES shows that the manifest's last edits are missing. */
 bool inventory_is_truncated(inventory *v, fc_disk *disk);
 /* Encode the inventory as the first edit of a manifest. */

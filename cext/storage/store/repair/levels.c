@@ -22,7 +22,7 @@ struct repair_merge {
     /* `last` is the previous key of the merge, and `from` is the key at which the current output table starts. */
     store_key last, from;
     uint64_t last_tag;
-    bool any, from_known;
+    bool any;
     fc_table_writer *writer;
     uint64_t table_bytes;
 };
@@ -159,7 +159,7 @@ static int finish_output(fc_store_repair *r, repair_merge *m, const fc_slice *un
     fc_slice from = {m->from.p, m->from.n};
     for (size_t i = 0; i < m->ranges_n && error == 0; i++) {
         fc_range part = m->ranges[i];
-        if (m->from_known && fc_key_compare(part.begin, from) < 0)
+        if (fc_key_compare(part.begin, from) < 0)
             part.begin = from;
         if (until && fc_key_compare(part.end, *until) > 0)
             part.end = *until;
@@ -171,10 +171,8 @@ static int finish_output(fc_store_repair *r, repair_merge *m, const fc_slice *un
     else
         fc_table_writer_close(m->writer);
     m->writer = NULL;
-    if (error == 0 && until) {
+    if (error == 0 && until)
         error = store_key_set(&m->from, *until);
-        m->from_known = true;
-    }
     return error;
 }
 
@@ -209,9 +207,7 @@ static int end(fc_store_repair *r, repair_merge *m)
         error = finish_output(r, m, NULL);
     for (size_t i = 0; i < m->n && error == 0; i++) {
         char name[STORE_NAME];
-        bool ours = false;
-        for (size_t k = 0; k < r->created_n; k++)
-            ours = ours || r->created[k] == m->inputs[i].meta.number;
+        bool ours = store_numbers_contain(&r->created, m->inputs[i].meta.number);
         store_table_name(name, m->inputs[i].meta.number);
         error = ours ? 0 : repair_move(r, name);
         r->report.bytes_done += m->inputs[i].meta.bytes;

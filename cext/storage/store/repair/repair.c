@@ -73,21 +73,15 @@ int repair_writer(fc_store_repair *r, uint32_t keyspace, fc_table_writer **out)
     fc_store_keyspace_options o = FC_STORE_KEYSPACE_OPTIONS;
     if (ks && ks->options.p && !store_options_get((fc_slice){ks->options.p, ks->options.n}, &o))
         o = FC_STORE_KEYSPACE_OPTIONS;
-    if (r->created_n == r->created_cap && !FC_ARRAY_GROW(r->created, r->created_cap, 16))
+    if (r->created.n == r->created.cap && !FC_ARRAY_GROW(r->created.items, r->created.cap, 16))
         return -ENOMEM;
     uint64_t number = r->inventory.next_file++;
-    fc_table_options t = {.block_bytes = o.block_bytes,
-                          .restart_interval = o.restart_interval,
-                          .filter_bits = o.filter_bits,
-                          .codec = o.codec,
-                          .codecs = &r->codecs,
-                          .hash_key = {fc_get64(r->inventory.hash_key), fc_get64(r->inventory.hash_key + 8)},
-                          .id = number,
-                          .owner = keyspace};
+    fc_hash_key hash_key = {fc_get64(r->inventory.hash_key), fc_get64(r->inventory.hash_key + 8)};
+    fc_table_options t = store_table_options(&r->codecs, hash_key, keyspace, &o, number);
     store_table_name(name, number);
     int error = fc_table_writer_open(r->disk, name, &t, out);
     if (error == 0)
-        r->created[r->created_n++] = number;
+        r->created.items[r->created.n++] = number;
     return error;
 }
 
@@ -124,20 +118,13 @@ static int apply_catalog_item(void *ctx, const fc_edit_item *item)
 /* Salvage keyspace names, options and table removals from all manifests, oldest first. */
 static int salvage_manifests(fc_store_repair *r)
 {
-    for (size_t i = 0; i < r->files.manifests_n; i++) {
-        int error = fc_manifest_salvage(r->disk, r->files.manifests[i], reset_inventory, inventory_item, &r->inventory);
+    for (size_t i = 0; i < r->files.manifests.n; i++) {
+        int error =
+            fc_manifest_salvage(r->disk, r->files.manifests.items[i], reset_inventory, inventory_item, &r->inventory);
         if (error == -ENOMEM)
             return error;
     }
     return store_catalog_read(r->disk, apply_catalog_item, r);
-}
-
-static bool on_disk(const fc_store_repair *r, uint64_t number)
-{
-    for (size_t i = 0; i < r->files.tables_n; i++)
-        if (r->files.tables[i] == number)
-            return true;
-    return false;
 }
 
 /* Return whether the manifest seems to have lost its latest edits: it lists a table that is not on disk, and the disk
@@ -148,9 +135,10 @@ static bool manifest_is_stale(const fc_store_repair *r)
     bool missing = false, unknown = false;
     for (size_t i = 0; i < r->inventory.n; i++)
         for (size_t k = 0; k < r->inventory.keyspaces[i].n; k++)
-            missing = missing || !on_disk(r, r->inventory.keyspaces[i].tables[k].meta.number);
-    for (size_t i = 0; i < r->files.tables_n; i++)
-        unknown = unknown || !inventory_mentions(&r->inventory, r->files.tables[i]);
+            missing =
+                missing || !store_numbers_contain(&r->files.tables, r->inventory.keyspaces[i].tables[k].meta.number);
+    for (size_t i = 0; i < r->files.tables.n; i++)
+        unknown = unknown || !store_numbers_contain(&r->inventory.mentioned, r->files.tables.items[i]);
     return missing && unknown;
 }
 
@@ -158,11 +146,11 @@ static int read_manifest(fc_store_repair *r)
 {
     fc_manifest_report m;
     int error = fc_manifest_read(r->disk, inventory_item, &r->inventory, &m);
-    uint64_t newest = r->files.manifests_n ? r->files.manifests[r->files.manifests_n - 1] : 0;
+    uint64_t newest = r->files.manifests.n ? r->files.manifests.items[r->files.manifests.n - 1] : 0;
     bool current_lost = error == -ENOENT || (error < 0 && strcmp(m.damage.name, "CURRENT") == 0);
     /* If the CURRENT file, which names the active manifest, is lost, use the newest manifest. Every manifest starts
      * with the store's full state, so this works even if a crash kept that manifest from becoming active. */
-    if (current_lost && r->files.manifests_n) {
+    if (current_lost && r->files.manifests.n) {
         inventory_clear(&r->inventory);
         error = fc_manifest_read_number(r->disk, newest, inventory_item, &r->inventory, &m);
         r->report.changed = true;
@@ -175,9 +163,9 @@ static int read_manifest(fc_store_repair *r)
     r->report.manifest_lost = r->report.changed = true;
     inventory_clear(&r->inventory);
     error = salvage_manifests(r);
-    for (size_t i = 0; i < r->files.manifests_n && error == 0; i++) {
+    for (size_t i = 0; i < r->files.manifests.n && error == 0; i++) {
         char name[FC_MANIFEST_NAME_MAX];
-        fc_manifest_name(name, r->files.manifests[i]);
+        fc_manifest_name(name, r->files.manifests.items[i]);
         error = repair_move(r, name);
     }
     return error == 0 && r->files.current ? repair_move(r, "CURRENT") : error;
@@ -228,14 +216,14 @@ static bool is_item(const fc_store_repair *r, uint64_t number)
  * to move to lost/ instead. */
 static int queue_unlisted_tables(fc_store_repair *r)
 {
-    for (size_t i = 0; i < r->files.tables_n; i++) {
+    for (size_t i = 0; i < r->files.tables.n; i++) {
         char name[STORE_NAME];
-        uint64_t number = r->files.tables[i];
+        uint64_t number = r->files.tables.items[i];
         store_table_name(name, number);
         int error = 0;
         if (is_item(r, number))
             continue;
-        if (inventory_mentions(&r->inventory, number))
+        if (store_numbers_contain(&r->inventory.mentioned, number))
             error = repair_move(r, name);
         else
             error = add_item(r, REPAIR_UNKNOWN_KEYSPACE, FC_STORE_LEVELS - 1, number, NULL);
@@ -289,17 +277,14 @@ int fc_store_repair_open(fc_disk *disk, fc_store_repair **out)
 
 int fc_store_repair_step(fc_store_repair *r)
 {
-    static int (*const steps[])(fc_store_repair *) = {[REPAIR_TABLES] = repair_step_tables,
-                                                      [REPAIR_LOG] = repair_step_log,
-                                                      [REPAIR_REPLAY] = repair_step_replay,
-                                                      [REPAIR_MERGE] = repair_step_merge,
-                                                      [REPAIR_COMMIT] = repair_commit};
-    if (r->stage == REPAIR_DONE)
+    static int (*const steps[])(fc_store_repair *) = {repair_step_tables, repair_step_log, repair_step_replay,
+                                                      repair_step_merge, repair_commit};
+    if (r->stage == FC_ARRAY_LEN(steps))
         return 0;
     int status = steps[r->stage](r);
     if (status == 0)
         r->stage++;
-    return status < 0 ? status : r->stage != REPAIR_DONE;
+    return status < 0 ? status : r->stage != FC_ARRAY_LEN(steps);
 }
 
 void fc_store_repair_get_report(const fc_store_repair *r, fc_store_repair_report *out) { *out = r->report; }
@@ -329,8 +314,8 @@ size_t fc_store_repair_moved(const fc_store_repair *r, const char *const **out)
 static void remove_created(fc_store_repair *r)
 {
     char name[STORE_NAME];
-    for (size_t i = 0; i < r->created_n; i++) {
-        store_table_name(name, r->created[i]);
+    for (size_t i = 0; i < r->created.n; i++) {
+        store_table_name(name, r->created.items[i]);
         fc_disk_remove(r->disk, name);
     }
 }
@@ -356,13 +341,12 @@ void fc_store_repair_close(fc_store_repair *r)
         free((char *)r->losses[i].from.p);
         free((char *)r->losses[i].to.p);
     }
-    void *lists[] = {r->items, r->keyspaces, r->created, r->moved, r->moved_names, r->losses};
+    void *lists[] = {r->items, r->keyspaces, r->created.items, r->moved, r->moved_names, r->losses};
     for (size_t i = 0; i < FC_ARRAY_LEN(lists); i++)
         free(lists[i]);
     inventory_free(&r->inventory);
     store_files_free(&r->files);
     fc_codecs_close(&r->codecs);
-    if (r->lock)
-        fc_file_close(r->lock);
+    fc_file_close(r->lock);
     free(r);
 }

@@ -37,15 +37,6 @@ typedef struct repair_name {
     bool linked;
 } repair_name;
 
-typedef enum repair_stage {
-    REPAIR_TABLES,
-    REPAIR_LOG,
-    REPAIR_REPLAY,
-    REPAIR_MERGE,
-    REPAIR_COMMIT,
-    REPAIR_DONE,
-} repair_stage;
-
 typedef struct repair_merge repair_merge;
 
 struct fc_store_repair {
@@ -54,7 +45,7 @@ struct fc_store_repair {
     fc_codecs codecs;
     store_files files;
     inventory inventory;
-    repair_stage stage;
+    size_t stage; /* Index of the current stage in the list in fc_store_repair_step. */
 
     repair_item *items;
     size_t items_n, items_cap, next;
@@ -71,8 +62,7 @@ struct fc_store_repair {
     size_t keyspaces_n, keyspaces_cap;
     repair_merge *merge;
 
-    uint64_t *created; /* Output tables. Those not in the final manifest are deleted. */
-    size_t created_n, created_cap;
+    store_numbers created; /* Output tables. Those not in the final manifest are deleted. */
     repair_name *moved;
     const char **moved_names;
     size_t moved_n, moved_cap;

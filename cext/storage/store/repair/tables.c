@@ -68,9 +68,9 @@ static int on_range(void *ctx, const fc_range *range)
     return fc_table_add_range(r->writer, range);
 }
 
-static void on_loss(void *ctx, const fc_salvage_loss *l)
+/* Record that the current table lost data. Key bounds that `l` lacks are taken from the manifest, if it has them. */
+static int record_loss(fc_store_repair *r, const fc_salvage_loss *l)
 {
-    fc_store_repair *r = ctx;
     const repair_item *i = current(r);
     uint32_t id = i->keyspace;
     fc_store_loss loss = {.damage = {.offset = l->offset, .what = l->what},
@@ -83,25 +83,20 @@ static void on_loss(void *ctx, const fc_salvage_loss *l)
                           .from = l->from_known ? l->from : i->listed.meta.smallest,
                           .to = l->to_known ? l->to : i->listed.meta.largest};
     store_table_name(loss.damage.name, i->number);
-    r->no_memory = repair_report_loss(r, &loss) < 0 || damaged(r, id) < 0 || r->no_memory;
+    int error = repair_report_loss(r, &loss);
+    return error == 0 ? damaged(r, id) : error;
+}
+
+static void on_loss(void *ctx, const fc_salvage_loss *l)
+{
+    fc_store_repair *r = ctx;
+    r->no_memory = record_loss(r, l) < 0 || r->no_memory;
 }
 
 static int report_lost_table(fc_store_repair *r, const char *what)
 {
-    const repair_item *i = current(r);
-    fc_store_loss loss = {.damage = {.what = what},
-                          .bytes = i->bytes,
-                          .keyspace = i->keyspace,
-                          .keyspace_known = i->keyspace != REPAIR_UNKNOWN_KEYSPACE,
-                          .from_known = i->listed.bounds,
-                          .to_known = i->listed.bounds,
-                          .first_seq = i->listed.meta.first_seq,
-                          .from = i->listed.meta.smallest,
-                          .to = i->listed.meta.largest};
-    store_table_name(loss.damage.name, i->number);
     r->report.tables_lost++;
-    int error = damaged(r, i->keyspace);
-    return error == 0 ? repair_report_loss(r, &loss) : error;
+    return record_loss(r, &(fc_salvage_loss){.bytes = current(r)->bytes, .what = what});
 }
 
 /* Start salvaging the current table. Returns 1 if salvage has started, 0 if the table is skipped because its keyspace

@@ -115,14 +115,14 @@ static bool add_item(fc_store_check *c, uint64_t number, const fc_table_meta *me
 static void report_obsolete_files(fc_store_check *c)
 {
     char name[FC_MANIFEST_NAME_MAX > STORE_NAME ? FC_MANIFEST_NAME_MAX : STORE_NAME];
-    for (size_t i = 0; i < c->files.tables_n; i++)
-        if (!inventory_has_table(&c->inventory, c->files.tables[i])) {
-            store_table_name(name, c->files.tables[i]);
+    for (size_t i = 0; i < c->files.tables.n; i++)
+        if (!inventory_has_table(&c->inventory, c->files.tables.items[i])) {
+            store_table_name(name, c->files.tables.items[i]);
             report_problem(c, FC_PROBLEM_LEFTOVER, name, 0, "the table is not listed in the manifest");
         }
-    for (size_t i = 0; i < c->files.manifests_n; i++)
-        if (c->files.manifests[i] != c->manifest) {
-            fc_manifest_name(name, c->files.manifests[i]);
+    for (size_t i = 0; i < c->files.manifests.n; i++)
+        if (c->files.manifests.items[i] != c->manifest) {
+            fc_manifest_name(name, c->files.manifests.items[i]);
             report_problem(c, FC_PROBLEM_LEFTOVER, name, 0, "obsolete manifest; CURRENT refers to another one");
         }
 }
@@ -137,8 +137,8 @@ static int list_items(fc_store_check *c)
             if (!add_item(c, ks->tables[k].meta.number, &ks->tables[k].meta))
                 return -ENOMEM;
     }
-    for (size_t i = 0; !c->report.manifest && i < c->files.tables_n; i++)
-        if (!add_item(c, c->files.tables[i], NULL))
+    for (size_t i = 0; !c->report.manifest && i < c->files.tables.n; i++)
+        if (!add_item(c, c->files.tables.items[i], NULL))
             return -ENOMEM;
     return 0;
 }
@@ -233,8 +233,7 @@ void fc_store_check_close(fc_store_check *c)
     free(c->items);
     free(c->problems);
     fc_codecs_close(&c->codecs);
-    if (c->lock)
-        fc_file_close(c->lock);
+    fc_file_close(c->lock);
     free(c);
 }
 

@@ -43,29 +43,23 @@ int repair_step_log(fc_store_repair *r)
 
 static int flush(fc_store_repair *r, repair_keyspace *k)
 {
-    fc_memtable_stats stats;
-    fc_iter *it;
     if (k->mem == NULL)
         return 0;
-    fc_memtable_get_stats(k->mem, &stats);
-    fc_range *ranges = malloc((stats.ranges + 1) * sizeof *ranges);
-    int error = ranges ? repair_writer(r, k->id, &r->writer) : -ENOMEM;
+    int error = repair_writer(r, k->id, &r->writer);
     if (error == 0) {
-        it = fc_memtable_iter(k->mem, NULL);
+        fc_iter *it = fc_memtable_iter(k->mem, NULL);
         error = it ? 0 : -ENOMEM;
         for (it ? fc_iter_first(it) : (void)0; error == 0 && it->valid; fc_iter_next(it))
             error = fc_table_add(r->writer, it->key, it->tag, it->value);
         fc_iter_close(it);
-        size_t n = fc_memtable_ranges(k->mem, ranges, stats.ranges);
-        for (size_t i = 0; i < n && error == 0; i++)
-            error = fc_table_add_range(r->writer, &ranges[i]);
+        if (error == 0)
+            error = store_write_ranges(r->writer, k->mem);
         if (error == 0)
             error = repair_writer_end(r, k->id, 0, r->writer);
         else
             fc_table_writer_close(r->writer);
         r->writer = NULL;
     }
-    free(ranges);
     fc_memtable_free(k->mem);
     k->mem = NULL;
     return error;
