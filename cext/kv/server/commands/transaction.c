@@ -3,6 +3,7 @@
  * entry. */
 #include "transaction.h"
 
+#include "admin.h"
 #include "blocking.h"
 #include "consistency.h"
 #include "kv/cluster/routing.h"
@@ -135,6 +136,17 @@ static levels transaction_levels(client *c, const batch *commands)
     return l;
 }
 
+/* Returns whether CLIENT PAUSE delays any command that the client has queued since MULTI. */
+static bool exec_must_wait(client *c, const fc_slice *args)
+{
+    (void)args;
+    const batch *b = c->transaction;
+    for (uint32_t i = 0; c->s->paused_until_ms && b && i < b->count; i++)
+        if (b->items[i].command->run && kvs_is_paused(c->s, b->items[i].logged))
+            return true;
+    return false;
+}
+
 static void exec(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
@@ -236,7 +248,8 @@ bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t 
 
 const server_command kvs_transaction_commands[] = {
     {COMMAND("multi", 1, CMD_NOT_QUEUED, "Starts a transaction."), .run = multi},
-    {COMMAND("exec", 1, CMD_NOT_QUEUED, "Executes all commands of a transaction."), .run = exec},
+    {COMMAND("exec", 1, CMD_NOT_QUEUED, "Executes all commands of a transaction."), .run = exec,
+     .must_wait = exec_must_wait},
     {COMMAND("discard", 1, CMD_NOT_QUEUED, "Discards a transaction."), .run = discard},
     {COMMAND("watch", -2, CMD_NOT_QUEUED, "Makes the next transaction fail if any of the keys changes."),
      .c.syntax = "key...", .run = watch, .c.first_key = 1, .c.last_key = -1, .c.key_step = 1},

@@ -1,5 +1,6 @@
 """Unmodified redis-py works with a standalone node, over RESP2 and RESP3."""
 
+import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -124,6 +125,28 @@ def test_client_pause_write_delays_writes_but_not_reads(kv: KvProcess, client: "
         assert client.get("k") == "1" and client.ping() and not written.done()
         client.client_unpause()
         assert written.result() == 2
+
+
+@pytest.mark.parametrize(
+    ("mode", "command", "delayed"),
+    [("WRITE", b"DEL k", True), ("ALL", b"EXISTS k", True), ("WRITE", b"EXISTS k", False)],
+)
+def test_client_pause_applies_to_exec_of_commands_queued_before_the_pause(
+    kv: KvProcess, client: "redis.Redis", mode: str, command: bytes, delayed: bool
+) -> None:
+    with socket.create_connection(("127.0.0.1", kv.port), SECONDS) as sock, sock.makefile("rb") as replies:
+        sock.sendall(b"CLIENT ID\r\nMULTI\r\n" + command + b"\r\n")
+        client_id = str(int(replies.readline()[1:]))
+        assert replies.readline() + replies.readline() == b"+OK\r\n+QUEUED\r\n"
+        client.execute_command("CLIENT", "PAUSE", 600_000, mode)
+        try:
+            sock.sendall(b"PING\r\nEXEC\r\n")
+            assert replies.readline() == b"+QUEUED\r\n"
+            last_commands = {entry["id"]: entry["cmd"] for entry in client.client_list()}
+            assert last_commands[client_id] == ("ping" if delayed else "exec")
+        finally:
+            client.client_unpause()
+        assert [replies.readline() for _ in range(3)] == [b"*2\r\n", b":0\r\n", b"+PONG\r\n"]
 
 
 def test_commands_and_errors_are_counted(client: "redis.Redis") -> None:
