@@ -225,8 +225,14 @@ bool kvs_cross_shard_part_done(client *c, size_t from)
     return true;
 }
 
-static bool write_all(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+/* Runs FLUSHALL or FLUSHDB on every shard that this node leads. The options are validated first, because any error from
+ * a shard is reported as UNKNOWN. */
+static bool flush_shards(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
+    if (argc > 2 || (argc == 2 && !arg_is(args[1], "async") && !arg_is(args[1], "sync"))) {
+        PUT_ERROR(&c->s->out, "ERR syntax error");
+        return true;
+    }
     if (c->s->waiting_bytes > c->s->waiting_bytes_max) {
         kvs_client_hold(c, HELD_RETRY);
         return false;
@@ -263,7 +269,7 @@ bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *a
         return false;
     }
     if (command->flags & FC_COMMAND_WRITES)
-        return write_all(c, command, args, argc);
+        return flush_shards(c, command, args, argc);
     if (!strcmp(command->name, "dbsize"))
         count_keys(c);
     else if (!strcmp(command->name, "randomkey"))

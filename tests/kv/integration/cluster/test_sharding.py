@@ -52,6 +52,15 @@ def test_keyspace_wide_commands_cover_each_key_once_across_nodes(client: "RedisC
     assert count(client) == 0 and client.randomkey() is None
 
 
+@pytest.mark.parametrize("name", ["FLUSHALL", "FLUSHDB"])
+def test_flush_with_invalid_options_is_a_syntax_error(cluster: KvCluster, name: str) -> None:
+    with cluster.nodes[1].client() as client:
+        for options in ["bad"], ["SYNC", "ASYNC"]:
+            with pytest.raises(redis.ResponseError, match=r"^syntax error$"):
+                client.execute_command(name, *options)
+        assert client.execute_command(name, "SYNC") and client.execute_command(name, "async")
+
+
 def count(client: "RedisCluster") -> int:
     """Return the sum of DBSIZE over all primaries. By default redis-py queries only one node."""
     return sum(client.dbsize(target_nodes=node) for node in client.get_primaries())
