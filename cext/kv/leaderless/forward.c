@@ -2,24 +2,33 @@
  * cannot serve the key either, it rejects the command, and the original node tries the next replica. */
 #include "internal.h"
 
+static bool was_tried(const command *c, uint64_t id)
+{
+    for (uint32_t i = 0; i < c->tried_count; i++)
+        if (c->tried[i] == id)
+            return true;
+    return false;
+}
+
 void leaderless_forward(leaderless *a, command *c)
 {
     const partition *p = c->partition;
     c->phase = PHASE_FORWARDED;
-    for (uint32_t i = 0; i < p->replicas_count; i++) {
-        if (c->tried >> i & 1 || p->replicas[i] == a->options.id || !leaderless_is_connected(a, p->replicas[i]))
+    for (uint32_t i = 0; i < p->replicas_count && c->tried_count < FC_ARRAY_LEN(c->tried); i++) {
+        uint64_t id = p->replicas[i];
+        if (was_tried(c, id) || id == a->options.id || !leaderless_is_connected(a, id))
             continue;
-        c->tried |= 1u << i;
+        c->tried[c->tried_count++] = id;
         a->stats.forwarded++;
         leaderless_message_begin(a, MSG_FORWARD);
         leaderless_put_varint(a, c->id);
         leaderless_put_varint(a, c->protocol);
         for (uint32_t k = 0; k < c->argc; k++)
             leaderless_put_bytes(a, c->args[k]);
-        leaderless_message_send(a, p->replicas[i]);
+        leaderless_message_send(a, id);
         return;
     }
-    if (c->tried || p->is_replica)
+    if (c->tried_count || p->is_replica)
         leaderless_command_fail(
             a, c,
             "CLUSTERDOWN No reachable replica of this key has synchronized yet, so the command was not "

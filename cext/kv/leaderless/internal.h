@@ -207,7 +207,8 @@ struct command {
     fc_leaderless_reply_fn on_reply; /* Reply callback; NULL once the reply has been sent. */
     bool replying;                   /* The reply callback is running, and may submit another command. */
     void *ctx;
-    uint64_t tried;         /* Bitmask of the replicas that the command was forwarded to. */
+    uint64_t tried[FC_QUORUM_REPLICAS]; /* IDs of the nodes that the command was forwarded to. */
+    uint32_t tried_count;
     uint32_t acked, nacked; /* Bitmasks of the replicas that succeeded and failed in this phase. */
     /* Copy of the partition's replica list from the start of the command's read or write phase. `acked`, `nacked`,
      * `states` and `horizons` are indexed like this copy, because a membership change can reorder the original list. */

@@ -549,6 +549,25 @@ static void test_pending_read_succeeds_even_if_its_coordinator_stops_being_a_rep
     stop_cluster();
 }
 
+static void test_forwarded_command_tries_every_replica_when_replicas_are_reordered(void)
+{
+    const fc_slice get[] = {text_of("GET"), text_of("r:a")};
+    response reply = {0};
+    start_cluster(2, 4);
+    nodes[0].leaves = true;
+    update_nodes();
+    CHECK(ms_until_equal() < 10000);
+    const partition *p = leaderless_partition_of(&nodes[0].a->spaces[0], get[1]);
+    sim_node *first = &nodes[p->replicas[0] - 1];
+    fc_leaderless_adjust(nodes[p->replicas[2] - 1].a, "r:", 0, 0, true); /* The third replica rejects the command. */
+    fc_leaderless_command(nodes[0].a, get, 2, 2, on_reply, &reply);
+    first->leaves = true; /* The second replica moves to the index that was already tried. */
+    update_nodes();
+    run_for(settings.timeout_ms);
+    CHECK(is(reply.text, "$-1\r\n"));
+    stop_cluster();
+}
+
 int main(void)
 {
     choose_settings();
@@ -574,5 +593,6 @@ int main(void)
     test_set_with_an_expiry_time_in_the_past_expires_the_key_on_all_replicas();
     test_command_in_flight_reaches_its_quorum_when_replicas_are_reordered();
     test_pending_read_succeeds_even_if_its_coordinator_stops_being_a_replica_of_the_key();
+    test_forwarded_command_tries_every_replica_when_replicas_are_reordered();
     return check_done("leaderless");
 }
