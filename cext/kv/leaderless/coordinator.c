@@ -170,7 +170,8 @@ static void check_write_quorum(leaderless *a, command *c)
     fc_quorum_status status = quorum_status(c, true);
     if (status == FC_QUORUM_REACHED && c->on_reply)
         leaderless_command_reply(a, c, (fc_slice){c->reply.p, c->reply.n});
-    if (count(c->acked | c->nacked) == c->replicas_count)
+    /* If the write quorum was raised during the write and cannot be reached, the timeout replies to the client. */
+    if (!c->on_reply && count(c->acked | c->nacked) == c->replicas_count)
         leaderless_command_end(a, c);
 }
 

@@ -568,6 +568,20 @@ static void test_forwarded_command_tries_every_replica_when_replicas_are_reorder
     stop_cluster();
 }
 
+static void test_pending_write_gets_a_reply_when_its_quorum_is_raised_above_the_reachable_replicas(void)
+{
+    const fc_slice set[] = {text_of("SET"), text_of("r:a"), text_of("x")};
+    response reply = {0};
+    start_cluster(2, 3);
+    stop(2, false);
+    update_nodes();
+    fc_leaderless_command(nodes[0].a, set, 3, 2, on_reply, &reply);
+    fc_leaderless_adjust(nodes[0].a, "r:", 1, 3, false);
+    run_for(settings.timeout_ms);
+    CHECK(strstr(reply.text, "-UNKNOWN") && nodes[0].a->commands_count == 0);
+    stop_cluster();
+}
+
 int main(void)
 {
     choose_settings();
@@ -594,5 +608,6 @@ int main(void)
     test_command_in_flight_reaches_its_quorum_when_replicas_are_reordered();
     test_pending_read_succeeds_even_if_its_coordinator_stops_being_a_replica_of_the_key();
     test_forwarded_command_tries_every_replica_when_replicas_are_reordered();
+    test_pending_write_gets_a_reply_when_its_quorum_is_raised_above_the_reachable_replicas();
     return check_done("leaderless");
 }
