@@ -74,6 +74,8 @@ cdef class Channels:
 
 # Raise the exception that corresponds to an FC_CHANNELS_E* code.
 cdef int fail(int error, str subject) except -1
-# Point `s` at the encoded channel name. The slice is valid while the returned object is alive.
-cdef bytes name_of(object channel, fc_slice *s)
+# Raise an exception that names `channel` if `result` is a negative error code. Otherwise return `result`.
+cdef int check(int result, object channel) except -1
+# Convert a str or bytes-like name to bytes.
+cdef bytes encode_name(object name)
 cdef object position_from(const fc_channels_position *position)

@@ -12,10 +12,10 @@ import zlib
 from collections import namedtuple
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.errno cimport errno
 
-from fastcore._internal.cbase cimport fc_monotonic_ns
+from fastcore._internal.cbase cimport fc_monotonic_ns, slice_of
 
 __all__ = ["CHANNELS", "RING", "Channels", "ChannelsError", "Position", "section_size"]
 
@@ -51,11 +51,14 @@ cdef int fail(int error, str subject) except -1:
     raise ChannelsError(message)
 
 
-cdef bytes name_of(object channel, fc_slice *s):
-    cdef bytes name = (<str>channel).encode() if isinstance(channel, str) else bytes(memoryview(channel))
-    s.p = PyBytes_AS_STRING(name)
-    s.n = PyBytes_GET_SIZE(name)
-    return name
+cdef int check(int result, object channel) except -1:
+    if result < 0:
+        fail(result, f"channel {channel!r}")
+    return result
+
+
+cdef bytes encode_name(object name):
+    return (<str>name).encode() if isinstance(name, str) else bytes(memoryview(name))
 
 
 cdef object position_from(const fc_channels_position *position):
@@ -172,13 +175,10 @@ cdef class Channels:
             TimeoutError: Another process has stalled while holding the channels' lock.
         """
         cdef fc_publication p
-        cdef fc_slice name
         cdef fc_channels_position position
-        cdef bytes held = name_of(channel, &name)
-        p.before.p = PyBytes_AS_STRING(before)
-        p.before.n = PyBytes_GET_SIZE(before)
-        p.after.p = PyBytes_AS_STRING(after)
-        p.after.n = PyBytes_GET_SIZE(after)
+        cdef bytes name = encode_name(channel)
+        p.before = slice_of(before)
+        p.after = slice_of(after)
         p.byte0 = 0x82 if binary else 0x81
         p.entry_at, p.entry_tail = entry
         if <uint64_t>p.entry_at + p.entry_tail > p.before.n + p.after.n:
@@ -195,21 +195,17 @@ cdef class Channels:
         p.version_epoch = zlib.crc32(version_epoch.encode())
         p.offset = offset
         p.epoch = epoch
-        cdef bytes publisher_held = name_of(publisher, &p.publisher)
+        cdef bytes publisher_name = encode_name(publisher)
+        p.publisher = slice_of(publisher_name)
         p.is_anonymous = anonymous
-        cdef int rc = fc_channels_publish(&self.c, name, &p, now_ms(), &position)
-        if rc < 0:
-            fail(rc, f"channel {channel!r}")
-        return position_from(&position) if rc else None
+        cdef int published = check(fc_channels_publish(&self.c, slice_of(name), &p, now_ms(), &position), channel)
+        return position_from(&position) if published else None
 
     def position(self, channel):
         """Return the Position of the channel's latest message, including its sequence number (`offset`)."""
-        cdef fc_slice name
         cdef fc_channels_position position
-        cdef bytes held = name_of(channel, &name)
-        cdef int rc = fc_channels_lookup(&self.c, name, now_ms(), &position)
-        if rc < 0:
-            fail(rc, f"channel {channel!r}")
+        cdef bytes name = encode_name(channel)
+        check(fc_channels_lookup(&self.c, slice_of(name), now_ms(), &position), channel)
         return position_from(&position)
 
     def entries(self, channel, uint32_t epoch, uint64_t first, uint64_t last):
@@ -217,16 +213,15 @@ cdef class Channels:
 
         `epoch` identifies the message stream that the offsets belong to. Take it from `Position.epoch`.
         """
-        cdef fc_slice name
         cdef fc_grow entry
-        cdef bytes held = name_of(channel, &name)
+        cdef bytes name = encode_name(channel)
         cdef uint64_t now = now_ms(), offset = first
         found = []
         fc_grow_init(&entry, <size_t>-1)
         try:
             while offset <= last:
                 entry.len = 0
-                if not fc_channels_entry(&self.c, name, epoch, offset, now, &entry):
+                if not fc_channels_entry(&self.c, slice_of(name), epoch, offset, now, &entry):
                     return None
                 found.append(PyBytes_FromStringAndSize(entry.p, entry.len))
                 offset += 1
@@ -239,11 +234,8 @@ cdef class Channels:
 
         The channel gets a new `Position.epoch`, which tells clients that their old message numbers are invalid.
         """
-        cdef fc_slice name
-        cdef bytes held = name_of(channel, &name)
-        cdef int rc = fc_channels_reset_history(&self.c, name, now_ms())
-        if rc < 0:
-            fail(rc, f"channel {channel!r}")
+        cdef bytes name = encode_name(channel)
+        check(fc_channels_reset_history(&self.c, slice_of(name), now_ms()), channel)
 
     def set_position(self, channel, uint64_t offset, uint32_t epoch):
         """Make the channel's message numbering match that of an external broker such as Redis.
@@ -254,8 +246,5 @@ cdef class Channels:
             offset: The sequence number of the broker's latest message.
             epoch: The broker's ID for the stream, which changes whenever the numbering restarts.
         """
-        cdef fc_slice name
-        cdef bytes held = name_of(channel, &name)
-        cdef int rc = fc_channels_set_position(&self.c, name, offset, epoch, now_ms())
-        if rc < 0:
-            fail(rc, f"channel {channel!r}")
+        cdef bytes name = encode_name(channel)
+        check(fc_channels_set_position(&self.c, slice_of(name), offset, epoch, now_ms()), channel)

@@ -38,12 +38,12 @@ cdef enum:  # Selects the file system operation that Disk.name_call() performs o
     RENAME, LINK, REMOVE, MAKE_DIR, SYNC_DIR
 
 
-cdef int check(int64_t result, object name) except -1:
+cdef int64_t check(int64_t result, object name) except -1:
     if result < 0:
         if result == FC_DISK_SHORT:
             raise EOFError(f"{name}: unexpected end of file")
         raise OSError(-result, os.strerror(-result), name)
-    return 0
+    return result
 
 
 cdef bytes encode_name(object name, bint root=False):
@@ -205,7 +205,7 @@ cdef class Disk:
             else:
                 error = fc_disk_sync_dir(d, a)
         self.unpin()
-        return check(error, first)
+        return <int>check(error, first)
 
     def rename(self, old, new):
         """Atomically rename `old` to `new`, replacing any existing file. Call `sync_dir` to make this durable."""
@@ -229,9 +229,7 @@ cdef class Disk:
 
     def free_bytes(self):
         """Return the available disk space in bytes."""
-        cdef int64_t result = fc_disk_free_bytes(self.handle())
-        check(result, self.root)
-        return result
+        return check(fc_disk_free_bytes(self.handle()), self.root)
 
     def close(self):
         """Close the disk. Files, logs and stores that are already open on it keep working until they are closed."""
@@ -388,8 +386,7 @@ cdef class File:
         cdef char *p
         cdef int error = 0
         try:
-            file_size = fc_file_size(f)
-            check(file_size, self.name)
+            file_size = check(fc_file_size(f), self.name)
             want = max(file_size - <int64_t>at, 0)
             if size is not None:
                 want = min(want, checked_uint(size, "size"))
@@ -455,8 +452,7 @@ cdef class File:
         """Return the file's length in bytes."""
         cdef int64_t result = fc_file_size(self.enter())
         self.leave()
-        check(result, self.name)
-        return result
+        return check(result, self.name)
 
     def close(self):
         """Close the file and release its lock, if any."""

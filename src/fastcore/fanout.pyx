@@ -24,13 +24,9 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from posix.unistd cimport getpid
 
+from fastcore._internal.cbase cimport slice_of
 from fastcore.channels cimport (
-    fail,
-    fc_channels_join,
-    fc_channels_leave,
-    fc_channels_written,
-    name_of,
-    position_from,
+    check, encode_name, fail, fc_channels_join, fc_channels_leave, fc_channels_written, position_from,
 )
 from fastcore.metrics cimport Histogram
 from fastcore.reactor cimport Transport
@@ -80,8 +76,7 @@ cdef class ConnectionOptions:
         self.m.queue_max = queue
         self.m.incomplete_max = incomplete
         self.m.reads_to_end = reads_to_end
-        self.m.ping.p = PyBytes_AS_STRING(text)
-        self.m.ping.n = PyBytes_GET_SIZE(text)
+        self.m.ping = slice_of(text)
 
 
 @cython.final
@@ -174,11 +169,8 @@ cdef class Fanout:
             The channel's slot (its index in the channel table). Pass it to `unlisten` to remove the callback.
         """
         cdef fc_channels_position position
-        cdef fc_slice name
-        cdef bytes held = name_of(channel, &name)
-        cdef int rc = fc_fanout_listen(self.require_open(), name, &position)
-        if rc < 0:
-            fail(rc, f"channel {channel!r}")
+        cdef bytes name = encode_name(channel)
+        check(fc_fanout_listen(self.require_open(), slice_of(name), &position), channel)
         self.listeners[position.slot] = callback
         return position.slot
 
@@ -259,7 +251,7 @@ cdef class Client:
         o.policy = &options.m
         o.deflate = &deflate.params if deflate is not None else NULL
         o.transport = tls.state if tls is not None else NULL
-        o.response.p, o.response.n = PyBytes_AS_STRING(response), PyBytes_GET_SIZE(response)
+        o.response = slice_of(response)
         sock.setblocking(False)
         fanout.reactor.sync_clock()
         # Keep this object alive while the C event loop points to it. on_closed releases the reference.
@@ -299,13 +291,10 @@ cdef class Client:
             ConnectionError: The client has disconnected.
         """
         cdef fc_channels_position position
-        cdef fc_slice name
-        cdef bytes held = name_of(channel, &name)
+        cdef bytes name = encode_name(channel)
         if not self.open:
             raise ConnectionError("cannot subscribe: the client has disconnected")
-        cdef int rc = fc_client_subscribe(&self.box.client, name, &position)
-        if rc < 0:
-            fail(rc, f"channel {channel!r}")
+        check(fc_client_subscribe(&self.box.client, slice_of(name), &position), channel)
         return position_from(&position)
 
     def follow(self, uint32_t slot, uint64_t ring, uint64_t offset=0):
@@ -334,15 +323,12 @@ cdef class Client:
 
         Once the connection has closed, the `closed` method of this client's session object is called.
         """
-        cdef fc_slice why
         cdef bytes text = reason.encode()
-        why.p = PyBytes_AS_STRING(text)
-        why.n = PyBytes_GET_SIZE(text)
         if not fc_ws_code_valid(code):
             raise ValueError(f"{code} is not a valid WebSocket close code")
         if self.open:
             self.fanout.reactor.sync_clock()
-            fc_client_close(&self.box.client, code, why)
+            fc_client_close(&self.box.client, code, slice_of(text))
 
     def pause(self):
         """Stop reading messages until `resume`, which applies back-pressure to the client."""

@@ -10,12 +10,11 @@ from cpython.number cimport PyNumber_Index
 from cpython.object cimport PyTypeObject
 from cpython.ref cimport Py_INCREF
 from cpython.tuple cimport PyTuple_SET_ITEM
-from cpython.unicode cimport PyUnicode_DecodeUTF8
+from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
 from libc.string cimport memcpy
 
 
 cdef extern from "Python.h":
-    const char *PyUnicode_AsUTF8AndSize(object text, Py_ssize_t *n) except NULL
     object PyType_GenericAlloc(PyTypeObject *type, Py_ssize_t n)
     unsigned long long PyLong_AsUnsignedLongLong(object number) except? 0xFFFFFFFFFFFFFFFF
 
@@ -418,11 +417,10 @@ cdef class JobIndex:
 
     def peek(self, queues, now, str order not None="fair"):
         """Return the Job that `claim` would take next without removing it, or None if no job is due."""
-        cdef QueueNumbers found
         cdef uint64_t c_now = time_of(now)
         cdef fc_job_order c_order = order_of(order)
         cdef fc_job job
-        found = numbers_of(self, as_sequence(queues))
+        cdef QueueNumbers found = numbers_of(self, as_sequence(queues))
         return self.to_python(&job) if self.next_job(found.numbers, found.n, c_order, c_now, &job) else None
 
     def next_run_at(self, queues):

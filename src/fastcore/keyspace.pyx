@@ -11,6 +11,8 @@ cimport cython
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset
 
+from fastcore._internal.cbase cimport slice_of
+
 __all__ = ["Keyspace", "KeyspaceStats"]
 
 KeyspaceStats = namedtuple("KeyspaceStats", ["keys", "expires", "bytes", "hits", "misses", "expired"])
@@ -35,10 +37,6 @@ cdef bytes encode_argument(object value):
     if isinstance(value, int) and not isinstance(value, bool):
         return b"%d" % value
     raise TypeError(f"command arguments must be bytes, str or int, not {type(value).__name__}")
-
-
-cdef inline fc_slice slice_of(bytes text) noexcept:
-    return fc_slice(<const char *>text, <size_t>len(text))
 
 
 @cython.final

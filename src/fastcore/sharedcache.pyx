@@ -255,9 +255,7 @@ cdef class SharedCache:
         if size == 0:
             fail(FC_CACHE_ESIZE, f"section {section!r}")
         self.region = Region(size=size + 2 * FC_CACHE_ALIGN) if region is None else region
-        cdef uint64_t existing = self.region.find(section)
-        if existing > 0:
-            size = existing
+        size = self.region.find(section) or size
         cdef char *base = self.region.address(section, size, FC_CACHE_ALIGN)
         self.pinned = True
         cdef int error = fc_cache_open(&self.c, base, size, &o)

@@ -2,13 +2,10 @@
 
 cimport cython
 from cpython.object cimport PyObject, PyTypeObject, inquiry, traverseproc
+from cpython.pyport cimport PY_SSIZE_T_MAX
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.math cimport INFINITY, ceil, fabs, floor, isfinite, rint
 from libc.stdlib cimport calloc, free
-
-
-cdef extern from "Python.h":
-    Py_ssize_t PY_SSIZE_T_MAX
 
 
 __all__ = ["TimerWheelFullError", "Timer", "TimerWheel"]

@@ -99,6 +99,10 @@ cdef object report_of(fc_wal *w)
 # Log a warning if opening the write-ahead log discarded incomplete records that a crash left at its end.
 cdef object warn_if_torn_tail(fc_wal *w, str display_path)
 
+# A counter that is incremented in the child process after each fork. An object saves the value when it is created; a
+# different value later means that the object was inherited from a parent process.
+cdef uint32_t generation
+
 
 # Owns the C write-ahead log (fc_wal), and keeps it alive while a Log, an iterator or a waiting greenlet uses it.
 cdef class Core:

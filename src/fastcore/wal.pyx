@@ -124,10 +124,6 @@ cdef dict ERROR_TYPES = {
 
 # --- Ownership of the C write-ahead log ---
 
-# Fork generation: the number of forks between the process that loaded this module and the current one.
-cdef uint32_t generation = 0
-
-
 cdef void count_fork() noexcept nogil:
     global generation
     generation += 1

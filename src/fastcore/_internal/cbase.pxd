@@ -1,4 +1,5 @@
 # The basic C types that all compiled modules share.
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport uint32_t, uint64_t
 
 
@@ -26,3 +27,8 @@ cdef extern from "fc/base/hash.h" nogil:
     ctypedef struct fc_hash_key:
         uint64_t k0, k1
     uint64_t fc_hash(const fc_hash_key *key, const void *p, size_t n)
+
+
+# Return a slice that points into `data`, which must not be None. The slice is valid only while `data` is alive.
+cdef inline fc_slice slice_of(bytes data) noexcept:
+    return fc_slice(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))

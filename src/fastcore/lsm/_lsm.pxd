@@ -197,6 +197,7 @@ cdef class Core:
     cdef fc_store *use_slow_path(self) except NULL
     cdef object exception(self, int error)
     cdef int fail(self, int error) except? -1
+    cdef int check(self, int result) except -1
     cdef int open(self, fc_disk *d, fc_store_options *options, fc_damage *damage)
     cdef uint64_t expiry(self, object ttl) except? 0
 

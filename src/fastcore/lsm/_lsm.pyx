@@ -28,14 +28,14 @@ from posix.unistd cimport close as close_fd, read as read_fd
 
 cimport cython
 
-from fastcore._internal.cbase cimport fc_grow_add, fc_grow_init, fc_grow_reset, fc_monotonic_ns, fc_wall_ns
+from fastcore._internal.cbase cimport fc_grow_add, fc_grow_init, fc_grow_reset, fc_monotonic_ns, fc_wall_ns, slice_of
 from fastcore.disk cimport SimDisk
 from fastcore.lsm.memtable cimport (
     FC_EWOULDREAD, FC_FOUND, FC_KEY_DELETE, FC_KEY_RANGE_DELETE, FC_KEY_VALUE, FC_VIEW_ESKIPPED, bounds_of, bytes_of,
     fc_view_first, fc_view_last, fc_view_next, fc_view_prev, fc_view_seek, fc_view_seek_back, prefix_end,
 )
-from fastcore.wal cimport (current_hub, fc_wal_end, fc_wal_hold, fc_wal_release, fc_wal_write, run_blocking, report_of,
-                           warn_if_torn_tail)
+from fastcore.wal cimport (current_hub, fc_wal_end, fc_wal_hold, fc_wal_release, fc_wal_write, generation, report_of,
+                           run_blocking, warn_if_torn_tail)
 
 include "errors.pxi"
 include "wait.pxi"

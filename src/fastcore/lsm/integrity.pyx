@@ -155,8 +155,18 @@ cdef object error_of(int error, object display_path):
     return lsm.StoreError(-error if -200 < error < 0 else errno.EIO, text, display_path)
 
 
-cdef object display_path_of(Disk disk):
-    return "a simulated disk" if disk.path is None else os.fsdecode(disk.path)
+cdef run_to_completion(object operation, Disk disk, object progress):
+    """Run a Check or Repair in short time slices, handling signals and calling `progress` after each slice."""
+    cdef int result = run_blocking(True, operation.open)
+    if result == 0:
+        result = 1
+    while result == 1:
+        result = run_blocking(True, operation.run_slice)
+        PyErr_CheckSignals()
+        if progress is not None and result >= 0:
+            progress(*operation.progress())
+    if result < 0:
+        raise error_of(result, "a simulated disk" if disk.path is None else os.fsdecode(disk.path))
 
 
 cdef object key_of(fc_slice s, bint known):
@@ -166,6 +176,7 @@ cdef object key_of(fc_slice s, bint known):
 # --- checking --------------------------------------------------------------------------------------------------------
 
 @cython.final
+@cython.internal
 @cython.no_gc_clear
 cdef class Check:
     cdef fc_store_check *c
@@ -176,7 +187,7 @@ cdef class Check:
         if self.c != NULL:
             fc_store_check_close(self.c)
 
-    cdef int open(self):
+    cpdef int open(self):
         cdef fc_disk *d
         if self.core is not None:
             return fc_store_check_live(self.core.use(), &self.c)
@@ -184,7 +195,7 @@ cdef class Check:
         with nogil:
             return fc_store_check_open(d, &self.c)
 
-    cdef int run_slice(self):
+    cpdef int run_slice(self):
         cdef int result = 1
         cdef uint64_t until
         with nogil:
@@ -192,6 +203,11 @@ cdef class Check:
             while result == 1 and fc_monotonic_ns() < until:
                 result = fc_store_check_step(self.c)
         return result
+
+    def progress(self):
+        cdef fc_store_check_report r
+        fc_store_check_get_report(self.c, &r)
+        return r.bytes_done, r.bytes
 
     cdef object report(self):
         cdef fc_store_check_report r
@@ -218,8 +234,6 @@ def verify(location, *, progress=None):
         MissingError: The store does not exist.
     """
     cdef Check check = Check.__new__(Check)
-    cdef fc_store_check_report r
-    cdef int result
     cdef bint own = False
     if isinstance(location, lsm.Store):
         check.core = (<Store>location).core
@@ -229,17 +243,7 @@ def verify(location, *, progress=None):
         own = not isinstance(location, Disk)
         check.disk = open_disk(location) if own else location
     try:
-        result = run_blocking(True, lambda: check.open())
-        if result == 0:
-            result = 1
-        while result == 1:
-            result = run_blocking(True, lambda: check.run_slice())
-            PyErr_CheckSignals()
-            if progress is not None and result >= 0:
-                fc_store_check_get_report(check.c, &r)
-                progress(r.bytes_done, r.bytes)
-        if result < 0:
-            raise error_of(result, display_path_of(check.disk))
+        run_to_completion(check, check.disk, progress)
         return check.report()
     finally:
         if check.c != NULL:
@@ -260,6 +264,7 @@ cdef Disk open_disk(object location):
 # --- repairing -------------------------------------------------------------------------------------------------------
 
 @cython.final
+@cython.internal
 @cython.no_gc_clear
 cdef class Repair:
     cdef fc_store_repair *r
@@ -269,12 +274,12 @@ cdef class Repair:
         if self.r != NULL:
             fc_store_repair_close(self.r)
 
-    cdef int open(self):
+    cpdef int open(self):
         cdef fc_disk *d = self.disk.handle()
         with nogil:
             return fc_store_repair_open(d, &self.r)
 
-    cdef int run_slice(self):
+    cpdef int run_slice(self):
         cdef int result = 1
         cdef uint64_t until
         with nogil:
@@ -283,11 +288,14 @@ cdef class Repair:
                 result = fc_store_repair_step(self.r)
         return result
 
+    def progress(self):
+        cdef fc_store_repair_report r
+        fc_store_repair_get_report(self.r, &r)
+        return r.bytes_done, r.bytes
+
     cdef object name_of(self, const fc_store_loss *l):
         cdef fc_slice name
-        if not l.keyspace_known:
-            return None
-        if not fc_store_repair_keyspace(self.r, l.keyspace, &name):
+        if not l.keyspace_known or not fc_store_repair_keyspace(self.r, l.keyspace, &name):
             return None
         return name.p[:name.n].decode(errors="replace")
 
@@ -323,22 +331,10 @@ def repair(location, *, progress=None):
         MissingError: The store does not exist.
     """
     cdef Repair work = Repair.__new__(Repair)
-    cdef fc_store_repair_report r
-    cdef int result
     cdef bint own = not isinstance(location, Disk)
     work.disk = open_disk(location) if own else location
     try:
-        result = run_blocking(True, lambda: work.open())
-        if result == 0:
-            result = 1
-        while result == 1:
-            result = run_blocking(True, lambda: work.run_slice())
-            PyErr_CheckSignals()
-            if progress is not None and result >= 0:
-                fc_store_repair_get_report(work.r, &r)
-                progress(r.bytes_done, r.bytes)
-        if result < 0:
-            raise error_of(result, display_path_of(work.disk))
+        run_to_completion(work, work.disk, progress)
         return work.report()
     finally:
         if work.r != NULL:

@@ -68,7 +68,6 @@ cdef class Iterator(Exclusive):
         cdef Core core = self.reader.core
         cdef fc_store *s = core.use()
         cdef fc_scan_options options
-        cdef int error
         memset(&options, 0, sizeof(options))
         if self.reader.snapshot_handle is not None:
             options.snapshot = self.reader.snapshot_handle.use()
@@ -80,9 +79,7 @@ cdef class Iterator(Exclusive):
             options.upper = slice_of(self.upper)
         options.fill_cache = fill_cache
         options.skip_max = SKIP_MAX
-        error = fc_scan_open(s, self.reader.id, &options, &self.scan)
-        if error < 0:
-            core.fail(error)
+        core.check(fc_scan_open(s, self.reader.id, &options, &self.scan))
         fc_scan_memory_only(self.scan, True)
         self.view = fc_scan_view(self.scan)
         return 0
@@ -191,8 +188,7 @@ cdef class Iterator(Exclusive):
                 self.step(forward)
         if n == 0:
             self.view_at = VIEW_UNKNOWN
-            if v.error < 0:
-                self.reader.core.fail(v.error)
+            self.reader.core.check(v.error)
             return 0
         self.ended = not v.valid and v.error == 0
         # If the scan failed after reading some entries, return those entries now. Marking the position as unknown makes
@@ -286,9 +282,7 @@ cdef class Iterator(Exclusive):
 
     def close(self):
         """Release the iterator's resources. Closing it again has no effect."""
-        if self.scan == NULL:
-            return
-        if self.reader.core.generation != generation:
+        if self.scan == NULL or self.reader.core.generation != generation:
             return
         self.acquire()
         fc_scan_close(self.scan)

@@ -12,9 +12,11 @@ import os
 import struct
 
 from cpython.buffer cimport PyObject_CheckBuffer
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_FromStringAndSize
 
 cimport cython
+
+from fastcore._internal.cbase cimport slice_of
 
 __all__ = ["Memtable", "MemtableFullError", "MemtableScan"]
 
@@ -59,10 +61,6 @@ cdef tuple bounds_of(object start, object stop, object prefix, bint include_star
         if include_stop:
             upper += b"\0"
     return lower, upper
-
-
-cdef inline fc_slice slice_of(bytes data) noexcept:
-    return fc_slice(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
 
 
 cdef uint64_t snapshot_of(Memtable table, object at) except? 0:

@@ -77,16 +77,13 @@ cdef class Reader:
         cdef int found
         if self.snapshot_handle is not None:
             snapshot = self.snapshot_handle.use()
-        found = fc_read_begin(s, self.id, snapshot, r)
-        if found < 0:
-            return self.core.fail(found)
+        self.core.check(fc_read_begin(s, self.id, snapshot, r))
         found = fc_read_get(r, slice_of(key), True, v)
         if found == FC_EWOULDREAD:
             found = self.lookup_on_disk(key, r, v)
         if found != 1:
             fc_read_end(r)
-            if found < 0:
-                return self.core.fail(found)
+            self.core.check(found)
         return found
 
     cdef int lookup_on_disk(self, bytes key, fc_read *r, fc_value *v) except? -1:
@@ -163,10 +160,8 @@ cdef class Reader:
         cdef Job job = Job.__new__(Job)
         cdef Work *w = &job.work
         cdef list full = [self.full_key(key) for key in keys]
-        cdef list values
         cdef size_t i
         cdef bint on_disk = False
-        cdef int error
         if self.snapshot_handle is not None:
             snapshot = self.snapshot_handle.use()
         job.keepalive = full
@@ -175,9 +170,7 @@ cdef class Reader:
         if w.lookups == NULL:
             raise MemoryError
         w.n = len(full)
-        error = fc_read_begin(s, self.id, snapshot, &w.read)
-        if error < 0:
-            self.core.fail(error)
+        self.core.check(fc_read_begin(s, self.id, snapshot, &w.read))
         w.reading = True
         for i in range(w.n):
             w.lookups[i].key = slice_of(<bytes>full[i])
@@ -187,8 +180,7 @@ cdef class Reader:
             self.scheduler.run(job)
         values = []
         for i in range(w.n):
-            if w.lookups[i].found < 0:
-                self.core.fail(w.lookups[i].found)
+            self.core.check(w.lookups[i].found)
             values.append(PyBytes_FromStringAndSize(w.lookups[i].value.value.p, w.lookups[i].value.value.n)
                           if w.lookups[i].found else default)
         return values

@@ -40,10 +40,8 @@ Attributes:
 
 cdef object keyspace_stats(Core core, uint32_t id):
     cdef fc_store_keyspace_stats k
-    cdef int error = fc_store_get_keyspace_stats(core.use(), id, &k)
     cdef int i
-    if error < 0:
-        core.fail(error)
+    core.check(fc_store_get_keyspace_stats(core.use(), id, &k))
     levels = tuple([LevelStats(k.levels[i].tables, k.levels[i].bytes, k.levels[i].entries, k.levels[i].deletes)
                     for i in range(FC_STORE_LEVELS)])
     return KeyspaceStats(levels, k.memtables, k.memtable_bytes, k.memtable_entries, k.table_memory, k.debt_bytes,

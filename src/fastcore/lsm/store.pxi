@@ -216,8 +216,7 @@ cdef class Store(Writer):
             raise KeyspaceError(errno.ENOENT,
                 f"keyspace {name!r} does not exist; available keyspaces are {', '.join(self.keyspaces())}",
                 core.display_path)
-        if error < 0:
-            core.fail(error)
+        core.check(error)
         self.copy_to(keyspace)
         keyspace.id = id
         keyspace.name = name
@@ -231,12 +230,9 @@ cdef class Store(Writer):
         """Permanently delete a keyspace and its data. Using its Keyspace objects afterwards raises KeyspaceError."""
         cdef Core core = self.core
         cdef Keyspace found = self.keyspace(name, create=False)
-        cdef int error
         if found.id == 0:
             raise ValueError("the keyspace 'default' cannot be dropped; delete_range() empties it")
-        error = run_blocking(core.threaded, lambda: drop(core, found.id))
-        if error < 0:
-            core.fail(error)
+        core.check(run_blocking(core.threaded, lambda: drop(core, found.id)))
 
     # --- maintenance
 
@@ -278,8 +274,7 @@ cdef class Store(Writer):
             error = run_blocking(core.threaded, lambda: checkpoint_to_path(core, os.path.abspath(os.fsdecode(path))))
         if isinstance(error, BaseException):
             raise error
-        if error < 0:
-            core.fail(error)
+        core.check(error)
 
     def backup(self, path, *, progress=None):
         """Back up all writes so far and return a `fastcore.lsm.backup.Backup`. Only new tables are copied.
@@ -311,9 +306,7 @@ cdef class Store(Writer):
             raise RuntimeError("step() requires a store opened with threaded=False")
         with nogil:
             error = fc_store_step(s)
-        if error < 0:
-            self.core.fail(error)
-        return error > 0
+        return self.core.check(error) > 0
 
     def stats(self):
         """Return a StoreStats with counters for the store, its log, its block cache and each keyspace."""
@@ -354,8 +347,7 @@ cdef class Store(Writer):
         # happens once no greenlet is waiting on it.
         self.scheduler.notifier = self.scheduler.notifiers = None
         self.scheduler.log.notifier = self.scheduler.log.notifiers = None
-        if error < 0:
-            core.fail(error)
+        core.check(error)
 
     def __enter__(self):
         self.core.use()

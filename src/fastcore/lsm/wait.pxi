@@ -1,9 +1,6 @@
 # Defines Core, which owns the C store, and the classes that suspend a thread or greenlet until a disk read finishes,
 # the store accepts writes again, or a write is synced to disk.
 
-cdef extern from "<pthread.h>" nogil:
-    int pthread_atfork(void (*prepare)() noexcept, void (*parent)() noexcept, void (*child)() noexcept)
-
 cdef extern from "<sys/eventfd.h>" nogil:
     int eventfd(unsigned int initval, int flags)
     int EFD_NONBLOCK, EFD_CLOEXEC
@@ -33,18 +30,6 @@ cdef enum:
     # If a throttled writer sleeps longer than requested, up to this many nanoseconds of the excess are deducted from
     # later delays. Event loops typically oversleep by 1 ms.
     CREDIT_NS = 2000000
-
-# A counter that is incremented in the child process after each fork. An object saves the value when it is created; a
-# different value later means that the object was inherited from a parent process.
-cdef uint32_t generation = 0
-
-
-cdef void count_fork() noexcept nogil:
-    global generation
-    generation += 1
-
-
-pthread_atfork(NULL, NULL, count_fork)
 
 
 cdef uint64_t read_clock(void *ctx) noexcept nogil:
@@ -97,6 +82,12 @@ cdef class Core:
     cdef int fail(self, int error) except? -1:
         raise self.exception(error)
 
+    cdef inline int check(self, int result) except -1:
+        """Raise the matching exception if `result` is a negative error code. Otherwise return `result`."""
+        if result < 0:
+            self.fail(result)
+        return result
+
     cdef int open(self, fc_disk *d, fc_store_options *options, fc_damage *damage):
         cdef fc_store *s = NULL
         cdef int error
@@ -131,10 +122,6 @@ cdef class Core:
 
 
 cdef Core UNOPENED_CORE = Core.__new__(Core)
-
-
-cdef inline fc_slice slice_of(bytes data) noexcept:
-    return fc_slice(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
 
 
 # --- Jobs for the I/O thread pool ---

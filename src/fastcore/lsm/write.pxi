@@ -184,8 +184,7 @@ cdef class Writer(Reader):
             exc = self.core.exception(error)
             exc.key = batch.expected[result.conflict]
             raise exc
-        if error < 0:
-            self.core.fail(error)
+        self.core.check(error)
         self.finish_write(&result, level)
 
     def compare_and_set(self, key, version, value, *, ttl=None, durability="written", bint sync=False):
@@ -208,8 +207,7 @@ cdef class Writer(Reader):
         error = self.commit(batch, flags_of(level, False), &result)
         if error == FC_STORE_ECONFLICT:
             return False
-        if error < 0:
-            self.core.fail(error)
+        self.core.check(error)
         self.finish_write(&result, level)
         return True
 
@@ -256,9 +254,7 @@ cdef class Writer(Reader):
         cdef Core core = self.core
         cdef uint32_t id = self.id
         core.use()
-        cdef int error = run_blocking(core.threaded, lambda: maintain(core, id, flush, lower, upper))
-        if error < 0:
-            core.fail(error)
+        core.check(run_blocking(core.threaded, lambda: maintain(core, id, flush, lower, upper)))
         return 0
 
 

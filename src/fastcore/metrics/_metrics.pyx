@@ -154,9 +154,7 @@ cdef class Metrics:
         )
         cdef uint64_t size = fc_metrics_size(&limits)
         self.region = Region(size=size + 2 * FC_METRICS_ALIGN) if region is None else region
-        cdef uint64_t existing = self.region.find(section)
-        if existing > 0:
-            size = existing
+        size = self.region.find(section) or size
         cdef char *base = self.region.address(section, size, FC_METRICS_ALIGN)
         self.pinned = True
         cdef int error = fc_metrics_open(&self.m, base, size, &limits)

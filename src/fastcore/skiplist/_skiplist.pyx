@@ -369,6 +369,13 @@ cdef enum:
     ITEMS
 
 
+cdef inline fc_skiplist_op seek_op(bint inclusive, bint reverse) noexcept:
+    """Return the comparison that finds a range's first item, given the key at which the range starts."""
+    if reverse:
+        return FC_SKIPLIST_LE if inclusive else FC_SKIPLIST_LT
+    return FC_SKIPLIST_GE if inclusive else FC_SKIPLIST_GT
+
+
 cdef inline bint is_past_end(fc_slice key, bytes stop, bint inclusive, bint reverse) noexcept:
     """Return whether `key` is past the end of the requested range."""
     cdef size_t n = len(stop)
@@ -399,14 +406,10 @@ cdef class _Iterator:
 
     cdef bint seek(self) except -1:
         cdef fc_slice k = fc_slice(NULL, 0)
-        cdef bint strict = self.started or not self.begin_inclusive
         cdef fc_skiplist_op op = FC_SKIPLIST_LAST if self.reverse else FC_SKIPLIST_FIRST
         if self.last is not missing:
             self.list.codec.encode(self.last, False, &k)
-            if self.reverse:
-                op = FC_SKIPLIST_LT if strict else FC_SKIPLIST_LE
-            else:
-                op = FC_SKIPLIST_GT if strict else FC_SKIPLIST_GE
+            op = seek_op(self.begin_inclusive and not self.started, self.reverse)
         self.changes = self.list.changes
         return fc_skiplist_seek(&self.list.list, k, op, &self.c)
 

@@ -6,19 +6,16 @@
 # A tuple is the concatenation of its elements. In variable-length elements, zero bytes are escaped as 00 FF and the
 # terminator is 00 00, so that a prefix sorts first. Elements at the same position must have the same type.
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_Check, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_Check, PyBytes_FromStringAndSize
 from cpython.float cimport PyFloat_AS_DOUBLE, PyFloat_Check
-from cpython.long cimport PyLong_AsDouble, PyLong_Check
+from cpython.long cimport PyLong_AsDouble, PyLong_AsLongLongAndOverflow, PyLong_Check
 from cpython.tuple cimport PyTuple_Check
-from cpython.unicode cimport PyUnicode_Check, PyUnicode_DecodeUTF8
+from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_Check, PyUnicode_DecodeUTF8
 from libc.math cimport fabs
 from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp, memcpy
 
-
-cdef extern from "Python.h":
-    long long PyLong_AsLongLongAndOverflow(object value, int *overflow) except? -1
-    const char *PyUnicode_AsUTF8AndSize(object text, Py_ssize_t *size) except NULL
+from fastcore._internal.cbase cimport slice_of
 
 
 cdef extern from "fc/base/bytes.h":
@@ -141,12 +138,10 @@ cdef class KeyCodec:
                 out.n = size
             except UnicodeEncodeError:
                 self.held = str.encode(key, "utf-8", "surrogatepass")
-                out.p = PyBytes_AS_STRING(self.held)
-                out.n = PyBytes_GET_SIZE(self.held)
+                out[0] = slice_of(self.held)
             return 0
         elif kind == BYTES and PyBytes_Check(key):
-            out.p = PyBytes_AS_STRING(key)
-            out.n = PyBytes_GET_SIZE(key)
+            out[0] = slice_of(<bytes>key)
             return 0
         else:
             raise TypeError(f"key must be {KINDS[kind].__name__}, not {type(key).__name__}")

@@ -333,11 +333,8 @@ cdef class _SharedIterator:
         cdef fc_skiplist_op op = FC_SKIPLIST_LAST if self.reverse else FC_SKIPLIST_FIRST
         cdef fc_slice k = fc_slice(NULL, 0)
         if self.begin is not None:
-            k = fc_slice(<const char *>self.begin, len(self.begin))
-            if self.reverse:
-                op = FC_SKIPLIST_LE if self.begin_inclusive else FC_SKIPLIST_LT
-            else:
-                op = FC_SKIPLIST_GE if self.begin_inclusive else FC_SKIPLIST_GT
+            k = slice_of(self.begin)
+            op = seek_op(self.begin_inclusive, self.reverse)
         return fc_skiplist_read(&self.list.list, k, op, &self.c, self.buffer.p, self.buffer.cap)
 
     def __next__(self):

@@ -167,7 +167,6 @@ Event = Text | Binary | Ping | Pong | Close
 cdef object control_event(const fc_ws_event *ev):
     cdef Ping ping
     cdef Pong pong
-    cdef Close close
     if ev.opcode == FC_WS_PING:
         ping = Ping.__new__(Ping)
         ping.data = PyBytes_FromStringAndSize(ev.p, ev.n)
@@ -176,10 +175,7 @@ cdef object control_event(const fc_ws_event *ev):
         pong = Pong.__new__(Pong)
         pong.data = PyBytes_FromStringAndSize(ev.p, ev.n)
         return pong
-    close = Close.__new__(Close)
-    close.code = ev.code
-    close.reason = PyUnicode_DecodeUTF8(ev.p, ev.n, NULL)
-    return close
+    return Close(ev.code, PyUnicode_DecodeUTF8(ev.p, ev.n, NULL))
 
 
 cdef inline Message message_event(const fc_ws_event *ev, object payload):

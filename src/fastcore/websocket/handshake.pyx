@@ -286,9 +286,7 @@ def client_handshake(key, int status, headers, *, protocols=(), Deflate deflate=
     cdef ProtocolNames names = ProtocolNames(protocols)
     cdef fc_ws_handshake_options options
     cdef fc_ws_handshake h
-    cdef char[FC_WS_ACCEPT_SIZE] accept
-    cdef bytes text = checked_key(key)
-    fc_ws_accept(text, accept)
+    cdef bytes accept = accept_key(key)
     options.protocols, options.protocols_len = names.items, names.length
     options.deflate = &deflate.params if deflate is not None else NULL
     options.accept = accept

@@ -13,6 +13,7 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_Copy
 from cpython.object cimport PyObject
+from cpython.pyport cimport PY_SSIZE_T_MAX
 from cpython.ref cimport Py_DECREF, Py_INCREF, Py_XDECREF
 from cpython.unicode cimport PyUnicode_DecodeLatin1
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -355,25 +356,22 @@ cdef void on_drain(fc_http_req *req) noexcept with gil:
         r.wake()
 
 
+# Maps the cause of a failed request to its response status (0 if no response is sent) and a description.
+cdef dict FAILURES = {
+    FC_HTTP_BODY_MALFORMED: (400, "the body's chunked coding is malformed"),
+    FC_HTTP_BODY_TOO_LARGE: (413, "the body is larger than this server accepts"),
+    FC_HTTP_BODY_TIMEOUT: (408, "timed out reading the request body"),
+    FC_HTTP_NO_MEMORY: (503, "out of buffers"),
+    FC_HTTP_WRITE_TIMEOUT: (0, "timed out waiting for the client to read the response"),
+    FC_HTTP_SHUTDOWN: (0, "the server is stopping"),
+}
+
+
 cdef void on_failed(fc_http_req *req, fc_http_failure cause) noexcept with gil:
     cdef Request r = request_of(req)
     if r is None:
         return
-    cdef int status = 0
-    if cause == FC_HTTP_BODY_MALFORMED:
-        status, r.failure = 400, "the body's chunked coding is malformed"
-    elif cause == FC_HTTP_BODY_TOO_LARGE:
-        status, r.failure = 413, "the body is larger than this server accepts"
-    elif cause == FC_HTTP_BODY_TIMEOUT:
-        status, r.failure = 408, "timed out reading the request body"
-    elif cause == FC_HTTP_NO_MEMORY:
-        status, r.failure = 503, "out of buffers"
-    elif cause == FC_HTTP_WRITE_TIMEOUT:
-        r.failure = "timed out waiting for the client to read the response"
-    elif cause == FC_HTTP_SHUTDOWN:
-        r.failure = "the server is stopping"
-    else:
-        r.failure = "the client closed the connection"
+    status, r.failure = FAILURES.get(cause, (0, "the client closed the connection"))
     try:
         if status and not r.head_sent and not req.ended:
             refuse(r.server, req, status, r.failure)
@@ -390,10 +388,8 @@ cdef void on_drained(fc_http_server *http) noexcept with gil:
 
 cdef void on_stalled(fc_http_server *http, const fc_addr *peer) noexcept with gil:
     cdef WSGIServer server = (<Listener>http.app).server
-    cdef char text[64]
-    cdef size_t n = fc_addr_text(peer, text)
     try:
-        server.error_log.warning("Closing connection from ip=%s: the client read nothing for %g s", text[:n].decode(),
+        server.error_log.warning("Closing connection from ip=%s: the client read nothing for %g s", ip_text(peer),
                                  server.settings.write_timeout_ms / 1000.0)
     except BaseException:
         server.hub.handle_error(server, *sys.exc_info())
@@ -410,9 +406,7 @@ OPS.failed = on_failed
 
 cdef int refuse(WSGIServer server, fc_http_req *req, int status, str reason) except -1:
     """Log an invalid request and send an error response. The caller must end the request."""
-    cdef char text[64]
-    cdef size_t n = fc_addr_text(&req.conn.peer, text)
-    server.error_log.warning("Invalid request from ip=%s: %s", text[:n].decode(), reason)
+    server.error_log.warning("Invalid request from ip=%s: %s", ip_text(&req.conn.peer), reason)
     page = error_page(status, reason)
     fc_http_send_copy(req, PyBytes_AS_STRING(page), PyBytes_GET_SIZE(page))
     return 0

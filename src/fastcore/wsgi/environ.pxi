@@ -119,9 +119,13 @@ cdef str percent_decode(const char *p, uint32_t n):
         free(out)
 
 
+cdef str ip_text(const fc_addr *address):
+    cdef char text[64]
+    return text[:fc_addr_text(address, text)].decode("ascii")
+
+
 cdef int set_peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
     """Set REMOTE_ADDR and REMOTE_PORT, and update `server.last_peer_trusted` for this peer."""
-    cdef char text[64]
     if not peer.is_ip:
         env["REMOTE_ADDR"] = ""
         server.last_peer_text = None
@@ -129,7 +133,7 @@ cdef int set_peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
         server.last_peer_trusted = True
         return 0
     if server.last_peer_text is None or memcmp(server.last_peer.ip, peer.ip, 16) != 0:
-        server.last_peer_text = text[:fc_addr_text(peer, text)].decode("ascii")
+        server.last_peer_text = ip_text(peer)
         server.last_peer = peer[0]
         server.last_peer_trusted = server.trusted is not None and server.trusted(server.last_peer_text)
     env["REMOTE_ADDR"] = server.last_peer_text

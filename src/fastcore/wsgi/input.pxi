@@ -120,10 +120,6 @@ cdef class Input:
         return line
 
 
-cdef extern from "Python.h":
-    Py_ssize_t PY_SSIZE_T_MAX
-
-
 cdef Py_ssize_t limit(size) except -1:
     if size is None:
         return PY_SSIZE_T_MAX

@@ -3,6 +3,8 @@
 import gc
 import random
 import statistics
+import subprocess
+import sys
 import threading
 import time
 from pathlib import Path
@@ -356,6 +358,19 @@ def test_garbage_collection_releases_store_lock(tmp_path: Path) -> None:
 
 
 # --- fork ---
+
+
+def test_child_can_sync_its_own_store_if_only_the_wal_module_was_imported_before_the_fork(tmp_path: Path) -> None:
+    program = """
+import os, sys
+import fastcore.wal
+if os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+from fastcore.lsm import Store
+with Store(sys.argv[1], segment_bytes=1 << 16) as store:
+    store.put(b"key", b"value", sync=True)
+"""
+    subprocess.run([sys.executable, "-c", program, tmp_path], check=True, timeout=60)
 
 
 def test_store_raises_forked_error_in_child(tmp_path: Path) -> None:
