@@ -233,10 +233,8 @@ static bool flush_shards(client *c, const fc_command *command, const fc_slice *a
         PUT_ERROR(&c->s->out, "ERR syntax error");
         return true;
     }
-    if (c->s->waiting_bytes > c->s->waiting_bytes_max) {
-        kvs_client_hold(c, HELD_RETRY);
-        return false;
-    }
+    if (c->s->waiting_bytes > c->s->waiting_bytes_max)
+        return defer_request(c, HELD_RETRY);
     uint32_t seq = c->last_seq;
     size_t from = c->s->out.n;
     /* c->parts counts outstanding shard replies. Start at 1, so that it cannot reach 0 before the loop has visited
@@ -264,10 +262,8 @@ static bool flush_shards(client *c, const fc_command *command, const fc_slice *a
 
 bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    if (c->pending) {
-        kvs_client_hold(c, HELD_ORDER);
-        return false;
-    }
+    if (c->pending)
+        return defer_request(c, HELD_ORDER);
     if (command->flags & FC_COMMAND_WRITES)
         return flush_shards(c, command, args, argc);
     if (!strcmp(command->name, "dbsize"))

@@ -106,8 +106,7 @@ int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *n
 static void on_send(void *owner, uint64_t to, fc_slice text)
 {
     const leaderless_state *x = owner;
-    if (x->s->host)
-        kvs_peers_send(x->s, PEER_LEADERLESS, to, text);
+    kvs_peers_send(x->s, PEER_LEADERLESS, to, text);
 }
 
 static fc_hash_key derive_key(const char *secret)
@@ -262,10 +261,8 @@ static void on_reply(void *ctx, fc_slice reply)
 bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
 {
     leaderless_state *x = c->s->leaderless;
-    if (c->pending) {
-        kvs_client_hold(c, HELD_ORDER);
-        return false;
-    }
+    if (c->pending)
+        return defer_request(c, HELD_ORDER);
     if (c->transaction) {
         PUT_ERROR(&c->s->out, "ERR Leaderless keys cannot be used in transactions");
         c->transaction_failed = true;

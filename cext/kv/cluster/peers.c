@@ -88,12 +88,11 @@ uint32_t kvs_list_nodes(server *s, const node_view **all)
                         .port = s->settings.port,
                         .is_self = true,
                         .up = true,
-                        .leader_count = 1,
-                        .replica_count = 1};
+                        .leader_count = s->host ? 0 : 1,
+                        .replica_count = s->host ? 0 : 1};
     memcpy(self->name, s->node, sizeof self->name);
     if (!s->host)
         return 1;
-    self->leader_count = self->replica_count = 0;
     uint32_t count = 1;
     for (fc_raft_peer_status p = {0}; count <= PEERS_MAX && fc_raft_host_next_peer(s->host, p.id, &p);) {
         const peer_info *peer = kvs_peers_find(s, p.id);

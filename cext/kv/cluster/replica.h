@@ -8,7 +8,7 @@
 typedef struct replica {
     kv_log log;
     fc_raft_group *group;    /* NULL until the group is opened. */
-    uint64_t leader;         /* Time on the event loop's clock since which the group has had no known leader. */
+    uint64_t leader;         /* Node ID of the group's leader, or 0 if it is unknown. */
     uint64_t leader_lost_ms; /* Loop time since which no leader has been known. */
     bool is_leader;          /* This node is the leader and has applied all entries of earlier terms. */
     uint64_t rounds;         /* ReadIndex rounds started so far. */

@@ -58,12 +58,11 @@ bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t 
 route kvs_route_command(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
-    route r;
+    route r = {0};
     if (!kvs_slot_of_keys(command, args, argc, &r.slot) ||
         (c->transaction && c->slot != NO_SLOT && r.slot != NO_SLOT && r.slot != c->slot))
         return (route){.slot = r.slot, .error = CROSS_SLOT};
     r.shard = r.slot == NO_SLOT ? kvs_shard_any(s) : kvs_shard_of_slot(s, r.slot);
-    r.error = NULL;
     return r;
 }
 

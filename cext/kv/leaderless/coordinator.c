@@ -40,9 +40,7 @@ static command *command_new(leaderless *a, const fc_slice *args, uint32_t argc)
     char *p = (char *)&c->args[argc];
     for (uint32_t i = 0; i < argc; i++) {
         c->args[i] = (fc_slice){p, args[i].n};
-        if (args[i].n)
-            memcpy(p, args[i].p, args[i].n);
-        p += args[i].n;
+        p = fc_slice_write(p, args[i]);
     }
     c->argc = argc;
     do

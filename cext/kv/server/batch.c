@@ -18,6 +18,7 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/array.h"
+#include "fc/base/slice.h"
 #include "kv/server/commands/once.h"
 
 #define RETAINED_BYTES 65536u /* Buffer capacity that a cleared batch keeps for reuse. */
@@ -32,9 +33,7 @@ bool kvs_args_pack(fc_grow *to, const fc_slice *args, uint32_t argc)
     char *p = fc_put_varint(to->p + to->len, argc);
     for (uint32_t i = 0; i < argc; i++) {
         p = fc_put_varint(p, args[i].n);
-        if (args[i].n)
-            memcpy(p, args[i].p, args[i].n);
-        p += args[i].n;
+        p = fc_slice_write(p, args[i]);
     }
     to->len = (size_t)(p - to->p);
     return true;
@@ -180,8 +179,7 @@ bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_sl
     fc_grow *to = logged ? &b->entry : &b->unlogged;
     size_t entry_before = b->entry.len, unlogged_before = b->unlogged.len;
     size_t skipped = commands->entry.len ? ENTRY_HEADER_BYTES : 0;
-    char head[1 + FC_VARINT32_MAX], count[FC_VARINT32_MAX];
-    head[0] = 0;
+    char head[1 + FC_VARINT32_MAX] = {0}, count[FC_VARINT32_MAX];
     *add_item(b) = (item){.client = c,
                           .at = (uint32_t)to->len,
                           .count = commands->count,

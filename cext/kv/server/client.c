@@ -476,11 +476,10 @@ void kvs_clients_release_all_held(server *s)
 /* Replies with a protocol error for the request at `p`, and closes the connection. */
 static void reply_protocol_error(client *c, const char *p)
 {
-    const char *message = fc_resp_error_text((fc_resp_error)c->request.error);
     if (c->request.error == FC_RESP_BAD_ARGUMENT) /* Use the same error message as Redis. */
         kvs_reply_error(&c->s->out, "ERR Protocol error: expected '$', got '%c'", p[c->request.error_at]);
     else
-        kvs_reply_error(&c->s->out, "ERR Protocol error: %s", message);
+        kvs_reply_error(&c->s->out, "ERR Protocol error: %s", fc_resp_error_text((fc_resp_error)c->request.error));
     c->s->stats.errors++;
     kvs_client_close_after_reply(c);
 }

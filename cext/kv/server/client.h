@@ -120,6 +120,12 @@ void kvs_client_deliver(client *c, size_t begin);
 /* Sends out-of-band data, such as a Pub/Sub message. */
 void kvs_client_push(client *c, const char *p, size_t n);
 void kvs_client_hold(client *c, uint8_t reason);
+/* Pauses the client for a HELD_* reason. Returns false, which tells the dispatcher to run the request again later. */
+static inline bool defer_request(client *c, uint8_t reason)
+{
+    kvs_client_hold(c, reason);
+    return false;
+}
 void kvs_client_release(client *c, uint8_t reason);
 /* Resumes the clients that are waiting to retry a request (HELD_RETRY), unless too many writes are still pending. */
 void kvs_clients_release_held(server *s);

@@ -250,14 +250,10 @@ static bool run_server_command(client *c, const server_command *handler, const f
     shard *last = c->pending && (handler->flags & CMD_BATCHABLE) ? c->s->shards[c->last_shard] : NULL;
     if (last)
         return kvs_enqueue_command(c, last, &handler->c, ITEM_COMMAND, args, argc, FC_KV_LOCAL);
-    if (c->pending) {
-        kvs_client_hold(c, HELD_ORDER);
-        return false;
-    }
-    if (handler->must_wait && handler->must_wait(c, args)) {
-        kvs_client_hold(c, HELD_RETRY);
-        return false;
-    }
+    if (c->pending)
+        return defer_request(c, HELD_ORDER);
+    if (handler->must_wait && handler->must_wait(c, args))
+        return defer_request(c, HELD_RETRY);
     size_t from = c->s->out.n;
     if (handler->subcommands && argc == 2 && arg_is(args[1], "help"))
         put_help(&c->s->out, handler->subcommands);
@@ -314,7 +310,7 @@ static fc_slice *args_of(client *c)
     const fc_resp_request *r = &c->request;
     fc_slice *args = kvs_reserve_args(c->s, r->argc);
     for (uint32_t i = 0; args && i < r->argc; i++)
-        args[i] = (fc_slice){r->base + r->args[i].off, r->args[i].len};
+        args[i] = fc_slice_at(r->base, r->args[i]);
     return args;
 }
 
@@ -339,10 +335,8 @@ static bool reject(client *c, const fc_command *command, const char *reason, con
 {
     fc_resp_out *out = &c->s->out;
     size_t from = out->n;
-    if (c->pending) {
-        kvs_client_hold(c, HELD_ORDER);
-        return false;
-    }
+    if (c->pending)
+        return defer_request(c, HELD_ORDER);
     if ((!command || !has_arity(command, argc)) && is_http(args, argc)) {
         c->s->stats.http_requests++;
         kvs_client_close_after_reply(c);
@@ -387,8 +381,7 @@ static shard *find_shard(client *c, const fc_command *command, const fc_slice *a
     route r = kvs_route_command(c, command, args, argc);
     *mode = r.error ? EXEC_REDIRECT : exec_mode_of(c, r.shard, writes, wanted.read);
     if (*mode == EXEC_WAIT) {
-        kvs_client_hold(c, HELD_RETRY);
-        *done = false;
+        *done = defer_request(c, HELD_RETRY);
         return NULL;
     }
     if (*mode == EXEC_REDIRECT) {
@@ -436,15 +429,12 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
 static bool wait_for_script(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     const char *busy = kvs_script_busy_error(c->s);
-    if (!busy) {
-        kvs_client_hold(c, HELD_RETRY);
-        return false;
-    }
+    if (!busy)
+        return defer_request(c, HELD_RETRY);
     if (!c->transaction || strcmp(command->name, "exec"))
         return reject(c, command, busy, args, argc);
     kvs_reply_error(&c->s->out, "EXECABORT Transaction discarded because of: %s", busy);
     kvs_transaction_end(c);
-    kvs_unwatch_all(c);
     return true;
 }
 
@@ -459,19 +449,15 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
         kvs_has_leaderless_key(s, command, args, argc) && !is_http_word(args[0])) {
         /* CLIENT PAUSE may apply only to writes. `command` is NULL for commands that exist only for leaderless keys;
          * all of those except SIBLINGS are writes. */
-        if (kvs_is_paused(s, command ? command->flags & FC_COMMAND_WRITES : !arg_is(args[0], "siblings"))) {
-            kvs_client_hold(c, HELD_RETRY);
-            return false;
-        }
+        if (kvs_is_paused(s, command ? command->flags & FC_COMMAND_WRITES : !arg_is(args[0], "siblings")))
+            return defer_request(c, HELD_RETRY);
         return s->wrong_cluster ? reject(c, command, WRONG_CLUSTER, args, argc) : kvs_leaderless_run(c, args, argc);
     }
     if (FC_UNLIKELY(!command || !has_arity(command, argc) ||
                     (reason = check_admission(c, command, handler ? handler->flags : 0, args, argc))))
         return reject(c, command, reason, args, argc);
-    if (FC_UNLIKELY(s->paused_until_ms) && command->run && kvs_is_paused(s, command->flags & FC_COMMAND_WRITES)) {
-        kvs_client_hold(c, HELD_RETRY);
-        return false;
-    }
+    if (FC_UNLIKELY(s->paused_until_ms) && command->run && kvs_is_paused(s, command->flags & FC_COMMAND_WRITES))
+        return defer_request(c, HELD_RETRY);
     if (FC_UNLIKELY(s->scripting != NULL) && kvs_script_blocks(command, args, argc))
         return wait_for_script(c, command, args, argc);
     if (c->transaction && handler && !(handler->flags & CMD_NOT_QUEUED))

@@ -14,6 +14,10 @@ typedef struct server_command {
     const char *subcommands; /* The syntax of each subcommand, one per line, for HELP. NULL if there are none. */
 } server_command;
 
+/* Initializes the fields of a server_command that COMMAND reports. */
+#define COMMAND(name_, arity_, group_, since_, summary_) \
+    .c = {.name = name_, .arity = arity_, .summary = summary_, .group = group_, .since = since_}
+
 /* Bits of server_command.flags. */
 enum {
     CMD_NO_AUTH = 1,    /* Allowed before AUTH. */

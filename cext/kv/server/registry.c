@@ -1,8 +1,8 @@
 /* A chained hash table from names to lists of clients. An entry is removed together with its last client. */
 #include <errno.h>
 #include <stdlib.h>
-#include <string.h>
 
+#include "fc/base/slice.h"
 #include "server.h"
 
 #define INITIAL_CAPACITY 16u
@@ -14,7 +14,7 @@ static registry_entry *find(const registry *r, uint64_t hash, fc_slice name)
     if (!r->count)
         return NULL;
     for (registry_entry *p = *slot_of(r, hash); p; p = p->next)
-        if (p->hash == hash && p->n == name.n && !memcmp(p->name, name.p, name.n))
+        if (p->hash == hash && fc_slice_equal(registry_entry_name(p), name))
             return p;
     return NULL;
 }
@@ -52,8 +52,7 @@ static registry_entry *add(registry *r, uint64_t hash, fc_slice name)
         return NULL;
     registry_entry **slot = slot_of(r, hash);
     *p = (registry_entry){.next = *slot, .hash = hash, .n = (uint32_t)name.n};
-    if (name.n)
-        memcpy(p->name, name.p, name.n);
+    fc_slice_write(p->name, name);
     *slot = p;
     r->count++;
     return p;
@@ -104,10 +103,7 @@ int kvs_registry_add(client *c, registry_kind kind, fc_slice name)
     }
     membership_list *list = &c->memberships[kind];
     *m = (membership){.client = c, .entry = p, .prev = p->last, .client_next = list->first};
-    if (p->last)
-        p->last->next = m;
-    else
-        p->first = m;
+    *(p->last ? &p->last->next : &p->first) = m;
     p->last = m;
     p->count++;
     if (list->first)

@@ -495,12 +495,10 @@ int fc_kvserver_stop(fc_kvserver *s)
 void fc_kvserver_free(fc_kvserver *s)
 {
     s->stopped = true;
-    FOR_SHARDS (s, sh) {
+    for (shard *sh; (sh = shard_next(s, 0));) {
         kvs_batch_free(sh->open_batch);
-        sh->open_batch = NULL;
-    }
-    for (shard *sh; (sh = shard_next(s, 0));)
         kvs_shard_free(sh);
+    }
     if (s->wal)
         fc_wal_close(s->wal);
     if (s->host)

@@ -91,11 +91,7 @@ static void acl(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_acl_commands[] = {
-    {.c = {.name = "acl",
-           .arity = -2,
-           .summary = "Returns information about the default user and command categories.",
-           .group = "server",
-           .since = "6.0.0"},
+    {COMMAND("acl", -2, "server", "6.0.0", "Returns information about the default user and command categories."),
      .run = acl,
      .subcommands = "CAT [category]\nGENPASS [bits]\nGETUSER username\nLIST\nLOG [count|RESET]\nUSERS\nWHOAMI"},
     {.c = {0}},

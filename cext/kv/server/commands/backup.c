@@ -180,12 +180,7 @@ static void backup(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_backup_commands[] = {
-    {.c = {.name = "backup",
-           .arity = -2,
-           .summary = "Downloads the snapshot of a shard. Used by `fastcore kv backup`.",
-           .group = "server",
-           .since = "fastcore"},
-     .run = backup,
-     .subcommands = "BEGIN slot\nOPEN slot writes\nREAD offset count\nSPACES\nKEYS prefix part after"},
+    {COMMAND("backup", -2, "server", "fastcore", "Downloads the snapshot of a shard. Used by `fastcore kv backup`."),
+     .run = backup, .subcommands = "BEGIN slot\nOPEN slot writes\nREAD offset count\nSPACES\nKEYS prefix part after"},
     {.c = {0}},
 };

@@ -70,7 +70,21 @@ static void resolve_last_ids(shard *sh, const uint32_t *keys, uint32_t count, fc
     }
 }
 
-static void queue_retry(client *c);
+static void queue_retry(client *c)
+{
+    blocked_state *w = c->blocked;
+    batch *b = w->retry_pending ? NULL : kvs_shard_open_batch(w->shard);
+    if (!b || !kvs_batch_add_retry(b, c, w->command, (fc_slice){w->args.p, w->args.len}))
+        return;
+    fc_kv_write write = kvs_levels_of(c, registry_entry_name(c->memberships[BLOCKING_KEYS].first->entry)).write;
+    /* Apply the blocked client's durability level, because its retry may be the only write in the log entry. */
+    if (is_logged(w->command) && write < b->write)
+        b->write = write;
+    w->retry_pending = true;
+    c->written_groups |= group_bit(w->shard);
+    kvs_client_add_pending(c, w->shard);
+    kvs_shard_propose_soon(w->shard);
+}
 
 /* Handles the timeout of a blocked client. A cluster node first retries the command through the Raft log: if it has
  * been deposed without noticing, the new leader may have data, and a timeout reply would be wrong. */
@@ -176,22 +190,6 @@ void kvs_unblock_all(const shard *sh, const char *error)
         if (c->blocked && c->blocked->shard == sh)
             kvs_unblock_client(c, error);
     }
-}
-
-static void queue_retry(client *c)
-{
-    blocked_state *w = c->blocked;
-    batch *b = w->retry_pending ? NULL : kvs_shard_open_batch(w->shard);
-    if (!b || !kvs_batch_add_retry(b, c, w->command, (fc_slice){w->args.p, w->args.len}))
-        return;
-    fc_kv_write write = kvs_levels_of(c, registry_entry_name(c->memberships[BLOCKING_KEYS].first->entry)).write;
-    /* Apply the blocked client's durability level, because its retry may be the only write in the log entry. */
-    if (is_logged(w->command) && write < b->write)
-        b->write = write;
-    w->retry_pending = true;
-    c->written_groups |= group_bit(w->shard);
-    kvs_client_add_pending(c, w->shard);
-    kvs_shard_propose_soon(w->shard);
 }
 
 void kvs_on_key_ready(void *owner, fc_slice key)

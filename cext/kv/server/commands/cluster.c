@@ -299,17 +299,11 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
         kvs_reply_subcommand_error(c, args);
 }
 
-static void read_only(client *c, const fc_slice *args, uint32_t argc)
+/* Implements READONLY and READWRITE. */
+static void set_readonly(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
-    c->readonly = true;
-    PUT_OK(&c->s->out);
-}
-
-static void read_write(client *c, const fc_slice *args, uint32_t argc)
-{
-    (void)args, (void)argc;
-    c->readonly = false;
+    (void)argc;
+    c->readonly = arg_is(args[0], "readonly");
     PUT_OK(&c->s->out);
 }
 
@@ -320,15 +314,14 @@ static void asking(client *c, const fc_slice *args, uint32_t argc)
     PUT_OK(&c->s->out);
 }
 
-#define COMMAND(words, count, text, version) \
-    .c = {.name = words, .arity = count, .summary = text, .group = "cluster", .since = version}
-
 const server_command kvs_cluster_commands[] = {
-    {COMMAND("cluster", -2, "Returns information about cluster nodes and hash slots.", "3.0.0"), .run = cluster,
+    {COMMAND("cluster", -2, "cluster", "3.0.0", "Returns information about cluster nodes and hash slots."),
+     .run = cluster,
      .subcommands = "COUNTKEYSINSLOT slot\nGETKEYSINSLOT slot count\nINFO\nKEYSLOT key\nMYID\nNODES\nSHARDS\nSLOTS"},
-    {COMMAND("readonly", 1, "Allows reads from replicas.", "3.0.0"), .run = read_only},
-    {COMMAND("readwrite", 1, "Disables the reads from replicas that READONLY allowed.", "3.0.0"), .run = read_write},
-    {COMMAND("asking", 1, "Has no effect. Accepted for compatibility with Redis Cluster clients.", "3.0.0"),
+    {COMMAND("readonly", 1, "cluster", "3.0.0", "Allows reads from replicas."), .run = set_readonly},
+    {COMMAND("readwrite", 1, "cluster", "3.0.0", "Disables the reads from replicas that READONLY allowed."),
+     .run = set_readonly},
+    {COMMAND("asking", 1, "cluster", "3.0.0", "Has no effect. Accepted for compatibility with Redis Cluster clients."),
      .run = asking},
     {.c = {0}},
 };

@@ -171,12 +171,7 @@ static void config(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_config_commands[] = {
-    {.c = {.name = "config",
-           .arity = -2,
-           .summary = "Gets or sets configuration parameters.",
-           .group = "server",
-           .since = "2.0.0"},
-     .run = config,
+    {COMMAND("config", -2, "server", "2.0.0", "Gets or sets configuration parameters."), .run = config,
      .subcommands = "GET parameter...\nSET (parameter value)...\nRESETSTAT\nREWRITE"},
     {.c = {0}},
 };

@@ -172,7 +172,6 @@ static void reset(client *c, const fc_slice *args, uint32_t argc)
 void kvs_client_clear_state(client *c)
 {
     kvs_transaction_end(c);
-    kvs_unwatch_all(c);
     kvs_clear_blocked(c);
     kvs_unsubscribe_all(c);
     kvs_backup_end(c);
@@ -430,27 +429,25 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
-#define COMMAND(words, count, command_flags, text, version)                                         \
-    .c = {.name = words, .arity = count, .summary = text, .group = "connection", .since = version}, \
-    .flags = command_flags
-
 const server_command kvs_connection_commands[] = {
-    {COMMAND("ping", -1, CMD_PUBSUB_OK | CMD_BATCHABLE, "Checks that the server is responding.", "1.0.0"),
-     .c.syntax = "[message]", .run = ping},
-    {COMMAND("hello", -1, CMD_NO_AUTH, "Handshakes with the server.", "6.0.0"),
+    {COMMAND("ping", -1, "connection", "1.0.0", "Checks that the server is responding."),
+     .flags = CMD_PUBSUB_OK | CMD_BATCHABLE, .c.syntax = "[message]", .run = ping},
+    {COMMAND("hello", -1, "connection", "6.0.0", "Handshakes with the server."), .flags = CMD_NO_AUTH,
      .c.syntax = "[protover [AUTH (username password)] [SETNAME clientname]]", .run = hello},
-    {COMMAND("auth", -2, CMD_NO_AUTH, "Authenticates the connection.", "1.0.0"), .c.syntax = "[username] password",
-     .run = auth},
-    {COMMAND("client", -2, 0, "Inspects and manages client connections.", "2.4.0"), .run = client_command,
+    {COMMAND("auth", -2, "connection", "1.0.0", "Authenticates the connection."), .flags = CMD_NO_AUTH,
+     .c.syntax = "[username] password", .run = auth},
+    {COMMAND("client", -2, "connection", "2.4.0", "Inspects and manages client connections."), .run = client_command,
      .subcommands = "GETNAME\nGETREDIR\nID\nINFO\nKILL (ip:port|(filter value)...)\nLIST [TYPE type|ID client-id...]\n"
                     "NO-EVICT (ON|OFF)\nNO-TOUCH (ON|OFF)\nPAUSE timeout [WRITE|ALL]\nREPLY (ON|OFF|SKIP)\n"
                     "SETINFO (LIB-NAME libname|LIB-VER libver)\n"
                     "SETNAME connection-name\nTRACKINGINFO\nUNBLOCK client-id [TIMEOUT|ERROR]\nUNPAUSE"},
-    {COMMAND("select", 2, 0, "Selects a database. Only database 0 exists.", "1.0.0"), .c.syntax = "index",
+    {COMMAND("select", 2, "connection", "1.0.0", "Selects a database. Only database 0 exists."), .c.syntax = "index",
      .run = select_database},
-    {COMMAND("echo", 2, CMD_BATCHABLE, "Returns the given string.", "1.0.0"), .c.syntax = "message", .run = echo},
-    {COMMAND("quit", -1, CMD_NO_AUTH | CMD_NOT_QUEUED | CMD_PUBSUB_OK, "Closes the connection.", "1.0.0"), .run = quit},
-    {COMMAND("reset", 1, CMD_NO_AUTH | CMD_NOT_QUEUED | CMD_PUBSUB_OK, "Resets the connection.", "6.2.0"),
-     .run = reset},
+    {COMMAND("echo", 2, "connection", "1.0.0", "Returns the given string."), .flags = CMD_BATCHABLE,
+     .c.syntax = "message", .run = echo},
+    {COMMAND("quit", -1, "connection", "1.0.0", "Closes the connection."),
+     .flags = CMD_NO_AUTH | CMD_NOT_QUEUED | CMD_PUBSUB_OK, .run = quit},
+    {COMMAND("reset", 1, "connection", "6.2.0", "Resets the connection."),
+     .flags = CMD_NO_AUTH | CMD_NOT_QUEUED | CMD_PUBSUB_OK, .run = reset},
     {.c = {0}},
 };

@@ -178,11 +178,8 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_consistency_commands[] = {
-    {.c = {.name = "consistency",
-           .arity = -1,
-           .summary = "Gets or sets the connection's read consistency and write durability.",
-           .group = "connection",
-           .since = "fastcore"},
+    {COMMAND("consistency", -1, "connection", "fastcore",
+             "Gets or sets the connection's read consistency and write durability."),
      .run = consistency,
      .subcommands =
          "READ (LINEARIZABLE|LEASE|SESSION|ANY|DEFAULT)\nWRITE (FLUSHED|QUORUM|LOCAL|DEFAULT)\nSEEN\nAFTER seen"},

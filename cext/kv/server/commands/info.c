@@ -347,26 +347,23 @@ static void debug(client *c, const fc_slice *args, uint32_t argc)
         kvs_reply_subcommand_error(c, args);
 }
 
-#define COMMAND(words, count, text, version) \
-    .c = {.name = words, .arity = count, .summary = text, .group = "server", .since = version}
-
 const server_command kvs_admin_commands[] = {
-    {COMMAND("info", -1, "Returns information and statistics about the server.", "1.0.0"), .c.syntax = "[section...]",
-     .run = info},
-    {COMMAND("time", 1, "Returns the server's time.", "2.6.0"), .run = put_time},
-    {COMMAND("wait", 3, "Waits until replicas have received the connection's writes.", "3.0.0"),
+    {COMMAND("info", -1, "server", "1.0.0", "Returns information and statistics about the server."),
+     .c.syntax = "[section...]", .run = info},
+    {COMMAND("time", 1, "server", "2.6.0", "Returns the server's time."), .run = put_time},
+    {COMMAND("wait", 3, "server", "3.0.0", "Waits until replicas have received the connection's writes."),
      .c.syntax = "numreplicas timeout", .run = wait_replicas, .must_wait = kvs_wait_must_block},
-    {COMMAND("role", 1, "Returns the node's replication role.", "2.8.12"), .run = role},
-    {COMMAND("lastsave", 1, "Returns the Unix time of the last snapshot.", "1.0.0"), .run = last_save},
-    {COMMAND("bgsave", -1, "Starts a snapshot in the background.", "1.0.0"), .c.syntax = "[SCHEDULE]",
+    {COMMAND("role", 1, "server", "2.8.12", "Returns the node's replication role."), .run = role},
+    {COMMAND("lastsave", 1, "server", "1.0.0", "Returns the Unix time of the last snapshot."), .run = last_save},
+    {COMMAND("bgsave", -1, "server", "1.0.0", "Starts a snapshot in the background."), .c.syntax = "[SCHEDULE]",
      .run = background_save},
-    {COMMAND("save", 1, "Writes a snapshot and waits until it is complete.", "1.0.0"), .run = save,
+    {COMMAND("save", 1, "server", "1.0.0", "Writes a snapshot and waits until it is complete."), .run = save,
      .must_wait = save_must_wait},
-    {COMMAND("bgrewriteaof", 1, "Starts a snapshot, after which the log is compacted.", "1.0.0"),
+    {COMMAND("bgrewriteaof", 1, "server", "1.0.0", "Starts a snapshot, after which the log is compacted."),
      .run = background_save},
-    {COMMAND("latency", -2, "Returns empty latency reports. Use SLOWLOG or the metrics instead.", "2.8.13"),
+    {COMMAND("latency", -2, "server", "2.8.13", "Returns empty latency reports. Use SLOWLOG or the metrics instead."),
      .run = latency, .subcommands = "DOCTOR\nHISTOGRAM [command...]\nHISTORY event\nLATEST\nRESET [event...]"},
-    {COMMAND("debug", -2, "Has no effect. Accepted for compatibility with client test suites.", "1.0.0"), .run = debug,
-     .subcommands = "JMAP\nLOG message\nSET-ACTIVE-EXPIRE (0|1)"},
+    {COMMAND("debug", -2, "server", "1.0.0", "Has no effect. Accepted for compatibility with client test suites."),
+     .run = debug, .subcommands = "JMAP\nLOG message\nSET-ACTIVE-EXPIRE (0|1)"},
     {.c = {0}},
 };

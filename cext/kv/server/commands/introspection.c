@@ -212,9 +212,7 @@ static void put_docs(fc_resp_out *out, const fc_command *c)
 static void docs(fc_resp_out *out, const fc_slice *names, uint32_t named)
 {
     const fc_command *all[COMMANDS_MAX];
-    uint32_t count = 0;
-    if (!named)
-        count = kvs_list_commands(all, COMMANDS_MAX);
+    uint32_t count = named ? 0 : kvs_list_commands(all, COMMANDS_MAX);
     for (uint32_t i = 0; i < named && count < COMMANDS_MAX; i++)
         if ((all[count] = kvs_command_find(names[i])))
             count++;
@@ -282,12 +280,7 @@ static void command(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_introspection_commands[] = {
-    {.c = {.name = "command",
-           .arity = -1,
-           .summary = "Returns information about commands.",
-           .group = "server",
-           .since = "2.8.13"},
-     .run = command,
+    {COMMAND("command", -1, "server", "2.8.13", "Returns information about commands."), .run = command,
      .subcommands = "COUNT\nDOCS [command-name...]\nGETKEYS command [arg...]\nINFO [command-name...]\n"
                     "LIST [FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]"},
     {.c = {0}},

@@ -73,15 +73,9 @@ static void object(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_keyless_commands[] = {
-    {.c = {.name = "memory", .arity = -2, .summary = "Reports memory usage.", .group = "server", .since = "4.0.0"},
-     .run = memory,
+    {COMMAND("memory", -2, "server", "4.0.0", "Reports memory usage."), .run = memory,
      .subcommands = "DOCTOR\nMALLOC-STATS\nPURGE\nSTATS\nUSAGE key [SAMPLES count]"},
-    {.c = {.name = "object",
-           .arity = -2,
-           .summary = "Returns internal details of a key's value.",
-           .group = "generic",
-           .since = "2.2.3"},
-     .run = object,
+    {COMMAND("object", -2, "generic", "2.2.3", "Returns internal details of a key's value."), .run = object,
      .subcommands = "ENCODING key\nFREQ key\nIDLETIME key\nREFCOUNT key"},
     {.c = {0}},
 };

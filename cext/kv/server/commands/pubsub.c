@@ -219,27 +219,25 @@ static void pubsub(client *c, const fc_slice *args, uint32_t argc)
         kvs_reply_subcommand_error(c, args);
 }
 
-#define COMMAND(words, count, command_flags, text, version) \
-    .c = {.name = words, .arity = count, .summary = text, .group = "pubsub", .since = version}, .flags = command_flags
-
 const server_command kvs_pubsub_commands[] = {
-    {COMMAND("publish", 3, CMD_BATCHABLE, "Posts a message to a channel.", "2.0.0"), .c.syntax = "channel message",
-     .run = publish},
-    {COMMAND("subscribe", -2, CMD_PUBSUB_OK, "Listens for messages published to channels.", "2.0.0"),
+    {COMMAND("publish", 3, "pubsub", "2.0.0", "Posts a message to a channel."), .flags = CMD_BATCHABLE,
+     .c.syntax = "channel message", .run = publish},
+    {COMMAND("subscribe", -2, "pubsub", "2.0.0", "Listens for messages published to channels."), .flags = CMD_PUBSUB_OK,
      .c.syntax = "channel...", .run = subscribe},
-    {COMMAND("unsubscribe", -1, CMD_PUBSUB_OK, "Stops listening to channels.", "2.0.0"), .c.syntax = "[channel...]",
-     .run = unsubscribe},
-    {COMMAND("psubscribe", -2, CMD_PUBSUB_OK, "Listens to channels that match patterns.", "2.0.0"),
+    {COMMAND("unsubscribe", -1, "pubsub", "2.0.0", "Stops listening to channels."), .flags = CMD_PUBSUB_OK,
+     .c.syntax = "[channel...]", .run = unsubscribe},
+    {COMMAND("psubscribe", -2, "pubsub", "2.0.0", "Listens to channels that match patterns."), .flags = CMD_PUBSUB_OK,
      .c.syntax = "pattern...", .run = psubscribe},
-    {COMMAND("punsubscribe", -1, CMD_PUBSUB_OK, "Stops listening to patterns.", "2.0.0"), .c.syntax = "[pattern...]",
-     .run = punsubscribe},
-    {COMMAND("spublish", 3, CMD_BATCHABLE, "Posts a message to a shard channel.", "7.0.0"),
+    {COMMAND("punsubscribe", -1, "pubsub", "2.0.0", "Stops listening to patterns."), .flags = CMD_PUBSUB_OK,
+     .c.syntax = "[pattern...]", .run = punsubscribe},
+    {COMMAND("spublish", 3, "pubsub", "7.0.0", "Posts a message to a shard channel."), .flags = CMD_BATCHABLE,
      .c.syntax = "shardchannel message", .run = spublish},
-    {COMMAND("ssubscribe", -2, CMD_PUBSUB_OK, "Listens for messages of shard channels.", "7.0.0"),
+    {COMMAND("ssubscribe", -2, "pubsub", "7.0.0", "Listens for messages of shard channels."), .flags = CMD_PUBSUB_OK,
      .c.syntax = "shardchannel...", .run = ssubscribe},
-    {COMMAND("sunsubscribe", -1, CMD_PUBSUB_OK, "Stops listening to shard channels.", "7.0.0"),
+    {COMMAND("sunsubscribe", -1, "pubsub", "7.0.0", "Stops listening to shard channels."), .flags = CMD_PUBSUB_OK,
      .c.syntax = "[shardchannel...]", .run = sunsubscribe},
-    {COMMAND("pubsub", -2, 0, "Returns information about channels and their subscribers.", "2.8.0"), .run = pubsub,
+    {COMMAND("pubsub", -2, "pubsub", "2.8.0", "Returns information about channels and their subscribers."),
+     .run = pubsub,
      .subcommands =
          "CHANNELS [pattern]\nNUMPAT\nNUMSUB [channel...]\nSHARDCHANNELS [pattern]\nSHARDNUMSUB [shardchannel...]"},
     {.c = {0}},

@@ -108,12 +108,7 @@ static void slowlog(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const server_command kvs_slowlog_commands[] = {
-    {.c = {.name = "slowlog",
-           .arity = -2,
-           .summary = "Reads or resets the log of slow commands.",
-           .group = "server",
-           .since = "2.2.12"},
-     .run = slowlog,
+    {COMMAND("slowlog", -2, "server", "2.2.12", "Reads or resets the log of slow commands."), .run = slowlog,
      .subcommands = "GET [count]\nLEN\nRESET"},
     {.c = {0}},
 };

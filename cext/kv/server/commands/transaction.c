@@ -12,19 +12,20 @@
 #include "kv/server/reply.h"
 #include "wait.h"
 
-void kvs_transaction_end(client *c)
-{
-    kvs_batch_free(c->transaction);
-    c->transaction = NULL;
-    c->transaction_failed = false;
-}
-
-void kvs_unwatch_all(client *c)
+static void unwatch_all(client *c)
 {
     fc_grow_reset(&c->watched, 0);
     c->watched_count = 0;
     if (!c->transaction)
         c->slot = NO_SLOT;
+}
+
+void kvs_transaction_end(client *c)
+{
+    kvs_batch_free(c->transaction);
+    c->transaction = NULL;
+    c->transaction_failed = false;
+    unwatch_all(c);
 }
 
 static void multi(client *c, const fc_slice *args, uint32_t argc)
@@ -70,7 +71,6 @@ static void discard(client *c, const fc_slice *args, uint32_t argc)
         return;
     }
     kvs_transaction_end(c);
-    kvs_unwatch_all(c);
     PUT_OK(&c->s->out);
 }
 
@@ -177,7 +177,6 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
         c->transaction = commands;
     }
     kvs_transaction_end(c);
-    kvs_unwatch_all(c);
 }
 
 static void watch(client *c, const fc_slice *args, uint32_t argc)
@@ -198,7 +197,7 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
     shard *sh = kvs_shard_of_slot(s, c->slot);
     if (exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) > EXEC_VIA_LOG) {
         kvs_reply_redirect(s, c->slot);
-        kvs_unwatch_all(c);
+        unwatch_all(c);
         return;
     }
     for (uint32_t i = 1; i < argc; i++) {
@@ -220,7 +219,7 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
 static void unwatch(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
-    kvs_unwatch_all(c);
+    unwatch_all(c);
     PUT_OK(&c->s->out);
 }
 
@@ -242,17 +241,14 @@ bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t 
     return unchanged;
 }
 
-#define COMMAND(words, count, command_flags, text)                                                    \
-    .c = {.name = words, .arity = count, .summary = text, .group = "transactions", .since = "1.2.0"}, \
-    .flags = command_flags
-
 const server_command kvs_transaction_commands[] = {
-    {COMMAND("multi", 1, CMD_NOT_QUEUED, "Starts a transaction."), .run = multi},
-    {COMMAND("exec", 1, CMD_NOT_QUEUED, "Executes all commands of a transaction."), .run = exec,
-     .must_wait = exec_must_wait},
-    {COMMAND("discard", 1, CMD_NOT_QUEUED, "Discards a transaction."), .run = discard},
-    {COMMAND("watch", -2, CMD_NOT_QUEUED, "Makes the next transaction fail if any of the keys changes."),
-     .c.syntax = "key...", .run = watch, .c.first_key = 1, .c.last_key = -1, .c.key_step = 1},
-    {COMMAND("unwatch", 1, 0, "Forgets about watched keys."), .run = unwatch},
+    {COMMAND("multi", 1, "transactions", "1.2.0", "Starts a transaction."), .flags = CMD_NOT_QUEUED, .run = multi},
+    {COMMAND("exec", 1, "transactions", "1.2.0", "Executes all commands of a transaction."), .flags = CMD_NOT_QUEUED,
+     .run = exec, .must_wait = exec_must_wait},
+    {COMMAND("discard", 1, "transactions", "1.2.0", "Discards a transaction."), .flags = CMD_NOT_QUEUED,
+     .run = discard},
+    {COMMAND("watch", -2, "transactions", "1.2.0", "Makes the next transaction fail if any of the keys changes."),
+     .flags = CMD_NOT_QUEUED, .c.syntax = "key...", .run = watch, .c.first_key = 1, .c.last_key = -1, .c.key_step = 1},
+    {COMMAND("unwatch", 1, "transactions", "1.2.0", "Forgets about watched keys."), .run = unwatch},
     {.c = {0}},
 };
