@@ -71,18 +71,18 @@ enum {
     FC_CACHE_EBIG = -4,     /* The entry exceeds item_max, or the key exceeds FC_CACHE_KEY_MAX. */
     /* The shard has too many unfinished insertions, or they have reserved too much of its memory. */
     FC_CACHE_EFULL = -5,
+    FC_CACHE_ETAGS = -6, /* The entry has more than FC_CACHE_TAGS_MAX tags. */
     /* The streaming insertion is not active in this process, or the cache was cleared after the entry's fc_cache_stamp
      * was created. */
-    FC_CACHE_ETAGS = -6,
-    FC_CACHE_ELOST = -7, /* The entry or insertion is no longer valid. */
+    FC_CACHE_ELOST = -7,
 };
 
 typedef struct fc_cache_options {
     uint64_t capacity;  /* Total bytes of block storage, rounded up to whole blocks per shard. */
     uint64_t item_max;  /* Maximum bytes of key, metadata and value combined. Must fit in half a shard. */
     uint32_t shards;    /* Number of shards, 1 to FC_CACHE_SHARDS_MAX. Each allows one writer at a time. */
-    uint32_t block;     /* Number of slots in the hash table that records which tags were invalidated: 1 to 2^20. */
-    uint32_t tag_slots; /* Size of the tag table, 1 to 2^20. */
+    uint32_t block;     /* Block size in bytes: a power of two from 256 to 65536. */
+    uint32_t tag_slots; /* Number of slots in the hash table that records which tags were invalidated: 1 to 2^20. */
     fc_hash_key key;    /* Hash key. It must be random, because cache keys and tags are untrusted. */
 } fc_cache_options;
 

@@ -57,8 +57,8 @@ typedef enum fc_metrics_type { FC_METRICS_COUNTER = 1, FC_METRICS_GAUGE, FC_METR
 typedef struct fc_metrics_limits {
     uint32_t slots;    /* Concurrent workers, counting both old and new ones during a reload. */
     uint32_t families; /* Distinct metric names. */
-    uint32_t series;   /* Number of 64-bit values per worker. A counter or gauge needs one, and a histogram several. */
-    uint32_t cells;    /* 64-bit cells per worker. */
+    uint32_t series;   /* Distinct combinations of name and labels. */
+    uint32_t cells;    /* Number of 64-bit values per worker. A counter or gauge needs one, and a histogram several. */
     uint32_t text;     /* Total bytes of names, help texts and labels. */
 } fc_metrics_limits;
 

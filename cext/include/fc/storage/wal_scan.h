@@ -22,8 +22,8 @@ typedef void (*fc_wal_damage_fn)(void *ctx, const char *name, uint64_t offset, c
 typedef int (*fc_wal_record_fn)(void *ctx, const fc_wal_record *record);
 
 typedef struct fc_wal_scan_report {
-    fc_wal_pos first, end; /* No record of this log, intact or corrupt, has a position greater than this. */
-    fc_wal_pos beyond;     /* Upper bound on the positions in all segments. */
+    fc_wal_pos first, end; /* First and end position of the log. `end` is valid once the scan is complete. */
+    fc_wal_pos beyond;     /* No record of this log, intact or corrupt, has a position greater than this. */
     uint64_t records, torn_bytes, damages;
     uint64_t segments, bytes, bytes_done; /* Segment count, total size and bytes scanned. */
 } fc_wal_scan_report;
