@@ -54,10 +54,15 @@ static inline int fc_hex_value(char c)
 
 static inline char fc_ascii_lower(char c) { return c >= 'A' && c <= 'Z' ? (char)(c | 0x20) : c; }
 
-/* Return whether two slices without NUL bytes are equal, ignoring case. */
+/* Return whether two slices are equal, ignoring ASCII case. Unlike strncasecmp, this does not depend on the locale. */
 static inline bool fc_slice_equal_nocase(fc_slice a, fc_slice b)
 {
-    return a.n == b.n && strncasecmp(a.p, b.p, a.n) == 0;
+    if (a.n != b.n)
+        return false;
+    for (size_t i = 0; i < a.n; i++)
+        if (fc_ascii_lower(a.p[i]) != fc_ascii_lower(b.p[i]))
+            return false;
+    return true;
 }
 
 /* Return `s` without leading and trailing spaces and tabs. */
