@@ -229,14 +229,15 @@ bool kvs_cross_shard_part_done(client *c, size_t from)
  * a shard is reported as UNKNOWN. */
 static bool flush_shards(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
+    size_t from = c->s->out.n;
     if (argc > 2 || (argc == 2 && !arg_is(args[1], "async") && !arg_is(args[1], "sync"))) {
         PUT_ERROR(&c->s->out, "ERR syntax error");
+        kvs_count_error(c->s, command, from, false);
         return true;
     }
     if (c->s->waiting_bytes > c->s->waiting_bytes_max)
         return defer_request(c, HELD_RETRY);
     uint32_t seq = c->last_seq;
-    size_t from = c->s->out.n;
     /* c->parts counts outstanding shard replies. Start at 1, so that it cannot reach 0 before the loop has visited
      * every shard. */
     c->parts = 1;
