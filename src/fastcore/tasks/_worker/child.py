@@ -62,16 +62,17 @@ def main() -> None:
     logstream.install(helper=True, supervised=True, burst_wait=None if has_event_loop else messages.LOG_BURST_WAIT)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, _ignore_signal)
-    logformat.set_format(config.log_format)
     try:
         app = App.load(config.app)
         broker = select_brokers(app, os.environ.get(messages.BROKER_VARIABLE))
     except Exception:
+        logformat.set_format(config.log_format)
         # Write directly to standard error, because the partly imported application may have disabled this logger.
         record = log.makeRecord(log.name, logging.ERROR, "", 0, "cannot load %s", (config.app,), sys.exc_info())
         print(logformat.FORMATTER.format(record), file=sys.stderr)
         sys.exit(EXIT_LOAD_FAILED)
     logformat.FORMATTER.context = _job_log_fields
+    logformat.set_format(config.log_format)
     if not logging.root.handlers:  # The application's own logging configuration takes precedence.
         logformat.configure(config.log_level, config.log_format)
     Child(config, app, broker).run()
