@@ -37,7 +37,7 @@ from fastcore.shm cimport Region
 from fastcore.proxy.spans cimport SpanQueue
 from fastcore.tls cimport Context
 
-from fastcore.proxy.balance import POLICIES
+from fastcore.proxy.balance import POLICIES as _POLICIES
 from fastcore.proxy.resilience import Retry
 from fastcore.shm import RegionError
 
@@ -85,7 +85,7 @@ cdef extern from *:
     int fc_py_sockaddr_unix(sockaddr_storage *sa, socklen_t *len, const char *path, size_t n)
 
 
-BALANCE = dict(POLICIES)
+BALANCE = dict(_POLICIES)
 
 RETRY_ON = {"reset": FC_RETRY_RESET, "timeout": FC_RETRY_TIMEOUT}
 
