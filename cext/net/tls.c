@@ -306,7 +306,7 @@ static bool use_chain(SSL_CTX *ctx, const char *pem, size_t n, char why[FC_TLS_E
     bool ok = cert && SSL_CTX_use_certificate(ctx, cert) == 1;
     X509_free(cert);
     if (!ok)
-        set_error(why, "the certificate cannot be read as PEM, or OpenSSL rejected it");
+        set_error(why, "the certificate cannot be read: it must be a PEM certificate that OpenSSL accepts");
     while (ok && (cert = PEM_read_bio_X509(in, NULL, no_password, NULL)))
         if (SSL_CTX_add0_chain_cert(ctx, cert) != 1) {
             X509_free(cert);
@@ -345,7 +345,7 @@ int fc_tls_add_certificate(fc_tls *tls, const char *chain, size_t chain_len, con
     if (tls->has_certificate) {
         SSL_CTX **grown = realloc((void *)tls->more, (tls->more_len + 1) * sizeof(SSL_CTX *));
         if (!grown) {
-            set_error(why, "out of memory");
+            set_error(why, "not enough memory to add the TLS certificate");
             return -EINVAL;
         }
         tls->more = grown;
@@ -357,7 +357,7 @@ int fc_tls_add_certificate(fc_tls *tls, const char *chain, size_t chain_len, con
         return -EINVAL;
     tls->has_certificate = true;
     if (tls->server && !add_names(tls, ctx)) {
-        set_error(why, "out of memory");
+        set_error(why, "not enough memory to store the TLS certificate's host names");
         return -EINVAL;
     }
     return 0;

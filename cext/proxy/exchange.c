@@ -325,8 +325,8 @@ static void reject_unrouted(fc_exchange *ex, fc_router_result result, const fc_r
         proxy_send_error(ex, PROBLEM_NO_ROUTE, "no route matches this host and path", NULL);
     else if (!exchange_redirect_to_slash(ex, match->rank))
         proxy_send_error(ex, PROBLEM_BAD_REQUEST,
-                         "the request is ambiguous: an upstream could read it as one for a more protected route; "
-                         "if this path is meant to be open, it needs a route of its own",
+                         "the request is ambiguous: an upstream could match it to a route with stricter access rules; "
+                         "to allow this path, configure a separate route for it",
                          NULL);
 }
 

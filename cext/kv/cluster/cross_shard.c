@@ -219,7 +219,7 @@ bool kvs_cross_shard_part_done(client *c, size_t from)
     }
     if (c->part_failed) {
         out->n = from;
-        PUT_ERROR(out, "UNKNOWN The command may not have been applied to all shards of this node. Retry it");
+        PUT_ERROR(out, "UNKNOWN A shard returned an error, so the command might be only partly applied. Retry it");
     }
     c->part_failed = false;
     return true;

@@ -53,7 +53,7 @@ bool ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const 
     free(entries);
     if (repeated <= REPEATED_BYTES_MAX + sizes->distinct)
         return true;
-    return ks_reply_error(out, "ERR too many repetitions of large input keys; each key should be named only once");
+    return ks_reply_error(out, "ERR the command lists the same large keys too many times; list each key only once");
 }
 
 uint64_t fc_keyspace_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc)

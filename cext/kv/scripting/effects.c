@@ -132,7 +132,7 @@ static void limit_reply(scripts *x)
         return;
     out->failed = false;
     out->n = 0;
-    PUT_ERROR(out, "ERR The script's reply must not exceed limits.output");
+    PUT_ERROR(out, "ERR The script's reply exceeds the client output buffer limit (limits.output)");
 }
 
 /* Moves the reply in server.out to the output batch, as the result of request `it`. */

@@ -158,14 +158,14 @@ static const char *read_source(lua_State *L, void *ctx, size_t *n)
 static void compile(lua_State *L, task *t)
 {
     if (t->source.n && t->source.p[0] == LUA_SIGNATURE[0])
-        luaL_error(L, "Error compiling script (new function): the script must be source text");
+        luaL_error(L, "Error compiling script (new function): the script must be source text, not Lua bytecode");
     /* Keep the chunk name on the stack, because the parser does not protect it from the garbage collector
      * (CVE-2025-49844). Lua interns strings, so this is the same object that the parser uses. */
     lua_pushliteral(L, CHUNK_NAME);
     t->compile_until_ns = thread_cpu_ns() + LOAD_CPU_NS;
     int error = lua_load(L, read_source, t, CHUNK_NAME);
     if (error != LUA_ERRMEM && t->source.n && (kvs_script_context(L)->stop || thread_cpu_ns() > t->compile_until_ns))
-        luaL_error(L, "Error compiling script (new function): compilation takes too long");
+        luaL_error(L, "Error compiling script (new function): compilation timed out or was stopped");
     if (error || t->source.n)
         luaL_error(L, "Error compiling script (new function): %s", lua_tostring(L, -1));
     lua_getfield(L, LUA_REGISTRYINDEX, ENVIRONMENT);
@@ -225,7 +225,7 @@ static int run_task(lua_State *L)
         /* Re-raise the script's error. If it is a number, lua_tostring first converts it to a string on the stack. */
         lua_error(L);
     else
-        luaL_error(L, "unknown error");
+        luaL_error(L, "unknown error: the script raised a value that is neither a string nor an error reply");
     return 0;
 }
 

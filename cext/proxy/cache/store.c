@@ -380,7 +380,7 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
     if (!ex->lease.conn) {
         /* The upstream's error response was discarded in favor of the stale entry, which then could not be read. */
         proxy_send_error(ex, PROBLEM_BAD_RESPONSE,
-                         "the upstream responded with an error, and the stale cached response could not be read", NULL);
+                         "the upstream returned an error, and the cached fallback response could not be read", NULL);
         return true;
     }
     if (ex->req->head.method_id == FC_METHOD_GET && !use->bypass)

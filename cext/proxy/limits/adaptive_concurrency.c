@@ -14,7 +14,7 @@ bool exchange_admit(fc_exchange *ex)
         return true;
     }
     u->shed++;
-    proxy_send_error(ex, PROBLEM_SHED, "the upstream's adaptive concurrency limit has been reached",
+    proxy_send_error(ex, PROBLEM_SHED, "the upstream has too many requests in progress (adaptive concurrency limit)",
                      "Retry-After: 1\r\n");
     return false;
 }

@@ -184,7 +184,8 @@ static void on_request_hook_done(fc_hook_call *call)
         return;
     }
     if (changed && adds_dot_segment(call)) {
-        proxy_send_error(ex, PROBLEM_BAD_REQUEST, "the rewritten path must not contain a dot segment", NULL);
+        proxy_send_error(ex, PROBLEM_BAD_REQUEST, "a request hook must not add a '.' or '..' segment to the path",
+                         NULL);
         return;
     }
     if (call->has_body && !keep_body(ex, call, changed)) {
@@ -203,7 +204,7 @@ void exchange_hook_request(fc_exchange *ex)
     bool add_host = ex->route->host_mode == FC_HOST_UPSTREAM;
     if (!call || !fc_grow_add(&call->head, ex->head_out->data, ex->head_out_len) ||
         (add_host && !fc_grow_add(&call->head, "\r\n", 2))) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a hook", "Retry-After: 1\r\n");
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "too many requests are queued for Python hooks", "Retry-After: 1\r\n");
         return;
     }
     ex->state = EX_HOOK;
@@ -286,7 +287,7 @@ bool exchange_hook_reply(fc_exchange *ex, const char *head, size_t n)
 {
     fc_hook_call *call = create_call(ex, true, on_response_hook_done);
     if (!call || !fc_grow_add(&call->head, head, n)) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "too many responses are waiting for a hook", NULL);
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "too many responses are queued for Python hooks", NULL);
         return false;
     }
     if (ex->hook_buffering)

@@ -287,7 +287,7 @@ def test_fastcore_up_regenerates_the_gateway_config_only_if_the_user_has_not_edi
     assert "/tasks/jobs" in file.read_text()
     file.write_text("routes: []\n")
     files.gateway(addresses.demo, addresses.realtime, addresses.tasks_control)
-    with pytest.raises(CommandError, match=r"gateway\.yaml has been modified"):
+    with pytest.raises(CommandError, match=r"gateway\.yaml is out of date, but it has been modified"):
         files.gateway(addresses.demo, addresses.realtime, None)
     assert file.read_text() == "routes: []\n"
     file.unlink()

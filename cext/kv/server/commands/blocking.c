@@ -124,7 +124,7 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
     for (int i = 0; ok && i < keys; i++)
         ok = kvs_registry_add(c, BLOCKING_KEYS, args[at[i]]) >= 0;
     if (!ok) {
-        PUT_ERROR(&s->out, "ERR cannot block: the command has too many keys or its arguments are too large");
+        PUT_ERROR(&s->out, "ERR the blocking command has too many keys to wait on, or its arguments are too large");
         kvs_registry_remove_all(c, BLOCKING_KEYS);
         if (w)
             free(w->args.p);

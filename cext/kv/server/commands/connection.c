@@ -58,7 +58,7 @@ static bool set_attribute(client *c, char **to, fc_slice word, const char *label
         }
     char *copy = word.n ? strndup(word.p, word.n) : NULL;
     if (word.n && !copy) {
-        PUT_ERROR(&c->s->out, "OOM not enough memory to store the client attribute");
+        PUT_ERROR(&c->s->out, "OOM not enough memory to store the client's name or library information");
         return false;
     }
     free(*to);

@@ -152,7 +152,7 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
         if (read_seen(c, args[2]))
             PUT_OK(out);
         else
-            PUT_ERROR(out, "ERR invalid session token: it must be a reply of CONSISTENCY SEEN");
+            PUT_ERROR(out, "ERR invalid session token: pass a token that CONSISTENCY SEEN returned");
         return;
     }
     for (uint32_t i = 1; i < argc; i += 2) {
@@ -161,8 +161,8 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
                        : reads       ? find_name(READS, FC_ARRAY_LEN(READS), args[i + 1])
                                      : find_name(WRITES, FC_ARRAY_LEN(WRITES), args[i + 1]);
         if ((!reads && !arg_is(args[i], "write")) || (level < 0 && !is_default)) {
-            PUT_ERROR(out, "ERR syntax error: expected READ linearizable | lease | session | any | default, WRITE "
-                           "flushed | quorum | local | default, or both");
+            PUT_ERROR(out, "ERR syntax error: expected CONSISTENCY [READ linearizable|lease|session|any|default] "
+                           "[WRITE flushed|quorum|local|default]");
             return;
         }
         *(reads ? &read : &write) = level;

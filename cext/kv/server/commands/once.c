@@ -86,7 +86,7 @@ void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call 
     if (reply.failed) {
         reply.failed = false;
         reply.n = 0;
-        PUT_ERROR(&reply, "ERR the command was executed, but ONCE cannot keep a reply of more than 64 MB");
+        PUT_ERROR(&reply, "ERR the command was executed, but its reply exceeded ONCE's 64 MB limit and was discarded");
     }
     if (!is_oom_error(&reply)) /* An OOM error is not stored, so that the client can retry with the same token. */
         store_reply(sh, args, (fc_slice){reply.p, reply.n}, *call);

@@ -34,7 +34,8 @@ static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, re
     bool before = kvs_subscription_count(c) > 0;
     for (uint32_t i = 1; i < argc; i++) {
         if (args[i].n > UINT16_MAX || kvs_registry_add(c, kind, args[i]) < 0)
-            PUT_ERROR(&c->s->out, "ERR cannot subscribe: the channel name exceeds 65535 bytes, or memory is exhausted");
+            PUT_ERROR(&c->s->out,
+                      "ERR cannot subscribe: the channel name exceeds 65535 bytes, or the server is out of memory");
         else
             confirm(c, event, kind, &args[i]);
     }

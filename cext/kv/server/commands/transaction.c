@@ -169,7 +169,7 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     } else if (commands->entry.len && s->stats.error && !s->host) {
         PUT_ERROR(&s->out, KV_READ_ONLY);
     } else if (kvs_is_transaction_too_costly(sh, commands)) {
-        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because its writes must not scan or copy more than 32 GB.");
+        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because its writes would scan or copy more than 32 GB.");
     } else {
         /* Temporarily take the client out of MULTI mode, so that the queued commands run as ordinary commands. */
         c->transaction = NULL;

@@ -62,7 +62,7 @@ static bool all_committed(const client *c)
 void kvs_put_wait_reply(client *c)
 {
     if (c->writes_in_doubt)
-        PUT_ERROR(&c->s->out, "UNKNOWN This node lost leadership after the connection wrote to it. "
+        PUT_ERROR(&c->s->out, "UNKNOWN This node lost leadership and cannot confirm this connection's writes. "
                               "Verify or repeat those writes at the new leader");
     else
         fc_resp_put_integer(&c->s->out, min_replicas_caught_up(c));

@@ -25,7 +25,7 @@ def unescaped(text: str) -> bytes:
         code = match[1].decode("latin-1")
         if code not in _PLAIN and len(code) != 3:
             raise ValueError(
-                f"{text!r} has an invalid escape: write \\\\ for a backslash, \\n, \\r, \\t, or \\xNN for any byte"
+                f"{text!r} has an invalid escape sequence; the valid ones are \\\\, \\n, \\r, \\t and \\xNN"
             )
         return _PLAIN[code] if code in _PLAIN else bytes.fromhex(code[1:])
 

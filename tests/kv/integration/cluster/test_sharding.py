@@ -156,7 +156,7 @@ def test_follower_serves_reads_only_if_the_client_selects_a_weaker_consistency_l
         for level in ("lease", "linearizable"):
             on_leader.execute_command("CONSISTENCY", "READ", level, "WRITE", "flushed")
             assert on_leader.get("k") == "99"
-        with pytest.raises(redis.ResponseError, match="expected READ"):
+        with pytest.raises(redis.ResponseError, match=r"expected CONSISTENCY \[READ"):
             on_leader.execute_command("CONSISTENCY", "READ", "quickly")
 
 

@@ -136,7 +136,7 @@ def test_pipeline_that_scans_too_much_data_is_split_across_log_entries_but_such_
             transaction = client.pipeline().set("first", 1)
             for _ in range(5000):
                 transaction.lrem("list", 0, "missing")
-            with pytest.raises(redis.ResponseError, match="must not scan or copy more than 32 GB"):
+            with pytest.raises(redis.ResponseError, match="would scan or copy more than 32 GB"):
                 transaction.execute()
             assert client.get("first") is None
     finally:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fastcore_services.cli.commands.common import command, parse_argument, positive
-from fastcore_services.common.config.units import format_duration, parse_duration
+from fastcore_services.common.config.units import parse_duration
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ def duration(text: str) -> int:
     """Parse a non-zero duration argument and return it in milliseconds."""
     milliseconds = parse_argument(parse_duration, text)
     if milliseconds == 0:
-        raise argparse.ArgumentTypeError(f"the duration must be longer than {format_duration(0)}")
+        raise argparse.ArgumentTypeError("the duration must be greater than zero")
     return milliseconds
 
 

@@ -64,7 +64,7 @@ def run(arguments: argparse.Namespace) -> int:
         for problem in loaded.problems:
             print(problem, file=sys.stderr)
         count = len(loaded.problems)
-        raise CommandError(f"{file}: {count} error{'s' if count != 1 else ''}{hint}", CONFIG)
+        raise CommandError(f"{file} failed validation with {count} error{'s' if count != 1 else ''}{hint}", CONFIG)
     counts = ", ".join(f"{len(getattr(loaded.settings, name))} {name}" for name in COUNTED[service])
     print(f"{file}: ok{detected}" + (f" ({counts})" if counts else ""))
     return OK

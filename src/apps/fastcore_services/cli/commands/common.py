@@ -90,4 +90,4 @@ def refuse_database_directory(path: PathLike[str]) -> None:
     """Raise CommandError if the directory `path` holds a database, so that no config files are written into it."""
     found = directories.identify(path)
     if found is not None and found is not directories.Format.UNRELATED:
-        raise CommandError(f"{path}: this directory contains {found.value}; use another directory", CONFIG)
+        raise CommandError(f"{path}: this directory contains {found.value}; keep config files elsewhere", CONFIG)

@@ -79,7 +79,9 @@ def _settings(arguments: argparse.Namespace) -> Settings:
             modules.read(settings.modules)
         except OSError as error:
             needed = " ".join(modules.ENTRIES)
-            raise CommandError(f"--modules: cannot read {error.filename}; run npm install {needed}", NO_INPUT) from None
+            raise CommandError(
+                f"cannot read {error.filename}; run npm install {needed} to fill the --modules directory", NO_INPUT
+            ) from None
     return settings
 
 

@@ -83,7 +83,9 @@ def _run_action(run: Callable[[argparse.Namespace], int], arguments: argparse.Na
         raise CommandError(f"{error.filename}: {error.strerror}\n{advice}", USAGE) from None
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""
-        raise CommandError(f"the store command failed: {where}{error.strerror or error}", USAGE) from None
+        raise CommandError(
+            f"cannot access the store or a related file: {where}{error.strerror or error}", USAGE
+        ) from None
 
 
 def _open(arguments: argparse.Namespace) -> "Store":
@@ -320,7 +322,8 @@ def _dump(arguments: argparse.Namespace) -> int:
         except KeyspaceError:
             available = ", ".join(store.keyspaces())
             raise CommandError(
-                f"{arguments.dir}: no keyspace {arguments.keyspace!r}; available keyspaces: {available}", USAGE
+                f"the store {arguments.dir} has no keyspace {arguments.keyspace!r}; available keyspaces: {available}",
+                USAGE,
             ) from None
         entries = keyspace.scan(
             arguments.start,
@@ -381,9 +384,7 @@ def _backup(arguments: argparse.Namespace) -> int:
             print(f"{info.number:>6}  {when}  {readable_bytes(info.bytes):>7}  {_count(info.tables, 'table')}")
         return OK
     if arguments.dir is None:
-        raise CommandError(
-            "both the store and the backup directory are required: fastcore store backup DIR BACKUPS", USAGE
-        )
+        raise CommandError("two directories are required; usage: fastcore store backup STORE_DIR BACKUP_DIR", USAGE)
     with _open(arguments) as store, Progress("backup") as progress:
         info = backup(store, arguments.backups, progress=progress)
     copied = f"{readable_bytes(info.copied_bytes)} in {_count(info.copied_tables, 'table')} copied"

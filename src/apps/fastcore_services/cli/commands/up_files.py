@@ -76,7 +76,7 @@ class Files:
         except BlockingIOError:
             raise CommandError(
                 f"directory {self.directory} is in use by another `fastcore up` or its services: stop them, "
-                "or run a second instance with its own --var, --listen and --control",
+                "or choose another directory (--var) and other addresses (--listen, --control)",
                 UNAVAILABLE,
             ) from None
         except OSError as error:
@@ -179,8 +179,8 @@ def _write_unless_modified(path: Path, text: bytes) -> None:
         durable.write(original, text, 0o666)
     elif COMMENT_LINE.sub(b"", original.read_bytes()) != COMMENT_LINE.sub(b"", text):
         raise CommandError(
-            f"{path} has been modified, so it cannot be regenerated, but the service addresses in it are out of "
-            "date. To get a new file, move this one away. To keep it, check its upstream addresses, make sure that "
+            f"{path} is out of date, but it has been modified by hand and will not be overwritten. "
+            "To generate a new file, rename this one. To keep it, check its upstream addresses, make sure that "
             f"its /tasks routes are not public, and run `fastcore up -c {path}`",
             CONFIG,
         )

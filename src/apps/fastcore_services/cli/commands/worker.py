@@ -153,7 +153,7 @@ def _one_of(literal: Any) -> Callable[[str], str]:
 
     def parse(text: str) -> str:
         if text not in get_args(literal):
-            raise argparse.ArgumentTypeError(f"must be one of {', '.join(get_args(literal))}, not {text!r}")
+            raise argparse.ArgumentTypeError(f"the value must be one of {', '.join(get_args(literal))}, not {text!r}")
         return text
 
     return parse
@@ -214,9 +214,11 @@ def settings(arguments: argparse.Namespace) -> "Settings":
 
     if arguments.health_certificate is None and arguments.health_tls is None:
         if arguments.health_key is not None or arguments.health_ca is not None:
-            raise CommandError("--health-key and --health-ca require --health-certificate or --health-tls", USAGE)
+            raise CommandError(
+                "--health-key and --health-ca require TLS: add --health-certificate or --health-tls", USAGE
+            )
     elif arguments.health is None:
-        raise CommandError("--health-tls or --health-certificate requires --health", USAGE)
+        raise CommandError("TLS is configured for the health endpoint, but --health HOST:PORT is missing", USAGE)
     named, groups = [], []
     for text in arguments.queue or os.environ.get(f"{ENV_PREFIX}QUEUE", "").split():
         names, is_dedicated, spec = text.partition("=")

@@ -112,7 +112,7 @@ def _translate_errors() -> Iterator[None]:
     try:
         yield
     except ReplyError as error:
-        raise CommandError(f"the server returned an error: {error}", FAILED) from None
+        raise CommandError(f"the server rejected a backup or restore command: {error}", FAILED) from None
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""
-        raise CommandError(f"a file or network operation failed: {where}{error.strerror or error}", FAILED) from None
+        raise CommandError(f"I/O error during backup or restore: {where}{error.strerror or error}", FAILED) from None

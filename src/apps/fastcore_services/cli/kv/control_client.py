@@ -82,12 +82,14 @@ class ControlClient:
         except (OSError, http.client.HTTPException) as error:
             reason = getattr(error, "strerror", None) or error
             raise CommandError(
-                f"cannot reach the control plane at {self._address}: {reason}; select a running node with -c or "
-                "--control",
+                f"cannot reach the control plane at {self._address}: {reason}; select a running node with -c FILE "
+                "or --control HOST:PORT",
                 UNAVAILABLE,
             ) from None
         if response.status == 400 and b"HTTPS" in body and self._tls is None:
-            raise CommandError(f"{self._address} requires HTTPS: use -c, --tls or --ca", UNAVAILABLE)
+            raise CommandError(
+                f"{self._address} requires HTTPS: pass --tls, --ca FILE, or the node's config file with -c", UNAVAILABLE
+            )
         document = json.loads(body) if "json" in (response.getheader("Content-Type") or "") else {}
         if response.status == 404 and path in ("/cluster", "/cluster/bootstrap"):
             raise CommandError(f"{self._address}: this node is standalone, but the command requires a cluster", FAILED)

@@ -119,7 +119,7 @@ def read_secret(file: Path) -> str:
     try:
         return read(str(file)).decode().strip()
     except UnicodeDecodeError:
-        raise CommandError(f"{file}: a secret must be UTF-8 text", CONFIG) from None
+        raise CommandError(f"the secret file {file} must contain UTF-8 text", CONFIG) from None
     except OSError as error:
         raise CommandError(describe_error(error), NO_INPUT) from None
     except ValueError as error:
@@ -134,7 +134,7 @@ def free_ports(host: str, count: int, preferred: tuple[int, ...] = ()) -> list[i
                 return [stack.enter_context(_listen(host, port)).getsockname()[1] for port in wanted or (0,) * count]
             except OSError:
                 continue
-    raise OSError(f"cannot listen on {host}: no free ports")
+    raise OSError(f"cannot listen on {host}: it has no free TCP ports, or it is not an address of this machine")
 
 
 def _listen(host: str, port: int) -> socket.socket:

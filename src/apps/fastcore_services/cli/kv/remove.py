@@ -77,12 +77,12 @@ def _wait_until_empty(control: ControlClient, name: str) -> None:
 def _check_can_drain(control: ControlClient, node: NodeView) -> None:
     if node.replicas or node.state == "up":
         raise CommandError(
-            "no other node can take over the replicas: add a node or lower the number of replicas", FAILED
+            f"no other node can take over the replicas of node {node.id}: add a node or lower the replica count", FAILED
         )
     for other in control.cluster().nodes:
         if other.state in ("down", "failed"):
             raise CommandError(
-                f"leaderless keys cannot move to the remaining nodes while node {other.id} is down: start or remove "
-                "that node",
+                f"cannot move the leaderless keys off node {node.id} while node {other.id} is down; "
+                f"start or remove node {other.id} first",
                 FAILED,
             )

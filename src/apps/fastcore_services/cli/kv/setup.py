@@ -154,7 +154,9 @@ def _read_peer_secret(directory: Path) -> str:
     else:
         raise CommandError(f"{file} is missing: copy it from the directory of a running node", NO_INPUT)
     if len(secret.encode()) < SECRET_MIN:
-        raise CommandError(f"{file}: the secret must have at least {SECRET_MIN} bytes; copy it again", CONFIG)
+        raise CommandError(
+            f"the peer secret must have at least {SECRET_MIN} bytes; copy a running node's secret to {file}", CONFIG
+        )
     return secret
 
 
