@@ -75,8 +75,9 @@ cdef fc_channels_options options_of(object ring, object channels) except *:
     o.channels = CHANNELS if channels is None else channels
     if fc_channels_size(&o) == 0:
         raise ValueError(
-            f"invalid sizes ring={o.ring}, channels={o.channels}: both must be powers of two. The ring buffer must "
-            "have 64 KiB to 64 GiB, and the channel table 64 to 67,108,864 slots")
+            f"the ring buffer size ({o.ring}) must be a power of two from 64 KiB to 64 GiB, and the number of channels "
+            f"({o.channels}) must be a power of two from 64 to 2**26"
+        )
     return o
 
 
@@ -183,8 +184,8 @@ cdef class Channels:
         p.entry_at, p.entry_tail = entry
         if <uint64_t>p.entry_at + p.entry_tail > p.before.n + p.after.n:
             raise ValueError(
-                f"entry={entry} must not trim more bytes than the message contains; it gives the number of bytes "
-                "that the history omits from the message's start and end"
+                f"cannot trim {p.entry_at} leading and {p.entry_tail} trailing bytes for the history entry: the "
+                f"message has only {p.before.n + p.after.n} bytes"
             )
         if not 0 <= ttl < 1e9:
             raise ValueError(f"ttl must be at least 0 and less than 1e9 seconds, not {ttl}")

@@ -262,8 +262,7 @@ cdef int sim_options(fc_disk_sim_options *o, seed, capacity, crash_at, write_fai
     o.crash_at = 0 if crash_at is None else checked_uint(crash_at, "crash_at")
     if (capacity is not None and o.capacity == 0) or (crash_at is not None and o.crash_at == 0):
         raise ValueError(
-            "the simulated disk's capacity (bytes) and crash_at (the number of the operation that crashes) "
-            "must be at least 1, or None"
+            f"capacity and crash_at must each be None or at least 1; got capacity={capacity}, crash_at={crash_at}"
         )
     o.write_fail_ppm = probability_to_ppm(write_fail, "write_fail")
     o.sync_fail_ppm = probability_to_ppm(sync_fail, "sync_fail")

@@ -64,11 +64,11 @@ cdef class ConnectionOptions:
                   bytes text=b"", uint64_t incomplete=0, bint reads_to_end=False):
         if not (0 <= ping < 1e6 and 0 < pong < 1e6 and 0 < write < 1e6):
             raise ValueError(
-                "the ping interval must be at least 0, the pong and write timeouts must be positive, and all must "
-                f"be below 1e6 seconds; got ping={ping}, pong={pong}, write={write}"
+                f"invalid ping interval ({ping}), pong timeout ({pong}) or write timeout ({write}): each must be "
+                "positive and below 1e6 seconds, except that the ping interval may be 0"
             )
         if queue > 1 << 30:
-            raise ValueError(f"the limit on a client's send queue is {queue} bytes; it must be at most 1 GiB")
+            raise ValueError(f"a client's send queue limit must be at most 1 GiB, not {queue} bytes")
         self.text = text
         self.m.ping_ms = <uint32_t>(ping * 1000)
         self.m.pong_ms = <uint32_t>(pong * 1000)
@@ -98,15 +98,9 @@ cdef class Fanout:
     def __cinit__(self, Reactor reactor not None, Channels channels not None, *, Histogram latency=None,
                   double budget=0.002, compress=None):
         if not 0 <= budget < 1e6:
-            raise ValueError(
-                "budget, the time for delivering messages per event loop iteration, must be at least 0 and "
-                f"below 1e6 seconds, not {budget}"
-            )
+            raise ValueError(f"the delivery time budget must be at least 0 and below 1e6 seconds, not {budget}")
         if channels.c.reader >= 0:
-            raise ValueError(
-                "these channels already have a fan-out in this process; close that Fanout before creating "
-                "another"
-            )
+            raise ValueError("a Channels object can have only one Fanout at a time; close the existing Fanout first")
         cdef int rc = fc_channels_join(&channels.c)
         if rc < 0:
             fail(rc, "channels")
@@ -238,7 +232,7 @@ cdef class Client:
                  Deflate deflate=None, bytes rest=b"", bytes response not None=b"", Transport tls=None):
         cdef fc_client_options o
         if tls is not None and tls.state is NULL:
-            raise ValueError("the TLS state already belongs to another connection")
+            raise ValueError("the Transport passed as `tls` cannot be reused: it already belongs to another connection")
         if self.fanout is not None:
             raise RuntimeError("this Client is already initialised")
         fanout.require_open()
@@ -325,7 +319,7 @@ cdef class Client:
         """
         cdef bytes text = reason.encode()
         if not fc_ws_code_valid(code):
-            raise ValueError(f"{code} is not a valid WebSocket close code")
+            raise ValueError(f"a WebSocket close code must be 1000-1003, 1007-1014 or 3000-4999, not {code}")
         if self.open:
             self.fanout.reactor.sync_clock()
             fc_client_close(&self.box.client, code, slice_of(text))

@@ -204,7 +204,7 @@ cdef class Placement:
         """Return up to `n` distinct nodes for `key`, for example to place replicas. The first is `lookup(key)`."""
         cdef uint64_t position = self.locate(key)
         if n < 0:
-            raise ValueError(f"n must be non-negative, not {n}; it is the number of nodes to return")
+            raise ValueError(f"the number of nodes to look up must be non-negative, not {n}")
         cdef uint32_t i, found, limit = <uint32_t>min(n, self.count)
         cdef uint32_t[16] inline_buffer
         cdef uint32_t *numbers = inline_buffer
@@ -310,8 +310,7 @@ cdef class Ring(Placement):
     def __cinit__(self, nodes=(), *, points=160, ketama=False, bytes key not None=bytes(16)):
         if not 1 <= points <= POINTS_MAX:
             raise ValueError(
-                f"points must be between 1 and {POINTS_MAX}, not {points}; it is the number of virtual nodes "
-                "per unit of weight"
+                f"points (virtual nodes per unit of weight) must be between 1 and {POINTS_MAX}, not {points}"
             )
         collected = self._collect(nodes)
         self.key = key_of(key)
@@ -559,14 +558,9 @@ cdef class BoundedLoad:
     def __cinit__(self, Placement placement not None, factor=1.25):
         cdef double c = factor
         if isinstance(placement, Jump):
-            raise TypeError(
-                "BoundedLoad does not support Jump, which has no fallback node; use Ring, Maglev or Rendezvous"
-            )
+            raise TypeError("BoundedLoad does not support Jump hashing; use Ring, Maglev or Rendezvous")
         if not (isfinite(c) and c >= 1):
-            raise ValueError(
-                f"factor must be finite and at least 1, not {factor}; it limits a node's load to that multiple "
-                "of its fair share"
-            )
+            raise ValueError(f"the load factor must be finite and at least 1, not {factor}")
         self.bounds.factor = c
         self.index_by_name = {}
         self.removed_loads = {}

@@ -14,7 +14,7 @@ cdef class Headers:
     """
 
     def __init__(self):
-        raise TypeError("Headers cannot be instantiated directly; use a parser")
+        raise TypeError("Headers cannot be instantiated directly; use the `headers` attribute of a parsed message")
 
     def __dealloc__(self):
         PyMem_Free(self.fields)
@@ -137,7 +137,7 @@ cdef class Message:
     """
 
     def __init__(self):
-        raise TypeError("messages cannot be instantiated directly; use a parser")
+        raise TypeError("HTTP messages cannot be instantiated directly; use RequestParser or ResponseParser")
 
     # An object created directly with __new__ has `headers` set to None. Raise an exception for it instead of crashing.
     @cython.nonecheck(True)

@@ -562,7 +562,9 @@ cdef class Cache:
         settings, flat, sizes, times, order, attributes = state
         maxsize, sized, fractional, on_evict, clock, lifetime = settings
         if t.timed != isinstance(clock, Timer):
-            raise TypeError(f"invalid pickle state for {type(self).__name__}")
+            raise TypeError(
+                f"cannot unpickle {type(self).__name__}: the pickle state is from a different type of cache"
+            )
         vars(self).update(attributes)
         self.initialize(maxsize, None, on_evict)
         t.sized = sized

@@ -108,8 +108,8 @@ cdef class Flight:
         while flight is not None and steps >= 0:
             if flight.owner == caller or (hub is None and flight.thread == PyThread_get_thread_ident()):
                 raise RuntimeError(
-                    "deadlock: a computation waits for itself; its function must not request the key that it "
-                    "is computing"
+                    "deadlock: the computation of this key cannot finish while the caller waits for it; a function "
+                    "must not request the key that it is computing"
                 )
             flight = waiting.get(flight.owner)
             steps -= 1

@@ -172,8 +172,8 @@ cdef int init_gcra(fc_gcra *gcra, quota) except -1:
 cdef int check_times(uint64_t tat_ns, uint64_t now_ns) except -1:
     if now_ns >= FC_GCRA_TIME_MAX or tat_ns >= 2 * FC_GCRA_TIME_MAX:
         raise ValueError(
-            f"now_ns {now_ns} or tat_ns {tat_ns} is out of range; now_ns must be below 2**62 and "
-            "tat_ns, the theoretical arrival time, below 2**63"
+            f"time out of range: now_ns must be below 2**62 (got {now_ns}), and the theoretical arrival time tat_ns "
+            f"must be below 2**63 (got {tat_ns})"
         )
     return 0
 
@@ -338,12 +338,12 @@ cdef class RateLimiter:
         )
         if error == FC_LIMITER_EBUSY:
             raise TimeoutError(
-                f"timed out opening the rate limiter in shared memory section {section!r}: another live process holds "
-                "the lock of the limiter table"
+                f"timed out waiting for another process to unlock the rate limiter in shared memory section {section!r}"
             )
         if error:
             raise RegionError(
-                f"shared memory section {section!r} does not hold a limiter table with a compatible layout and capacity"
+                f"cannot open the rate limiter: shared memory section {section!r} has an incompatible layout or "
+                "capacity"
             )
         scope = (
             name and f"name {name}"

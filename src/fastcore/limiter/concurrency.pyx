@@ -93,12 +93,12 @@ cdef class ConcurrencyLimiter:
         error = fc_concurrency_open(&self.shared, base, size, max_permits)
         if error == FC_CONCURRENCY_EBUSY:
             raise TimeoutError(
-                f"cannot open the concurrency limiter in section {section!r}: another live process holds its "
-                "lock"
+                "timed out waiting for another process to unlock the concurrency limiter in shared memory section "
+                f"{section!r}"
             )
         if error:
             raise RegionError(
-                f"shared memory section {section!r} does not hold a concurrency limiter with a compatible layout"
+                f"cannot open the concurrency limiter: shared memory section {section!r} has an incompatible layout"
             )
 
     def __dealloc__(self):
@@ -250,8 +250,8 @@ cdef class AdaptiveLimiter:
         options.probe_ns = ns_of(probe, "probe")
         if not fc_adaptive_init(&self.a, &options):
             raise ValueError(
-                f"options must satisfy minimum ({minimum}) <= initial ({initial}) <= maximum ({maximum}), 0 < "
-                f"smoothing ({smoothing}) <= 1 and 1 <= tolerance ({tolerance}) <= 1000"
+                f"the initial limit ({initial}) must be between minimum ({minimum}) and maximum ({maximum}), smoothing "
+                f"({smoothing}) must be above 0 and at most 1, and tolerance ({tolerance}) must be from 1 to 1000"
             )
 
     @property

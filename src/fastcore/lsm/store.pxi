@@ -158,8 +158,8 @@ cdef class Store(Writer):
                 core.disk.close()
             if error == -errno.EINVAL:
                 raise ValueError(
-                    "store options are out of range or inconsistent (see fc/storage/store.h); segment_bytes "
-                    "must be a multiple of 8 from 4 KiB to 1 GiB"
+                    "cannot open the store: an option is out of range; check that segment_bytes is a multiple of 8 "
+                    "from 4 KiB to 1 GiB, and see fc/storage/store.h for the other options"
                 )
             if error == FC_STORE_ECORRUPT and damage.name[0] != 0:
                 raise damage_error(&damage, core.display_path)
@@ -209,9 +209,7 @@ cdef class Store(Writer):
         keyspace_options(&o, options)
         error = run_blocking(core.threaded, lambda: find_keyspace(core, encoded, &o if options else NULL, create, &id))
         if error == -errno.EINVAL:
-            raise ValueError(
-                "keyspace options are out of range or inconsistent; see fc/storage/store.h for the valid ranges"
-            )
+            raise ValueError(f"keyspace {name!r}: one of the options {options} is out of range; see fc/storage/store.h")
         if error == FC_STORE_ENOKEYSPACE:
             raise KeyspaceError(errno.ENOENT,
                 f"keyspace {name!r} does not exist; available keyspaces are {', '.join(self.keyspaces())}",

@@ -362,7 +362,7 @@ cdef class Scheduler:
         if hub is not None:
             if getcurrent() is hub:
                 raise RuntimeError(
-                    "a gevent hub callback cannot wait for a write stall to end, because it must not block; spawn a "
+                    "the store has stalled writes, and a gevent hub callback cannot wait for them to resume; spawn a "
                     "greenlet to do the write"
                 )
             notifier = self.notifier_for(hub)

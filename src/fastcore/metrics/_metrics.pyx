@@ -272,8 +272,8 @@ cdef class Metrics:
         sub, min_log2, max_log2 = layout or (LATENCY if unit == "seconds" else SIZE)
         if not (0 <= sub <= 6 and 0 <= min_log2 <= 63 and 0 <= max_log2 <= 63):
             raise ValueError(
-                f"metric {name!r}: histogram layout {layout} is out of range; Layout.sub (the precision in bits) must "
-                "be from 0 to 6, and min_log2 and max_log2 must be from 0 to 63"
+                f"metric {name!r}: histogram layout {layout} is out of range; its fields must be sub from 0 to 6, "
+                "min_log2 from 0 to 63 and max_log2 from 0 to 63"
             )
         instrument.layout = fc_hist_layout(sub, min_log2, max_log2)
         instrument.scale = 1000000 if unit == "seconds" else 1
@@ -425,8 +425,8 @@ cdef class Histogram(Instrument):
         cdef double units = value * self.scale + 0.5
         if not (value >= 0 and units < 9007199254740992.0):
             raise ValueError(
-                f"cannot record histogram value {value}: it must not be negative or NaN, and must be below 2**53 in "
-                "the histogram's stored unit"
+                f"cannot record histogram value {value}: it must be at least 0 and below 2**53 (2**53 microseconds if "
+                "the histogram measures seconds)"
             )
         fc_hist_record_many(self.layout, self.metrics.row() + self.cell, <uint64_t>units, times)
 

@@ -491,7 +491,9 @@ cdef class Proxy:
             adapt.probe_ns = <uint64_t>_ms(adaptive.probe, "probe") * 1000000
             failed = fc_upstream_adapt(upstream.handle, &adapt)
             if failed:
-                raise ValueError(f"{name}: cannot enable adaptive concurrency: {os.strerror(-failed)}")
+                raise ValueError(
+                    f"upstream {name}: cannot enable the adaptive concurrency limit: {os.strerror(-failed)}"
+                )
         if health is not None:
             fill(&health_settings, health)
             upstream.region = self.region
@@ -509,8 +511,8 @@ cdef class Proxy:
         self.region = region
         if fc_health_open(&self.health, base, size, HEALTH_CELLS) < 0:
             raise RegionError(
-                f"cannot open section {HEALTH_SECTION!r} of shared memory, which holds upstream health: it has "
-                "an incompatible layout or is locked by another process"
+                f"cannot share upstream health between processes: shared memory section {HEALTH_SECTION!r} has an "
+                "incompatible layout or is locked by another process"
             )
 
     def use_hooks(self, Hooks hooks):
@@ -610,8 +612,10 @@ cdef class Proxy:
         if self.cache is None or self.handle is NULL:
             raise RuntimeError("purge_cache requires an open proxy on which use_cache was called")
         if not fc_proxy_purge(self.handle, <fc_purge><int>PURGE_KINDS[kind], fc_slice(data, len(data)), soft):
-            raise ValueError(f"cannot purge {kind} {text[:200]!r}: a URL must look like https://example.com/path and "
-                             "have at most 8192 bytes, a prefix must also end with /, and a tag must not be blank")
+            raise ValueError(
+                f"cannot purge {kind} {text[:200]!r} from the cache: expected a URL such as https://example.com/path "
+                "(at most 8192 bytes), a URL prefix that ends with /, or a non-blank tag"
+            )
 
     def use_tracing(self, SpanQueue queue=None, *, double sample=0.0, bint trust=True):
         """Enable W3C Trace Context: continue the client's trace if there is one, and otherwise start a new trace.
@@ -622,9 +626,7 @@ cdef class Proxy:
             trust: Accept the trace context of any client. If False, only that of trusted proxies is accepted.
         """
         if not 0 <= sample <= 1:
-            raise ValueError(
-                f"sample must be between 0 and 1, not {sample!r}; it is the fraction of new traces to record"
-            )
+            raise ValueError(f"the trace sampling rate `sample` must be between 0 and 1, not {sample!r}")
         self.spans = queue
         self.handle.tracing.on = True
         self.handle.tracing.trust = trust

@@ -64,9 +64,8 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
     memset(&v, 0, sizeof(v))
     if len(subject) + len(fields) + sizeof(v) > FC_AUTH_RESULT_MAX:
         raise ValueError(
-            "the authentication result is too large to cache: the user name (`subject`) and the headers for the "
-            f"upstream (`fields`) must total at most {FC_AUTH_RESULT_MAX - sizeof(v)} bytes, not "
-            f"{len(subject) + len(fields)}"
+            "the authentication result is too large to cache: its user name and headers total "
+            f"{len(subject) + len(fields)} bytes, and the maximum is {FC_AUTH_RESULT_MAX - sizeof(v)}"
         )
     lines = fields.removesuffix(b"\r\n").split(b"\r\n")
     if fields and (not fields.endswith(b"\r\n") or any(b < 32 or b == 127 for line in lines for b in line)):
@@ -155,8 +154,7 @@ cdef class Authenticator:
         """
         if PyBytes_GET_SIZE(key) != FC_AUTH_KEY_BYTES:
             raise ValueError(
-                f"the auth cache key must have {FC_AUTH_KEY_BYTES} bytes, not {len(key)}; pass the key that "
-                "take() returned"
+                f"key must be a cache key of {FC_AUTH_KEY_BYTES} bytes from Authenticator.take(), not {len(key)} bytes"
             )
         return fc_auth_complete(&self.owned.auth, <const unsigned char *>PyBytes_AS_STRING(key),
                                 PyBytes_AS_STRING(result), PyBytes_GET_SIZE(result))

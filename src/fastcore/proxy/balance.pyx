@@ -50,8 +50,8 @@ cdef class Balancer:
             raise ValueError(f"load_factor must be at least 1, not {load_factor}")
         if not (tau >= 1e-9 and failed >= 0):
             raise ValueError(
-                f"the latency decay time tau ({tau} s) must be positive, and the latency penalty `failed` "
-                f"({failed} s) must not be negative"
+                "tau (the latency average's decay time) must be positive, and failed (the latency penalty for a failed "
+                f"request) must not be negative; got tau={tau}, failed={failed}"
             )
         options.policy = <fc_balance_policy><int>POLICIES[policy]
         options.load_factor = load_factor or 0

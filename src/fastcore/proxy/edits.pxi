@@ -123,8 +123,8 @@ cdef class _Policies:
             return NULL
         if len(spec) > FC_EDITS_MAX:
             raise ValueError(
-                f"a route must have at most {FC_EDITS_MAX} transforms each for request headers, response "
-                f"headers and the query, not {len(spec)}"
+                f"a route's list of header or query transforms must have at most {FC_EDITS_MAX} entries, not "
+                f"{len(spec)}"
             )
         edits = <fc_edits *>self.allocate(sizeof(fc_edits))
         items = <fc_edit *>self.allocate(len(spec) * sizeof(fc_edit))

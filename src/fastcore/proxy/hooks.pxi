@@ -57,7 +57,7 @@ cdef class HookCall:
         cdef fc_hook_call *call = self.call
         if call is NULL:
             raise RuntimeError(
-                "the hook call has already been completed; call only one of proceed, change, respond and fail"
+                "a HookCall can be completed only once, and proceed(), change(), respond() or fail() was already called"
             )
         self.call = NULL
         fc_hooks_complete(call, result, fc_slice(head, len(head)), fc_slice(body, len(body)))
@@ -89,8 +89,8 @@ cdef class HookCall:
     cdef fc_hook_call *waiting(self) except NULL:
         if self.call is NULL:
             raise RuntimeError(
-                "the hook call has already been completed; read its attributes before calling proceed, change, "
-                "respond or fail"
+                "cannot read this attribute of a HookCall that has already been completed; read it before calling "
+                "proceed(), change(), respond() or fail()"
             )
         return self.call
 

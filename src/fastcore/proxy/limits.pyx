@@ -191,13 +191,11 @@ cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint h
         base = region.address(f"limits.allowances.{FC_LIMITER_VERSION}", size, 0)
         error = fc_limiter_open(&held.allowances, base, size, capacity, &random, FC_LIMITER_FULL_OPEN)
     if error == FC_LIMITER_EBUSY:
-        raise TimeoutError(
-            "timed out opening the rate limits: another live process holds the lock of the rate limit table"
-        )
+        raise TimeoutError("timed out waiting for another process to unlock the shared rate limit table")
     if error:
         raise RegionError(
-            f"shared memory section {section!r} is not a rate limit table of {size} bytes; its layout is "
-            "incompatible with this process"
+            f"cannot open the rate limit table ({size} bytes): shared memory section {section!r} already holds data "
+            "with an incompatible layout"
         )
     return 1 + has_shared
 
@@ -452,14 +450,11 @@ cdef class Limits:
         self.pinned += 1
         error = fc_inflight_open(&self.inflight, base, os.getpid())
         if error == FC_INFLIGHT_EBUSY:
-            raise TimeoutError(
-                "timed out opening the concurrency limits: another live process holds the lock of the "
-                "concurrency limit table"
-            )
+            raise TimeoutError("timed out waiting for another process to unlock the shared concurrency limit table")
         if error:
             raise RegionError(
-                "the concurrency limit table has an incompatible layout in shared memory; restart all "
-                "processes that use it"
+                "cannot open the concurrency limit table: its shared memory holds data with an incompatible layout; "
+                "restart all processes that share the table"
             )
         return 0
 
@@ -483,15 +478,15 @@ cdef class Limits:
             )
         if not (0 <= spec.ipv4_prefix <= 32 and 0 <= spec.ipv6_prefix <= 128):
             raise ValueError(
-                f"{spec.name}: a prefix must have 0 to 32 bits for IPv4 and 0 to 128 for IPv6, but ipv4_prefix "
-                f"is {spec.ipv4_prefix} and ipv6_prefix is {spec.ipv6_prefix}"
+                f"{spec.name}: ipv4_prefix must be from 0 to 32 (got {spec.ipv4_prefix}), and ipv6_prefix must be from "
+                f"0 to 128 (got {spec.ipv6_prefix})"
             )
         limit.name = self.slice(spec.name)
         limit.policy = self.slice(spec.policy())
         if limit.policy.n > FC_LIMIT_POLICY_MAX:
             raise ValueError(
-                f"{spec.name}: this limit's entry in the RateLimit-Policy header must have at most "
-                f"{FC_LIMIT_POLICY_MAX} bytes; shorten the limit's name"
+                f"{spec.name}: the limit's name is too long: its entry in the RateLimit-Policy header would exceed "
+                f"{FC_LIMIT_POLICY_MAX} bytes"
             )
         limit.key = &self.held.rates[0].key
         limit.scope = fc_hash(limit.key, PyBytes_AS_STRING(scope), PyBytes_GET_SIZE(scope))

@@ -202,7 +202,7 @@ def test_close_handshake_reports_code_from_either_side(fanout: Fanout) -> None:
     until(lambda: other.session.codes)
     assert other.session.codes == [3999]
     for code in (0, 999, 1005, 1006, 2999, 5000):
-        with pytest.raises(ValueError, match="not a valid WebSocket close code"):
+        with pytest.raises(ValueError, match="WebSocket close code must be"):
             other.client.close(code)
     disconnect(peer, other)
 
@@ -326,11 +326,11 @@ def test_invalid_arguments_and_use_after_close_raise(fanout: Fanout) -> None:
     for times in ({"ping": -1}, {"pong": 0}, {"write": float("nan")}):
         with pytest.raises(ValueError, match="seconds"):
             ConnectionOptions(**times)
-    with pytest.raises(ValueError, match="queue is"):
+    with pytest.raises(ValueError, match="queue limit must be"):
         ConnectionOptions(queue=(1 << 30) + 1)
-    with pytest.raises(ValueError, match="budget, the time"):
+    with pytest.raises(ValueError, match="delivery time budget"):
         Fanout(REACTOR, Channels(ring=1 << 16, channels=64), budget=float("nan"))
-    with pytest.raises(ValueError, match="have a fan-out"):
+    with pytest.raises(ValueError, match="only one Fanout"):
         Fanout(REACTOR, fanout.channels)
     for call in (fanout.count, fanout.subscribers):
         with pytest.raises(ValueError, match="channel slot 64 is out of range"):

@@ -187,9 +187,9 @@ thread.join()
 
 def test_recursive_call_for_same_key_raises():
     flights = SingleFlight()
-    with pytest.raises(RuntimeError, match="waits for itself"):
+    with pytest.raises(RuntimeError, match="deadlock: the computation of this key"):
         flights.run("a", lambda: flights.run("a", int))
-    with pytest.raises(RuntimeError, match="waits for itself"):
+    with pytest.raises(RuntimeError, match="deadlock: the computation of this key"):
         flights.run("a", lambda: flights.run("b", lambda: flights.run("a", int)))
     assert flights.run("a", lambda: flights.run("b", int)) == 0
 
@@ -216,7 +216,7 @@ def test_deadlock_between_two_computations_raises(kind, pool):
 
     tasks = [spawn(outer, one, two, first, second), spawn(outer, two, one, second, first)]
     for task in tasks:
-        with pytest.raises(RuntimeError, match="waits for itself"):
+        with pytest.raises(RuntimeError, match="deadlock: the computation of this key"):
             task.result(10) if kind == "threads" else task.get(timeout=10)
 
 

@@ -259,7 +259,7 @@ def test_limiters_share_state_only_if_their_shared_memory_section_name_and_size_
     with pytest.raises(RegionError, match="different size"):
         RateLimiter(1, region=region, capacity=1000, section="small")
     region.section("junk", len(region.section("small")))[:8] = b"whatever"
-    with pytest.raises(RegionError, match="compatible layout and capacity"):
+    with pytest.raises(RegionError, match="incompatible layout or capacity"):
         RateLimiter(1, region=region, capacity=100, section="junk")
     with pytest.raises(RegionError, match="not enough free space"):
         RateLimiter(1, region=region, capacity=1 << 20, section="large")

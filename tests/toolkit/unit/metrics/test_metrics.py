@@ -104,7 +104,7 @@ def test_counter_gauge_and_histogram_report_recorded_values() -> None:
         (lambda m: m.counter("taken").inc(1.5), TypeError, "must be an int, not float"),
         (lambda m: m.gauge("level").set(1.5), TypeError, "must be an int, not float"),
         (lambda m: m.gauge("level").set(1 << 63), OverflowError, "too"),
-        (lambda m: m.histogram("dist_seconds").observe(-1e-9), ValueError, "negative"),
+        (lambda m: m.histogram("dist_seconds").observe(-1e-9), ValueError, "must be at least 0"),
         (lambda m: m.histogram("dist_seconds").observe(float("nan")), ValueError, "value nan: .* NaN"),
         (lambda m: m.histogram("dist_seconds").observe(float("inf")), ValueError, "value inf: .* must be below"),
         (

@@ -124,14 +124,14 @@ def test_invalid_arguments_are_rejected() -> None:
     channels = make_channels()
     assert section_size() > RING + 64 * CHANNELS
     for sizes in ({"ring": 1000}, {"ring": 1 << 15}, {"channels": 100}, {"channels": 32}):
-        with pytest.raises(ValueError, match="powers of two"):
+        with pytest.raises(ValueError, match="must be a power of two"):
             section_size(**sizes)
     assert channels.frame_max == (1 << 16) // 8
     channels.publish("a", bytes(channels.frame_max - 4), history=1, ttl=1)
     with pytest.raises(ValueError, match="too long for the ring"):
         channels.publish("a", bytes(channels.frame_max - 3))
     for entry in ((4, 0), (0, 4), (2, 2), ((1 << 32) - 1, 1)):
-        with pytest.raises(ValueError, match="more bytes than the message contains"):
+        with pytest.raises(ValueError, match="history entry: the message has only"):
             channels.publish("a", b"abc", entry=entry)
     for ttl in (-1, float("nan"), 1e10):
         with pytest.raises(ValueError, match="ttl must be"):

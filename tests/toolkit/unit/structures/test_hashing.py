@@ -407,7 +407,7 @@ def test_bounded_load_rejects_invalid_arguments():
     for factor in (0.99, math.nan, math.inf, -1):
         with pytest.raises(ValueError, match="factor must be"):
             BoundedLoad(Ring(), factor)
-    with pytest.raises(TypeError, match="no fallback node"):
+    with pytest.raises(TypeError, match="does not support Jump"):
         BoundedLoad(Jump(["a"]))
     with pytest.raises(TypeError):
         BoundedLoad(None)
