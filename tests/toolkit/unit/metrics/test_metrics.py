@@ -105,8 +105,8 @@ def test_counter_gauge_and_histogram_report_recorded_values() -> None:
         (lambda m: m.gauge("level").set(1.5), TypeError, "must be an int, not float"),
         (lambda m: m.gauge("level").set(1 << 63), OverflowError, "too"),
         (lambda m: m.histogram("dist_seconds").observe(-1e-9), ValueError, "must be at least 0"),
-        (lambda m: m.histogram("dist_seconds").observe(float("nan")), ValueError, "value nan: .* NaN"),
-        (lambda m: m.histogram("dist_seconds").observe(float("inf")), ValueError, "value inf: .* must be below"),
+        (lambda m: m.histogram("dist_seconds").observe(float("nan")), ValueError, "value nan: .* at least 0"),
+        (lambda m: m.histogram("dist_seconds").observe(float("inf")), ValueError, "value inf: .* and below 2"),
         (
             lambda m: m.histogram("dist_seconds").value.since(m.histogram("b_bytes", unit="bytes").value),
             ValueError,

@@ -251,7 +251,7 @@ def test_failure_to_add_or_remove_a_node_leaves_key_placement_unchanged(kind):
 
 def test_out_of_range_arguments_raise_descriptive_errors():
     for match, call in [
-        (r"points must be between 1 and \d+, not 0", lambda: Ring(points=0)),
+        (r"points .* must be between 1 and \d+, not 0", lambda: Ring(points=0)),
         ("the ring would have 163840000 points", lambda: Ring({"a": 1024 * 1000})),
         ("name has 1025 bytes", lambda: Ring(["x" * 1025])),
         ("weight of b'a' is 1.5; it must be an integer", lambda: Ring({"a": 1.5})),
