@@ -145,7 +145,7 @@ def test_exception_during_credential_verification_reports_auth_as_unavailable_an
     monkeypatch.setattr(worker._by_number[0].verifier, "verify", fails)
     worker._dispatch(0, KEY, b"key")
     assert reason(engine.settled[0][1]) == "unavailable" and worker.refused.get(KEY) is None
-    assert "unexpected error during verification" in caplog.text and "b'key'" not in caplog.text
+    assert "unexpected error verifying a credential" in caplog.text and "b'key'" not in caplog.text
 
 
 @pytest.mark.parametrize(("keys_arrived", "expected"), [(True, "ok"), (False, "unknown_key")])

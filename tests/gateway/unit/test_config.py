@@ -47,7 +47,7 @@ def test_minimal_config_loads_with_defaults() -> None:
     assert str(loaded.document.position(("routes", 0, "upstream"))) == "g.yaml:7:17"
 
 
-def test_empty_mapping_gives_the_defaults() -> None:
+def test_empty_yaml_mapping_loads_the_default_settings() -> None:
     assert load("{}").settings == Gateway()
 
 
@@ -140,7 +140,7 @@ routes:
         ),
         (
             "{path: /, upstream: hello, rewrite: {path: '/{'}}",
-            "3:42: routes[0].rewrite.path: unmatched brace in '/{'",
+            "3:42: routes[0].rewrite.path: the path '/{' has an unmatched brace",
         ),
         (
             "{path: /, upstream: hello, rewrite: {path: /x, add_prefix: /y}}",

@@ -102,7 +102,10 @@ def test_status_code_list_expands_patterns_like_2xx_and_removes_duplicates() -> 
         ),
         ("retries: {budget: {percent: 101}}", "4:24: upstreams.u.retries.budget.percent: "),
         ("retries: {budget: {burst: 0}}", "4:24: upstreams.u.retries.budget.burst: "),
-        ("health_check: {path: health}", "4:20: upstreams.u.health_check.path: the path must start with /"),
+        (
+            "health_check: {path: health}",
+            "4:20: upstreams.u.health_check.path: the health check path must start with /",
+        ),
         ("health_check: {path: '/a b'}", "4:20: upstreams.u.health_check.path: "),
         ('health_check: {path: "/a\\r\\nX: 1"}', "4:20: upstreams.u.health_check.path: "),
         ('health_check: {host: "a\\r\\nX: 1"}', "4:20: upstreams.u.health_check.host: "),

@@ -189,7 +189,7 @@ def test_jwk_set_binds_each_key_to_an_algorithm() -> None:
         (jwk(private("RS256"), alg="ES256"), "cannot choose a signature algorithm"),
         (jwk(private("RS256"), alg="RSA-OAEP"), "is not accepted"),
         (jwk(private("RS256"), d="AQAB"), "private key"),
-        (jwk(private("RS256"), kid=7), "kid must be a string"),
+        (jwk(private("RS256"), kid=7), "(`kid`) must be a string"),
         (jwk(rsa_key(0, 1024)), "at least 2048 bits"),
         ({"kty": "RSA", "n": "AQAB"}, "invalid RSA key"),
         # RFC 8725, 3.4: "For ECDH-ES and ECDSA: the point must be on the curve"

@@ -43,7 +43,7 @@ def small_cluster() -> Cluster:
         (Move(1, 0, (1, 3), (2,)), "node 3 must be a learner before it becomes a voter"),
         (Move(1, 0, (1,)), "voter 2 must be demoted to a learner before it is removed"),
         (Move(1, 0, (), (1, 2)), "at least one voter"),
-        (SkipEntry(1, 9, 2, (1,)), "node 2 has not requested to skip the entry"),
+        (SkipEntry(1, 9, 2, (1,)), "until every live replica requests it, and node 2 has not done so"),
     ],
 )
 def test_invalid_metadata_command_is_rejected_with_a_reason(command, reason):

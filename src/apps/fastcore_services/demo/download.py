@@ -80,7 +80,7 @@ def install(directory: Path) -> None:
         OSError: The directory cannot be written.
     """
     if directory.exists() and any(directory.iterdir()) and not (directory / MARKER).exists():
-        raise DownloadError(f"{directory} must be empty or have been created by this command")
+        raise DownloadError(f"refusing to replace {directory}: it contains files that this command did not download")
     pinned, registry = modules.pinned(), registry_url()
     durable.make_directory(directory.parent, 0o777)
     with (

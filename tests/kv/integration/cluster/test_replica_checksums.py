@@ -71,7 +71,7 @@ def test_diverged_replica_is_reported_and_can_be_replaced(cluster: KvCluster) ->
     diverged.start()
 
     eventually(lambda: "Diverged node(s): 3." in str(healthy.get("/diagnostics")), "the background check finds it", 60)
-    assert any("replica checksum mismatch in group 1" in line for line in healthy.log)
+    assert any("different data: checksum mismatch in group 1" in line for line in healthy.log)
     assert "\nfastcore_kv_diverged_groups 1" in healthy.get("/metrics")
     for name in "status", "verify":
         result = kv_command(name, "-c", healthy.file)

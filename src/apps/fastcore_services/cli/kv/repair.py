@@ -92,7 +92,7 @@ def run(arguments: argparse.Namespace) -> int:
     path = Path(settings.data if settings else arguments.data)
     for given in path, *arguments.merge:
         if not given.is_dir():
-            raise CommandError(f"{given}: no such directory", NO_INPUT)
+            raise CommandError(f"cannot repair: there is no data directory at {given}", NO_INPUT)
     options = Options(
         arguments.dry_run,
         arguments.truncate,

@@ -95,8 +95,8 @@ def join(arguments: argparse.Namespace) -> int:
     members_up, local_ip = _probe_seeds(addresses, secret)
     if not Address(arguments.host or local_ip, 0).is_loopback and not (secrets / CLIENTS_SECRET).is_file():
         raise CommandError(
-            f"{secrets / CLIENTS_SECRET} is missing: a node that other machines can reach requires the cluster's "
-            "client password",
+            f"{secrets / CLIENTS_SECRET} is missing: a node that other machines can reach needs this password file; "
+            "copy it from a running node",
             NO_INPUT,
         )
     password = read_secret(secrets / CLIENTS_SECRET) if (secrets / CLIENTS_SECRET).is_file() else None

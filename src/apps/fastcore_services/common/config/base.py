@@ -110,7 +110,7 @@ def check_url_syntax(url: str) -> None:
     # "@" is legal there.
     rest = re.sub(r"(?<=[?&])(\w+=)[^&]*", r"\1", url.partition("://")[2])
     if re.search(r"\s|%(?![0-9a-fA-F]{2})|%00", url) or re.search(r"[/?#@].*@", rest):
-        raise ValueError("spaces, and the characters % @ / ? # in a user name or password, must be percent-encoded")
+        raise ValueError("the URL must percent-encode all spaces, and any of % @ / ? # in its user name or password")
 
 
 def split_url(url: str) -> SplitResult:
@@ -124,11 +124,11 @@ def split_url(url: str) -> SplitResult:
         # Reading the `port` attribute raises ValueError if the port is invalid.
         parts.port  # noqa: B018
     except ValueError:
-        raise ValueError("the URL's host or port is invalid; a password in it must be percent-encoded") from None
+        raise ValueError("the URL has an invalid host or port, or a password that is not percent-encoded") from None
     # Log masking treats spaces, control characters and quotes as the end of a URL, so it would reveal any secret that
     # follows one.
     if not url.isprintable() or " " in url or '"' in url.partition("?")[2]:
-        raise ValueError("spaces and control characters in a URL, and quotes in its query, must be percent-encoded")
+        raise ValueError("the URL contains a space, control character or double quote that must be percent-encoded")
     return parts
 
 

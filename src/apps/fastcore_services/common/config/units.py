@@ -113,7 +113,7 @@ def parse_address(value: Any) -> Address:
     if not isinstance(value, str) or not value:
         raise ValueError(f"an address must be a non-empty string: {hint}")
     if "://" in value:
-        raise ValueError(f"{value!r} is a URL: {hint}, without a scheme")
+        raise ValueError(f"{value!r} is a URL, but an address must not have a scheme: {hint}")
     if "@" in value and not value.startswith("unix:"):
         raise ValueError(f"an address must not contain a user name or password: {hint}")
     if value.startswith("unix:"):

@@ -76,7 +76,7 @@ class Guard:
             )
         if self._token is None:
             if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
-                raise falcon.HTTPForbidden(description="only local clients are served unless control_token is set")
+                raise falcon.HTTPForbidden(description="the control port needs a control_token to serve remote clients")
             if self._data_plane and req.path not in self._open and not (is_read and req.path in MONITORING_PATHS):
                 _require_password(req, self._data_plane.password)
         elif req.path not in self._open and not self.is_authorized(req):

@@ -44,4 +44,4 @@ def _handle_exception(req: falcon.Request, resp: falcon.Response, error: Excepti
     if isinstance(error, ClientDisconnectedError):  # Any client can cause this, so it must not fill the log.
         raise falcon.HTTPBadRequest(description=f"the request body is incomplete: {error}")
     log.error("request %s %s failed with an unhandled exception", req.method, req.path, exc_info=error)
-    raise falcon.HTTPInternalServerError(description="unexpected error; see the server log")
+    raise falcon.HTTPInternalServerError(description="the request failed with an unexpected error; see the server log")

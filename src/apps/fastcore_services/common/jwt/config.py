@@ -29,7 +29,7 @@ def issuer_url(value: str) -> str:
         raise ValueError("the issuer URL must have the form https://issuer.example/path")
     if parts.scheme == "http" and not parse_address(f"{_bracketed(parts.hostname)}:80").is_loopback:
         raise ValueError(
-            f"{value!r} must use https, because an attacker who can modify the response could forge tokens"
+            f"{value!r} must use https; over http, an attacker could impersonate the issuer and forge tokens"
         )
     return value
 

@@ -176,7 +176,7 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
         raise ValueError("a JWK must be a JSON object")
     kid, kty, alg = raw.get("kid"), raw.get("kty"), raw.get("alg")
     if not isinstance(kid, str | None) or len(kid or "") > KID_MAX:
-        raise ValueError(f"kid must be a string of at most {KID_MAX} characters")
+        raise ValueError(f"the key ID (`kid`) must be a string of at most {KID_MAX} characters")
     operations = raw.get("key_ops", ["verify"])
     if raw.get("use", "sig") != "sig" or "verify" not in (operations if isinstance(operations, list) else [operations]):
         raise ValueError("the key is not for signatures, according to its `use` or `key_ops`")
@@ -195,7 +195,7 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
         alg = "RS256" if "RS256" in usable else usable[0] if len(usable) == 1 else None
     if alg not in usable:
         raise ValueError(
-            "cannot choose a signature algorithm for the key; its `alg` must name an allowed algorithm for its key type"
+            "cannot choose a signature algorithm for the key: `alg` is missing or does not fit the key's type or curve"
         )
     return from_public(public, alg, kid)
 

@@ -101,7 +101,7 @@ class RemoteKeys:
         except Exception as error:
             self.failures += 1
             if not self.error:
-                log.error("auth provider %s: cannot fetch keys: %s; %s", self.name, error, self._consequence())
+                log.error("auth provider %s: cannot fetch jwks_url (%s), so %s", self.name, error, self._consequence())
             self.error = str(error) or type(error).__name__
         else:
             if self.error:

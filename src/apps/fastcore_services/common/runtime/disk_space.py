@@ -28,8 +28,8 @@ def log_disk_space(directory: str, is_store_full: Callable[[], bool] = lambda: F
         with contextlib.suppress(OSError):
             full = full or shutil.disk_usage(directory).free < (RECOVERED_FROM if was_full else FULL_BELOW)
         if full and not was_full:
-            log.error("data: %s: the disk is full, so new data may be rejected; free some disk space", directory)
+            log.error("data directory %s: the disk is full, so new data may be rejected; free some space", directory)
         elif was_full and not full:
-            log.warning("data: %s: the disk is no longer full", directory)
+            log.warning("data directory %s: the disk is no longer full", directory)
         was_full = full
         gevent.sleep(POLL_SECONDS)

@@ -48,4 +48,4 @@ def _fields_from_headers(header: Callable[[str], str | None]) -> dict[str, objec
 
 def _log_uncaught(kind: Any, error: Any, trace: Any) -> None:
     if kind is not SystemExit:
-        log.error("uncaught exception", exc_info=(kind, error, trace))
+        log.error("a thread or greenlet raised an uncaught exception", exc_info=(kind, error, trace))

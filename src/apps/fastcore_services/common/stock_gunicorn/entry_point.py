@@ -36,7 +36,7 @@ class EntryPoint:
     service: ServiceDescriptor[Any]
 
     def __call__(self, environ: dict[str, Any], start_response: Any) -> NoReturn:
-        raise RuntimeError(f"{_usage(self.service)}, and cannot be wrapped in WSGI middleware or run by another server")
+        raise RuntimeError(f"`app` cannot be called by WSGI middleware or another server: {_usage(self.service)}")
 
 
 def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:

@@ -323,7 +323,7 @@ class AuthService:
             self._fetch(*pending)
             return
         if result.error is not None:
-            log.error("auth provider %s: unexpected error during verification", state.name, exc_info=result.error)
+            log.error("auth provider %s: unexpected error verifying a credential", state.name, exc_info=result.error)
         if result.cache_error is not None:
             log.warning("failed to cache an auth result: %s", result.cache_error)
         if result.accepted:

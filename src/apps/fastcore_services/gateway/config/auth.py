@@ -34,7 +34,7 @@ def _scope(value: str) -> str:
 
 def _claim_header(value: str) -> str:
     if _RESERVED.fullmatch(fold_header_name(value)):
-        raise ValueError(f"{value!r} is a reserved header; choose a name like X-User")
+        raise ValueError(f"{value!r} is a reserved header, so it cannot carry a claim; choose a name like X-User")
     return value
 
 

@@ -49,9 +49,7 @@ def _interval(value: int) -> int:
 
 def _check_path(value: str) -> str:
     if not isinstance(value, str) or not _REQUEST_PATH.fullmatch(value):
-        raise ValueError(
-            "the path must start with / and must not contain spaces or '#'; a typical health check path is /healthz"
-        )
+        raise ValueError("the health check path must start with /, as in /healthz, and must not contain spaces or '#'")
     return value
 
 

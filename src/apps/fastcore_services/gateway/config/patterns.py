@@ -45,5 +45,5 @@ def regex_parameters(pattern: str) -> frozenset[str]:
 def rewrite_parameters(path: str) -> frozenset[str]:
     """Return the parameter names that a rewrite path refers to."""
     if re.search(r"[{}]", _BRACES.sub("", path)):
-        raise ValueError(f"unmatched brace in {path!r}")
+        raise ValueError(f"the path {path!r} has an unmatched brace; write a parameter as {{name}}")
     return frozenset(_BRACES.findall(path))

@@ -39,9 +39,9 @@ def check_unprivileged(text: str, active_text: str) -> None:
     active = [content for _, content in _privileged_parts(active_text)] if parts else []
     if changed := [dotted(path) for path, content in parts if content not in active]:
         raise TokenRequiredError(
-            f"{', '.join(changed[:NAMES_SHOWN])}: privileged settings can only be changed with a control_token; set "
-            "one, or edit the config file. A setting is privileged if it involves files, environment variables, "
-            "code, Unix sockets or the token"
+            f"{', '.join(changed[:NAMES_SHOWN])}: the API requires a control_token to change settings that involve "
+            "files, environment variables, code, Unix sockets or the token itself. "
+            "Set control_token, or make the change in the config file"
         )
 
 

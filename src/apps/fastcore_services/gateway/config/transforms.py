@@ -45,7 +45,7 @@ def parse_template(text: str) -> tuple[Part, ...]:
         if match[0] in ("{{", "}}"):
             literal += match[0][0]
         elif match[1] is None:
-            raise ValueError("unmatched brace; use {{ and }} for literal braces")
+            raise ValueError("the template has an unmatched brace; use {{ and }} for literal braces")
         else:
             if literal:
                 parts.append(Part("literal", literal))
@@ -64,7 +64,7 @@ def _parse_placeholder(name: str) -> Part:
     known = [*(item for item in VALUE_PARTS if item not in ("literal", *_NAMED)), *(f"{item}.NAME" for item in _NAMED)]
     # The text in braces could be part of a secret, so hide it in the error unless it looks like a mistyped placeholder.
     shown = name if _PLACEHOLDER_TYPO.fullmatch(name) else "..."
-    raise ValueError(f"unknown placeholder {{{shown}}}; known: {', '.join(known)}")
+    raise ValueError(f"unknown placeholder {{{shown}}} in the template; it must be one of {', '.join(known)}")
 
 
 def _template(value: str) -> str:

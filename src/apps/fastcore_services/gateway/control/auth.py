@@ -95,7 +95,10 @@ class AuthViews:
                 description="unknown auth provider: `provider` must be one of the names that GET /auth lists"
             ) from None
         except TableFullError:
-            raise falcon.HTTPError(507, description="the revocation table is full until some entries expire") from None
+            raise falcon.HTTPError(
+                507,
+                description="the credential was not revoked: the revocation table is full until some entries expire",
+            ) from None
         except TableBusyError:
             raise falcon.HTTPServiceUnavailable(
                 description="the credential was not revoked: a worker is stalled while holding the revocation table's "
@@ -107,5 +110,5 @@ class AuthViews:
                 f"{error.strerror}"
             ) from None
         if until is None:
-            raise falcon.HTTPConflict(description="no auth provider is configured")
+            raise falcon.HTTPConflict(description="cannot revoke the credential: no auth provider is configured")
         resp.media = {"revoked": kinds[0], "until": datetime.fromtimestamp(until, UTC).isoformat(timespec="seconds")}

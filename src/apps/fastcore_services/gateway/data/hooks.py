@@ -165,7 +165,7 @@ class HookRunner:
             frame = traceback.extract_tb(error.__traceback__)[-1]
             description = f"{type(error).__name__}: {error}"
             log.error(
-                "hook or JSON transform %s failed at %s:%s: %s",
+                "hook or JSON transform %s raised an exception at %s:%s: %s",
                 pipeline.name,
                 frame.filename,
                 frame.lineno,

@@ -91,14 +91,14 @@ class JsonEditor:
         body = _decompressed(message, self._bytes_max)
         if not is_declared and OTHER_DATA_TYPE.match(content_type) and self._may_need_transform(body):
             raise MediaTypeError(
-                "Content-Type must be JSON: this route removes or renames fields before it forwards a body, and it "
-                "cannot do that in other formats, such as XML or YAML"
+                "this route is configured to remove or rename fields of the body, so the Content-Type must be JSON, "
+                "not another format such as XML or YAML"
             )
         try:
             if not is_declared and not CONTAINER_START.match(body):
                 raise ValueError(
-                    "the body must be a plain JSON document: it contains fields that this route transforms, but they "
-                    "are embedded in other text, such as HTML or JSONP, where they cannot be edited"
+                    "this route cannot transform JSON fields that are embedded in other text, such as HTML or JSONP; "
+                    "the body must be a plain JSON document"
                 )
             if OTHER_CHARSET.search(content_type):
                 raise MediaTypeError("the charset of a JSON body must be UTF-8")
@@ -143,7 +143,7 @@ def _decompressed(message: Request | Response, bytes_max: int) -> bytes:
     if coding in ("gzip", "x-gzip"):  # x-gzip is an alias of gzip (RFC 9110, section 8.4.1.3).
         return _gunzip(message.body, bytes_max)
     if coding != "identity":
-        raise UnknownCodingError(f"the body's Content-Encoding is {coding}, which is not supported")
+        raise UnknownCodingError(f"the body's Content-Encoding must be gzip or identity, not {coding}")
     return message.body
 
 

@@ -578,8 +578,7 @@ cdef class JsonTransform:
         cdef size_t i
         if self._projections and root.kind == SCALAR:
             raise ValueError(
-                "the document must be an object or an array, because the `project` setting selects fields from "
-                "it"
+                "cannot select the fields listed in the `project` setting: the JSON body must be an object or an array"
             )
         tree.length_max = tree.length + self._growth_max
         with nogil:

@@ -80,11 +80,12 @@ class QuotaClient:
 
     def _run(self) -> None:
         while True:
-            # Wake up periodically, because another worker may have marked Redis unreachable.
+            # Wait for requests that need quota. Even if none arrive, wake up periodically to check whether another
+            # worker has marked Redis unreachable. If so, this worker also pings Redis until it is back.
             self._wakeup.wait(self._settings.retry_interval / 1000)
             self._wakeup.clear()
-            # The epoch increases whenever Redis goes down or comes back, and is odd while Redis is down. Read it before
-            # taking the batch, so that any later outage is noticed and the outdated replies are discarded.
+            # `epoch` counts how often Redis has gone down or come back, so it is odd while Redis is down. Read it
+            # before taking the queued requests: if it has changed when Redis replies, the replies are discarded.
             epoch = self.queue.epoch
             batch = self.queue.take()
             try:
@@ -111,7 +112,9 @@ class QuotaClient:
         try:
             with gevent.Timeout(self._timeout, redis.exceptions.TimeoutError(f"no reply within {self._timeout:g} s")):
                 replies = grant(self._client, calls)
-        except Exception as error:  # Any socket, TLS, protocol or server error must release the waiting requests.
+        except Exception as error:
+            # Catch every error, so that the requests waiting for quota fall back to their limit's `on_redis_error`
+            # policy.
             self._mark_unreachable(error, epoch)
             return
         if self.queue.epoch != epoch:

@@ -193,8 +193,8 @@ class Reloader:
                 current = self._history.current()
                 if expect is not None and current and expect != current.number:
                     raise ConfigConflictError(
-                        f"the active configuration is number {current.number}, not {expect} as the request "
-                        "expects; fetch it again and retry"
+                        f"the change is based on configuration {expect}, but configuration {current.number} is "
+                        "active; fetch the active one with GET /config and retry"
                     )
                 restart_keys = self._verify_change(compiled, has_file=file is not None)
                 with self._saved(file, text):
@@ -242,8 +242,8 @@ class Reloader:
             in_thread(verify_revocations_move, old, new)
             if not has_file:
                 raise NeedsReloadError(
-                    f"changing {', '.join(restart_keys)} needs new workers, which read their settings from disk, so "
-                    "the change must be saved to a config file"
+                    f"changing {', '.join(restart_keys)} needs new workers, which read their settings from disk; "
+                    "run the gateway with a config file, and do not set save=false"
                 )
             _verify_master_can_be_signalled(restart_keys)
             try:

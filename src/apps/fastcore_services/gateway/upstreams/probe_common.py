@@ -12,4 +12,4 @@ class CheckFailedError(Exception):
 def check_status(status: int, check: HealthCheck) -> None:
     """Raise CheckFailedError unless `status` is one of the check's accepted statuses."""
     if status not in status_codes(check.statuses):
-        raise CheckFailedError(f"status {status} is not in health_check.statuses")
+        raise CheckFailedError(f"the target returned HTTP status {status}, which is not in health_check.statuses")

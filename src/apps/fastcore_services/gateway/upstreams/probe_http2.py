@@ -54,7 +54,7 @@ def _read_response(
         for event in connection.receive_data(data):
             match event:
                 case h2.events.StreamReset() | h2.events.ConnectionTerminated():
-                    raise CheckFailedError(f"the request was reset with HTTP/2 error {int(event.error_code or 0)}")
+                    raise CheckFailedError(f"the health check was reset with HTTP/2 error {int(event.error_code or 0)}")
                 case h2.events.ResponseReceived() | h2.events.TrailersReceived():
                     headers |= {str(name): str(value) for name, value in event.headers or ()}
                     if headers_only:

@@ -152,7 +152,7 @@ class StoreClient:
         """Drive a retry loop: yield once per attempt, and pause and reload the slot leaders between attempts.
 
         Raises:
-            TimeoutError: TIMEOUT has passed. The error starts with `message`.
+            TimeoutError: TIMEOUT has passed. The error gives `message` as the reason.
         """
         until = time.monotonic() + TIMEOUT
         while time.monotonic() < until:
@@ -160,7 +160,7 @@ class StoreClient:
             time.sleep(RETRY_DELAY)
             self.refresh_leaders()
         raise TimeoutError(
-            f"{message} within {TIMEOUT:.0f} s, despite retries; check the cluster with `fastcore kv status`"
+            f"timed out after {TIMEOUT:.0f} s because {message}; check the cluster with `fastcore kv status`"
         )
 
     def close(self) -> None:

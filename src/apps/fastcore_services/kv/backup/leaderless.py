@@ -51,7 +51,7 @@ def fetch_kinds(store: StoreClient) -> dict[str, str]:
             continue
         if found != expected:
             difference = f"{address[0]}:{address[1]} lists {found}, but another node lists {expected}"
-            raise OSError(errno.EINVAL, f"`leaderless` must be the same on all nodes: {difference}")
+            raise OSError(errno.EINVAL, f"the key prefixes in `leaderless` must be the same on all nodes: {difference}")
     return expected
 
 

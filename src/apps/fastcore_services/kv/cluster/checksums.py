@@ -123,6 +123,6 @@ class Checksums:
         if found:
             self.mismatches[number] = found
             if not known or known.diverged != found.diverged:
-                log.error("replica checksum mismatch in %s. %s", found.describe(), ADVICE)
+                log.error("the replicas hold different data: checksum mismatch in %s. %s", found.describe(), ADVICE)
         elif self.mismatches.pop(number, None):
             log.info("the replicas of group %d match again", number)

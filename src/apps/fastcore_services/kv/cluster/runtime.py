@@ -133,7 +133,7 @@ class ClusterRuntime:
         self._wake.set()
         while not agent.record.cluster_id:
             if time.monotonic() > deadline:
-                raise PeersMissingError("the bootstrap did not finish in time; it is safe to try again")
+                raise PeersMissingError("creating the cluster did not finish in time; it is safe to try again")
             gevent.sleep(BUSY_INTERVAL)
             if not (agent.unsaved or agent.record).cluster_id:
                 # Retry the bootstrap, and ignore peers that seem unreachable. The first attempt may already have given

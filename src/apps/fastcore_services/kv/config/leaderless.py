@@ -14,7 +14,7 @@ REPLICAS_MAX = 32
 
 def _check_prefix(text: str) -> str:
     if not 1 <= len(text.encode()) <= 63 or "\0" in text:
-        raise ValueError("the prefix must be 1 to 63 bytes long and must not contain NUL bytes")
+        raise ValueError("a leaderless key prefix must be 1 to 63 bytes long and must not contain NUL bytes")
     return text
 
 

@@ -21,7 +21,7 @@ class LocalCommandError(Exception):
 def execute(service: ServiceState, *command: str | int) -> Any:
     """Run a command on a new connection and return the reply, with strings decoded. Raises LocalCommandError."""
     if service.node is None or service.draining:
-        raise LocalCommandError("the node is starting or shutting down")
+        raise LocalCommandError("cannot run the command while the node is starting or shutting down")
     secret = service.settings.password.get_secret_value() if service.settings.password else None
     commands: list[tuple[str | int, ...]] = [("AUTH", secret)] if secret else []
     commands.append(("CLIENT", "SETNAME", NAME))
@@ -36,7 +36,7 @@ def execute(service: ServiceState, *command: str | int) -> Any:
             for _ in (*commands, command):
                 while (reply := reader.gets()) is False:
                     if not (data := node.recv(READ_BYTES)):
-                        raise LocalCommandError("the node has closed the connection")
+                        raise LocalCommandError("the local node closed the connection before replying to the command")
                     reader.feed(data)
     except (OSError, gevent.Timeout) as error:
         raise LocalCommandError(f"the node did not respond: {error}") from None

@@ -110,7 +110,7 @@ class NodeViews:
 
     def _close(self, req: falcon.Request, resp: falcon.Response, client: str) -> None:
         if not client.isdecimal() or not self._execute("CLIENT", "KILL", "ID", client):
-            raise falcon.HTTPNotFound(description=f"there is no client {client}")
+            raise falcon.HTTPNotFound(description=f"no client with ID {client} is connected to this node")
         resp.status = falcon.HTTP_204
 
     def _execute(self, *command: str | int) -> Any:

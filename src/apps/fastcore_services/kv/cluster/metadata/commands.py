@@ -206,8 +206,8 @@ def _skip_entry(cluster: Cluster, skip: SkipEntry) -> Cluster:
     absent = set(group.members).difference(skip.requested_by)
     if running := [number for number in absent if not cluster.nodes[number].failed]:
         raise CommandRejectedError(
-            f"group {skip.group}: node {min(running)} has not requested to skip the entry; a log entry is "
-            "skipped only if every live replica requests it"
+            f"group {skip.group}: cannot skip log entry {skip.index} until every live replica requests it, "
+            f"and node {min(running)} has not done so"
         )
     group = replace(group, skipped=(*group.skipped, entry), excluded=tuple(sorted(absent.union(group.excluded))))
     return replace(cluster, groups={**cluster.groups, skip.group: group})
