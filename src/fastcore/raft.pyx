@@ -181,8 +181,8 @@ cdef class Member:
             raise NotLeaderError(fc_raft_status_of(self.r).leader or None)
         if rc == FC_RAFT_EBUSY:
             raise BusyError(
-                f"{subject}: a membership change or leadership transfer is in progress, or the leader has not "
-                "committed an entry in its term yet"
+                f"{subject}: the leader is busy changing the membership, transferring leadership or committing the "
+                "first entry of its term; try again later"
             )
         if rc == FC_RAFT_EFULL:
             raise FullError(f"{subject}: uncommitted entries exceed the uncommitted_bytes limit")
@@ -195,7 +195,7 @@ cdef class Member:
 
     cdef uint64_t clock(self, double now) except? 0:
         if not 0 <= now < 1e15:
-            raise ValueError(f"now must be between 0 and 1e15 seconds, not {now}")
+            raise ValueError(f"the timestamp `now` must be between 0 and 1e15 seconds, not {now}")
         return <uint64_t>(now * 1000)
 
     def tick(self, double now):

@@ -120,7 +120,7 @@ cdef uint64_t clock(object now) except? 0:
         return fc_monotonic_ns()
     seconds = now
     if not 0 <= seconds < 9e9:
-        raise ValueError(f"now must be at least 0 and less than 9e9 seconds, not {now}")
+        raise ValueError(f"the timestamp `now` must be at least 0 and less than 9e9 seconds, not {now}")
     return <uint64_t>(seconds * 1e9)
 
 
@@ -149,8 +149,8 @@ cdef uint64_t stale_deadline(uint64_t fresh_until, object stale) except? 0:
     span = stale
     if not span >= 0:
         raise ValueError(
-            f"stale must be non-negative or None, not {stale}; it is the number of seconds for which an expired "
-            "value may be served"
+            "`stale`, the number of seconds for which an expired value may be served, must be non-negative or None, "
+            f"not {stale}"
         )
     if span >= 9e9 or fresh_until == FC_CACHE_NEVER:
         return FC_CACHE_NEVER
@@ -247,9 +247,7 @@ cdef class SharedCache:
             raise RuntimeError("this SharedCache is already initialised")
         cdef double seconds = wait
         if not 0 <= seconds <= 60:
-            raise ValueError(
-                f"wait must be between 0 and 60 seconds, not {wait}; it is the lock timeout for cache writes"
-            )
+            raise ValueError(f"`wait`, the lock timeout for cache writes, must be between 0 and 60 seconds, not {wait}")
         cdef fc_cache_options o = options_of(capacity, item_max, shards, block, tag_slots)
         cdef uint64_t size = fc_cache_size(&o)
         if size == 0:

@@ -101,7 +101,7 @@ cdef class Region:
         else:
             size = DEFAULT_SIZE if size is None else size
             if not 0 < size < 1 << 63:
-                raise ValueError(f"region of {size} bytes: size out of range; it must be between 8 KiB and 1 TiB")
+                raise ValueError(f"shared memory size is out of range: it must be 8 KiB to 1 TiB, not {size} bytes")
             error = fc_region_create(&self.r, size)
             if error:
                 fail(error, f"region of {size} bytes")
@@ -185,8 +185,8 @@ cdef class Region:
                 fail(FC_REGION_ENONE, f"section {name!r}")
         if not 0 < size < 1 << 63 or not 0 < align < 1 << 63:
             raise ValueError(
-                f"section {name!r}: size {size} or alignment {align} out of range; both must be positive and "
-                "below 2**63"
+                f"the size ({size}) or alignment ({align}) of shared memory section {name!r} is out of range; both "
+                "must be from 1 to 2**63 - 1 bytes"
             )
         view.start = self.address(name, size, align)
         self.unpin()
@@ -226,8 +226,8 @@ cdef class Region:
         """
         if self.pins > 0:
             raise BufferError(
-                f"the region is in use: {self.pins} views of its sections exist; release them before closing "
-                "the shared memory"
+                f"cannot close the shared memory region while it is in use; first release the {self.pins} objects, "
+                "such as memoryviews, that refer to it"
             )
         if self.r.base != NULL:
             fc_region_close(&self.r)

@@ -122,8 +122,8 @@ cdef class TimerWheel:
             count = -(-when // self.tick) if up else when // self.tick
             if not -(1 << 63) < count < (1 << 63) - 1:
                 raise ValueError(
-                    f"{what} is out of range: {when!r} must fit in a signed 64-bit integer when converted to timer "
-                    "ticks"
+                    f"{what} is out of range: {when!r} divided by the timer wheel's tick length must fit in a signed "
+                    "64-bit integer"
                 )
             return count
         else:
@@ -134,8 +134,8 @@ cdef class TimerWheel:
         t /= self.seconds
         if not fabs(t) < 9.2e18:
             raise ValueError(
-                f"{what} is out of range: {when!r} must be finite and fit in a signed 64-bit integer when converted "
-                "to timer ticks"
+                f"{what} is out of range: {when!r} divided by the timer wheel's tick length must be finite and fit in "
+                "a signed 64-bit integer"
             )
         nearest = rint(t)
         # Treat a time that is almost a whole number of ticks as exact. The tolerance grows with `t`, as floating-point

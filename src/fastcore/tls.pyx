@@ -128,7 +128,7 @@ cdef class ServerContext(Context):
         if minimum_version not in VERSIONS:
             raise TlsError(f"minimum_version must be one of {', '.join(VERSIONS)}, not {minimum_version!r}")
         if client_certificates not in CLIENT_CERTIFICATES:
-            raise TlsError(f"client_certificates must be off, optional or required, not {client_certificates!r}")
+            raise TlsError(f"client_certificates must be 'off', 'optional' or 'required', not {client_certificates!r}")
         if client_certificates != "off" and client_ca_certs is None:
             raise TlsError("verifying client certificates requires client_ca_certs; the system's CAs are not used")
         memset(&options, 0, sizeof(options))

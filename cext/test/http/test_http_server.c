@@ -26,7 +26,7 @@ static void test_pipelined_requests_are_served_until_connection_close(void)
     stop();
 }
 
-static void test_responses_do_not_depend_on_input_splitting(void)
+static void test_responses_are_the_same_however_the_requests_are_split_across_reads(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
@@ -137,7 +137,7 @@ static void test_bodies_are_read_unless_oversized_or_malformed(void)
     stop();
 }
 
-static void test_unread_body_closes_connection_only_if_long(void)
+static void test_connection_is_closed_if_the_handler_ignores_a_long_request_body_but_not_a_short_one(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
@@ -168,7 +168,7 @@ static void test_unread_body_closes_connection_only_if_long(void)
     stop();
 }
 
-static void test_expect_header_gets_100_continue_if_the_handler_reads_the_body_and_connection_close_otherwise(void)
+static void test_100_continue_is_sent_only_if_the_handler_reads_the_request_body(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
@@ -557,11 +557,11 @@ int main(void)
     loop = fc_loop_new(64 << 20);
     memset(big, 'B', sizeof big);
     test_pipelined_requests_are_served_until_connection_close();
-    test_responses_do_not_depend_on_input_splitting();
+    test_responses_are_the_same_however_the_requests_are_split_across_reads();
     test_large_headers_are_accepted_up_to_buffer_size();
     test_bodies_are_read_unless_oversized_or_malformed();
-    test_unread_body_closes_connection_only_if_long();
-    test_expect_header_gets_100_continue_if_the_handler_reads_the_body_and_connection_close_otherwise();
+    test_connection_is_closed_if_the_handler_ignores_a_long_request_body_but_not_a_short_one();
+    test_100_continue_is_sent_only_if_the_handler_reads_the_request_body();
     test_client_upload_stalls_while_the_handler_pauses_reading_the_request_body();
     test_half_closed_client_receives_responses();
     test_pipelining_pauses_while_output_queue_is_full();

@@ -227,7 +227,9 @@ cdef class RouterBuilder:
             if text is not None
         ]
         if len(given) != 1:
-            raise ValueError(f"route {label}: give exactly one of path, prefix, template and regex, not {len(given)}.")
+            raise ValueError(
+                f"route {label}: give exactly one of path, prefix, template and regex; {len(given)} were given."
+            )
         kind, text = given[0]
         if kind == FC_ROUTER_REGEX:
             try:

@@ -110,7 +110,7 @@ cdef class SpanQueue:
         if error == FC_RECORDS_EBUSY:
             raise RegionError(f"cannot open the span queue in section {section!r}: another process holds its lock")
         if error:
-            raise RegionError(f"the span queue's shared memory section {section!r} has an incompatible layout")
+            raise RegionError(f"shared memory section {section!r} is not a span queue of this version and size")
 
     def take(self, uint32_t limit=512):
         """Remove and return up to `limit` of the oldest spans without blocking.

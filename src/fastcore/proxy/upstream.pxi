@@ -79,7 +79,7 @@ cdef class Upstream:
             raise MemoryError
         try:
             if len({endpoint.address for endpoint in endpoints}) != len(endpoints):
-                raise ValueError(f"{self.name}: endpoint addresses must be unique")
+                raise ValueError(f"upstream {self.name}: endpoint addresses must be unique")
             for i, endpoint in enumerate(endpoints):
                 if isinstance(endpoint.address, str):
                     text = os.fsencode(endpoint.address)
@@ -102,7 +102,7 @@ cdef class Upstream:
             self.reactor.sync_clock()
             rc = fc_upstream_set_endpoints(self.handle, specs, n)
             if rc < 0:
-                raise ValueError(f"{self.name}: cannot set the endpoints: {os.strerror(-rc)}")
+                raise ValueError(f"cannot set the endpoints of upstream {self.name}: {os.strerror(-rc)}")
         finally:
             PyMem_Free(specs)
 

@@ -128,9 +128,9 @@ cdef int check_range(Py_ssize_t size, Py_ssize_t offset, Py_ssize_t *length) exc
     if length[0] == -1:
         length[0] = size - offset
     if offset < 0 or length[0] < 0:
-        raise ValueError("negative input: the offset and length passed to feed() must not be negative")
+        raise ValueError("the offset and length passed to feed() must not be negative")
     if offset > size - length[0]:
-        raise ValueError("input is larger than buffer size: offset + length passed to feed() must not exceed len(data)")
+        raise ValueError("the sum of the offset and length passed to feed() must not exceed len(data)")
     return 0
 
 

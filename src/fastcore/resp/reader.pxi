@@ -199,7 +199,7 @@ cdef class Reader:
         if maxbuf is None:
             maxbuf = MAXBUF
         if not 0 <= maxbuf < 2**63:
-            raise ValueError(f"maxbuf value out of range: it must be None or from 0 to 2**63 - 1 bytes, not {maxbuf}")
+            raise ValueError(f"maxbuf must be None or from 0 to 2**63 - 1 bytes, not {maxbuf}")
         self.maxbuf = maxbuf
 
     def getmaxbuf(self):

@@ -155,7 +155,7 @@ cdef class KeyCodec:
         cdef int kind
         cdef Py_ssize_t i, known = len(self.shape)
         if self.shape_declared and len(key) > known:
-            raise TypeError(f"a tuple key must have at most {known} elements, not {len(key)}")
+            raise TypeError(f"the declared key type allows tuples of at most {known} elements, not {len(key)}")
         more = []
         self.buffer.len = 0
         for i in range(len(key)):

@@ -45,7 +45,7 @@ cdef class SharedSkipList:
         fc_grow_init(&self.buffer, <size_t>-1)
         self.codec = KeyCodec(key)
         if key is None:
-            raise TypeError("the key type must be specified and must be the same in all processes")
+            raise TypeError("a SharedSkipList's key type must be specified, for example with key=int")
         if not FC_SKIPLIST_MIN_BYTES <= size <= FC_SKIPLIST_MAX_BYTES:
             raise ValueError(
                 f"size must be between {FC_SKIPLIST_MIN_BYTES} and {FC_SKIPLIST_MAX_BYTES} bytes, not {size}"

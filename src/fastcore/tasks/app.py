@@ -378,7 +378,9 @@ class App:
                 "schedule"
             )
         if tz != "UTC" and cron is None:
-            raise ValueError(f"{name}: tz requires cron, because intervals are aligned to the Unix epoch")
+            raise ValueError(
+                f"schedule {name}: tz requires cron, because a time zone has no effect on a fixed interval"
+            )
         fields = {"name": name, "cron": cron, "every": every, "tz": tz, "missed": missed, "paused": paused}
         template = from_json(to_json(draft.build()[0]), type=dict[str, Any])
         for step_fields in (template, *template.get("custom", {}).get("then", ())):

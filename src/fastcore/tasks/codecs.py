@@ -90,7 +90,9 @@ class Encoder:
         if cls is not list and cls is not dict and (is_plain(value) or self._is_native(value)):
             return value
         if depth >= MAX_DEPTH:
-            raise ValuePathError(f"the value must not contain itself or be nested more than {MAX_DEPTH} levels deep")
+            raise ValuePathError(
+                f"a task argument or result must not contain itself or be nested more than {MAX_DEPTH} levels deep"
+            )
         if cls is list:
             items = []
             try:
@@ -110,9 +112,9 @@ class Encoder:
             return self._encode(str.__str__(value), depth)
         if self._codec is None or self._is_binary or not self._codec_preserves(self._codec, value):
             raise ValuePathError(
-                f"the type {type_name(cls)} is not supported in task arguments or results; pass it to "
-                "App.register_type. For an enum, dataclass, named tuple, Struct or pydantic model, it is enough to "
-                "name it in the task's annotations"
+                f"the type {type_name(cls)} is not supported in task arguments or results; register it with "
+                "App.register_type. An enum, dataclass, named tuple, Struct or pydantic model is registered "
+                "automatically if the task's annotations name it"
             )
         return value
 
@@ -147,7 +149,7 @@ class Encoder:
         try:
             state = converter.dump(value)
         except Exception as error:
-            raise ValuePathError(f"cannot encode this {type_name(converter.cls)}: {_explain(error)}") from None
+            raise ValuePathError(f"cannot encode this {type_name(converter.cls)} object: {_explain(error)}") from None
         if converter.secret:
             self._has_secrets = True
             try:
@@ -231,8 +233,8 @@ class Decoder:
         converter = self._types.for_name(name)
         if converter is None:
             raise ValuePathError(
-                f"the value has the type {name!r:.200}, which this process does not know; name it in the task's "
-                "annotations or pass it to App.register_type"
+                f"cannot decode a value of type {name!r:.200}, because this process does not know that type; name the "
+                "type in the task's annotations or pass it to App.register_type"
             )
         self._saw_tags = True
         try:
@@ -244,13 +246,13 @@ class Decoder:
             reason = error.reason
         except Exception as error:
             reason = _explain(error)
-        raise ValuePathError(f"cannot decode this {type_name(converter.cls)}: {reason}")
+        raise ValuePathError(f"cannot decode this {type_name(converter.cls)} in a task argument or result: {reason}")
 
 
 def _read_base64(text: str) -> bytes:
     if text == MASKED:
         raise ValuePathError(
-            "the value contains a masked secret, the placeholder that the HTTP API and the web UI show instead of "
-            "a secret; use the real value"
+            "the value contains the placeholder that the HTTP API and the web UI show for a masked secret; replace "
+            "the placeholder with the real secret"
         )
     return b64decode(text.removeprefix(SECRET_PREFIX), validate=True)

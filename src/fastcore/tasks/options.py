@@ -100,7 +100,7 @@ class Options(Struct, frozen=True, kw_only=True):
             if value is not None and not minimum <= value <= maximum:
                 raise ValueError(f"{name} must be from {minimum} to {maximum}, not {value!r}")
         if self.unique_until not in ("success", "start", "end"):
-            raise ValueError(f"unique_until must be success, start or end, not {self.unique_until!r}")
+            raise ValueError(f"unique_until must be 'success', 'start' or 'end', not {self.unique_until!r}")
         if self.id == "":
             raise ValueError("the job id must not be empty")
         if self.unique_for is None and (self.unique_key is not None or self.unique_until != "success"):
@@ -171,8 +171,8 @@ def parse_rate(rate: float | str) -> tuple[int, float]:
     quota = Quota.parse(rate) if isinstance(rate, str) else Quota(rate)
     if quota.burst != Quota(quota.rate).burst:
         raise ValueError(
-            f"the task's rate {rate!r} must not specify a burst, because a task's burst is always the number of jobs "
-            "allowed per period"
+            f"the task's rate limit {rate!r} must not specify a burst size; give only the number of jobs per period, "
+            "such as '5/s'"
         )
     count, nanoseconds = quota.as_ratio()
     return count, nanoseconds / 1e9

@@ -39,7 +39,7 @@ cdef class FrameParser:
                  Negotiated deflate=None, bint assemble=True, bint decode_text=True, keep_bytes=4096):
         cdef fc_ws_options options
         if role not in ROLES:
-            raise ValueError(f"role must be server, client or either, not {role!r}")
+            raise ValueError(f"role must be 'server', 'client' or 'either', not {role!r}")
         if max_frame_bytes is None:
             max_frame_bytes = max_message_bytes
         for name, value, maximum in (("max_message_bytes", max_message_bytes, 2**62), ("keep_bytes", keep_bytes, 2**30),

@@ -189,7 +189,7 @@ cdef class Encoder:
                  mem_level=8, bint keep_memory=False):
         cdef fc_deflater *deflater = NULL
         if role not in ROLES[:2]:
-            raise ValueError(f"role must be server or client, not {role!r}")
+            raise ValueError(f"role must be 'server' or 'client', not {role!r}")
         if not 0 <= compress_min_bytes <= 2**62:
             raise ValueError(f"compress_min_bytes must be from 0 to 2**62, not {compress_min_bytes!r}")
         self.client = role == "client"

@@ -413,7 +413,7 @@ cdef int refuse(WSGIServer server, fc_http_req *req, int status, str reason) exc
 
 
 cdef bytes error_page(int status, str message):
-    """Return an error response that is identical to gunicorn's, including whitespace."""
+    """Return an error response that shows `message` in the same HTML template as gunicorn uses."""
     reason = {414: "URI Too Long", 431: "Request Header Fields Too Large"}.get(status) or HTTPStatus(status).phrase
     page = (f"<html>\n  <head>\n    <title>{reason}</title>\n  </head>\n  <body>\n    <h1><p>{reason}</p></h1>\n"
             f"    {escape(message)}\n  </body>\n</html>\n")

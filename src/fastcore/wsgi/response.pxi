@@ -77,9 +77,9 @@ cdef int check_field(name, value) except -1:
         raise TypeError(f"the value of header {name!r} must be a str, not {type(value).__name__}")
     if not PyUnicode_GET_LENGTH(name) or PyUnicode_KIND(name) != 1 \
             or not all_allowed(<uint8_t *>PyUnicode_DATA(name), PyUnicode_GET_LENGTH(name), 1):
-        raise ValueError(f"Invalid HTTP header name: {name!r}")
+        raise ValueError(f"the response header name {name!r} is empty or contains a character that HTTP forbids")
     if PyUnicode_KIND(value) != 1 or not all_allowed(<uint8_t *>PyUnicode_DATA(value), PyUnicode_GET_LENGTH(value), 2):
-        raise ValueError(f"Invalid HTTP Header: {name!r}")
+        raise ValueError(f"the value of response header {name!r} must be Latin-1 text without control characters")
     return 0
 
 
@@ -298,7 +298,7 @@ cdef class Request:
             finally:
                 exc_info = None
         elif self.status is not None:
-            raise AssertionError("Response headers already set!")
+            raise AssertionError("the application must not call start_response again unless it passes exc_info")
         if not isinstance(status, str):
             raise TypeError(f"status must be a str, not {status!r}")
         n = PyUnicode_GET_LENGTH(status)
@@ -337,7 +337,7 @@ cdef class Request:
         if kind == FIELD_LENGTH:
             length = int(value)
             if not 0 <= length < 1 << 62:
-                raise ValueError("Invalid HTTP Header: 'Content-Length'")
+                raise ValueError(f"the response's Content-Length must be from 0 to 2**62 - 1, not {length}")
             self.length = length
         elif kind == FIELD_CONNECTION:
             self.upgrade = value.lower() == "upgrade"

@@ -159,7 +159,7 @@ def test_invalid_config_reports_at_most_100_errors_with_their_line_and_column() 
         ("cache: {memory: 32MB}\n", ["cache"]),
     ],
 )
-def test_changes_that_need_new_workers_are_detected(more: str, names: list[str]) -> None:
+def test_config_changes_that_require_restarting_the_workers_are_detected(more: str, names: list[str]) -> None:
     assert changes_needing_new_workers(settings(TEXT), settings(more + TEXT.replace("/b", "/other"))) == names
 
 

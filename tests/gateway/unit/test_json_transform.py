@@ -72,7 +72,7 @@ def test_rename_changes_member_names_and_overwrites_existing_ones() -> None:
     assert edited({"a": 1, "b": 2}, rename={"/a": "b"}) == {"b": 1}
 
 
-def test_set_operation_creates_or_replaces_values_but_fails_past_the_end_of_an_array_or_inside_a_string() -> None:
+def test_setting_a_json_value_succeeds_unless_its_path_leads_past_the_end_of_an_array_or_into_a_string() -> None:
     result = edited(user(), set={"/id": 8, "/new/deep": [1], "/tags/-": "c", "/tags/0": None, "/a~1b/~0": True})
     assert (result["id"], result["new"], result["tags"], result["a/b"]) == (
         8,
@@ -217,7 +217,7 @@ def test_request_gets_400_if_a_json_key_differs_only_in_letter_case_from_a_key_n
         ({"project": "/id", "set": {"/role": 0}}, '{"ID":1,"Role":1}', '{"role":0}'),
     ],
 )
-def test_json_keys_that_differ_only_in_letter_case_are_accepted_if_they_cannot_bypass_the_transform(
+def test_json_key_in_another_letter_case_is_accepted_if_it_is_removed_a_rename_target_or_at_another_path(
     changes: dict[str, Any], document: str, result: str
 ) -> None:
     assert forwarded(document, **changes) == result
@@ -281,7 +281,7 @@ def test_set_operation_stores_the_value_at_the_json_pointer(value: Any, parts: l
 
 
 @given(JSON, PATHS)
-def test_value_listed_among_the_json_members_to_keep_is_preserved_unchanged(value: Any, parts: list[str]) -> None:
+def test_json_projection_does_not_change_the_value_that_it_selects(value: Any, parts: list[str]) -> None:
     original = lookup(value, parts)
     ancestors = [lookup(value, parts[:n]) for n in range(len(parts))]
     if original and all(isinstance(step[0], dict) for step in ancestors):

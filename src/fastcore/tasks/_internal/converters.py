@@ -200,7 +200,7 @@ def _check_fields(received: Collection[str], fields: Collection[str], defaults: 
     """
     if unknown := [name for name in received if name not in fields]:
         raise UnsupportedValueError(
-            f"this version of the class has no field {unknown[0]!r}, but the encoded object does; the producer "
+            f"cannot decode the object, because its class has no field {unknown[0]!r} in this process; the producer "
             "and the worker must use compatible versions of the class"
         )
     if missing := [name for name in fields if name not in received and name not in defaults]:
@@ -263,8 +263,8 @@ def _dump_struct(value: msgspec.Struct) -> dict[str, Any]:
             _load_struct(type(value), fields)
         except Exception:
             raise UnsupportedValueError(
-                "a worker could not decode this Struct, because rebuilding it from its current field values fails; "
-                "its __post_init__ must accept the values that it has produced"
+                "a worker would fail to decode this Struct: decoding runs __post_init__ again, so __post_init__ must "
+                "accept the Struct's current field values"
             ) from None
     return _with_attributes(value, fields)
 

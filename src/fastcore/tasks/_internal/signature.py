@@ -106,7 +106,7 @@ class Signature:
         positional = [self._encode(encoder, annotations.at(index), value) for index, value in enumerate(args, injected)]
         keyword = {name: self._encode(encoder, annotations.named(name), value) for name, value in kwargs.items()}
         if not are_plain(keyword):
-            raise SerializationError(f"{self._name}: argument names must be valid Unicode")
+            raise SerializationError(f"task {self._name}: keyword argument names must be encodable as UTF-8")
         if codec is not None:
             return [encoder.pack([positional, keyword])], {"codec": codec}
         custom: dict[str, Any] = {"kwargs": keyword} if keyword else {}

@@ -53,7 +53,7 @@ def only_schema(row: Any) -> str:
     schemas = _text(row).split()
     if len(schemas) != 1:
         raise UnavailableError(
-            "cannot tell which schema to enqueue the job in: no broker is reachable to ask, and the database has "
+            "cannot choose a PostgreSQL schema for the job, because the broker is unreachable and the database has "
             f"{len(schemas)} task queue schemas; set App(schema=...)"
         )
     return check_schema(schemas[0])

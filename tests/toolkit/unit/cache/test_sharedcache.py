@@ -247,9 +247,9 @@ def test_invalid_time_arguments_are_rejected(cache: SharedCache, ttl: float) -> 
         with pytest.raises(ValueError, match=r"(ttl|lease) must be positive"):
             call()
     if ttl != 0:
-        with pytest.raises(ValueError, match="stale must be"):
+        with pytest.raises(ValueError, match="may be served, must be"):
             cache.set(b"k", b"v", 1, stale=ttl)
-        with pytest.raises(ValueError, match="now must be"):
+        with pytest.raises(ValueError, match="`now` must be"):
             cache.get(b"k", now=ttl)
     assert cache.get(b"k") == b"before"
 
@@ -340,7 +340,7 @@ def test_out_of_range_size_options_are_rejected(arguments: dict[str, int]) -> No
 
 def test_out_of_range_lock_timeout_is_rejected() -> None:
     for wait in (-1, math.nan, 61):
-        with pytest.raises(ValueError, match="wait must be"):
+        with pytest.raises(ValueError, match="lock timeout for cache writes, must be"):
             SharedCache(wait=wait)
 
 
