@@ -96,4 +96,4 @@ class RejectionReporter:
             )
         if errors:
             reason = os.strerror(stats["accept_errno"])
-            self._log.error("cannot accept connections: %s; clients wait in the kernel's queue", reason)
+            self._log.error("cannot accept connections: %s; new clients are left waiting in the listen backlog", reason)

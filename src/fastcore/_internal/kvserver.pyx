@@ -125,8 +125,8 @@ cdef int check_raft(int error, str what) except -1:
     """Raise the exception for the error code of a leader-only Raft operation."""
     if error in (FC_RAFT_EMEMBERS, FC_RAFT_EUNKNOWN):
         raise ValueError(
-            f"invalid {what} for this group: a Raft group must have distinct member IDs and at least one voter, "
-            "and only a voter can become its leader"
+            f"invalid {what} for this Raft group: a new member list must have distinct IDs and at least one voter, "
+            "and a leadership transfer must name one of the current voters"
         )
     if error < 0:
         raise BlockingIOError(

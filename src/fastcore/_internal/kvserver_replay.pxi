@@ -85,8 +85,7 @@ cdef fc_slice checked_state(bytes state) except *:
         if not state or fc_crdt_check(found, kind, UINT64_MAX) == 0:
             return found
     raise ValueError(
-        "malformed CRDT encoding: the stored value is corrupt; it must be a serialized register, sibling list, "
-        "set or counter"
+        "the stored CRDT value is malformed: it cannot be decoded as a register, a sibling list, a set or a counter"
     )
 
 

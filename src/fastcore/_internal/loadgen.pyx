@@ -211,20 +211,20 @@ cdef class Generator:
         cdef socklen_t addr_len = sizeof(addr)
         host, port, authority, target = _target(url)
         if duration is None and requests is None:
-            raise ValueError("either duration or requests is required")
+            raise ValueError("the load test needs a stopping condition: either duration or requests is required")
         if duration is not None and duration <= 0 or requests is not None and requests <= 0:
-            raise ValueError("duration and requests must be more than 0")
+            raise ValueError("the test's duration and number of requests must each be more than 0, if given")
         if rate is not None and not 0 < rate <= 1e7:
             raise ValueError(f"rate is {rate}; it must be positive and at most 1e7 requests per second")
         if connections == 0 or not 1 <= pipeline <= FC_LOAD_PIPELINE_MAX:
             raise ValueError(
-                f"connections must be at least 1 and pipeline between 1 and {FC_LOAD_PIPELINE_MAX}, not "
-                f"{connections} and {pipeline}"
+                f"connections must be at least 1 (got {connections}), and pipeline must be between 1 and "
+                f"{FC_LOAD_PIPELINE_MAX} (got {pipeline})"
             )
         if pipeline > 1 and not keepalive:
             raise ValueError(f"pipeline must be 1 without keep-alive, not {pipeline}")
         if timeout <= 0 or connect_timeout <= 0:
-            raise ValueError("timeouts must be more than 0 seconds; check timeout and connect_timeout")
+            raise ValueError("both timeouts (`timeout` and `connect_timeout`) must be more than 0 seconds")
         cdef bytes request = _request(method, target, authority, list(headers), body, keepalive)
         cdef bytes name = method.encode()
         o.connections = connections

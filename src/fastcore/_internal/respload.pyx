@@ -112,7 +112,7 @@ def _execute(connection, *command):
         connection.sendall(pack_command(command))
         while (reply := reader.gets()) is _WAITING:
             if not (data := connection.recv(65536)):
-                raise UnreachableError("the server closed the connection")
+                raise UnreachableError(f"the server closed the connection before it replied to {command[0]}")
             reader.feed(data)
     except (OSError, RespError) as error:
         raise UnreachableError(f"the server sent no valid reply to the {command[0]} command: {error}") from None
@@ -154,20 +154,20 @@ def run(str host not None, int port, *, bint cluster=False, uint32_t clients=64,
     """
     if not 1 <= pipeline <= FC_RESPLOAD_PIPELINE_MAX or clients == 0:
         raise ValueError(
-            f"clients must be at least 1 and pipeline between 1 and {FC_RESPLOAD_PIPELINE_MAX}, not {clients} "
-            f"and {pipeline}"
+            f"clients must be at least 1 (got {clients}), and pipeline must be between 1 and "
+            f"{FC_RESPLOAD_PIPELINE_MAX} (got {pipeline})"
         )
     if not 0 <= reads <= 1:
-        raise ValueError(f"reads is {reads}; it must be between 0 and 1 (the fraction of commands that are reads)")
+        raise ValueError(f"the fraction of read commands (`reads`) must be between 0 and 1, not {reads}")
     if not 1 <= keys <= FC_RESPLOAD_KEYS_MAX or value_bytes > FC_RESPLOAD_VALUE_MAX:
         raise ValueError(
-            f"keys must be between 1 and {FC_RESPLOAD_KEYS_MAX} and value_bytes at most "
-            f"{FC_RESPLOAD_VALUE_MAX}, not {keys} and {value_bytes}"
+            f"keys must be between 1 and {FC_RESPLOAD_KEYS_MAX} (got {keys}), and value_bytes must be at most "
+            f"{FC_RESPLOAD_VALUE_MAX} (got {value_bytes})"
         )
     if not 0 < duration <= 1e6 or not 0 <= warmup <= 1e6 or not 0 < timeout <= 1e6:
         raise ValueError(
-            "duration and timeout must be positive, warmup at least 0, and all at most 1e6 seconds, not "
-            f"{duration}, {timeout} and {warmup}"
+            f"duration ({duration}), timeout ({timeout}) and warmup ({warmup}) must each be between 0 and 1e6 "
+            "seconds, and only warmup may be 0"
         )
     login = ("AUTH", *((user,) if user else ()), password) if password else ()
     cdef bytes setup_commands = pack_command(login) if login else b""

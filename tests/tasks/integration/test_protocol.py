@@ -146,7 +146,7 @@ def test_pipelined_requests_get_replies_in_order(broker: BrokerProcess) -> None:
         ('PUSH {"jid":"x","jobtype":"t","args":[NaN]}', r"malformed.*byte 33"),
         ("PUSH " + '{"jid":"x","jobtype":"t","args":' + "[" * 5000 + "]" * 5000 + "}", "nested more than"),
         ('PUSH {"jid":"x","jobtype":"t","args":["\\xff"]}', "invalid escaped"),
-        ('PUSH {"jid":"x","jobtype":"t","args":5}', "Expected `array`.*args"),
+        ('PUSH {"jid":"x","jobtype":"t","args":5}', "args.*must be a JSON array"),
         ("PUSHB {}", "Expected `array`"),
         ("FETCH q", "HELLO must include a wid"),
         ("ACK {}", "missing required field `jid`"),

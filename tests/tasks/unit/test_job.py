@@ -67,7 +67,7 @@ def test_job_fields_are_parsed_and_sent_to_worker() -> None:
         ({"jid": "a\nb"}, "printable"),
         ({"jid": "\ud800"}, "surrogate"),
         ({"jobtype": None}, r"\$\.jobtype"),
-        ({"args": {}}, r"Expected `array`.*\$\.args"),
+        ({"args": {}}, r"\$\.args.*must be a JSON array"),
         ({"args": None}, r"\$\.args"),
         ({"queue": []}, r"\$\.queue"),
         ({"at": "tomorrow"}, r"RFC 3339 time.*\$\.at"),
@@ -84,7 +84,7 @@ def test_job_fields_are_parsed_and_sent_to_worker() -> None:
         ({"custom": {"unique_until": "never"}}, r"\$\.custom\.unique_until"),
         ({"custom": {"backoff": {"kind": "slow"}}}, r"\$\.custom\.backoff\.kind"),
         ({"custom": {"limit": {"concurrency": 1}}}, r"`key`.*\$\.custom\.limit"),
-        ({"custom": {"then": [{"jobtype": "t", "args": 5}]}}, r"\$\.args.*in `\$\.custom\.then\[0\]`"),
+        ({"custom": {"then": [{"jobtype": "t", "args": 5}]}}, r"in `\$\.custom\.then\[0\]`.*\$\.args"),
         ({"custom": {"then": [{}]}}, r"in `\$\.custom\.then\[0\]`"),
     ],
 )

@@ -22,7 +22,9 @@ SCHEMES = ("postgresql://", "postgres://")
 
 def _check_worker_timeout(milliseconds: int) -> int:
     if milliseconds < 3000:
-        raise ValueError("the worker timeout must be at least 3s, because a blocking FETCH takes 2s")
+        raise ValueError(
+            "the worker timeout must be at least 3s, because a worker is silent for 2s while awaiting jobs"
+        )
     return milliseconds
 
 

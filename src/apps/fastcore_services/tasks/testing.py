@@ -149,7 +149,7 @@ class Broker(Commands):
             self.run_until_idle()
         if not status.is_final and timeout == math.inf:
             reason = self._store.explain(jid, self.clock.ms)
-            raise RuntimeError(f"job {jid} would never end: {reason}")
+            raise RuntimeError(f"job {jid} did not finish within a year of simulated time: {reason}")
         return status
 
     def _advance_to(self, end: int) -> None:

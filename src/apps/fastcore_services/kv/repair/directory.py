@@ -84,7 +84,7 @@ def locked(path: Path, create: bool) -> Iterator[None]:
             try:
                 stack.enter_context(stack.enter_context(Disk(path, create=False)).lock(LOCK))
             except BlockingIOError:
-                raise RepairError("the directory is in use; stop the node first") from None
+                raise RepairError("the data directory is in use by another process; stop the node first") from None
         yield
 
 

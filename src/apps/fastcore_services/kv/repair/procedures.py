@@ -127,8 +127,8 @@ def _open_survivor(path: Path, diagnosis: Diagnosis) -> Iterator[Diagnosis]:
             if diagnosis.record and other.record:
                 if other.record.cluster_id != diagnosis.record.cluster_id:
                     raise RepairError(
-                        "this directory is from a different cluster than the one being repaired; both "
-                        "directories must have the same cluster ID"
+                        "the directory given to --merge must have the same cluster ID as the directory "
+                        "that is being repaired"
                     )
             elif not (other.is_clustered and diagnosis.cluster and other.node_id in diagnosis.cluster.nodes):
                 raise RepairError("the directory given to --merge does not belong to a node of this cluster")
@@ -163,8 +163,8 @@ def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Optio
             "nothing was changed, because without cluster metadata it is unknown whether other nodes have this data.\n"
             "If `fastcore kv status` on another node shows a leader for every group, run "
             f"{repair_command(diagnosis.path, '--replace')}.\n"
-            "Otherwise stop all nodes, and repair another one with --force-new-cluster and a --merge DIR for each of "
-            "the rest."
+            "Otherwise stop all nodes, and repair a different node with --force-new-cluster, adding --merge DIR for "
+            "the data directory of each remaining node."
         )
     if diagnosis.damage:
         return _replace(diagnosis)
@@ -175,7 +175,7 @@ def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Optio
     raise RepairError(
         "nothing was changed, because the right repair depends on the other replicas.\nIf they have applied the "
         f"failing log entry and are running, run {repair_command(diagnosis.path, '--replace')}.\nIf the entry fails "
-        f"on all of them, stop them and run {shared}; --skip-entry must be run on each."
+        f"on all of them, stop them and run {shared}. If that command has --skip-entry, repeat it on every replica."
     )
 
 
@@ -374,7 +374,7 @@ def _check_others_have_quorum(diagnosis: Diagnosis) -> None:
     if stuck:
         raise RepairError(
             f"nothing was changed, because the other replicas of group(s) {format_ranges(stuck)} have no quorum "
-            "without this node. Choose the node with the most complete data; if that is this one, run "
+            "without this node. Start a new cluster from the node with the most complete data. To use this node, run "
             f"{repair_command(diagnosis.path, '--force-new-cluster')}.\n"
             "If another node has started a new cluster, move this directory away and start this node again."
         )

@@ -175,7 +175,7 @@ class Methods:
                 )
             )
         if request.expire_at is None and request.info is None:
-            raise ValueError("invalid refresh request: one of expired, expire_at and info is required")
+            raise ValueError("a refresh request must set at least one of the fields `expired`, `expire_at` and `info`")
         if request.expire_at is not None and self._selects_editors(request):
             self._node.send_command("collab_refresh", user=request.user, expire_at=request.expire_at)
         return self._send_command("refresh", request)
@@ -203,7 +203,7 @@ class Methods:
     def _send_command(self, kind: str, request: requests.ClientSelector) -> bytes:
         """Send a control command to all workers, which apply it to the clients that `request` selects."""
         if not (request.user or request.client or request.session):
-            raise ValueError("user or client is required to select the connections")
+            raise ValueError("the request must set `user`, `client` or `session` to select the connections")
         if request.client and request.session and request.client != request.session:
             raise ValueError("the request fields `client` and `session` must name the same connection if both are set")
         self._node.send_command(kind, **msgspec.to_builtins(request))

@@ -25,7 +25,7 @@ def read_delete_set(reader: Reader) -> DeleteSet:
         checkpoint()
         client, count = reader.number(), reader.number()
         if client in deleted:
-            raise MalformedError(f"client {client} must not appear twice in a delete set; the Yjs update is malformed")
+            raise MalformedError(f"invalid Yjs update: client {client} must not appear twice in the delete set")
         ranges = (_read_range(reader) for _ in range(count))
         deleted[client] = _coalesce(sorted(ranges) if count <= UNSORTED_MAX else ranges)
     return {client: bounds for client, bounds in deleted.items() if bounds}
@@ -94,8 +94,8 @@ def _read_range(reader: Reader) -> tuple[int, int]:
     start, length = reader.number(), reader.number()
     if not length or start + length > CLOCK_MAX:
         raise MalformedError(
-            "invalid Yjs update: a deleted range must not be empty or end after the largest supported clock "
-            f"value, {CLOCK_MAX}"
+            "invalid Yjs update: a deleted range must have a positive length and must end at or "
+            f"before clock {CLOCK_MAX}"
         )
     return start, start + length
 
@@ -115,6 +115,6 @@ def _coalesce(ranges: Iterable[tuple[int, int]]) -> Sequence[int]:
             bounds[-1] = max(bounds[-1], end)
         else:
             raise MalformedError(
-                f"a delete set with more than {UNSORTED_MAX} deleted ranges of one client must be sorted by clock"
+                f"unsupported Yjs update: if a client has over {UNSORTED_MAX} deleted ranges, they must be sorted"
             )
     return bounds

@@ -95,7 +95,7 @@ def parse_update(data: bytes) -> Update:
         checkpoint()
         count, client, clock = reader.number(), reader.number(), reader.number()
         if client in clients:
-            raise MalformedError(f"client {client} must not appear twice in an update; the Yjs data is malformed")
+            raise MalformedError(f"invalid Yjs update: client {client} must not appear twice in the list of clients")
         clients.add(client)
         is_contiguous &= count > 0
         run = None
@@ -158,7 +158,7 @@ def _check_struct(reader: Reader, client: int, clock: int) -> tuple[int, int]:
     end = clock + skip_content(reader, header.kind)
     if not clock < end <= CLOCK_MAX:
         raise MalformedError(
-            f"Yjs struct {client}:{clock} must not be empty or end after clock {CLOCK_MAX}, the largest "
-            "supported clock value"
+            f"invalid Yjs update: the struct with ID {client}:{clock} must have a positive length and must end at or "
+            f"before clock {CLOCK_MAX}"
         )
     return header.kind, end

@@ -57,8 +57,8 @@ def skip_value(reader: Reader) -> None:
             # object would look like a Uint8Array, and Yjs clients would fail to encode it.
             if key == "__proto__":
                 raise MalformedError(
-                    "invalid Yjs update: the __proto__ key of an object must not hold binary data, which breaks "
-                    "JavaScript clients"
+                    "invalid Yjs update: an object must not have binary data under the key __proto__, because "
+                    "JavaScript clients could not encode it"
                 )
             reader.block()
         elif tag in (_ARRAY, _OBJECT):

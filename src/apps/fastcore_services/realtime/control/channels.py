@@ -35,7 +35,7 @@ class ChannelDetails(Channel, kw_only=True):
     """The channel's options that differ from the defaults."""
     offset: int
     epoch: str
-    """Identifies the current history stream; it changes when the history is reset. Empty without history."""
+    """The ID of the channel's history, which changes when the history is reset. Empty if history is disabled."""
     publications: Annotated[
         list[Any], msgspec.Meta(description=f"The latest {PUBLICATIONS_MAX} publications, newest first")
     ]
@@ -44,7 +44,7 @@ class ChannelDetails(Channel, kw_only=True):
 
 
 class ChannelViews:
-    """The `/channels` endpoints."""
+    """The `/channels` endpoints, which list and inspect channels and publish test messages."""
 
     def __init__(self, workers: Workers):
         self._workers = workers

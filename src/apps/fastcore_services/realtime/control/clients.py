@@ -20,11 +20,11 @@ class Client(Struct, kw_only=True):
     worker: str
     channels: int
     behind_bytes: int
-    """How far the client lags behind the head of the ring buffer, in bytes. 0 if it is up to date."""
+    """The client's lag, as bytes of the shared message buffer that it has yet to catch up on. 0 if up to date."""
 
 
 class SubscriptionDetails(Struct, kw_only=True):
-    """One subscription of a client."""
+    """A client's subscription to one channel."""
 
     channel: str
     positioned: bool
@@ -32,20 +32,23 @@ class SubscriptionDetails(Struct, kw_only=True):
     server_side: bool
     """Whether the server, rather than the client, created the subscription."""
     expires: int
-    """Expiry as Unix time in seconds. 0 means never."""
+    """The Unix time in seconds at which the subscription expires, or 0 if it never does."""
 
 
 class ClientDetails(Client, kw_only=True):
-    """A connected client with its info, expiry and subscriptions."""
+    """A connected client's summary, plus its subscriptions, application-defined metadata and session expiry.
+
+    `expires` is the Unix time in seconds at which the client's authentication expires, or 0 if it never does.
+    """
 
     info: str
-    """The connection info (JSON) that other clients see, or empty."""
+    """JSON metadata about the client, such as a display name, that other clients can see. Empty if there is none."""
     expires: int
     subscriptions: list[SubscriptionDetails]
 
 
 class ClientViews:
-    """The `/connections` and `/users` endpoints."""
+    """The `/connections` and `/users` endpoints, which list, inspect and disconnect clients."""
 
     def __init__(self, workers: Workers):
         self._workers = workers

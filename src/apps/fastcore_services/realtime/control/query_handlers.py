@@ -69,7 +69,7 @@ class QueryHandlers:
         return {**self._summary(session), "info": info, "expires": session.expires, "subscriptions": subscriptions}
 
     def _disconnect(self, details: Details) -> int:
-        """Disconnect one client or all clients of a user, and return their number."""
+        """Disconnect one client or all clients of a user, and return how many were disconnected."""
         if details["user"] is not None:
             selected = list(self._sessions_of(details["user"]))
         else:
@@ -94,6 +94,6 @@ class QueryHandlers:
         return nsmallest(details["limit"], (name for name in names if name > details["after"]))
 
     def _describe_channels(self, details: Details) -> list[tuple[int, float]]:
-        """Return the client count and publications per second of each channel in `names`."""
+        """Return the client count and publications per second of each channel in `details["names"]`."""
         counts, rates = self._node.count_subscribers(), self._node.metrics.rates
         return [(counts.get(name, 0), rates.of(name)) for name in details["names"]]

@@ -133,7 +133,7 @@ def validate_json(data: bytes) -> bytes:
 def _channels(fields: Fields) -> Mapping[str, Grant]:
     names = fields.get("channels") or []
     if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-        raise ValueError("channels must be a list of strings (the names of the channels to subscribe the client to)")
+        raise ValueError("the field `channels` must be a list of channel names as strings")
     return {**{name: Grant() for name in names}, **{name: grant(sub) for name, sub in _subs(fields).items()}}
 
 
@@ -168,7 +168,7 @@ def _overrides(fields: Fields) -> Mapping[str, bool]:
     """Parse per-client overrides of namespace options, such as `{"presence": {"value": true}}`."""
     override = fields.get("override") or {}
     if not isinstance(override, Mapping):
-        raise ValueError("the field override must be an object that maps channel options to their values")
+        raise ValueError("the field `override` must be an object that maps channel options to their values")
     overrides = {}
     for name in OVERRIDES:
         if (setting := override.get(name)) is not None:

@@ -168,7 +168,7 @@ def read_commands(data: bytes) -> list[Command]:
     except RecursionError:
         raise ValueError("the command's JSON is nested too deeply") from None
     if not commands:
-        raise ValueError("the message must contain at least one command")
+        raise ValueError("a client's WebSocket message must contain at least one command")
     return commands
 
 

@@ -42,7 +42,7 @@ def check_job_request(text: bytes) -> None:
     """
     if MASKED.encode() in text:
         raise InvalidJobError(
-            "the job contains a masked secret (a placeholder from an API response); send the secret itself"
+            "the job contains a masked secret, as shown in API responses; replace it with the real value"
         )
     try:
         pending = [msgspec.json.decode(text)]
@@ -54,8 +54,8 @@ def check_job_request(text: bytes) -> None:
             continue
         if unknown := sorted(job.keys() - _REQUEST_FIELDS):
             raise InvalidJobError(
-                f"unknown job member {unknown[0]!r}: use `at` for a start time, and `custom` for options such as"
-                " `priority` and for your own data"
+                f"the job has an unknown field {unknown[0]!r}; put a start time in `at`, and put options (such as "
+                "`priority`) and your own data in `custom`"
             )
         if isinstance(custom := job.get("custom"), dict) and isinstance(custom.get("then"), list):
             pending += custom["then"]

@@ -41,7 +41,7 @@ class Schedule(Struct, omit_defaults=True):
         if not self.name.isprintable():
             raise InvalidJobError("the schedule's name must be printable text, without control characters")
         if bool(self.cron) == bool(self.every):
-            raise InvalidJobError("a schedule must set exactly one of cron or every")
+            raise InvalidJobError("a schedule must set exactly one of the fields `cron` and `every`")
         try:
             ZoneInfo(self.tz)
         except (KeyError, ValueError, OSError):
@@ -61,7 +61,7 @@ class Schedule(Struct, omit_defaults=True):
             raise InvalidJobError(f"job: the schedule's job must be a JSON object: {error}") from None
         if "jid" in members or "at" in members:
             raise InvalidJobError(
-                "a schedule's job must have neither jid nor at, because the scheduler sets the job ID and "
+                "a schedule's job must not have the fields `jid` or `at`, because the scheduler sets the job ID and "
                 "start time for each run"
             )
         read_job(self.job_at(now), now)

@@ -236,9 +236,9 @@ def build_job(text: bytes, now: int) -> Job:
         raise InvalidJobError(str(error)) from None
     for name in (wire.jid, wire.jobtype, wire.queue):
         if not name.isprintable() or (not name.isascii() and len(name.encode()) > NAME_MAX):
-            raise InvalidJobError(f"jid, jobtype and queue must be printable and have at most {NAME_MAX} bytes")
+            raise InvalidJobError(f"jid, jobtype and queue must each be printable text of at most {NAME_MAX} bytes")
     if bytes(wire.args)[:1] != b"[":
-        raise InvalidJobError("Expected `array` - at `$.args`")
+        raise InvalidJobError("the job's arguments (`$.args`) must be a JSON array")
     job = Job(
         wire.jid,
         wire.jobtype,
@@ -299,7 +299,7 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
             # `build_job`, it rejects an invalid value even if a later duplicate of the JSON key overrides it.
             step_ids([then])
         except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
-            raise InvalidJobError(f"{error} - in `$.custom.then[{number}]`") from None
+            raise InvalidJobError(f"invalid follow-up job in `$.custom.then[{number}]`: {error}") from None
     if custom.unique_for:
         job.unique = unique_key(wire.jobtype, wire.queue, custom.unique_key or _ANY_JSON.decode(wire.args))
 

@@ -277,7 +277,7 @@ class AdminService:
             if request.directive == directive:
                 await self._control.request("POST", "workers", request.id, action)
                 return pb.DirectWorkerResponse()
-        raise invalid("directive must be QUIET or TERMINATE, to make the worker stop fetching jobs or shut down")
+        raise invalid("the worker directive must be QUIET (stop fetching jobs) or TERMINATE (shut down)")
 
 
 def _state(state: int, known: dict[int, str]) -> str:

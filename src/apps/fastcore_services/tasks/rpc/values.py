@@ -48,7 +48,9 @@ def value_to_python(value: Any) -> Any:
         case "number_value":
             number = value.number_value
             if not math.isfinite(number) or abs(number) > EXACT_MAX:
-                raise invalid(f"args_list cannot represent {number:g} exactly; send JSON in args instead")
+                raise invalid(
+                    f"args_list cannot represent {number:g} exactly; send the job's arguments as JSON in `args`"
+                )
             return int(number) if number.is_integer() else number
         case "list_value":
             return [value_to_python(item) for item in value.list_value.values]

@@ -107,8 +107,8 @@ class EmbeddedEngine:
         limit = self._channels.history.item_max - ENTRY_OVERHEAD
         if size > limit:
             raise ValueError(
-                f"a publication of {size} bytes is too long for the history: the limit is {limit} bytes, about a "
-                f"sixteenth of memory.history"
+                f"a publication of {size} bytes is too long for the channel history, which accepts at most {limit} "
+                "bytes per publication; increase the memory.history setting"
             )
 
     def push(self, channel: str, message: bytes) -> None:

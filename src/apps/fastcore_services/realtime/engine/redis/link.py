@@ -127,8 +127,8 @@ class Link:
             raise EngineUnavailableError(f"no connection to Redis at {self.name}")
         if len(self._pending) >= self._max_pending:
             raise EngineError(
-                f"cannot send the command: {self._max_pending} commands are already pending for Redis at "
-                f"{self.name}, which is the limit (redis.max_pending)"
+                f"cannot send the command to Redis at {self.name}: the limit of {self._max_pending} pending commands "
+                "(redis.max_pending) has been reached"
             )
         self._pending.append((on_reply, command))
         self._unsent.append(command)

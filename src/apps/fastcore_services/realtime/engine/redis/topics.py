@@ -126,7 +126,7 @@ class Topics:
         try:
             return self.servers.execute(self.key(channel), *command)
         except redis.RedisError as error:
-            raise EngineError(f"Redis command failed: {error}") from None
+            raise EngineError(f"a Redis command for channel {channel!r} failed: {error}") from None
 
     def link(self, channel: str) -> Link:
         """Return the connection to the Redis server that owns the channel."""

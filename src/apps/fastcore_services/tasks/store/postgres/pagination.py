@@ -72,7 +72,7 @@ def _scan(db: ConnectionPool, scans: list[IndexScan], now: int, after: str | Non
     """
     number, *key = msgspec.json.decode(after, type=list[int | str]) if after else [0]
     if not isinstance(number, int) or number < 0:
-        raise ValueError(f"cursor {after!r} must start with a non-negative integer")
+        raise ValueError(f"invalid pagination cursor {after!r}; pass the cursor from the previous page unchanged")
     while number < len(scans):
         scan = scans[number]
         after_key: LiteralString = ""
@@ -80,7 +80,9 @@ def _scan(db: ConnectionPool, scans: list[IndexScan], now: int, after: str | Non
         order = scan.order.replace(", ", " DESC, ") + " DESC" if scan.backwards else scan.order
         if key:
             if list(map(type, key)) != [str if column == "limited" else int for column in scan.order.split(", ")]:
-                raise ValueError(f"cursor {after!r} must match the sort key ({scan.order})")
+                raise ValueError(
+                    f"pagination cursor {after!r} does not fit this job listing; start from the first page"
+                )
             placeholders = ", ".join(f"%({name})s" for name in KEY[: len(key)])
             after_key = f" AND ({scan.order}) {operator} ({placeholders})"
         statement = "SELECT " + COLUMNS + ", " + scan.order + " FROM fastcore.jobs WHERE " + scan.where + after_key  # noqa: S608
