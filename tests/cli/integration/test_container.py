@@ -208,6 +208,8 @@ def test_container_keeps_running_when_the_old_master_exits_after_a_binary_upgrad
     container.send_signal(signal.SIGUSR2)
     new_pid = container.wait_until(pid_file.with_suffix(".pid.2").read_text, "the new master")
     container.wait_until(lambda: container.log.count("Booting worker") == 2, "the new master's worker")
+    # gunicorn logs "Booting worker" at the fork. The limits are logged after the control listener has been inherited.
+    container.wait_until(lambda: container.log.count("gateway limits:") == 2, "the transfer of the listeners")
     os.kill(old, signal.SIGTERM)
     container.wait_until(lambda: not is_alive(old) and pid_file.read_text() == new_pid, "the promotion")
     container.run_client(http_ok(8081))
