@@ -63,10 +63,11 @@ struct partition {
     uint64_t keys;
 };
 
+/* The state of one key prefix that is configured as leaderless. */
 struct space {
     const fc_leaderless_space *settings;
     uint32_t id;   /* Keyspace ID in the local store. */
-    uint32_t name; /* Identifies the key prefix in peer messages; a hash of its settings. */
+    uint32_t name; /* The ID of this leaderless key prefix in messages between nodes: a hash of `settings`. */
     /* The key prefix's ID in peer messages when hashed with the alternate cluster secret. Both IDs are accepted while
      * the secret is being rotated. */
     uint32_t alternate_name;

@@ -43,7 +43,8 @@ typedef struct build {
      * one. */
     child_slot *children;
     uint32_t children_mask;
-    uint32_t *regex_nodes; /* The node of each regex entry, indexed by rank. */
+    /* For each regex route, the path tree node that it is attached to. The index is the match precedence (0 wins). */
+    uint32_t *regex_nodes;
     uint32_t regexes_len;
     /* Set while building the secondary table, which ignores case and trailing slashes and holds only rules with access
      * checks. */

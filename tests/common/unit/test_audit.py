@@ -33,7 +33,7 @@ def test_audit_entries_go_to_the_server_log_once_the_audit_pipe_is_full(caplog: 
         assert '"path": "/second"' in caplog.text
 
 
-def test_hung_disk_blocks_only_one_thread_and_audit_entries_go_to_the_server_log(
+def test_audit_entries_fall_back_to_the_server_log_while_the_disk_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     resumed, written = threading.Event(), []

@@ -160,7 +160,7 @@ def test_a_leader_keeps_its_term_while_a_script_loops(cluster: KvCluster, call: 
 
 
 @pytest.mark.full
-def test_script_on_a_follower_sees_no_concurrent_writes_and_stops_at_the_time_limit(
+def test_script_on_a_follower_is_isolated_from_concurrent_writes_until_it_times_out(
     cluster: KvCluster, call: RedirectingClient
 ) -> None:
     call("SET", "stable", "before")

@@ -58,8 +58,8 @@ def run(arguments: argparse.Namespace) -> int:
 def assess_health(cluster: ClusterView) -> str:
     """Return the cluster's overall health: "healthy", "degraded" or "unavailable".
 
-    It is unavailable if the queried node reports a membership error, or if a Raft group that owns hash slots has no
-    leader. It is degraded if `diagnose_cluster` finds a problem that is marked as severe or degraded.
+    It is unavailable if the queried node is not a working member of the cluster, or if some hash slots have no leader.
+    It is degraded if, for example, a node is down or a replica is lagging, missing or diverged.
     """
     if cluster.membership_error or not all(group.leader for group in cluster.groups if group.slots):
         return "unavailable"

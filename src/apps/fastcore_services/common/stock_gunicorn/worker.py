@@ -409,7 +409,7 @@ def _vacate_standard_descriptor(listener: socket.socket) -> socket.socket:
     moved = socket.socket(fileno=fcntl.fcntl(listener, fcntl.F_DUPFD_CLOEXEC, 3))
     # Point the listener's old descriptor (0, 1 or 2) at /dev/null, so that no other file reuses that number.
     #
-    # Not durable: /dev/null stores nothing, so it needs no fsync.
+    # Not durable: the null device stores nothing, so it needs no fsync.
     with Path(os.devnull).open("r+b") as null:
         os.dup2(null.fileno(), listener.detach())
     return moved

@@ -242,8 +242,8 @@ class Reloader:
             in_thread(verify_revocations_move, old, new)
             if not has_file:
                 raise NeedsReloadError(
-                    f"changing {', '.join(restart_keys)} needs new workers, which read their settings from disk; "
-                    "run the gateway with a config file, and do not set save=false"
+                    f"changing {', '.join(restart_keys)} needs new workers, but the change would not be saved to a "
+                    "file for them to read; run the gateway with a config file, and omit save=false from the request"
                 )
             _verify_master_can_be_signalled(restart_keys)
             try:

@@ -17,8 +17,10 @@ API_STATES: dict[str, str] = {"enqueued": "ready", "working": "leased", "failed"
 
 
 class JobRequest(Struct):
-    """A job as PROTOCOL.md describes it, with options such as `priority` in `custom`. Unknown fields are rejected. A
-    job without a `jid` gets a random one."""
+    """A request to enqueue one job. The field `custom` holds options such as `priority`; PROTOCOL.md lists them.
+
+    Unknown fields are rejected. A job without an ID (`jid`) gets a random one.
+    """
 
     jobtype: str
     args: list[Any]
