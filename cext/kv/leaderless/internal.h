@@ -63,15 +63,15 @@ struct partition {
     uint64_t keys;
 };
 
-/* The state of one key prefix that is configured as leaderless. */
+/* The state of one leaderless keyspace, which consists of all keys that start with one configured prefix. */
 struct space {
     const fc_leaderless_space *settings;
     uint32_t id;   /* Keyspace ID in the local store. */
-    uint32_t name; /* The ID of this leaderless key prefix in messages between nodes: a hash of `settings`. */
-    /* The key prefix's ID in peer messages when hashed with the alternate cluster secret. Both IDs are accepted while
+    uint32_t name; /* The ID of this keyspace in messages between nodes: a hash of `settings`. */
+    /* The keyspace's ID in peer messages when hashed with the alternate cluster secret. Both IDs are accepted while
      * the secret is being rotated. */
     uint32_t alternate_name;
-    /* Commands that other nodes forward for this key prefix are rejected. Set by fc_leaderless_adjust. */
+    /* Commands that other nodes forward for this keyspace are rejected. Set by fc_leaderless_adjust. */
     bool refused;
     fc_grow purge_cursor; /* Key at which tombstone purging resumes; empty to start over. */
     partition partitions[PARTITIONS];
@@ -387,7 +387,7 @@ struct fc_leaderless {
     uint32_t commands_count;
     wait *waits, **waits_end;
     sync_session sessions[SYNC_SESSIONS];
-    uint32_t sync_cursor; /* Next partition to consider for anti-entropy, counted across all key prefixes. */
+    uint32_t sync_cursor; /* Next partition to consider for anti-entropy, counted across all keyspaces. */
     uint64_t upkeep_ms, offer_ms, sweep_ms;
     fc_grow message, key_buffer;
     bool message_ok;

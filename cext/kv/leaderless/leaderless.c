@@ -79,7 +79,7 @@ void fc_leaderless_adjust(fc_leaderless *a, const char *prefix, uint32_t r, uint
 
 /* --- startup ------------------------------------------------------------------------------------------------------ */
 
-/* Return the ID of a key prefix in peer messages: a hash of the settings that must match on all nodes. */
+/* Return the ID of a leaderless keyspace in peer messages: a hash of the settings that must match on all nodes. */
 static uint32_t name_of(const fc_hash_key *secret, const fc_leaderless_space *s)
 {
     char text[FC_LEADERLESS_PREFIX + 2];

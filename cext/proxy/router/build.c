@@ -21,7 +21,7 @@ typedef struct draft_entry {
     fc_slice host_name; /* The host, without the leading "*." of a wildcard. */
 } draft_entry;
 
-/* Build-time data of a node, used to compute the worst-case lookup cost. */
+/* Build-time data of a node in the trie of URL path segments, used to compute the worst-case lookup cost. */
 typedef struct draft_node {
     uint32_t parent;
     uint32_t entries; /* Number of routes stored at this trie node, excluding regex routes. */
@@ -43,7 +43,7 @@ typedef struct build {
      * one. */
     child_slot *children;
     uint32_t children_mask;
-    /* For each regex route, the path tree node that it is attached to. The index is the match precedence (0 wins). */
+    /* For each regex route, the path trie node that it is attached to. The index is the match precedence (0 wins). */
     uint32_t *regex_nodes;
     uint32_t regexes_len;
     /* Set while building the secondary table, which ignores case and trailing slashes and holds only rules with access

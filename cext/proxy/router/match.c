@@ -129,7 +129,7 @@ typedef struct search {
     fc_slice path;
     /* Number of path segments in s->segments. Splitting stops one segment past the depth of the route trie. */
     uint32_t segments_len;
-    uint32_t best; /* Rank of the best match so far, or NONE. */
+    uint32_t best; /* Index of the best matching route so far (a lower index takes precedence), or NONE. */
     bool method_failed;
     bool ambiguous; /* An upstream might evaluate one of the route conditions differently. */
     /* After a route is selected, further lookups check whether an upstream could read the request as belonging to
@@ -137,7 +137,7 @@ typedef struct search {
     const entry *selected; /* The route that was selected for the request. NULL during the first lookup. */
     /* When checking a rewritten path: the route that it matches if %2F is not decoded to a slash. Otherwise NULL. */
     const entry *intended;
-    /* Rank of a route that the request might match as the upstream reads it, and that has a protection (such as
+    /* Index of a route that the request might match as the upstream reads it, and that has a protection (such as
      * authentication) which `selected` lacks. NONE if there is no such route. */
     uint32_t bypassed;
     uint32_t empty_params; /* Number of path parameters so far that matched an empty segment. */
@@ -175,7 +175,7 @@ static bool loses_guard(const search *f, const entry *e)
     return !has_guards_of(f->selected, e) && !(f->intended && has_guards_of(f->intended, e));
 }
 
-/* Check whether the route at `rank` could match the request as an upstream might read it, for example with %2F decoded.
+/* Check whether the route at index `rank` could match the request as an upstream might read it, e.g. with %2F decoded.
  * If so, and the route has a protection (such as authentication) that the selected route lacks, record it in
  * f->bypassed. */
 static void consider_alternative(search *f, uint32_t rank)
@@ -227,7 +227,7 @@ static bool is_deliberate(const search *f, const rule *lenient)
     return fc_router_literal_len(u) + f->empty_last >= strict->path.n || fc_router_spelled_alike(u, lenient);
 }
 
-/* Check whether the route at `rank` matches when letter case and trailing slashes are ignored. If so, and it has an
+/* Check whether the route at index `rank` matches, ignoring letter case and trailing slashes. If so, and it has an
  * access check that the request's own route (f->selected) lacks, store `rank` in f->best to report a possible
  * bypass. */
 static void consider_lenient(search *f, uint32_t rank)
@@ -510,7 +510,7 @@ static int find_method_override(const fc_router_request *q, char method[OVERRIDE
     return (int)n;
 }
 
-/* Return whether the request, which matched the route at `rank`, must be rejected because an upstream could read its
+/* Return whether the request that matched the route at index `rank` must be rejected because an upstream may read its
  * path, method or headers differently. For example, the upstream might decode the path to one that requires
  * authentication. `flags` are the FC_VARIANT_* decoding options that would change this path. */
 static bool is_ambiguous(const search *primary, uint32_t rank, uint32_t flags)

@@ -59,7 +59,7 @@ typedef struct node {
     uint32_t ends;  /* Head of the list of route entries whose path ends at this trie node. */
     /* Head of the list of prefix and catch-all routes, which also match paths that continue below this node. */
     uint32_t opens;
-    uint32_t best; /* Rank of the highest-precedence entry in this subtree. */
+    uint32_t best; /* Index of the highest-precedence route entry in this subtree of the path trie. */
     /* Node ID of the only child with a literal path segment. It is 0 if there is no such child, and NONE if there are
      * several, which are then found through the hash table. */
     uint32_t only;
@@ -103,10 +103,10 @@ typedef struct host_slot {
 
 struct fc_router {
     uint32_t refs;
-    uint32_t depth; /* Depth of the deepest node. */
+    uint32_t depth; /* Depth of the deepest path trie, in path segments. */
     fc_hash_key key;
     uint32_t path_max;
-    uint32_t any_root; /* Root node for the rules without hosts, or 0. */
+    uint32_t any_root; /* ID of the root node of the path trie for the rules without hosts, or 0. */
     bool wildcards;
     /* Whether any rule has protections such as authentication, and whether any restricts methods. */
     bool has_guards, has_methods;
@@ -114,7 +114,7 @@ struct fc_router {
     uint32_t children_mask;
     host_slot *hosts;
     uint32_t hosts_mask;
-    node *nodes; /* Indexed by node ID, starting at 1. */
+    node *nodes; /* The nodes of all path tries, indexed by node ID, starting at 1. */
     entry *entries;
     const struct rule **rules; /* rules[i] is the rule from which entries[i] was built. */
     /* A second route table that ignores letter case and trailing slashes, to detect that /ADMIN could bypass the access

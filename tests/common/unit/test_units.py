@@ -64,7 +64,7 @@ def test_formatted_size_round_trips(size: int) -> None:
         ("unix:/run/x.sock", Address("", 0, "/run/x.sock")),
     ],
 )
-def test_address_is_parsed_and_round_trips(text: str, address: Address) -> None:
+def test_parsed_network_address_round_trips_through_its_text_form(text: str, address: Address) -> None:
     assert parse_address(text) == address
     assert parse_address(str(address)) == address
 

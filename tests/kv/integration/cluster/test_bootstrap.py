@@ -73,7 +73,7 @@ def bootstrap(node: KvProcess, *options: str) -> int:
     return main(["kv", "bootstrap", "-c", str(node.file), *options])
 
 
-def test_new_nodes_wait_for_the_bootstrap_command_and_a_second_bootstrap_is_refused(
+def test_bootstrap_command_forms_a_cluster_from_waiting_nodes_exactly_once(
     make_cluster: Callable[..., KvCluster], capsys: Any
 ) -> None:
     cluster = make_cluster(settings=SMALL + LEADERLESS, start=False)

@@ -51,7 +51,7 @@ def started() -> Iterator[list[ObservedGossip]]:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::"])
-def test_members_discover_each_other_and_see_a_graceful_leave(started, host):
+def test_gossip_spreads_membership_changes_to_every_member(started, host):
     started.append(first := ObservedGossip(1, [], host))
     started.append(second := ObservedGossip(2, [first.port], host))
     started.append(third := ObservedGossip(3, [first.port], host))

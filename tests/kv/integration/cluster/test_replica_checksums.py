@@ -60,7 +60,7 @@ def test_replica_checksums_can_be_verified_in_a_raft_group_that_receives_no_writ
             assert client.get("key") == "value"
 
 
-def test_diverged_replica_is_reported_and_can_be_replaced(cluster: KvCluster) -> None:
+def test_replica_with_diverged_data_is_reported_until_it_is_replaced(cluster: KvCluster) -> None:
     call = RedirectingClient(cluster)
     call("SET", "key", "original value")
     call.close()

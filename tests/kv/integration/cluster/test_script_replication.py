@@ -100,7 +100,7 @@ def test_a_follower_runs_read_only_scripts(cluster: KvCluster, call: Redirecting
         assert read_locally(node, "EVAL_RO", "return redis.call('get', KEYS[1])", 1, "read") == "value"
 
 
-def test_uncommitted_script_writes_are_invisible_and_discarded_when_leadership_is_lost(
+def test_script_writes_never_become_visible_if_the_leader_is_replaced_before_they_commit(
     cluster: KvCluster, call: RedirectingClient
 ) -> None:
     script = "redis.call('set', KEYS[1], 'lost') redis.call('publish', 'news', 'lost') return 1"

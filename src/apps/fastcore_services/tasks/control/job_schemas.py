@@ -17,7 +17,10 @@ API_STATES: dict[str, str] = {"enqueued": "ready", "working": "leased", "failed"
 
 
 class JobRequest(Struct):
-    """A request to enqueue one job. The field `custom` holds options such as `priority`; PROTOCOL.md lists them.
+    """A request to enqueue one job.
+
+    `jobtype` names the task to run with `args`. `custom` holds the application's own data and job options, such as
+    `priority` (0 to 255, higher runs first) and `expires_at` (the latest start time).
 
     Unknown fields are rejected. A job without an ID (`jid`) gets a random one.
     """
