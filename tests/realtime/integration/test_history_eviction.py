@@ -66,7 +66,7 @@ def test_history_traffic_does_not_evict_idempotency_keys(server: RealtimeProcess
 
 
 def test_publication_too_large_for_the_channel_history_is_rejected(server: RealtimeProcess) -> None:
-    with pytest.raises(OSError, match=r"limit is \d+ bytes.*memory\.history"):
+    with pytest.raises(OSError, match=r"at most \d+ bytes.*memory\.history"):
         server.api("publish", channel="oversized", data="x" * 300_000)
     assert server.api("publish", channel="oversized", data="x" * 300_000, skip_history=True) == {}
     assert server.api("publish", channel="oversized", data="x" * 260_000)["offset"] == 1

@@ -330,7 +330,7 @@ def test_failed_health_check_removes_target_until_it_recovers(start_gateway: Sta
     )
     assert set(send_requests(gateway, 20)) == {200}
     assert not bad.requests
-    gateway.wait_log(f"upstream u: {bad.address} is unhealthy: status 503")
+    gateway.wait_log(f"upstream u: {bad.address} is unhealthy: the target returned HTTP status 503")
     eventually(lambda: gateway.metrics()["endpoint_unhealthy"] == 1)
     metrics = gateway.metrics()
     assert metrics[f'health_checks_total{{endpoint="{bad.address}",result="failed",upstream="u"}}'] >= 2

@@ -220,7 +220,7 @@ def test_feed_honors_offset_and_length(data: Any) -> None:
     reader.feed(data, 4, 5)
     assert (reader.gets(), reader.gets(), reader.gets()) == (b"ok", b"ok", False)
     for range_ in ((10,), (0, 10), (-1,), (0, -2), (2**63 - 1, 1), (5, 2**63 - 1)):
-        with pytest.raises(ValueError, match="input"):
+        with pytest.raises(ValueError, match="offset and length"):
             reader.feed(data, *range_)
 
 

@@ -105,7 +105,7 @@ def test_close_raises_while_views_exist() -> None:
     view = region.section("a", 10)
     part = view[2:4]
     view.release()
-    with pytest.raises(BufferError, match="1 views"):
+    with pytest.raises(BufferError, match="the 1 objects, such as memoryviews"):
         region.close()
     part.release()
     region.close()

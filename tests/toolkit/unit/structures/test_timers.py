@@ -170,7 +170,7 @@ def test_deadlines_are_accepted_only_within_int64_range():
     assert wheel.advance(2**63 - 3) == []
     assert wheel.advance(2**63 - 2) == ["last"]
     for when in (2**63 - 1, 2**63, -(2**63), 10**400):
-        with pytest.raises(ValueError, match="ticks"):
+        with pytest.raises(ValueError, match="tick length must fit"):
             wheel.set(when, "too far")
 
 
