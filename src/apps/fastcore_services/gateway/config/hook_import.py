@@ -103,7 +103,10 @@ def _run_helper(request: bytes) -> tuple[bytes, str]:
 def main() -> None:
     """Import each hook named on standard input, and print its error message as a JSON line ("" on success)."""
     signal.alarm(2 * IMPORT_SECONDS)  # Exit eventually even if the parent process is killed.
-    names, directory, sys.path[:] = json.load(sys.stdin)
+    try:
+        names, directory, sys.path[:] = json.load(sys.stdin)
+    except json.JSONDecodeError:
+        return  # The parent was killed before it had sent the whole request, for example during a shutdown.
     with os.fdopen(os.dup(1), "w") as results:
         # Redirect stdout to stderr, so that text printed by a hook module cannot corrupt the JSON results.
         os.dup2(2, 1)
