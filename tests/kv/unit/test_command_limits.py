@@ -37,7 +37,9 @@ def test_sort_rejects_by_and_get_patterns_that_would_load_too_much_data(options:
 def test_command_that_repeats_the_key_of_a_large_set_many_times_is_rejected(command: list[str]) -> None:
     keyspace = Keyspace()
     keyspace.run("SADD", "set", "x" * (1 << 20))
-    assert (keyspace.run(*command, *["set"] * 1000) or b"").startswith(b"-ERR the command lists the same large keys too many times")
+    assert (keyspace.run(*command, *["set"] * 1000) or b"").startswith(
+        b"-ERR the command lists the same large keys too many times"
+    )
 
 
 @pytest.mark.parametrize("command", [["SDIFFSTORE", "d"], ["ZDIFFSTORE", "d", 51]], ids=str)
