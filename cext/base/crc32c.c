@@ -1,6 +1,7 @@
 #include "fc/base/crc32c.h"
 
 #include "fc/base/bytes.h"
+#include "fc/base/varint.h"
 
 #if defined(__x86_64__)
 #include <immintrin.h>
@@ -98,6 +99,11 @@ __attribute__((target("sse4.2,pclmul"))) static uint32_t crc32c_sse42(uint32_t i
     for (; n >= 8; n -= 8, at += 8)
         crc = _mm_crc32_u64(crc, fc_load_le64(at));
     uint32_t last = (uint32_t)crc;
+    if (n >= 4) {
+        last = _mm_crc32_u32(last, fc_get32((const char *)at));
+        n -= 4;
+        at += 4;
+    }
     for (; n > 0; n--)
         last = _mm_crc32_u8(last, *at++);
     return ~last;

@@ -16,9 +16,11 @@
  * the checksum. */
 static uint32_t seed(uint32_t salt, uint64_t begin)
 {
+    /* These bytes are `salt` followed by `begin`. They are stored in the word sizes in which fc_crc32c loads them,
+     * because a load that spans two recent stores stalls the CPU. */
     char bytes[12];
-    fc_put32(bytes, salt);
-    fc_put64(bytes + 4, begin);
+    fc_put64(bytes, salt | begin << 32);
+    fc_put32(bytes + 8, (uint32_t)(begin >> 32));
     return fc_crc32c(0, bytes, sizeof bytes);
 }
 
@@ -53,28 +55,25 @@ int wal_decode_segment(const char in[WAL_HEADER], uint64_t base, wal_extent *out
     return valid ? 0 : FC_WAL_ECORRUPT;
 }
 
-static uint32_t check_of(const char *p, uint32_t salt, uint64_t begin)
-{
-    return fc_crc32c(seed(salt, begin), p + 4, 9) & 0xFFFFFF;
-}
+static uint32_t header_checksum(const char *p, uint32_t initial) { return fc_crc32c(initial, p + 4, 9) & 0xFFFFFF; }
 
 void wal_seal(char *out, uint32_t salt, uint64_t begin, wal_head head)
 {
-    fc_put32(out + 4, head.length);
-    fc_put32(out + 8, head.batch);
+    uint32_t initial = seed(salt, begin);
+    fc_put64(out + 4, head.length | (uint64_t)head.batch << 32);
     out[12] = (char)head.type;
-    uint32_t check = check_of(out, salt, begin);
+    uint32_t check = header_checksum(out, initial);
     out[13] = (char)check;
     out[14] = (char)(check >> 8);
     out[15] = (char)(check >> 16);
-    fc_put32(out, fc_crc32c_mask(fc_crc32c(seed(salt, begin), out + 4, WAL_RECORD - 4 + head.length)));
+    fc_put32(out, fc_crc32c_mask(fc_crc32c(initial, out + 4, WAL_RECORD - 4 + head.length)));
 }
 
 bool wal_peek(const char *p, uint32_t salt, uint64_t begin, wal_head *head)
 {
     *head = (wal_head){fc_get32(p + 4), fc_get32(p + 8), (uint8_t)p[12]};
     uint32_t check = (uint8_t)p[13] | (uint32_t)(uint8_t)p[14] << 8 | (uint32_t)(uint8_t)p[15] << 16;
-    return head->type != 0 && head->batch <= begin && check == check_of(p, salt, begin);
+    return head->type != 0 && head->batch <= begin && check == header_checksum(p, seed(salt, begin));
 }
 
 /* Return whether a valid record starts at `p`. A data record is invalid if it leaves no space for the segment's end
