@@ -3,7 +3,6 @@
 import logging
 import sys
 import threading
-from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 
@@ -16,14 +15,17 @@ REQUEST_ID_LENGTH_MAX = 128
 
 log = logging.getLogger("fastcore")
 
-request_fields: ContextVar[Callable[[], dict[str, object]]] = ContextVar("request_fields", default=dict)
-"""Returns the request ID and trace ID of this greenlet's request. It is called only if something is logged."""
+request_fields: ContextVar[dict[str, object]] = ContextVar("request_fields")
+"""The request ID and trace ID of the proxied request that this greenlet handles."""
+
+# Most requests log nothing, so the IDs of a WSGI request are parsed only when a record is formatted.
+_wsgi_environ: ContextVar[dict[str, Any]] = ContextVar("wsgi_environ")
 
 
 def install() -> None:
     """Mask secrets in all log records, add request and trace IDs to them, and log uncaught exceptions."""
     masking.mask_logs()
-    logformat.FORMATTER.context = lambda: request_fields.get()()
+    logformat.FORMATTER.context = _current_request_fields
     logformat.FORMATTER.mask = masking.mask_text
     sys.excepthook = _log_uncaught
     threading.excepthook = lambda raised: _log_uncaught(raised.exc_type, raised.exc_value, raised.exc_traceback)
@@ -36,13 +38,16 @@ class RequestLogContext:
 
     def process_request(self, req: Any, resp: Any) -> None:
         # Each request has its own greenlet, so the context variable needs no reset.
-        request_fields.set(lambda: _fields_from_headers(req.get_header))
+        _wsgi_environ.set(req.env)
 
 
-def _fields_from_headers(header: Callable[[str], str | None]) -> dict[str, object]:
+def _current_request_fields() -> dict[str, object]:
+    environ = _wsgi_environ.get(None)
+    if environ is None:
+        return request_fields.get({})
     return {
-        "request_id": (header("x-request-id") or "")[:REQUEST_ID_LENGTH_MAX] or None,
-        "trace_id": logformat.parse_trace_id(header("traceparent")),
+        "request_id": environ.get("HTTP_X_REQUEST_ID", "")[:REQUEST_ID_LENGTH_MAX] or None,
+        "trace_id": logformat.parse_trace_id(environ.get("HTTP_TRACEPARENT")),
     }
 
 

@@ -137,7 +137,7 @@ class HookRunner:
                 gevent.spawn(self._call, call)
 
     def _call(self, call: HookCall) -> None:
-        process_log.request_fields.set(call.log_fields.copy)
+        process_log.request_fields.set(call.log_fields)
         pipeline = self._pipelines[call.function]
         if not self._try_execute(pipeline, call) and (
             pipeline.fallback is None or not self._try_execute(pipeline.fallback, call)
