@@ -1,5 +1,4 @@
 /* TLS contexts: certificate selection, trusted CAs and protocol settings. Per-connection code is in tls_conn.c. */
-#include <ctype.h>
 #include <errno.h>
 #include <openssl/err.h>
 #include <openssl/pem.h>
@@ -9,6 +8,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "fc/base/slice.h"
 #include "tls_internal.h"
 
 /* Forward secrecy and authenticated encryption only: what RFC 9325 4.2 recommends for TLS 1.2. */
@@ -48,7 +48,7 @@ static int on_server_name(SSL *ssl, int *alert, void *arg)
     if (n == 0 || n > NAME_MAX_TLS)
         return SSL_TLSEXT_ERR_OK;
     for (size_t i = 0; i <= n; i++)
-        name[i] = (char)tolower((unsigned char)requested[i]);
+        name[i] = fc_ascii_lower(requested[i]);
     if (name[n - 1] == '.')
         name[n - 1] = 0;
     SSL_CTX *ctx = find_context(tls, name);
@@ -269,7 +269,7 @@ static bool add_name(fc_tls *tls, SSL_CTX *ctx, const char *text, size_t n)
     if (!name)
         return false;
     for (char *p = name; *p; p++)
-        *p = (char)tolower((unsigned char)*p);
+        *p = fc_ascii_lower(*p);
     tls->names[tls->names_len++] = (tls_name){name, wildcard, ctx};
     return true;
 }

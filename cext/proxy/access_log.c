@@ -1,9 +1,9 @@
 /* Access log with one JSON object per line; the gateway's PROTOCOL.md has the schema. This code only writes to the
  * log's buffer, never to disk. */
-#include <ctype.h>
 #include <time.h>
 
 #include "exchange.h"
+#include "fc/base/slice.h"
 #include "fc/proto/utf8.h"
 #include "percent.h"
 
@@ -92,8 +92,8 @@ static bool matches_secret(fc_slice name, fc_slice secret)
 {
     size_t left = name.n;
     for (size_t i = secret.n; i-- > 0;) {
-        unsigned char c = (unsigned char)secret.p[i];
-        if (isalnum(c) && (!left || name.p[--left] != tolower(c)))
+        char c = secret.p[i];
+        if (fc_ascii_is_alnum(c) && (!left || name.p[--left] != fc_ascii_lower(c)))
             return false;
     }
     return !left || name.n - left >= SUFFIX_MIN;
@@ -126,8 +126,8 @@ static void put_query(const fc_exchange *ex, fc_text *out)
             while (at < query.n && query.p[at] != '&')
                 at++;
         }
-        if (isalnum(c))
-            name[name_len++] = (char)tolower(c);
+        if (fc_ascii_is_alnum((char)c))
+            name[name_len++] = fc_ascii_lower((char)c);
         else if (c == '=' || c == '&' || c == ';' || c == '?')
             name_len = 0;
     }

@@ -1,7 +1,7 @@
 /* gRPC support: call detection, deadlines, and translation of gateway errors to gRPC statuses. */
-#include <strings.h>
 
 #include "exchange.h"
+#include "fc/base/slice.h"
 #include "percent.h"
 
 /* The subset of google.rpc.Code that the gateway uses. */
@@ -48,7 +48,7 @@ bool exchange_is_grpc(const fc_http_req *req)
             continue;
         fc_slice type = fc_http_slice(req, req->head.fields[i].value);
         /* Check the character after the prefix to exclude application/grpc-web, which is a different protocol. */
-        return type.n >= 16 && strncasecmp(type.p, "application/grpc", 16) == 0 &&
+        return fc_slice_starts_with_nocase(type, "application/grpc") &&
                (type.n == 16 || type.p[16] == '+' || type.p[16] == ';' || type.p[16] == ' ');
     }
     return false;

@@ -1,16 +1,15 @@
 #include "fc/proxy/header_name.h"
 
 #include <string.h>
-#include <strings.h>
 
-static bool is_alphanumeric(char c) { return (uint8_t)((c | 0x20) - 'a') < 26 || (uint8_t)(c - '0') < 10; }
+#include "fc/base/slice.h"
 
 /* Return the next byte of the normalized name, or 0 at its end. Letters become lower case, and an inner run of
  * punctuation becomes one '-'. Setting bit 0x20 does not change a digit. */
 static inline char next_folded(fc_slice name, size_t *at)
 {
     size_t start = *at;
-    while (*at < name.n && !is_alphanumeric(name.p[*at]))
+    while (*at < name.n && !fc_ascii_is_alnum(name.p[*at]))
         ++*at;
     if (*at == name.n)
         return 0;
@@ -39,7 +38,7 @@ size_t fc_header_name_fold(fc_slice name, char *out, size_t cap)
 bool fc_header_name_is_plain(fc_slice name)
 {
     for (size_t i = 0; i < name.n; i++)
-        if (!is_alphanumeric(name.p[i]) && name.p[i] != '-')
+        if (!fc_ascii_is_alnum(name.p[i]) && name.p[i] != '-')
             return false;
     return true;
 }
@@ -59,7 +58,7 @@ bool fc_header_name_suggests_credential(fc_slice name)
     for (size_t at = 0; at < name.n; at++)
         for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
             if ((name.p[at] | 0x20) == words[i][0] && strlen(words[i]) <= name.n - at &&
-                strncasecmp(name.p + at, words[i], strlen(words[i])) == 0)
+                fc_slice_is_nocase((fc_slice){name.p + at, strlen(words[i])}, words[i]))
                 return true;
     return false;
 }

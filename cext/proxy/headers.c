@@ -1,7 +1,6 @@
 /* Builds forwarded request and response heads. They are serialized from parsed values, so the sender's formatting
  * cannot affect how the next hop parses them. */
 #include <string.h>
-#include <strings.h>
 
 #include "exchange.h"
 #include "fc/base/slice.h"
@@ -553,7 +552,7 @@ bool exchange_finalize_request(fc_exchange *ex)
 /* --- response ----------------------------------------------------------------------------------------------------- */
 
 /* Return whether `name` is an Access-Control-* header. A route's CORS policy replaces those from the upstream. */
-static bool is_cors(fc_slice name) { return name.n > 15 && strncasecmp(name.p, "access-control-", 15) == 0; }
+static bool is_cors(fc_slice name) { return name.n > 15 && fc_slice_starts_with_nocase(name, "access-control-"); }
 
 /* Write an ETag as weak, because a strong one is invalid once the content encoding changes (RFC 9110 8.8.1). */
 static void put_weak_etag(fc_text *out, const char *base, const fc_http1_field *field)

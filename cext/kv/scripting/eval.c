@@ -1,8 +1,8 @@
 /* EVAL and SCRIPT: the Lua 5.1 interpreter and its cache of compiled scripts. */
-#include <ctype.h>
 #include <openssl/sha.h>
 #include <stdlib.h>
 
+#include "fc/base/slice.h"
 #include "interpreter.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
@@ -128,7 +128,7 @@ static void name_from_digest(task *t, fc_slice digest)
 {
     bool valid = digest.n == SCRIPT_NAME_BYTES - 1 && !memchr(digest.p, 0, digest.n);
     for (size_t i = 0; valid && i < digest.n; i++)
-        t->name[i] = (char)tolower((unsigned char)digest.p[i]);
+        t->name[i] = fc_ascii_lower(digest.p[i]);
 }
 
 static uint64_t thread_cpu_ns(void)

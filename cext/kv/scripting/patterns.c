@@ -41,11 +41,11 @@ static bool in_named_class(unsigned char c, unsigned char name)
     static const char NAMES[] = "acdlpsuwx";
     static int (*const TESTS[])(int) = {isalpha, iscntrl, isdigit, islower, ispunct,
                                         isspace, isupper, isalnum, isxdigit};
-    int lower = tolower(name);
+    int lower = (unsigned char)fc_ascii_lower((char)name);
     const char *found = strchr(NAMES, lower);
     if (!found && lower != 'z')
         return c == name;
-    return (found ? TESTS[found - NAMES](c) != 0 : c == 0) == (lower == name);
+    return (found ? c < 128 && TESTS[found - NAMES](c) != 0 : c == 0) == (lower == name);
 }
 
 /* Returns whether `c` matches a [set]. `p` points after the "[", and `close` at the "]". */

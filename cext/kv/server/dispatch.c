@@ -1,13 +1,12 @@
 /* Command lookup, admission checks and dispatch. */
-#include <ctype.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 
 #include "capacity.h"
 #include "dispatch.h"
+#include "fc/base/slice.h"
 #include "kv/cluster/leaderless.h"
 #include "kv/cluster/routing.h"
 #include "kv/scripting/scripting.h"
@@ -95,7 +94,7 @@ static bool is_subcommand(const char *subcommands, fc_slice word)
 {
     for (const char *line = subcommands; line; line = strchr(line, '\n')) {
         line += *line == '\n';
-        if (strcspn(line, " \n") == word.n && !strncasecmp(line, word.p, word.n))
+        if (fc_slice_equal_nocase((fc_slice){line, strcspn(line, " \n")}, word))
             return true;
     }
     return false;
@@ -109,9 +108,9 @@ void kvs_reply_subcommand_error(client *c, const fc_slice *args)
     int n = (int)(args[1].n < 128 ? args[1].n : 128);
     char upper[32] = {0}, lower[32] = {0};
     for (size_t i = 0; name[i] && i < sizeof upper - 1; i++)
-        upper[i] = (char)toupper((unsigned char)name[i]);
+        upper[i] = fc_ascii_upper(name[i]);
     for (int i = 0; i < n && i < (int)sizeof lower - 1; i++)
-        lower[i] = (char)tolower((unsigned char)args[1].p[i]);
+        lower[i] = fc_ascii_lower(args[1].p[i]);
     if (is_subcommand(handler->subcommands, args[1]))
         kvs_reply_error(&c->s->out, "ERR wrong number of arguments for '%s|%s' command", name, lower);
     else
@@ -314,20 +313,14 @@ static fc_slice *args_of(client *c)
     return args;
 }
 
-static bool has_prefix(fc_slice text, const char *prefix)
-{
-    size_t n = strlen(prefix);
-    return text.n >= n && strncasecmp(text.p, prefix, n) == 0;
-}
-
-static bool is_http_word(fc_slice name) { return arg_is(name, "post") || has_prefix(name, "host:"); }
+static bool is_http_word(fc_slice name) { return arg_is(name, "post") || fc_slice_starts_with_nocase(name, "host:"); }
 
 /* Returns whether an invalid command is really a line of an HTTP request. Without this check, a web page could attack
  * the server with an HTTP request whose body lines parse as commands. Like Redis, this detects `POST` and `Host:`. It
  * also detects request lines with other methods, by their "HTTP/" version. */
 static bool is_http(const fc_slice *args, uint32_t argc)
 {
-    return is_http_word(args[0]) || (argc == 3 && has_prefix(args[2], "http/"));
+    return is_http_word(args[0]) || (argc == 3 && fc_slice_starts_with_nocase(args[2], "http/"));
 }
 
 /* Replies with an error. Returns false if the error must wait for the replies to earlier commands. */

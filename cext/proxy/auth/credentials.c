@@ -1,7 +1,6 @@
 /* Extracts credentials from a request head. Repeated or malformed credentials are rejected, because the proxy and the
  * upstream might otherwise identify different users. */
 #include <string.h>
-#include <strings.h>
 
 #include "fc/base/slice.h"
 #include "fc/proxy/auth.h"
@@ -34,7 +33,7 @@ static bool is_visible(fc_slice s)
 /* Parse "Bearer <token>". Other schemes yield FC_AUTH_ABSENT. */
 static fc_auth_found parse_bearer(fc_slice value, fc_slice *token)
 {
-    if (value.n < 6 || strncasecmp(value.p, "bearer", 6) != 0 || (value.n > 6 && value.p[6] != ' '))
+    if (!fc_slice_starts_with_nocase(value, "bearer") || (value.n > 6 && value.p[6] != ' '))
         return FC_AUTH_ABSENT;
     size_t from = 6;
     while (from < value.n && value.p[from] == ' ')

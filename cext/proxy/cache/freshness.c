@@ -1,7 +1,6 @@
 #include "fc/proxy/freshness.h"
 
 #include <string.h>
-#include <strings.h>
 #include <time.h>
 
 #include "fc/base/slice.h"
@@ -50,7 +49,7 @@ static bool is_quoted(fc_slice s)
 static bool contains(fc_slice s, const char *text)
 {
     for (size_t i = 0, n = strlen(text); i + n <= s.n; i++)
-        if (strncasecmp(s.p + i, text, n) == 0)
+        if (fc_slice_is_nocase((fc_slice){s.p + i, n}, text))
             return true;
     return false;
 }
@@ -542,7 +541,7 @@ fc_range_result fc_range_of(const fc_http1_head *head, const char *base, fc_slic
         } else if (fc_slice_is_nocase(name, "If-Range") && !if_range_holds(value, etag, last_modified))
             return FC_RANGE_NONE;
     }
-    if (head->method_id != FC_METHOD_GET || range.n < 7 || strncasecmp(range.p, "bytes=", 6) != 0)
+    if (head->method_id != FC_METHOD_GET || range.n < 7 || !fc_slice_starts_with_nocase(range, "bytes="))
         return FC_RANGE_NONE;
     range = fc_slice_trim((fc_slice){range.p + 6, range.n - 6});
     uint64_t first, last;

@@ -3,18 +3,12 @@
  * Requests with the same key share a response, so keys must differ whenever the upstream might respond differently. A
  * purge must remove every cached copy of a URL, so all spellings of that URL get the same tag, on all routes. Storing,
  * purging and invalidation after unsafe methods all compute URL tags with canonical_url. */
-#include <strings.h>
 
 #include "fc/base/slice.h"
 #include "fc/proto/utf8.h"
 #include "fc/proxy/path.h"
 #include "internal.h"
 #include "proxy/exchange.h"
-
-static bool starts_with(fc_slice s, const char *text)
-{
-    return s.n >= strlen(text) && strncasecmp(s.p, text, strlen(text)) == 0;
-}
 
 static fc_slice skip(fc_slice s, size_t n) { return (fc_slice){s.p + n, s.n - n}; }
 
@@ -53,12 +47,13 @@ static void put_origin_headers(fc_text *out, const char *base, const fc_http1_he
         if (f->id == FC_FIELD_FORWARDED) {
             while (value.n) {
                 fc_slice pair = take_member(&value, ",;");
-                if (!starts_with(pair, "for=") && !starts_with(pair, "by=")) {
+                if (!fc_slice_starts_with_nocase(pair, "for=") && !fc_slice_starts_with_nocase(pair, "by=")) {
                     FC_TEXT_LIT(out, "\n;");
                     fc_text_slice(out, pair);
                 }
             }
-        } else if (f->id == FC_FIELD_HOST || (f->id != FC_FIELD_X_FORWARDED_FOR && starts_with(name, "X-Forwarded-"))) {
+        } else if (f->id == FC_FIELD_HOST ||
+                   (f->id != FC_FIELD_X_FORWARDED_FOR && fc_slice_starts_with_nocase(name, "X-Forwarded-"))) {
             FC_TEXT_LIT(out, "\n");
             fc_text_lower(out, name);
             FC_TEXT_LIT(out, ":");
@@ -256,16 +251,16 @@ static url_parts split_reference(fc_slice text)
 {
     url_parts parts = {0};
     fc_slice rest = text, scheme = take_until(&rest, ":/?#");
-    if (starts_with(rest, ":")) {
+    if (fc_slice_starts_with_nocase(rest, ":")) {
         parts.scheme = scheme;
         text = skip(rest, 1);
     }
-    if (starts_with(text, "//")) {
+    if (fc_slice_starts_with_nocase(text, "//")) {
         text = skip(text, 2);
         parts.authority = take_until(&text, "/?#");
     }
     parts.path = take_until(&text, "?#");
-    if (starts_with(text, "?")) {
+    if (fc_slice_starts_with_nocase(text, "?")) {
         text = skip(text, 1);
         parts.query = take_until(&text, "#");
     }
@@ -291,7 +286,7 @@ static url_parts public_url(const fc_http_req *req)
     fc_slice list = exchange_header(req, (fc_slice){"Forwarded", 9});
     for (fc_slice element = list.n ? take_member(&list, ",") : list; element.n;) {
         fc_slice pair = take_member(&element, ";");
-        if (starts_with(pair, "host="))
+        if (fc_slice_starts_with_nocase(pair, "host="))
             url.authority = unquoted(skip(pair, 5));
     }
     if ((list = exchange_header(req, (fc_slice){"X-Forwarded-Prefix", 18})).n)
@@ -367,7 +362,8 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
 static bool is_purgeable(fc_slice name)
 {
     fc_utf8 state = 0;
-    return fc_utf8_check(&state, name.p, name.n) == name.n && fc_utf8_complete(state) && !starts_with(name, "=?");
+    return fc_utf8_check(&state, name.p, name.n) == name.n && fc_utf8_complete(state) &&
+           !fc_slice_starts_with_nocase(name, "=?");
 }
 
 const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base,
@@ -419,7 +415,7 @@ static void invalidate_reference(fc_exchange *ex, url_parts request, const canon
     char merged[CACHED_URL_MAX];
     url_parts parts = split_reference(reference);
     /* Resolve a relative path against the request's path (RFC 3986 5.2.2). */
-    if (!parts.authority.n && !starts_with(parts.path, "/")) {
+    if (!parts.authority.n && !fc_slice_starts_with_nocase(parts.path, "/")) {
         const char *slash = memrchr(request.path.p, '/', request.path.n);
         fc_text out = fc_text_at(merged, sizeof merged);
         fc_text_put(&out, request.path.p,

@@ -2,7 +2,6 @@
  * decompress.c. */
 #include <errno.h>
 #include <string.h>
-#include <strings.h>
 
 #include "fc/base/slice.h"
 #include "proxy/exchange.h"
@@ -18,7 +17,7 @@ static bool is_listed(const fc_coding_policy *policy, fc_slice type)
     for (uint32_t i = 0; i < policy->types_len; i++) {
         fc_slice want = policy->types[i];
         bool whole = want.n == n || (want.n < n && want.p[want.n - 1] == '/');
-        if (whole && strncasecmp(type.p, want.p, want.n) == 0)
+        if (whole && fc_slice_equal_nocase((fc_slice){type.p, want.n}, want))
             return true;
     }
     return false;

@@ -3,7 +3,6 @@
 #define FC_BASE_SLICE_H
 
 #include <string.h>
-#include <strings.h>
 
 #include "fc/base/base.h"
 
@@ -11,12 +10,6 @@
 static inline fc_slice fc_slice_at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
 static inline bool fc_slice_equal(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
-
-/* Return whether `s` equals the NUL-terminated `text`, ignoring case. */
-static inline bool fc_slice_is_nocase(fc_slice s, const char *text)
-{
-    return s.n == strlen(text) && strncasecmp(s.p, text, s.n) == 0;
-}
 
 /* Compare two slices lexicographically, with the same result convention as memcmp. */
 static inline int fc_slice_compare(fc_slice a, fc_slice b)
@@ -53,6 +46,9 @@ static inline int fc_hex_value(char c)
 }
 
 static inline char fc_ascii_lower(char c) { return c >= 'A' && c <= 'Z' ? (char)(c | 0x20) : c; }
+static inline bool fc_ascii_is_lower(char c) { return c >= 'a' && c <= 'z'; }
+static inline char fc_ascii_upper(char c) { return fc_ascii_is_lower(c) ? (char)(c & ~0x20) : c; }
+static inline bool fc_ascii_is_alnum(char c) { return fc_ascii_is_lower(fc_ascii_lower(c)) || (c >= '0' && c <= '9'); }
 
 /* Return whether two slices are equal, ignoring ASCII case. Unlike strncasecmp, this does not depend on the locale. */
 static inline bool fc_slice_equal_nocase(fc_slice a, fc_slice b)
@@ -63,6 +59,19 @@ static inline bool fc_slice_equal_nocase(fc_slice a, fc_slice b)
         if (fc_ascii_lower(a.p[i]) != fc_ascii_lower(b.p[i]))
             return false;
     return true;
+}
+
+/* Return whether `s` equals the NUL-terminated `text`, ignoring ASCII case. */
+static inline bool fc_slice_is_nocase(fc_slice s, const char *text)
+{
+    return fc_slice_equal_nocase(s, (fc_slice){text, strlen(text)});
+}
+
+/* Return whether `s` starts with the NUL-terminated `prefix`, ignoring ASCII case. */
+static inline bool fc_slice_starts_with_nocase(fc_slice s, const char *prefix)
+{
+    size_t n = strlen(prefix);
+    return s.n >= n && fc_slice_equal_nocase((fc_slice){s.p, n}, (fc_slice){prefix, n});
 }
 
 /* Return `s` without leading and trailing spaces and tabs. */

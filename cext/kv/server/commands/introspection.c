@@ -1,10 +1,10 @@
 /* COMMAND and its subcommands, with which clients discover commands and their key positions. */
-#include <ctype.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "admin.h"
 #include "fc/base/glob.h"
+#include "fc/base/slice.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "once.h"
@@ -202,7 +202,7 @@ static void put_docs(fc_resp_out *out, const fc_command *c)
         size_t n = (size_t)snprintf(name, sizeof name, "%s|%.*s", c->name, (int)word, line);
         end = line + strcspn(line, "\n");
         for (size_t i = 0; i < n; i++)
-            name[i] = (char)tolower((unsigned char)name[i]);
+            name[i] = fc_ascii_lower(name[i]);
         fc_resp_put_blob(out, name, n);
         const char *syntax = line + word + (line[word] == ' ');
         put_doc(out, c, (fc_slice){syntax, (size_t)(end - syntax)}, NULL);

@@ -4,10 +4,10 @@
  *
  * Uppercase words are literal tokens, and lowercase words are values. A token belongs to the value that follows it. [ ]
  * marks optional arguments, | separates alternatives within brackets, and ... means one or more. */
-#include <ctype.h>
 #include <string.h>
 
 #include "admin.h"
+#include "fc/base/slice.h"
 #include "kv/server/reply.h"
 
 typedef struct argument {
@@ -53,9 +53,9 @@ static argument next_argument(const char **p, const char *end)
         return a;
     }
     fc_slice word = {from, (size_t)(*p - from)};
-    if (islower((unsigned char)*from)) {
+    if (fc_ascii_is_lower(*from)) {
         a.value = word;
-    } else if (*p + 1 < end && **p == ' ' && ((*p)[1] == '(' || islower((unsigned char)(*p)[1]))) {
+    } else if (*p + 1 < end && **p == ' ' && ((*p)[1] == '(' || fc_ascii_is_lower((*p)[1]))) {
         ++*p;
         a = next_argument(p, end);
         a.token = word;
@@ -97,7 +97,7 @@ static void put_argument(fc_resp_out *out, const argument *a)
     while (n < label.n && n < sizeof name && !strchr(" |.", label.p[n]))
         n++;
     for (size_t i = 0; i < n; i++)
-        name[i] = (char)tolower((unsigned char)label.p[i]);
+        name[i] = fc_ascii_lower(label.p[i]);
     uint32_t flags = a->optional + a->multiple + a->multiple_token;
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2 + (a->token.n > 0) + (flags > 0) + a->group);
     PUT_TEXT(out, "name");
