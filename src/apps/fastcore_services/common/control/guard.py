@@ -8,11 +8,11 @@
 4. Browsers may not send changes on behalf of other origins. `openapi` also refuses requests that need no preflight.
 """
 
+import functools
 import hmac
 import ipaddress
 from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Any
 
 import falcon
 from pydantic import SecretStr
@@ -130,7 +130,9 @@ def host_name(authority: str) -> str:
     return authority.rpartition(":")[0].lower() if ":" in authority else authority.lower()
 
 
-def is_local_peer(peer: Any) -> bool:
+# Without the cache, parsing the address takes about a tenth of the time of a simple request.
+@functools.lru_cache(maxsize=256)
+def is_local_peer(peer: str) -> bool:
     """Return whether `peer` is a loopback address or is empty, as it is for a Unix socket."""
     if not peer:
         return True
