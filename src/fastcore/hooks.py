@@ -58,7 +58,7 @@ def _validate_header(name: str, value: str) -> tuple[str, str]:
         raise ValueError(f"invalid header name {name!r}: it must consist of ASCII letters, digits or !#$%&'*+-.^_`|~")
     if name.lower() in FRAMING:
         raise ValueError(f"hooks must not set {name}, because the gateway manages this header itself")
-    if any(c in value for c in "\r\n\0") or value != value.strip(" \t"):
+    if "\r" in value or "\n" in value or "\0" in value or value != value.strip(" \t"):
         raise ValueError(f"invalid value for header {name}: it must not contain CR, LF, NUL or surrounding whitespace")
     return name, value
 
