@@ -1,7 +1,10 @@
 # Builds the WSGI environ from a request head. Included by _wsgi.pyx.
 
 class InvalidRequestError(Exception):
-    """The request is rejected with `status` and `reason` before it reaches the application."""
+    """The request is rejected with `status` and `reason` before it reaches the application.
+
+    The client sees `reason`, so it has the same wording as in gunicorn's own workers.
+    """
 
     def __init__(self, status, reason):
         super().__init__(reason)
@@ -145,7 +148,7 @@ cdef int merge_repeated_header(dict env, key, str value, int kind) except -1:
     """Append the value of a repeated header, separated by a semicolon for Cookie and a comma otherwise."""
     if kind == NAME_CONTENT_TYPE or kind == NAME_HOST:
         name = "CONTENT-TYPE" if kind == NAME_CONTENT_TYPE else "HOST"
-        raise InvalidRequestError(400, f"the request must not have more than one {name} header")
+        raise InvalidRequestError(400, f"Invalid HTTP Header: {name!r}")
     env[key] = f"{env[key]}{'; ' if kind == NAME_COOKIE else ','}{value}"
     return 0
 
@@ -161,7 +164,7 @@ cdef bint accepts_underscore(WSGIServer server, str upper) except -1:
         return True
     if server.header_map == "drop":
         return False
-    raise InvalidRequestError(400, f"the request header name {upper!r} must not contain an underscore")
+    raise InvalidRequestError(400, f"Invalid HTTP header name: {upper!r}")
 
 
 cdef int set_server_keys(dict env) except -1:
@@ -186,20 +189,18 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
     cdef str value, script_name = server.script_name, uri, scheme = None
     cdef size_t line_bytes = head.method.len + head.target.len + 10  # Plus two spaces and "HTTP/1.1".
     if server.limit_line and line_bytes > server.limit_line:
-        raise InvalidRequestError(414, f"the request line must be at most {server.limit_line} bytes, not {line_bytes}")
+        raise InvalidRequestError(414, f"Request Line is too large ({line_bytes} > {server.limit_line})")
     if head.method_id != FC_METHOD_OTHER:
         env["REQUEST_METHOD"] = METHODS[head.method_id]
     else:
         method = env["REQUEST_METHOD"] = latin1(base, head.method)
         if not server.any_method and (not 3 <= len(method) <= 20 or method != method.upper() or "#" in method):
-            raise InvalidRequestError(
-                400, f"the HTTP method {method!r} must have 3 to 20 characters, with no lower-case letters and no '#'"
-            )
+            raise InvalidRequestError(400, f"Invalid Method 'Invalid HTTP method: {method!r}'")
     set_peer_keys(server, env, &req.conn.peer)
     for i in range(head.fields_len):
         f = &head.fields[i]
         if server.limit_field and f.value.off + f.value.len + 2 - f.name.off > server.limit_field:
-            raise InvalidRequestError(431, f"a request header exceeds the size limit of {server.limit_field} bytes")
+            raise InvalidRequestError(431, "Error parsing headers: 'limit request headers fields size'")
         key = server.names.key_of(base + f.name.off, f.name.len, &kind)
         value = latin1(base, f.value)
         if kind == NAME_UNDERSCORE:
@@ -211,9 +212,7 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
         elif kind == NAME_SCHEME and server.last_peer_trusted:
             this = "https" if value == server.secure_scheme_headers[latin1(base, f.name).upper()] else "http"
             if scheme is not None and scheme != this:
-                raise InvalidRequestError(
-                    400, "the proxy headers, such as X-Forwarded-Proto, disagree on whether the client used HTTPS"
-                )
+                raise InvalidRequestError(400, "Contradictory scheme headers")
             scheme = this
         size = len(env)
         PyDict_SetDefault(env, key, value)

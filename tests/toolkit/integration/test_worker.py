@@ -104,6 +104,8 @@ PARITY_CASES = {
     "status alone": request("GET", "/bad_field?x=299"),
     "never started": request("GET", "/never_started"),
     "unknown method": request("BREW", "/hello"),
+    "lower-case method": request("get", "/hello"),
+    "repeated Content-Type": request("GET", "/hello", "Content-Type: a/b", "Content-Type: c/d"),
 }
 
 
