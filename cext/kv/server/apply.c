@@ -157,7 +157,7 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
                 continue;
             kvs_client_finish_reply(c, from);
             kvs_client_order_reply(c, it->reply_seq, from);
-        } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES);
+        } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES && !s->out.failed);
         kvs_client_deliver(c, begin);
         kvs_client_complete_pending(c, completed);
     }

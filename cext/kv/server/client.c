@@ -297,6 +297,11 @@ void kvs_client_deliver(client *c, size_t begin)
     server *s = c->s;
     size_t n = s->out.n - begin;
     s->out.n = begin;
+    if (FC_UNLIKELY(s->out.failed)) {
+        /* A reply was dropped, so the client would pair later replies with the wrong requests. */
+        s->out.failed = false;
+        kvs_client_close(c);
+    }
     if (FC_UNLIKELY(c->call != NULL) && n)
         c->call->on_reply(c->call, (fc_slice){s->out.p + begin, n});
     if (!n || c->conn.dead)
@@ -338,7 +343,7 @@ void kvs_client_push(client *c, const char *p, size_t n)
 void kvs_client_finish_reply(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;
-    if (FC_UNLIKELY(out->failed)) {
+    if (FC_UNLIKELY(out->failed || out->n - from > c->s->settings.output_bytes)) {
         out->failed = false;
         out->n = from;
         PUT_ERROR(out, "ERR The reply must not exceed the client output buffer limit (limits.output)");

@@ -7,7 +7,8 @@
 
 void kvs_count_error(server *s, const fc_command *command, size_t from, bool refused)
 {
-    const char *code = s->out.p + from + 1;
+    /* An error that did not fit in the buffer will be replaced by an ERR reply. */
+    const char *code = s->out.failed ? "ERR" : s->out.p + from + 1;
     size_t n = strcspn(code, " \r"), i = 0;
     s->stats.errors++;
     if (command)

@@ -204,7 +204,9 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     s->announce.fn = kvs_peers_on_announce;
     fc_grow_init(&s->peer_message, UINT32_MAX);
     s->housekeeping.fn = on_housekeeping;
-    s->out = fc_resp_out_growing(settings->output_bytes, 2);
+    /* The limit applies to each reply. The extra space holds the unsent replies that precede it: those of the pipeline
+     * that is being read, and those of a batch that is applied meanwhile. */
+    s->out = fc_resp_out_growing(settings->output_bytes + 2 * OUT_FLUSH_BYTES, 2);
     s->get = fc_command_find((fc_slice){"get", 3});
     if (init_buffer_and_seeds(s))
         return s;

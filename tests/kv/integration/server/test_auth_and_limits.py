@@ -83,6 +83,20 @@ def test_a_reply_that_is_too_long_is_an_error(kv: KvProcess) -> None:
         assert client.get("k") == "x" * 60_000
 
 
+def test_output_limit_applies_to_each_reply_of_a_pipeline_and_not_to_other_clients(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path, "limits: {output: 64KB}\n")
+    value = b"x" * 32_758  # Two replies with this value are exactly 64 KB.
+    try:
+        with node.client() as other:
+            other.set("k", value)
+            replies = exchange(node, b"GET k\r\nGET k\r\nNOPE\r\n")
+            assert other.incr("counter") == 1
+            assert replies.startswith(b"$32758\r\n%s\r\n" % value * 2 + b"-ERR unknown command 'NOPE'")
+            assert list(other.info("errorstats")) == ["errorstat_ERR"]
+    finally:
+        node.stop()
+
+
 def test_memory_limit_rejects_writes_until_keys_are_deleted(kv: KvProcess) -> None:
     with kv.client(password="heron") as client:
         with pytest.raises(redis.OutOfMemoryError):
