@@ -62,6 +62,8 @@ def main() -> None:
     logstream.install(helper=True, supervised=True, burst_wait=None if has_event_loop else messages.LOG_BURST_WAIT)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, _ignore_signal)
+    # The format is set again after the import, because importing the application may change it.
+    logformat.set_format(config.log_format)
     try:
         app = App.load(config.app)
         broker = select_brokers(app, os.environ.get(messages.BROKER_VARIABLE))
