@@ -158,8 +158,9 @@ cdef class Store(Writer):
                 core.disk.close()
             if error == -errno.EINVAL:
                 raise ValueError(
-                    "cannot open the store: an option is out of range; check that segment_bytes is a multiple of 8 "
-                    "from 4 KiB to 1 GiB, and see fc/storage/store.h for the other options"
+                    "cannot open the store: an option is out of range or conflicts with another; segment_bytes must "
+                    "be a multiple of 8 from 4 KiB to 1 GiB, and a small buffer_bytes_max needs a small "
+                    "segment_bytes; see fc/storage/store.h for the other options"
                 )
             if error == FC_STORE_ECORRUPT and damage.name[0] != 0:
                 raise damage_error(&damage, core.display_path)

@@ -384,7 +384,9 @@ def _backup(arguments: argparse.Namespace) -> int:
             print(f"{info.number:>6}  {when}  {readable_bytes(info.bytes):>7}  {_count(info.tables, 'table')}")
         return OK
     if arguments.dir is None:
-        raise CommandError("two directories are required; usage: fastcore store backup STORE_DIR BACKUP_DIR", USAGE)
+        raise CommandError(
+            "give the store directory and the backup directory: fastcore store backup DIR BACKUPS", USAGE
+        )
     with _open(arguments) as store, Progress("backup") as progress:
         info = backup(store, arguments.backups, progress=progress)
     copied = f"{readable_bytes(info.copied_bytes)} in {_count(info.copied_tables, 'table')} copied"

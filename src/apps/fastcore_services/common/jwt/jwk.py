@@ -195,7 +195,8 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
         alg = "RS256" if "RS256" in usable else usable[0] if len(usable) == 1 else None
     if alg not in usable:
         raise ValueError(
-            "cannot choose a signature algorithm for the key: `alg` is missing or does not fit the key's type or curve"
+            "cannot choose a signature algorithm for the key: `alg` must name an algorithm that fits the key's type "
+            f"and curve, and is among the allowed algorithms ({', '.join(sorted(allowed))})"
         )
     return from_public(public, alg, kid)
 
