@@ -348,7 +348,8 @@ void kvs_client_finish_reply(client *c, size_t from)
         out->n = from;
         PUT_ERROR(out, "ERR The reply must not exceed the client output buffer limit (limits.output)");
     }
-    if (FC_LIKELY(c->reply == REPLY_ON))
+    /* A command that has written nothing yet, such as one that blocks, must not use up CLIENT REPLY SKIP. */
+    if (FC_LIKELY(c->reply == REPLY_ON) || out->n == from)
         return;
     out->n = from;
     if (c->reply == REPLY_SKIP)
@@ -511,7 +512,9 @@ static size_t process_requests(client *c, const char *p, size_t n)
             prefetched = at + kvs_prefetch_requests(s, p + at, n - at);
         int64_t used = fc_resp_request_parse(&c->request, p + at, n - at);
         if (used <= 0) {
-            if (used < 0)
+            if (used < 0 && c->pending)
+                kvs_client_hold(c, HELD_ORDER); /* The parser reports the error again after the earlier replies. */
+            else if (used < 0)
                 reply_protocol_error(c, p + at);
             break;
         }

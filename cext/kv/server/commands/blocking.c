@@ -172,15 +172,16 @@ void kvs_unblock_client(client *c, const char *error)
         w->error = error;
         return;
     }
-    size_t begin = s->out.n;
-    uint8_t protocol = s->out.protocol;
-    s->out.protocol = c->protocol;
+    /* Use a separate buffer, because another client's unfinished reply may have filled the shared one. */
+    fc_resp_out shared = s->out;
+    s->out = fc_resp_out_growing(shared.max, c->protocol);
     put_unblock_reply(&s->out, error);
     kvs_clear_blocked(c);
-    kvs_client_finish_reply(c, begin);
-    kvs_client_deliver(c, begin);
+    kvs_client_finish_reply(c, 0);
+    kvs_client_deliver(c, 0);
+    fc_resp_out_free(&s->out);
+    s->out = shared;
     kvs_client_release(c, HELD_BLOCKED);
-    s->out.protocol = protocol;
 }
 
 void kvs_unblock_all(const shard *sh, const char *error)
