@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "exchange.h"
+#include "file_io.h"
 
 static void on_stalled(fc_http_server *server, const fc_addr *peer)
 {
@@ -39,6 +40,7 @@ void fc_proxy_stop(fc_proxy *proxy)
     exchange_mirrors_end(proxy);
     fc_http_server_stop(&proxy->server);
     exchange_mirrors_end(proxy);
+    proxy_file_io_stop(proxy);
 }
 
 void fc_proxy_close(fc_proxy *proxy)

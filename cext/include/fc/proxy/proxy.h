@@ -276,6 +276,7 @@ struct fc_proxy {
     fc_auth *auth;
     /* Queue of requests that wait for quota from Redis. Required if any route has a distributed rate limit. */
     fc_quota_queue *quotas;
+    struct proxy_file_io *file_io; /* Threads for blocking file operations; NULL until the first one. */
     fc_proxy_metrics metrics;
     fc_proxy_tracing tracing;
     uint64_t random; /* Non-cryptographic RNG state, for sampling and balancing. */
