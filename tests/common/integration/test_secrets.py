@@ -30,7 +30,7 @@ workers: 1
 access_log: '-'
 tracing:
   export: http://user:CANARY-1@127.0.0.1:{closed}/v1/traces?k=CANARY-2
-  export_headers: {{X-Key: CANARY-3, X-Other: '{{env.FROM_ENVIRONMENT}}'}}
+  export_headers: {{X-Key: CANARY-3, X-Other: '${{FROM_ENVIRONMENT}}'}}
   export_interval: 50ms
   export_timeout: 200ms
   sample: 1
@@ -49,7 +49,7 @@ routes:
   - path: /app
     upstream: app
     request_headers:
-      set: {{Authorization: 'Bearer {{env.FROM_ENVIRONMENT}}', X-File: '{{file.{secret}}}', X-Client: '{{client.ip}}'}}
+      set: {{Authorization: 'Bearer ${{FROM_ENVIRONMENT}}', X-File: '${{file:{secret}}}', X-Client: '{{client.ip}}'}}
       add: {{X-Add: CANARY-8}}
       default: {{X-Default: CANARY-9}}
   - path: /other

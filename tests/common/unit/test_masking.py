@@ -53,7 +53,7 @@ ROUTE = "upstreams: {a: {targets: 'h:1'}}\nroutes: [{path: /, upstream: a, reque
                 "http://u:CANARY/@h",
             )
         ),
-        *(("gateway", ROUTE % bad) for bad in ("'CANARY{'", "'a{CANARY}'", "7654321", '"CANARY\\n"', "'{env.UNSET}'")),
+        *(("gateway", ROUTE % bad) for bad in ("'CANARY{'", "'a{CANARY}'", "7654321", '"CANARY\\n"', "'${UNSET}'")),
         ("gateway", "upstreams: {a: {targets: 'http://u:CANARY@h'}}"),
         ("gateway", "upstreams: {a: {targets: 'u:CANARY@h:1'}}"),
         ("gateway", "upstreams: {a: {targets: 'h:1', health_check: {path: 'x?k=a CANARY'}}}"),
@@ -110,7 +110,7 @@ access_log: /var/log/access
 upstreams: {api: {targets: 'api:1'}, web: {targets: 'web:1'}}
 auth: {providers: {a: {introspection: {url: 'https://issuer', client_secret_file: /secret}}}}
 routes:
-  - {path: /api, upstream: api, request_headers: {set: {A: '{env.KEY}'}}}
+  - {path: /api, upstream: api, request_headers: {set: {A: '${KEY}'}}}
   - {path: /page, respond: {file: /page.html}, auth: a}
 """
 
@@ -124,7 +124,7 @@ routes:
         ACTIVE.replace(", auth: a}", "}"),
         ACTIVE.replace("/var/log/access", "{path: /etc/cron.d/x}"),
         ACTIVE.replace("web:1", "web:1, unix:/run/docker.sock"),
-        ACTIVE + '  - {path: /x, respond: x, response_headers: {set: {A: "\\x7bfile./etc/shadow}"}}}',
+        ACTIVE + '  - {path: /x, respond: x, response_headers: {set: {A: "\\x24{file:/etc/shadow}"}}}',
         ACTIVE + "  - {path: /x, upstream: web, hooks: {on_response: 'os:system'}}",
         *(f"{key}: /x" for key in ("audit_log", "pid_file", "control_token", "control_token_file")),
         "reload: {directory: /x}",
@@ -132,7 +132,9 @@ routes:
         "auth: {providers: {headers: {jwt: {keys: [{alg: HS256, env: KEY}]}}}}",
         "upstreams: {set: {targets: 'h:1', tls: {ca_file: /x}}}",
         "tls: {certificates: [{file: /x, key: /y}]}",
-        "tracing: {export_headers: {A: '{env.KEY}'}}",
+        "tracing: {export_headers: {A: '${KEY}'}}",
+        "access_log: {sample: '${KEY}'}",
+        "auth: {providers: '${file:/etc/shadow}'}",
         "redis: {url: 'rediss://h?ssl_keyfile=/x'}",
     ],
 )
@@ -142,7 +144,7 @@ def test_config_change_that_refers_to_host_resources_such_as_files_needs_the_adm
 
 
 def test_config_change_that_refers_to_no_local_files_or_code_needs_no_admin_token() -> None:
-    route = "  - {path: /new, upstream: web, request_query: {set: {file: x}}, respond: {json: {key: '{{env.X}}'}}}\n"
+    route = "  - {path: /new, upstream: web, request_query: {set: {file: x}}, respond: {json: {key: '$${X}'}}}\n"
     check_unprivileged(ACTIVE.replace("web:1", "web:2").replace("routes:\n", f"routes:\n{route}"), ACTIVE)
     check_unprivileged("access_log: '-'", ACTIVE)
 
@@ -157,8 +159,8 @@ def test_every_setting_that_names_a_file_needs_the_admin_token_to_be_changed() -
         and re.search(r"(?i)\b(file|PEM|directory|folder|environment|module)\b", field.get("description", ""))
         and not PRIVILEGED_KEY.fullmatch(name)
     }
-    # The two logs and references in header values have rules of their own.
-    assert unprotected == {"path", "audit_log", "export_headers", "content_type"}
+    # The two logs have rules of their own.
+    assert unprotected == {"path", "audit_log", "content_type"}
 
 
 def test_admin_port_without_credentials_serves_only_monitoring_if_the_data_port_requires_auth() -> None:

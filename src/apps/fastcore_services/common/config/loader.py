@@ -10,7 +10,7 @@ is recorded:
 
 import difflib
 import types
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar, Union, get_args, get_origin
 
@@ -19,6 +19,7 @@ from pydantic import BaseModel, ValidationError
 from fastcore_services.common.config import masking, yaml_source
 from fastcore_services.common.config.base import did_you_mean
 from fastcore_services.common.config.damage import find_damage
+from fastcore_services.common.config.references import Expander
 from fastcore_services.common.config.yaml_source import Document, Path, Problem, dotted
 
 Model = TypeVar("Model", bound=BaseModel)
@@ -47,15 +48,21 @@ class Loaded(Generic[Model]):
     warnings: list[str] = field(default_factory=list)
     document: Document = field(default_factory=lambda: Document(""))
     overrides: dict[Path, str] = field(default_factory=dict)
+    unresolved: set[Path] = field(default_factory=set)
+    """The settings with a `${...}` reference that could not be expanded."""
+
+    def add_problems(self, problems: Iterable[Problem]) -> None:
+        """Record `problems`, except for those that merely follow from an unresolved reference."""
+        self.problems += [problem for problem in problems if self.unresolved.isdisjoint(_prefixes(problem.path))]
 
     def problem(self, path: Path, message: str) -> Problem:
         """Return a Problem for `path`, attributed to the file position, environment variable or flag that set it."""
-        source = self._override(path)
+        source = self.override(path)
         return Problem(path, message, None if source else self.document.position(path), source or self.document.file)
 
     def origin(self, path: Path) -> str:
         """Return the source of the value at `path`: a file position, an environment variable, a flag or "default"."""
-        if override := self._override(path):
+        if override := self.override(path):
             return override
         for end in range(len(path), 0, -1):
             if path[:end] in self.document.positions:
@@ -65,8 +72,14 @@ class Loaded(Generic[Model]):
                 return str(self.document.positions[path[:end]]) if exact else "default"
         return "default"
 
-    def _override(self, path: Path) -> str:
-        return next((self.overrides[path[:end]] for end in range(len(path), 0, -1) if path[:end] in self.overrides), "")
+    def override(self, path: Path) -> str:
+        """Return the flag or environment variable that overrides the file's value at `path`, or ""."""
+        return next((self.overrides[prefix] for prefix in _prefixes(path) if prefix in self.overrides), "")
+
+
+def _prefixes(path: Path) -> Iterator[Path]:
+    """Yield `path` and the paths of its parents, longest first."""
+    return (path[:end] for end in range(len(path), 0, -1))
 
 
 def _value_at(data: Any, path: Path) -> Any:
@@ -108,18 +121,42 @@ def load(
     if masking.MASK in text:
         message = "this is the mask that /config shows in place of a secret; write the real value"
         loaded.problems.extend(loaded.problem(path, message) for path in _masked_values(data))
-    loaded.data = _copy_mappings(data)
+    # Expanding also copies the data. YAML aliases share one dict, so an override could otherwise change several keys.
+    expander = Expander(environ or {})
+    loaded.data = expander.expand(data)
     _apply_environment(loaded, prefix, environ or {})
     for path, (flag, value) in (flags or {}).items():
         _put(loaded.data, path, value)
         loaded.overrides[path] = f"flag {flag}"
+    # A flag or variable that overrides a setting makes the references in the file's value unnecessary.
+    unresolved = [loaded.problem(path, message) for path, message in expander.errors if not loaded.override(path)]
+    loaded.problems += unresolved
+    loaded.unresolved = {problem.path for problem in unresolved}
     try:
-        settings = model.model_validate(loaded.data)
+        settings = _validate(loaded, expander.expanded)
     except ValidationError as error:
-        loaded.problems.extend(_to_problems(loaded, error))
+        loaded.add_problems(_to_problems(loaded, error))
     else:
         loaded.settings = settings if not loaded.problems else None
     return loaded
+
+
+def _validate(loaded: Loaded[Model], expanded: Mapping[Path, str]) -> Model:
+    """Validate `loaded.data`. An expanded string becomes a number or boolean only if its setting rejects the string.
+
+    A password of "12345" therefore stays a string, while `compress: ${COMPRESS}` can be true.
+    """
+    try:
+        return loaded.model.model_validate(loaded.data)
+    except ValidationError as error:
+        rejected = expanded.keys() & {prefix for entry in error.errors() for prefix in _prefixes(entry["loc"])}
+        if not rejected:
+            raise
+    for path in rejected:
+        value = yaml_source.plain_scalar(expanded[path])
+        if value is not None and _value_at(loaded.data, path) is expanded[path]:
+            _value_at(loaded.data, path[:-1])[path[-1]] = value
+    return loaded.model.model_validate(loaded.data)
 
 
 def _masked_values(data: Any, path: Path = ()) -> Iterator[Path]:
@@ -128,14 +165,6 @@ def _masked_values(data: Any, path: Path = ()) -> Iterator[Path]:
             yield from _masked_values(value, (*path, key))
     elif isinstance(data, str) and masking.is_masked(data):
         yield path
-
-
-def _copy_mappings(data: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy of `data` and of all dicts nested in it.
-
-    YAML aliases make several keys refer to one dict. Without the copy, overriding one of them would change the others.
-    """
-    return {key: _copy_mappings(value) if isinstance(value, dict) else value for key, value in data.items()}
 
 
 def _put(data: dict[str, Any], path: Path, value: Any) -> None:

@@ -85,7 +85,7 @@ class ServiceSettings(Generic[Model]):
         if loaded.settings:
             loaded.settings = self._with_secrets(loaded, loaded.settings)
             findings += self._findings(loaded.settings, environment)
-        loaded.problems += [loaded.problem(path, message) for path, message in findings]
+        loaded.add_problems(loaded.problem(path, message) for path, message in findings)
         if loaded.problems:
             loaded.settings = None
             loaded.problems.sort(key=_position)

@@ -300,7 +300,9 @@ def _parse_in_python(text: str, file: str, bounds: Bounds) -> Document:
     except MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         position = Position(file, mark.line + 1, mark.column + 1) if mark else Position(file, 1, 1)
-        document.problems.append(Problem((), f"invalid YAML: {error.problem or error.context}", position))
+        is_reference = mark and text[mark.index - 1 : mark.index + 1] == "${"
+        reason = "a ${...} reference inside [...] or {...} must be quoted" if is_reference else error.problem
+        document.problems.append(Problem((), f"invalid YAML: {reason or error.context}", position))
     except (YAMLError, ValueError) as error:
         document.problems.append(Problem((), f"invalid YAML: {str(error).splitlines()[0]}", Position(file, 1, 1)))
     return document

@@ -382,7 +382,7 @@ class Route(Section):
     """Send a static response: the body text or a mapping."""
     request_headers: HeaderTransforms | None = None
     """Transforms for request headers. Values are templates with placeholders such as `{user}`, `{client.ip}`,
-    `{param.NAME}` and `{header.NAME}`. `{env.NAME}` and `{file.PATH}` insert a secret.
+    `{param.NAME}` and `{header.NAME}`.
     """
     request_query: QueryTransforms | None = None
     """Transforms for query parameters."""

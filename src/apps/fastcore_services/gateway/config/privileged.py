@@ -11,7 +11,7 @@ from typing import Any
 
 from fastcore_services.common.config import yaml_source
 from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.config.secret_references import has_references
+from fastcore_services.common.config.references import has_references
 from fastcore_services.common.config.yaml_source import Path, dotted
 
 PRIVILEGED_KEY = re.compile(
@@ -52,20 +52,18 @@ def _privileged_parts(text: str) -> Iterator[tuple[Path, Any]]:
     """
     data = yaml_source.parse(text, "").data
     for name, value in _items(data):
-        if name == "routes":
+        if name == "routes" and isinstance(value, list):
             for index, route in _items(value):
                 if _is_privileged("", route):
-                    strings = set(_strings(route))
-                    upstreams = {key: one for key, one in _items(data.get("upstreams")) if key in strings}
-                    yield (name, index), (route, upstreams if any(map(has_references, strings)) else None)
-        elif name == "upstreams":
+                    yield (name, index), (route, _upstreams_given_secrets(route, data.get("upstreams")))
+        elif name == "upstreams" and isinstance(value, dict):
             yield from (((name, key), (name, key, one)) for key, one in _items(value) if _is_privileged("", one))
         elif name == "auth" and isinstance(value, dict):
-            rest = {key: one for key, one in value.items() if key != "providers"}
+            rest = {key: one for key, one in value.items() if key != "providers" or not isinstance(one, dict)}
             for key, one in [*_items(value.get("providers")), ("", rest)]:
                 if _is_privileged("", one):
                     yield (name, "providers", key) if key else (name,), (name, key, one)
-        elif name in ("access_log", "audit_log"):
+        elif name in ("access_log", "audit_log") and not any(map(has_references, _strings(value))):
             path = value.get("path") if isinstance(value, dict) else value
             if path not in (None, "off", "-"):
                 yield (name,), (name, path)
@@ -73,6 +71,14 @@ def _privileged_parts(text: str) -> Iterator[tuple[Path, Any]]:
             # Setting a Redis URL with a query string also requires `control_token`, because URL options such as
             # ssl_keyfile make the gateway read local files.
             yield (name,), (name, value)
+
+
+def _upstreams_given_secrets(route: Any, upstreams: Any) -> dict[str, Any]:
+    """Return the upstreams to which `route` may send the value of a reference."""
+    if not any(map(has_references, _strings(route))):
+        return {}
+    names = set(_strings([value for key, value in _items(route) if key in ("upstream", "split", "mirror")]))
+    return {name: one for name, one in _items(upstreams) if name in names or any(map(has_references, names))}
 
 
 def _is_privileged(name: Any, value: Any) -> bool:

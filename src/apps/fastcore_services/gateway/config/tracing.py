@@ -8,7 +8,6 @@ from pydantic import AfterValidator, Field, SecretStr
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Finding, Section, split_url
-from fastcore_services.common.config.secret_references import expand_references
 from fastcore_services.common.config.units import Timeout
 
 LIBRARY = "opentelemetry.exporter.otlp.proto.http"
@@ -24,7 +23,7 @@ def _url(value: str) -> str:
 
 
 def _header_value(value: SecretStr) -> SecretStr:
-    text = expand_references(value.get_secret_value()).strip()
+    text = value.get_secret_value().strip()
     # Reject an invalid header value here. The exporter's HTTP client would otherwise log it, and it may be a secret.
     if not (text.isascii() and text.isprintable()):
         raise ValueError("a header value must consist of printable ASCII characters")
@@ -39,7 +38,7 @@ class Tracing(Section):
     the trace context and logs the trace ID.
     """
     export_headers: dict[FieldToken, Annotated[SecretStr, AfterValidator(_header_value)]] = {}
-    """Headers of the exporter's requests, such as an API key. Values may contain `{env.NAME}` and `{file.PATH}`."""
+    """Headers of the exporter's requests, such as an API key."""
     export_interval: Timeout = 1_000
     """Maximum delay before a finished span is exported."""
     export_timeout: Timeout = 10_000

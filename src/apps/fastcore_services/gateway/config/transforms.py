@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field, PrivateAttr
+from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
 from fastcore import proxy as engine
 from fastcore.hooks import fold_header_name
@@ -13,7 +13,7 @@ from fastcore.proxy import VALUE_PARTS, Edit, FixedResponse, Part
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, TrueAsDefaults, short_for
 from fastcore_services.common.config.referenced_files import describe_error, read
-from fastcore_services.common.config.secret_references import expand_references
+from fastcore_services.common.config.references import Expanded
 from fastcore_services.common.config.units import Duration, Whole
 from fastcore_services.common.config.yaml_source import Path
 
@@ -72,8 +72,8 @@ def _template(value: str) -> str:
     return value
 
 
-def _with_references(value: str) -> str:
-    return _template(expand_references(value, is_template=True))
+def _escape_inserted_braces(value: Any) -> Any:
+    return value.template if isinstance(value, Expanded) else value
 
 
 def _mask_literals(value: str) -> str:
@@ -95,10 +95,8 @@ def _origin(value: str) -> str:
     return value
 
 
-Template = Annotated[str, Field(max_length=4096), AfterValidator(_template)]
-SecretTemplate = Annotated[
-    str, Field(max_length=4096), AfterValidator(_with_references), masking.masked_by(_mask_literals)
-]
+Template = Annotated[str, Field(max_length=4096), BeforeValidator(_escape_inserted_braces), AfterValidator(_template)]
+SecretTemplate = Annotated[Template, masking.masked_by(_mask_literals)]
 HeaderName = Annotated[FieldToken, AfterValidator(_changeable)]
 ParameterName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_.~\[\]-]{1,64}$")]
 Origin = Annotated[str, AfterValidator(_origin)]

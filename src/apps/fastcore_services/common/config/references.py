@@ -1,0 +1,93 @@
+"""Expands `${NAME}`, `${NAME:-default}` and `${file:PATH}` in the values of a config file.
+
+Expansion runs after the YAML is parsed and is not recursive, so an inserted value can neither add settings nor refer to
+another file. `$${` stands for a literal `${`. Any other dollar sign, as in a password hash, has no special meaning.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from fastcore_services.common.config.base import Finding
+from fastcore_services.common.config.referenced_files import describe_error, read
+from fastcore_services.common.config.yaml_source import Bounds, Path
+
+_REFERENCE = re.compile(
+    r"\$\$\{|\$\{(?:(?P<name>[A-Za-z_]\w*)(?::-(?P<default>[^{}]*))?\}|file:(?P<file>[^{}]+)\})?", re.ASCII
+)
+_FORMER_SYNTAX = re.compile(r"(?<!\{)\{(env|file)\.[^{}]+\}")
+
+
+class Expanded(str):
+    """A string in which references have been replaced."""
+
+    __slots__ = ("template",)
+
+    template: str
+    """The same text with the braces of inserted values doubled, so that they are not taken for placeholders."""
+
+
+def has_references(text: str) -> bool:
+    """Return whether expanding `text` may read a variable or a file."""
+    return any(found[0] != "$${" for found in _REFERENCE.finditer(text))
+
+
+class Expander:
+    """Expands the references of one config file.
+
+    Attributes:
+        errors: The references that are malformed or have no value. Their strings are left unchanged.
+        expanded: The strings that were changed, by the path of their setting.
+    """
+
+    def __init__(self, environ: Mapping[str, str]):
+        self.errors: list[Finding] = []
+        self.expanded: dict[Path, Expanded] = {}
+        self._environ = environ
+        self._inserted_length = 0
+
+    def expand(self, data: Any, path: Path = ()) -> Any:
+        """Return a deep copy of the parsed YAML `data`, with the references in its strings replaced."""
+        if isinstance(data, dict):
+            self.errors += [((*path, key), "a key must not contain a ${...} reference") for key in data if "${" in key]
+            return {key: self.expand(value, (*path, key)) for key, value in data.items()}
+        if isinstance(data, list):
+            return [self.expand(value, (*path, index)) for index, value in enumerate(data)]
+        if isinstance(data, str) and _FORMER_SYNTAX.search(data):
+            self.errors.append((path, "{env.NAME} and {file.PATH} have been renamed to ${NAME} and ${file:PATH}"))
+        elif isinstance(data, str) and "${" in data:
+            try:
+                data = self.expanded[path] = self._expand_text(data)
+            except (OSError, ValueError) as error:
+                self.errors.append((path, describe_error(error)))
+        return data
+
+    def _expand_text(self, text: str) -> Expanded:
+        values = {found[0]: self._resolve(found) for found in _REFERENCE.finditer(text)}
+        escaped = {key: re.sub(r"[{}]", r"\g<0>\g<0>", value) for key, value in values.items()} | {"$${": "${"}
+        result = Expanded(_REFERENCE.sub(lambda found: values[found[0]], text))
+        result.template = _REFERENCE.sub(lambda found: escaped[found[0]], text)
+        return result
+
+    def _resolve(self, reference: re.Match[str]) -> str:
+        if reference[0] == "$${":
+            return "${"
+        if self._inserted_length > Bounds().file_bytes:
+            raise ValueError(f"references must not insert more than {Bounds().file_bytes} characters in total")
+        if reference["file"]:
+            value = read(reference["file"]).decode(errors="surrogateescape").strip()
+        elif name := reference["name"]:
+            value = self._environ.get(name, "").strip() or reference["default"]
+            # An empty variable is an error too, because it could silently disable a password or an allow list.
+            if value is None:
+                raise ValueError(
+                    f"the environment variable {name} is unset or empty; set it, or write ${{{name}:-default}}"
+                )
+        else:
+            raise ValueError(
+                "a reference must be ${NAME}, ${NAME:-default} or ${file:PATH}; write $${ for a literal ${"
+            )
+        if re.search("[\0\ud800-\udfff]", value):
+            raise ValueError(f"the value of {reference[0]} must be UTF-8 text without NUL bytes")
+        self._inserted_length += len(value)
+        return value
