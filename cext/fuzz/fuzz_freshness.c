@@ -56,7 +56,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         require(info.vary_len <= FC_VARY_MAX && info.expires >= -1 && info.last_modified >= -1 && info.date >= 0);
         bool stored = fc_may_store(&request_info, &info, &policy, &why);
         require(stored == (why == NULL));
-        require(!stored || (!info.cc.is_private && !request_info.cc.no_store && !info.vary_any));
+        require(!stored || (!info.cc.is_private && !info.cc.malformed && !request_info.cc.no_store && !info.vary_any));
         require(!stored || !info.cc.no_store || info.cc.must_understand);
         reuse(&request_info, lifetime, age);
         fc_not_modified(&q, request, info.etag, info.last_modified);

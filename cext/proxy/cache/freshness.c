@@ -92,10 +92,8 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
         size_t n = equals ? (size_t)(equals - member.p) : member.n;
         fc_slice name = fc_slice_trim((fc_slice){member.p, n});
         fc_slice value = equals ? fc_slice_trim((fc_slice){equals + 1, member.n - n - 1}) : (fc_slice){NULL, 0};
-        /* Treat a malformed directive as `private`, because it may contain a `private` or `no-store` that we failed to
-         * parse. */
         if (has_separator(name) || (has_separator(value) && !is_quoted(value)))
-            cc->is_private = true;
+            cc->malformed = true;
         if (fc_slice_is_nocase(name, "max-age"))
             set_delta(cc, &cc->has_max_age, &cc->max_age, value);
         else if (fc_slice_is_nocase(name, "s-maxage"))
@@ -129,9 +127,9 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
         else if (fc_slice_is_nocase(name, "only-if-cached"))
             cc->only_if_cached = true;
         else if (contains(name, "private") || contains(name, "no-store") || contains(name, "no-cache"))
-            /* The directive is unknown, but looks like a mistyped private, no-store or no-cache. Treat the response as
-             * private, so that a typo cannot expose it to other users. nginx does not cache such responses either. */
-            cc->is_private = true;
+            /* The directive is unknown, but looks like a mistyped private, no-store or no-cache. Do not store the
+             * response, so that a typo cannot expose it to other users. nginx does not cache such responses either. */
+            cc->malformed = true;
     }
 }
 
@@ -370,7 +368,7 @@ bool fc_reuse_declared(const fc_response_info *r, const fc_cache_policy *policy)
 
 bool fc_request_is_personal(const fc_request_info *q, const fc_cache_policy *policy)
 {
-    return q->authorized || q->has_identity || (q->has_cookie && !policy->ignore_cookies);
+    return !q->keyed_by_user && (q->authorized || q->has_identity || (q->has_cookie && !policy->ignore_cookies));
 }
 
 bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_cache_policy *policy, const char **why)
@@ -388,7 +386,7 @@ bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_
         *why = "no-store";
     else if (cc->must_understand && !understood(r->status))
         *why = "not-understood";
-    else if (cc->is_private)
+    else if (cc->malformed || (cc->is_private && !q->keyed_by_user))
         *why = "private";
     else if (q->authorized && !cc->is_public && !cc->must_revalidate && !cc->has_s_maxage)
         /* The request has an Authorization header, so a shared cache may store the response only if it is marked

@@ -14,8 +14,9 @@
  *
  * Invariants
  *  1. A response is served only if it was stored whole, and a download that has begun does not depend on its entry.
- *  2. The key covers the route, the URL, and the headers that convey the URL to the upstream. Variants are selected on
- *     the request as forwarded. Anything else that affects a response must be named in its Vary.
+ *  2. The key covers the route, the URL, and the headers that convey the URL to the upstream; with per_user, also
+ *     the user. Variants are selected on the request as forwarded. Anything else that affects a response must be named
+ *     in its Vary.
  *  3. A worker that dies during a fetch blocks other requests for at most the route's wait_ms.
  *  4. A response is stored with all of its tags or not at all. */
 #ifndef FC_PROXY_CACHE_INTERNAL_H
@@ -107,7 +108,7 @@ void cached_set_validators(struct fc_exchange *ex);
  * URL. */
 bool cached_route_transforms(const fc_route *route);
 /* Compute the request's cache key without Vary, in ex->cache->primary. Returns false if the request is too long to
- * cache. */
+ * cache, or if the key must name a user and authentication found none. */
 bool cached_primary_key(struct fc_exchange *ex);
 /* Sets ex->cache->key to the cache key for this request's values of the Vary headers. `names` lists those headers, one
  * per line. */

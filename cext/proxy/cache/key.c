@@ -37,6 +37,14 @@ bool cached_route_transforms(const fc_route *route)
     return route->request_edits || route->query_edits || route->hooks;
 }
 
+static void put_key_header(fc_text *out, fc_slice name, fc_slice value)
+{
+    FC_TEXT_LIT(out, "\n");
+    fc_text_lower(out, name);
+    FC_TEXT_LIT(out, ":");
+    fc_text_slice(out, value);
+}
+
 /* Append the Host, Forwarded and X-Forwarded-* headers to the cache key, because upstreams build links and redirects
  * from them without listing them in Vary. Client addresses are left out, so that clients can share a response. */
 static void put_origin_headers(fc_text *out, const char *base, const fc_http1_head *head)
@@ -54,12 +62,55 @@ static void put_origin_headers(fc_text *out, const char *base, const fc_http1_he
             }
         } else if (f->id == FC_FIELD_HOST ||
                    (f->id != FC_FIELD_X_FORWARDED_FOR && fc_slice_starts_with_nocase(name, "X-Forwarded-"))) {
-            FC_TEXT_LIT(out, "\n");
-            fc_text_lower(out, name);
-            FC_TEXT_LIT(out, ":");
-            fc_text_slice(out, value);
+            put_key_header(out, name, value);
         }
     }
+}
+
+/* Return whether the gateway writes this header to describe the connection or the individual request. */
+static bool describes_hop(const fc_http1_field *field, fc_slice name)
+{
+    return field->id == FC_FIELD_X_FORWARDED_FOR || field->id == FC_FIELD_FORWARDED ||
+           field->id == FC_FIELD_X_REAL_IP || fc_slice_is_nocase(name, "Via") ||
+           fc_slice_is_nocase(name, "X-Request-Id") || fc_slice_is_nocase(name, "traceparent") ||
+           fc_slice_is_nocase(name, "tracestate");
+}
+
+/* Return whether a forwarded header may tell the upstream who the user is: it looks like a credential, or comes from
+ * a transform or hook. */
+static bool may_identify_user(const fc_exchange *ex, const fc_http1_field *field, fc_slice name, fc_slice value)
+{
+    if (field->id == FC_FIELD_COOKIE)
+        return !ex->route->cache->ignore_cookies;
+    if (field->id == FC_FIELD_AUTHORIZATION || fc_header_name_suggests_credential(name))
+        return true;
+    if (describes_hop(field, name))
+        return false;
+    /* The gateway does not know which headers a hook sets, because the client may have sent the same value. */
+    if (ex->route->hooks && ex->route->hooks->request >= 0)
+        return !exchange_is_condition(name) && !fc_slice_is_nocase(name, "Cache-Control") &&
+               !fc_slice_is_nocase(name, "Pragma");
+    return ex->route->request_edits && (exchange_request_header_action(ex->route, name) != FC_ACTION_KEEP ||
+                                        !fc_slice_equal(exchange_header(ex->req, name), value));
+}
+
+/* Append the authenticated user to the cache key. Other credentials count too, because one identity, such as the API
+ * key of a front end, may act for many people. Returns false if authentication did not name a user. */
+static bool put_user(fc_text *out, const fc_exchange *ex)
+{
+    const cached_context *use = ex->cache;
+    const fc_auth_result *result = (const fc_auth_result *)(const void *)ex->identity->data;
+    if (!ex->subject.n || !(result->user_id[0] | result->user_id[1]))
+        return false;
+    fc_text_put(out, "", 1); /* No request can contain a NUL byte, and so imitate what follows. */
+    fc_text_put(out, (const char *)result->user_id, sizeof result->user_id);
+    for (uint32_t i = 0; i < use->forwarded->fields_len; i++) {
+        const fc_http1_field *f = &use->forwarded->fields[i];
+        fc_slice name = fc_slice_at(use->forwarded_base, f->name), value = fc_slice_at(use->forwarded_base, f->value);
+        if (may_identify_user(ex, f, name, value))
+            put_key_header(out, name, value);
+    }
+    return true;
 }
 
 bool cached_primary_key(fc_exchange *ex)
@@ -84,6 +135,8 @@ bool cached_primary_key(fc_exchange *ex)
         fc_text_slice(&out, fc_slice_at(use->forwarded_base, use->forwarded->target));
         put_origin_headers(&out, use->forwarded_base, use->forwarded);
     }
+    if (use->request.keyed_by_user && !put_user(&out, ex))
+        return false;
     if (exchange_peer_is_trusted(req)) {
         /* Add the trusted proxy's Forwarded and X-Forwarded-* headers to the cache key, because they identify the URL
          * that the user requested. The gateway may strip headers that Connection lists. If it lists any, also add the

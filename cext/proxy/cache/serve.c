@@ -521,9 +521,9 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
     use->forwarded = head;
     use->forwarded_base = req->base;
     fc_request_info_parse(head, req->base, &use->request);
-    /* If the route's transforms or the Connection header can change the request headers, build the upstream request
-     * first and use its headers for the cache lookup. Otherwise use the client's headers. */
-    if (cached_route_transforms(ex->route) || head->connection_names) {
+    /* If transforms or the Connection header can change the request headers, or if the key covers credentials, build
+     * the upstream request first and use its headers for the cache lookup. Otherwise use the client's headers. */
+    if (cached_route_transforms(ex->route) || head->connection_names || ex->route->cache->per_user) {
         fc_request_info client = use->request;
         if (!build_forwarded(ex, match))
             return true;
@@ -533,7 +533,13 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
         use->request.authorized |= client.authorized;
         use->request.has_cookie |= client.has_cookie;
     }
-    use->request.authorized |= ex->route->auth != NULL;
+    if (!ex->route->cache->per_user) {
+        use->request.authorized |= ex->route->auth != NULL;
+    } else if (ex->identity) {
+        /* For one user's entries, the gateway is a private cache, to which RFC 9111 3.5 does not apply. */
+        use->request.keyed_by_user = true;
+        use->request.authorized = false;
+    }
     /* Skip the cache if there is a method override header, because the upstream may not treat the request as a GET. */
     if (!forwards_any(use, fc_header_name_overrides_method) && cached_primary_key(ex))
         return lookup(ex, match);

@@ -111,6 +111,7 @@ cdef extern from "fc/proxy/auth.h" nogil:
         bint forward
     ctypedef struct fc_auth_result:
         uint64_t expires_s, scopes
+        uint64_t user_id[2]
         uint16_t subject_len, fields_len
         uint8_t reason
     ctypedef struct fc_auth:
@@ -191,7 +192,7 @@ cdef extern from "fc/proxy/freshness.h" nogil:
     ctypedef struct fc_cache_policy:
         uint64_t route_id[2]
         uint32_t default_ttl_s, heuristic_max_s, ttl_max_s, while_revalidate_s, if_error_s, keep_s
-        bint ignore_client, store_cookies, ignore_cookies, collapse
+        bint ignore_client, store_cookies, ignore_cookies, collapse, per_user
         uint32_t wait_ms
         uint64_t item_max
 

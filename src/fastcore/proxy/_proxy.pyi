@@ -41,6 +41,7 @@ class CachePolicy:
         ignore_client: Ignore Cache-Control in requests.
         store_cookies: Allow storing responses with Set-Cookie.
         ignore_cookies: Use responses without an explicit lifetime even for requests with cookies.
+        per_user: Keep separate entries for each authenticated user, and store private responses in them.
         collapse: Collapse concurrent misses into one upstream request.
         wait: With `collapse`, how long a request waits for another one to fetch the same response.
         item_max: Maximum body size in bytes.
@@ -56,6 +57,7 @@ class CachePolicy:
     ignore_client: bool = False
     store_cookies: bool = False
     ignore_cookies: bool = False
+    per_user: bool = False
     collapse: bool = True
     wait: float = 5.0
     item_max: int = 1 << 20
@@ -188,7 +190,7 @@ class RouteAuth:
     scope_text: str = ""
 
 def pack_auth_result(
-    reason: str, *, expires: float = 0, scopes: int = 0, subject: bytes = b"", fields: bytes = b""
+    reason: str, *, expires: float = 0, scopes: int = 0, subject: bytes = b"", fields: bytes = b"", user_id: bytes = b""
 ) -> bytes:
     """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 
@@ -198,6 +200,7 @@ def pack_auth_result(
         scopes: Bitmask of the granted scopes.
         subject: The authenticated user.
         fields: Header lines for the upstream, each ending with CRLF.
+        user_id: 16 bytes that identify the user in per-user cache keys. Without them, such a cache is bypassed.
 
     Raises:
         ValueError: The result is too large, or a header line is malformed.

@@ -47,7 +47,7 @@ class RouteAuth:
     scope_text: str = ""
 
 
-def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fields=b""):
+def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fields=b"", bytes user_id=b""):
     """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 
     Args:
@@ -56,6 +56,7 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
         scopes: Bitmask of the granted scopes.
         subject: The authenticated user.
         fields: Header lines for the upstream, each ending with CRLF.
+        user_id: 16 bytes that identify the user in per-user cache keys. Without them, such a cache is bypassed.
 
     Raises:
         ValueError: The result is too large, or a header line is malformed.
@@ -76,6 +77,9 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
     v.reason = REASONS.index(reason)
     v.expires_s = max(0, int(expires))
     v.scopes = scopes
+    if len(user_id) not in (0, <Py_ssize_t>sizeof(v.user_id)):
+        raise ValueError(f"user_id must be empty or have 16 bytes, not {len(user_id)}")
+    memcpy(v.user_id, PyBytes_AS_STRING(user_id), len(user_id))
     v.subject_len = len(subject)
     v.fields_len = len(fields)
     return (<char *>&v)[:sizeof(v)] + subject + fields

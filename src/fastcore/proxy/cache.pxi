@@ -15,6 +15,7 @@ class CachePolicy:
         ignore_client: Ignore Cache-Control in requests.
         store_cookies: Allow storing responses with Set-Cookie.
         ignore_cookies: Use responses without an explicit lifetime even for requests with cookies.
+        per_user: Keep separate entries for each authenticated user, and store private responses in them.
         collapse: Collapse concurrent misses into one upstream request.
         wait: With `collapse`, how long a request waits for another one to fetch the same response.
         item_max: Maximum body size in bytes.
@@ -30,6 +31,7 @@ class CachePolicy:
     ignore_client: bool = False
     store_cookies: bool = False
     ignore_cookies: bool = False
+    per_user: bool = False
     collapse: bool = True
     wait: float = 5.0
     item_max: int = 1 << 20
@@ -52,6 +54,7 @@ cdef int fill_policy(fc_cache_policy *p, object spec) except -1:
     p.ignore_client = spec.ignore_client
     p.store_cookies = spec.store_cookies
     p.ignore_cookies = spec.ignore_cookies
+    p.per_user = spec.per_user
     p.collapse = spec.collapse
     p.wait_ms = _ms(spec.wait, "wait")
     p.item_max = spec.item_max

@@ -472,5 +472,6 @@ changes(
 )
 changes("routes.0.rewrite", path="/rewritten", strip_prefix="/probe", add_prefix="/v2", host="b.test")
 changes("routes.0.timeouts", first_byte="20s", between_bytes="20s", total="20s")
+changes("routes.0.cache", PROTECTED, per_user=True)
 changes("routes.0.limits", body_bytes=4)
 changes("routes.0.auth", {"routes.0.auth.providers": ["keys"]}, providers=["keys"], required=False, scopes=["read"])

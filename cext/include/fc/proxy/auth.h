@@ -94,6 +94,8 @@ typedef struct fc_auth_result {
     uint64_t expires_s; /* Unix time in seconds at which this verification result expires. */
     /* Bitmask of the scopes that the credential grants. Only scopes that some route requires are assigned a bit. */
     uint64_t scopes;
+    /* Digest of the identity for per-user cache keys, the same on every node. All zeros if the user is unknown. */
+    uint64_t user_id[2];
     uint16_t subject_len, fields_len;
     uint8_t reason; /* An fc_auth_reason. Only FC_AUTH_OK results have a subject and headers. */
     uint8_t zero[3];

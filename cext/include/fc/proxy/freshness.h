@@ -19,7 +19,8 @@ typedef struct fc_cache_control {
     bool has_max_age, has_s_maxage, has_min_fresh, has_max_stale, max_stale_any;
     bool has_while_revalidate, has_if_error;
     uint32_t max_age, s_maxage, min_fresh, max_stale, while_revalidate, if_error;
-    bool invalid; /* A directive has conflicting values or an invalid number. */
+    bool malformed; /* A directive could not be parsed, and may be a mistyped `private` or `no-store`. */
+    bool invalid;   /* A directive has conflicting values or an invalid number. */
 } fc_cache_control;
 
 /* Parse one Cache-Control header value and merge its directives into `cc`. */
@@ -49,7 +50,8 @@ typedef struct fc_request_info {
     fc_cache_control cc;
     bool authorized; /* The request has an Authorization header, or its route uses authentication. */
     bool has_cookie;
-    bool has_identity; /* A header other than Authorization and Cookie may identify the user. Set by the caller. */
+    bool keyed_by_user; /* The cache key covers the user and all forwarded credentials. Set by the caller. */
+    bool has_identity;  /* A header other than Authorization and Cookie may identify the user. Set by the caller. */
     /* The request has If-Match or If-Unmodified-Since, which only the upstream can evaluate (RFC 9111 4.3.2). */
     bool has_precondition;
 } fc_request_info;
@@ -71,6 +73,7 @@ typedef struct fc_cache_policy {
     bool ignore_client;                      /* Ignore Cache-Control in requests. */
     bool store_cookies;                      /* Allow storing responses with Set-Cookie. */
     bool ignore_cookies;                     /* Do not treat requests with a Cookie header as user-specific. */
+    bool per_user;                           /* Keep separate entries for each authenticated user. */
     bool collapse;                           /* Collapse concurrent misses into one upstream request. */
     /* How long a request may wait for a concurrent request to fetch the same response. */
     uint32_t wait_ms;
@@ -84,7 +87,8 @@ typedef struct fc_cache_policy {
  * specific to one user. Revalidation would not detect that, since two users' responses can have the same ETag or
  * Last-Modified. */
 bool fc_reuse_declared(const fc_response_info *reply, const fc_cache_policy *policy);
-/* Returns whether the request carries credentials or cookies that may identify a user. */
+/* Returns whether the request carries credentials or cookies that may identify a user, and that its cache key does not
+ * cover. */
 bool fc_request_is_personal(const fc_request_info *request, const fc_cache_policy *policy);
 
 /* Return whether the response may be stored (RFC 9111 3). If not, *why is set to a static token for the `detail`

@@ -7,6 +7,8 @@ versions of the tags, checks the revocation table, and then stores the entry wit
 table and then invalidates the tag. Either the check sees the revocation, or the entry has an outdated tag version.
 """
 
+import hashlib
+import json
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -102,12 +104,25 @@ class AuthResultCache:
             scopes=sum(1 << scopes[scope] for scope in identity.scopes if scope in scopes),
             subject=subject,
             fields=fields,
+            user_id=user_id(name, identity, fields, presented if provider.forward else b""),
         )
         seconds = min(int(identity.expires) - now, provider.cache_ttl / 1000)
         cache_error = None
         if seconds > 0:
             cache_error = _try_store(lambda: self.verified.set(key, packed, ttl=seconds, stamp=stamp))
         return AuthResult(packed, True, cache_error=cache_error)
+
+
+def user_id(provider: str, identity: Identity, fields: bytes, forwarded_credential: bytes) -> bytes:
+    """Return the digest that separates users in the response cache, or b"" if the identity has no subject.
+
+    It covers everything that the upstream can learn about the user, and nothing that is specific to this node.
+    """
+    if not identity.subject:
+        return b""
+    issuer = identity.claims.get("iss", identity.claims.get("issuer"))  # Certificates use the second name.
+    parts = [provider, issuer, identity.subject, sorted(identity.scopes), fields.hex(), forwarded_credential.hex()]
+    return hashlib.blake2b(json.dumps(parts).encode(), digest_size=16).digest()
 
 
 def _try_store(store: Callable[[], object]) -> Exception | None:

@@ -20,7 +20,13 @@ class Cache(Section):
 
 class RouteCache(Section):
     default_ttl: Duration = 0
-    """The lifetime of responses that do not declare one. Set it only on routes that do not personalize responses."""
+    """The lifetime of responses that do not declare one. Set it only with `per_user`, or on routes that do not
+    personalize responses.
+    """
+    per_user: bool = False
+    """Keep separate entries for each authenticated user. `default_ttl` then applies to their requests, and `private`
+    responses are stored. The route must have `auth`.
+    """
     ignore_cookies: bool = False
     """By default, requests with cookies bypass the cache unless the response declares a lifetime or is `public`. If
     true, they use the cache like other requests. Enable it only where cookies do not affect responses.
@@ -66,6 +72,7 @@ class RouteCache(Section):
             ignore_client=self.ignore_client,
             store_cookies=self.store_set_cookie,
             ignore_cookies=self.ignore_cookies,
+            per_user=self.per_user,
             collapse=self.collapse,
             wait=self.wait / 1000,
             item_max=self.max_body,

@@ -104,6 +104,8 @@ def check_route_transforms(index: int, route: Route, providers: Mapping[str, Pro
     yield from check_compress((*at, "compress"), route.compress)
     yield from check_json((*at, "request_json"), route.request_json)
     yield from check_json((*at, "response_json"), route.response_json)
+    if route.cache is not None and route.cache.per_user and route.auth is None:
+        yield (*at, "cache", "per_user"), "per_user requires `auth` on the route, which identifies the user"
     if route.response_json is not None and route.cache is not None:
         yield (*at, "response_json"), "response_json cannot be combined with `cache`, because cache hits bypass it"
     yield from check_respond((*at, "respond"), route.respond)
