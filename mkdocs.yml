@@ -68,6 +68,7 @@ nav:
       - gateway/index.md
       - Tutorial: gateway/tutorial.md
       - How-to guides:
+          - gateway/listeners.md
           - gateway/tls.md
           - gateway/authentication.md
           - gateway/limits.md

@@ -18,7 +18,9 @@ static inline void drop_input(fc_http_conn *c)
 }
 
 /* Start serving a connected socket. Takes ownership of `fd` on success. */
-int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, fc_securer *securer);
+int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, const fc_http_listener_settings *listener);
+/* Start TLS if the listener uses it, and wait for the first request. */
+void fc_http_conn_begin(fc_http_conn *c);
 /* Start draining the connection. If it is idle, it closes after drain_idle_ms. */
 void fc_http_conn_drain(fc_http_conn *c);
 /* Close the connection immediately and call ops->failed for any active request. */
@@ -51,6 +53,13 @@ void fc_http_conn_body_deadline(fc_http_conn *c);
 void fc_http_conn_read_body(fc_http_conn *c);
 void fc_http_conn_read_tunnel(fc_http_conn *c);
 void fc_http_conn_read_linger(fc_http_conn *c);
+
+/* --- proxy_header.c */
+/* Wait for the PROXY header of a new connection, or close it if the peer is not trusted. */
+void fc_http_proxy_header_await(fc_http_conn *c);
+void fc_http_proxy_header_read(fc_http_conn *c);
+/* Close the connection, and record `reason` for the log. */
+void fc_http_proxy_header_reject(fc_http_conn *c, const char *reason);
 
 /* --- http2_session.c */
 /* Create a connection for an HTTP/2 stream. Returns 0 or -errno. */

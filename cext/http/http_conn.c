@@ -459,6 +459,9 @@ static void on_read(fc_conn *conn)
     case FC_HTTP_SESSION:
         fc_http_session_read(c);
         return;
+    case FC_HTTP_PROXY_HEADER:
+        fc_http_proxy_header_read(c);
+        return;
     case FC_HTTP_RESPONSE: /* Do not read the next request until the current response is finished. */
         return;
     }
@@ -554,6 +557,9 @@ static void on_timeout(fc_conn *conn)
     case FC_HTTP_SESSION:
         fc_http_session_timeout(c);
         return;
+    case FC_HTTP_PROXY_HEADER:
+        fc_http_proxy_header_reject(c, "did not send a PROXY header in time");
+        return;
     case FC_HTTP_RESPONSE:
     case FC_HTTP_TUNNEL:
         return;
@@ -584,7 +590,16 @@ static void register_conn(fc_http_conn *c, fc_http_server *server, const fc_addr
     FC_LIST_PUSH(&server->conns, c);
 }
 
-int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, fc_securer *securer)
+void fc_http_conn_begin(fc_http_conn *c)
+{
+    fc_securer *securer = c->listener->securer;
+    await_request(c);
+    if (securer && securer->secure(securer, &c->conn, NULL, 0) < 0)
+        fc_http_conn_close(c);
+    c->secure = securer != NULL;
+}
+
+int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, const fc_http_listener_settings *listener)
 {
     fc_http_conn *c = calloc(1, sizeof *c);
     if (!c)
@@ -596,10 +611,11 @@ int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, fc_s
     }
     register_conn(c, server, peer);
     server->stats.open++;
-    await_request(c);
-    if (securer && securer->secure(securer, &c->conn, NULL, 0) < 0)
-        fc_http_conn_close(c);
-    c->secure = securer != NULL;
+    c->listener = listener;
+    if (listener->proxy_protocol)
+        fc_http_proxy_header_await(c);
+    else
+        fc_http_conn_begin(c);
     return 0;
 }
 
@@ -611,6 +627,7 @@ int fc_http_conn_start_stream(fc_http_server *server, fc_http_conn *session, fc_
     fc_conn_open_over(&c->conn, server->loop, fc_h2_transport(stream, &c->conn), false, &conn_ops);
     register_conn(c, server, &session->peer);
     c->secure = session->secure;
+    c->listener = session->listener;
     c->stream = true;
     c->extra_stream = fc_h2_streams(session->h2) > 1;
     server->stats.streams++;

@@ -17,10 +17,12 @@
 static const char REJECTION[] = "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\n"
                                 "Content-Type: text/plain\r\nContent-Length: 21\r\n\r\ntoo many connections\n";
 
+static const fc_http_listener_settings PLAINTEXT;
+
 typedef struct fc_http_listener {
     fc_io io;
     fc_http_server *server;
-    fc_securer *securer;
+    const fc_http_listener_settings *settings;
     struct fc_http_listener *next;
     fc_timer retry;
     fc_task free_task;
@@ -127,7 +129,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
     (void)events;
     fc_http_listener *l = FC_CONTAINER_OF(io, fc_http_listener, io);
     fc_http_server *server = l->server;
-    const char *rejection = l->securer ? NULL : REJECTION;
+    const char *rejection = l->settings->securer ? NULL : REJECTION;
     uint32_t clients_max = server->proxies ? fc_fd_clients_max(true) : UINT32_MAX;
     /* An admin listener accepts only one connection per event. New connections evict idle ones, so a burst could
      * otherwise evict a health check before its request is read. */
@@ -153,27 +155,27 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
         }
         server->accept_errno = 0;
         server->stats.accepted++;
-        if (full || fc_http_conn_start(server, fd, &peer, l->securer) < 0)
+        if (full || fc_http_conn_start(server, fd, &peer, l->settings) < 0)
             fc_reject(loop, fd, rejection);
         else
             server->conns->borrowed = borrowed; /* The new connection is at the head of the list. */
     }
 }
 
-int fc_http_server_adopt(fc_http_server *server, int fd, const fc_addr *peer, fc_securer *securer)
+int fc_http_server_adopt(fc_http_server *server, int fd, const fc_addr *peer, const fc_http_listener_settings *settings)
 {
     server->stats.accepted++;
-    return fc_http_conn_start(server, fd, peer, securer);
+    return fc_http_conn_start(server, fd, peer, settings ? settings : &PLAINTEXT);
 }
 
-int fc_http_server_listen(fc_http_server *server, int fd, fc_securer *securer)
+int fc_http_server_listen(fc_http_server *server, int fd, const fc_http_listener_settings *settings)
 {
     fc_http_listener *l = calloc(1, sizeof *l);
     if (!l)
         return -ENOMEM;
     l->io = (fc_io){.fn = on_accept, .fd = fd};
     l->server = server;
-    l->securer = securer;
+    l->settings = settings ? settings : &PLAINTEXT;
     l->retry.fn = on_retry;
     l->watching = true;
     int rc = fc_loop_watch(server->loop, &l->io, EPOLLIN);

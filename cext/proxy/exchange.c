@@ -293,6 +293,8 @@ fc_router_request exchange_router_request(fc_exchange *ex)
         .host = fc_http_slice(req, head->authority),
         .path = fc_http_slice(req, head->path),
         .query = fc_http_slice(req, head->query),
+        .scheme = exchange_scheme(req),
+        .listener = req->conn->listener->name,
         .fields = head->fields,
         .fields_len = head->fields_len,
         .buf = req->base,
@@ -489,6 +491,8 @@ static void on_request(fc_http_req *req)
     if (ex->table->has_cors && preflight(ex))
         return;
     fc_router_result result = find_route(ex, NULL, &match);
+    if (ex->table->https_redirect_status && exchange_redirect_to_https(ex, result, &match))
+        return;
     if (result != FC_ROUTER_FOUND) {
         reject_unrouted(ex, result, &match);
         return;

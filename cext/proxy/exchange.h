@@ -126,11 +126,15 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
 void exchange_build_interim(fc_exchange *ex, const char *base, const fc_http1_head *head, fc_text *out);
 /* Return the client's address, using X-Forwarded-For from trusted proxies. */
 fc_addr exchange_client(const fc_http_req *req);
-/* Return the scheme of the client connection: "http" or "https". */
-static inline fc_slice exchange_scheme(const fc_http_req *req)
-{
-    return fc_http_secure(req) ? (fc_slice){"https", 5} : (fc_slice){"http", 4};
-}
+/* Return whether `address` belongs to a trusted proxy. */
+bool proxy_trusts(const fc_proxy *proxy, const fc_addr *address);
+/* Return whether the client used HTTPS, according to the listener or to X-Forwarded-Proto from a trusted proxy. */
+bool exchange_is_https(const fc_http_req *req);
+static inline fc_slice scheme_name(bool https) { return https ? (fc_slice){"https", 5} : (fc_slice){"http", 4}; }
+/* Return the scheme that the client used: "http" or "https". */
+static inline fc_slice exchange_scheme(const fc_http_req *req) { return scheme_name(exchange_is_https(req)); }
+/* Redirect the request to HTTPS unless it is exempt, and return whether it got a response. */
+bool exchange_redirect_to_https(fc_exchange *ex, fc_router_result result, const fc_router_match *match);
 /* Return the value of the first header, cookie or query parameter with this name, or an empty slice. */
 fc_slice exchange_header(const fc_http_req *req, fc_slice name);
 fc_slice exchange_cookie(const fc_http_req *req, fc_slice name);

@@ -180,7 +180,7 @@ static void put_edited(fc_text *out, const char *base, const fc_http1_field *fie
 
 /* --- client address ----------------------------------------------------------------------------------------------- */
 
-static bool trusted(const fc_proxy *proxy, const fc_addr *a)
+bool proxy_trusts(const fc_proxy *proxy, const fc_addr *a)
 {
     for (uint32_t i = 0; i < proxy->settings.trusted_len; i++)
         if (fc_net_has(&proxy->settings.trusted[i], a))
@@ -191,7 +191,7 @@ static bool trusted(const fc_proxy *proxy, const fc_addr *a)
 bool exchange_peer_is_trusted(const fc_http_req *req)
 {
     const fc_proxy *proxy = proxy_of(req);
-    return proxy->settings.trusted_len && trusted(proxy, &req->conn->peer);
+    return proxy->settings.trusted_len && proxy_trusts(proxy, &req->conn->peer);
 }
 
 /* X-Forwarded-For grows to the right, so the client is the rightmost address that is not one of our own proxies. */
@@ -215,7 +215,7 @@ fc_addr exchange_client(const fc_http_req *req)
             if (!fc_addr_parse(one.p, one.n, &hop))
                 return client;
             client = hop;
-            if (!trusted(proxy, &hop))
+            if (!proxy_trusts(proxy, &hop))
                 return client;
             list.n = start ? start - 1 : 0;
         }
@@ -281,7 +281,7 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route 
         if (v6)
             FC_TEXT_LIT(out, "]\"");
         FC_TEXT_LIT(out, ";proto=");
-        fc_text_slice(out, exchange_scheme(req));
+        fc_text_slice(out, scheme_name(req->conn->listener->https));
         if (head->authority.len) {
             FC_TEXT_LIT(out, ";host=\"");
             put_authority(out, req, route);

@@ -11,6 +11,12 @@ static void on_stalled(fc_http_server *server, const fc_addr *peer)
     count(server->app, FC_CELL_WRITE_TIMEOUTS, 1);
 }
 
+/* The peer of a Unix socket has no address. The permissions of the socket's path decide who may connect. */
+static bool trusts(fc_http_server *server, const fc_addr *peer)
+{
+    return !peer->is_ip || proxy_trusts(server->app, peer);
+}
+
 int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *settings, uint64_t seed)
 {
     memset(proxy, 0, sizeof *proxy);
@@ -31,6 +37,7 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
     proxy->name_len = strlen(proxy->settings.name);
     fc_http_server_init(&proxy->server, loop, &exchange_http_ops, proxy, &proxy->settings.http);
     proxy->server.stalled = on_stalled;
+    proxy->server.trusts = trusts;
     proxy->server.proxies = true;
     return 0;
 }

@@ -123,7 +123,7 @@ bool cached_primary_key(fc_exchange *ex)
     fc_text_put(&out, (const char *)ex->route->cache->route_id, sizeof ex->route->cache->route_id);
     /* Add the URL that the client requested. Without transforms, this URL and the route determine the upstream
      * request's target and Host. */
-    fc_text_slice(&out, exchange_scheme(req));
+    fc_text_slice(&out, scheme_name(req->conn->listener->https));
     FC_TEXT_LIT(&out, " ");
     /* Ignore the case of the host name, unless the route has transforms or hooks. Those can pass the original case to
      * the upstream, where it may affect the response. */

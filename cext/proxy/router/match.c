@@ -88,7 +88,17 @@ static bool query_holds(const cond *c, fc_slice query, fc_router_scratch *s, boo
     return passed != (c->test == FC_COND_ABSENT);
 }
 
-/* Return whether the request meets all of the route's header and query conditions. Sets *ambiguous if the upstream
+static bool condition_holds(const cond *c, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
+{
+    if (c->source == FC_COND_HEADER)
+        return header_holds(c, q, s, ambiguous);
+    if (c->source == FC_COND_QUERY)
+        return query_holds(c, q->query, s, ambiguous);
+    fc_slice value = c->source == FC_COND_SCHEME ? q->scheme : q->listener;
+    return value.n > 0 && value_holds(c, value.p, value.n, s->regex);
+}
+
+/* Return whether the request meets all of the route's conditions. Sets *ambiguous if the upstream
  * could conclude otherwise, for example by using another value of a repeated header. */
 static bool conditions_hold(const entry *e, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
 {
@@ -96,8 +106,7 @@ static bool conditions_hold(const entry *e, const fc_router_request *q, fc_route
     for (uint32_t i = 0; i < e->conds_len; i++) {
         const cond *c = &e->conds[i];
         bool this_ambiguous = false;
-        bool holds = c->source == FC_COND_HEADER ? header_holds(c, q, s, &this_ambiguous)
-                                                 : query_holds(c, q->query, s, &this_ambiguous);
+        bool holds = condition_holds(c, q, s, &this_ambiguous);
         if (!holds && !this_ambiguous)
             return false;
         all &= holds;

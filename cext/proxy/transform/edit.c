@@ -160,7 +160,7 @@ void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edi
     for (uint32_t i = 0; i < edits->len; i++) {
         const fc_edit *e = &edits->edits[i];
         if (e->kind < FC_EDIT_SET || (e->kind == FC_EDIT_DEFAULT && seen >> i & 1) ||
-            (e->secure_only && !fc_http_secure(ex->req)))
+            (e->secure_only && !exchange_is_https(ex->req)))
             continue;
         char *line = out->p;
         fc_text_slice(out, e->name);

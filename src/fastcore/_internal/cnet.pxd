@@ -167,8 +167,13 @@ cdef extern from "fc/net/http_server.h" nogil:
         bint h2
         fc_h2_settings streams
 
+    ctypedef struct fc_http_listener_settings:
+        fc_securer *securer
+        fc_slice name
+        bint https, proxy_protocol
+
     ctypedef struct fc_http_stats:
-        uint64_t accepted, requests, refused, accept_errors, h2_sessions, h2_failed
+        uint64_t accepted, requests, refused, accept_errors, h2_sessions, h2_failed, proxy_protocol_errors
         uint32_t open, idle, streams
 
     ctypedef struct fc_http_server:
@@ -177,6 +182,7 @@ cdef extern from "fc/net/http_server.h" nogil:
         fc_http_settings settings
         fc_http_stats stats
         bint draining, admin, borrows
+        char proxy_protocol_error[128]
         int accept_errno
         void (*drained)(fc_http_server *server) noexcept
         void (*stalled)(fc_http_server *server, const fc_addr *peer) noexcept
@@ -196,7 +202,7 @@ cdef extern from "fc/net/http_server.h" nogil:
     fc_http_settings fc_http_settings_default()
     void fc_http_server_init(fc_http_server *server, fc_loop *loop, const fc_http_ops *ops, void *app,
                              const fc_http_settings *settings)
-    int fc_http_server_listen(fc_http_server *server, int fd, fc_securer *securer)
+    int fc_http_server_listen(fc_http_server *server, int fd, const fc_http_listener_settings *settings)
     void fc_http_server_drain(fc_http_server *server)
     void fc_http_server_stop(fc_http_server *server)
     void *fc_http_app(fc_http_req *req)

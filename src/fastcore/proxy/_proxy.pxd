@@ -14,7 +14,7 @@ from fastcore.sharedcache cimport fc_cache
 from fastcore.proxy.spans cimport fc_records
 from fastcore._internal.cnet cimport (
     fc_h2_settings, fc_http1_limits, fc_http_server, fc_http_server_drain, fc_http_server_listen, fc_http_settings,
-    fc_http_settings_default, fc_http_stats, fc_securer,
+    fc_http_listener_settings, fc_http_settings_default, fc_http_stats, fc_securer,
 )
 
 
@@ -306,6 +306,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint32_t attempts
         fc_retry_policy retry
         bint log
+        bint allows_http
         const fc_route_limits *limits
         const fc_route_auth *auth
         const fc_direct_response *fixed
@@ -326,6 +327,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_slice *secret_parameters
         uint32_t secret_parameters_len
         bint has_cors
+        uint16_t https_redirect_status, https_port
         void (*release)(fc_route_table *table) noexcept
     ctypedef enum fc_proxy_cell:
         FC_CELL_HOOKS

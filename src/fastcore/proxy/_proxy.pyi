@@ -310,6 +310,7 @@ class Route:
             value are shed first.
         attempts: Maximum number of endpoints to try for one request.
         retry: The failures that cause another attempt.
+        allows_http: Exempts the route from the redirect to HTTPS.
         limits: Names of the rate and concurrency limits that apply.
         auth: Authentication requirements. None allows all clients.
         request_edits: Transforms of the request headers.
@@ -333,6 +334,7 @@ class Route:
     attempts: int = 1
     retry: Retry = ...
     log: bool = True
+    allows_http: bool = False
     limits: tuple[str, ...] = ()
     auth: RouteAuth | None = None
     request_edits: tuple[Edit, ...] = ()
@@ -639,6 +641,7 @@ class Proxy:
         *,
         identity_headers: Iterable[str] = (),
         secret_parameters: Iterable[str] = (),
+        https_redirect: tuple[int, int] | None = None,
         maybe_yield: Callable[[], object] | None = None,
     ) -> None:
         """Activate a new route table.
@@ -652,6 +655,7 @@ class Proxy:
             identity_headers: Headers that identify the user to upstreams. They are removed from client requests on
                 every route.
             secret_parameters: Query parameters whose values must not be logged.
+            https_redirect: The status and the port with which to redirect HTTP requests to HTTPS.
             maybe_yield: Called after each route is built, so that the caller can yield to other work.
 
         Raises:
@@ -665,10 +669,26 @@ class Proxy:
         Call this periodically, but never in a callback from the C proxy engine, which may still be using an upstream
         that would be freed.
         """
-    def listen(self, sock: socket.socket, tls: Context | None = None) -> None:
+    def listen(
+        self,
+        sock: socket.socket,
+        tls: Context | None = None,
+        *,
+        name: str | None = None,
+        https: bool = False,
+        proxy_protocol: bool = False,
+    ) -> None:
         """Accept connections on `sock`, over TLS if `tls` is given. The caller owns the socket and must keep it
         open.
+
+        Args:
+            name: The name that routes match with `listeners`.
+            https: Treat requests as HTTPS even without `tls`, because a load balancer has terminated TLS.
+            proxy_protocol: Accept only trusted peers, and take the client's address from their PROXY header.
         """
+    @property
+    def proxy_protocol_error(self) -> str:
+        """The peer and the reason of the latest rejection on a PROXY protocol listener."""
     def open_log(self, path: str, buffer_bytes: int = 1048576) -> None:
         """Write the access log to `path`; "-" is standard output. Raises OSError if it cannot be opened."""
     def reopen_log(self) -> None:

@@ -183,6 +183,15 @@ include "table.pxi"
 
 
 @cython.final
+cdef class _Listener:
+    """The settings of a listening socket, with the objects that they point into."""
+
+    cdef fc_http_listener_settings settings
+    cdef Context tls
+    cdef bytes name
+
+
+@cython.final
 # __dealloc__ stops the proxy, which uses the event loop, so the garbage collector must not clear self.reactor first.
 @cython.no_gc_clear
 cdef class Proxy:
@@ -212,7 +221,7 @@ cdef class Proxy:
     cdef Region region
     cdef fc_health_table health
     cdef readonly Authenticator authenticator
-    cdef list contexts  # The listeners' TLS contexts, kept alive for the C server.
+    cdef list listeners  # The listeners' settings, kept alive for the C server.
     # Maps each route name to the positions of the route's metrics in the shared-memory array of metric values.
     cdef dict cells
     cdef list retired   # Replaced route tables whose last request has ended. `sweep` frees them.
@@ -285,7 +294,7 @@ cdef class Proxy:
         self.handle.hash_key.k0 = 0x6761746577617920
         self.handle.hash_key.k1 = 0x616666696e697479
         self.reactor = reactor
-        self.contexts = []
+        self.listeners = []
         self.retired = []
         self.cells = {}
 
@@ -498,7 +507,7 @@ cdef class Proxy:
         self.handle.tracing.spans = &queue.q if queue is not None else NULL
 
     def set_routes(self, Router router, routes, Limits limits=None, *, identity_headers=(), secret_parameters=(),
-                   maybe_yield=None):
+                   https_redirect=None, maybe_yield=None):
         """Activate a new route table.
 
         Requests in flight finish on the old table. Once they have finished, calling `sweep` frees the old table and any
@@ -510,6 +519,7 @@ cdef class Proxy:
             identity_headers: Headers that identify the user to upstreams. They are removed from client requests on
                 every route.
             secret_parameters: Query parameters whose values must not be logged.
+            https_redirect: The status and the port with which to redirect HTTP requests to HTTPS.
             maybe_yield: Called after each route is built, so that the caller can yield to other work.
 
         Raises:
@@ -539,6 +549,7 @@ cdef class Proxy:
             )
         table.fill(router, routes, list(identity_headers), list(secret_parameters), self, limits, maybe_yield)
         table.retired = self.retired
+        table.table.https_redirect_status, table.table.https_port = https_redirect or (0, 0)
         self.cells = {route.name: self.cells[route.name] for route in routes if route.name in self.cells}
         if fc_proxy_set_table(self.handle, table.table) < 0:
             raise MemoryError
@@ -553,16 +564,32 @@ cdef class Proxy:
         """
         self.retired.clear()
 
-    def listen(self, sock, Context tls=None):
+    def listen(self, sock, Context tls=None, *, str name=None, bint https=False, bint proxy_protocol=False):
         """Accept connections on `sock`, over TLS if `tls` is given. The caller owns the socket and must keep it
         open.
+
+        Args:
+            name: The name that routes match with `listeners`.
+            https: Treat requests as HTTPS even without `tls`, because a load balancer has terminated TLS.
+            proxy_protocol: Accept only trusted peers, and take the client's address from their PROXY header.
         """
+        cdef _Listener listener = _Listener()
+        listener.tls, listener.name = tls, (name or "").encode()
+        listener.settings.securer = &tls.slot.securer if tls is not None else NULL
+        listener.settings.name.p = listener.name
+        listener.settings.name.n = len(listener.name)
+        listener.settings.https = https or tls is not None
+        listener.settings.proxy_protocol = proxy_protocol
+        self.listeners.append(listener)
         sock.setblocking(False)
-        if tls is not None:
-            self.contexts.append(tls)
-        rc = fc_http_server_listen(&self.handle.server, sock.fileno(), &tls.slot.securer if tls is not None else NULL)
+        rc = fc_http_server_listen(&self.handle.server, sock.fileno(), &listener.settings)
         if rc < 0:
             raise OSError(-rc, os.strerror(-rc))
+
+    @property
+    def proxy_protocol_error(self):
+        """The peer and the reason of the latest rejection on a PROXY protocol listener."""
+        return self.handle.server.proxy_protocol_error.decode()
 
     # --- Access log ---
 
@@ -640,4 +667,5 @@ cdef class Proxy:
         cdef fc_http_stats s = self.handle.server.stats
         return {"accepted": s.accepted, "requests": s.requests, "refused": s.refused, "open": s.open, "idle": s.idle,
                 "http2_sessions": s.h2_sessions, "http2_failed": s.h2_failed, "streams": s.streams,
+                "proxy_protocol_errors": s.proxy_protocol_errors,
                 "accept_errors": s.accept_errors, "accept_errno": self.handle.server.accept_errno}

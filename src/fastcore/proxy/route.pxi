@@ -100,6 +100,7 @@ class Route:
             value are shed first.
         attempts: Maximum number of endpoints to try for one request.
         retry: The failures that cause another attempt.
+        allows_http: Exempts the route from the redirect to HTTPS.
         limits: Names of the rate and concurrency limits that apply.
         auth: Authentication requirements. None allows all clients.
         request_edits: Transforms of the request headers.
@@ -123,6 +124,7 @@ class Route:
     attempts: int = 1
     retry: Retry = Retry()
     log: bool = True
+    allows_http: bool = False
     limits: tuple[str, ...] = ()
     auth: RouteAuth | None = None
     request_edits: tuple[Edit, ...] = ()

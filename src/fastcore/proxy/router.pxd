@@ -43,6 +43,8 @@ cdef extern from "fc/proxy/router.h" nogil:
     ctypedef enum fc_cond_source:
         FC_COND_HEADER
         FC_COND_QUERY
+        FC_COND_SCHEME
+        FC_COND_LISTENER
     ctypedef enum fc_cond_test:
         FC_COND_PRESENT
         FC_COND_ABSENT
@@ -102,6 +104,8 @@ cdef extern from "fc/proxy/router.h" nogil:
         fc_slice host
         fc_slice path
         fc_slice query
+        fc_slice scheme
+        fc_slice listener
         const fc_http1_field *fields
         uint32_t fields_len
         const char *buf

@@ -60,6 +60,8 @@ class RouterBuilder:
         methods: Iterable[str] = (),
         headers: Mapping[str, str | bytes | bool | Regex] | None = None,
         query: Mapping[str, str | bytes | bool | Regex] | None = None,
+        scheme: str | None = None,
+        listeners: Iterable[str] = (),
         priority: int = 0,
         guards: Iterable[Hashable] = (),
         access_guards: Iterable[Hashable] = (),
@@ -73,6 +75,8 @@ class RouterBuilder:
             regex: A pattern or a compiled Regex.
             headers: Conditions by name: True (present), False (absent), str or bytes (equal), or a Regex (full match).
             query: Conditions on query parameters, in the same form as `headers`.
+            scheme: "http" or "https". None matches both.
+            listeners: Names of the listeners whose requests match. Empty matches all.
             guards: Hashable values that name the route's protections, such as authentication. They prevent bypasses: a
                 request that matches a route without one of these guards is rejected as "ambiguous" if an upstream could
                 interpret it as a request for this route.
@@ -102,6 +106,9 @@ class Router:
         path: str | bytes,
         query: str | bytes | None = None,
         headers: Iterable[tuple[str | bytes, str | bytes]] = (),
+        *,
+        scheme: str = "http",
+        listener: str | None = None,
     ) -> Match:
         """Route one request and return a Match. `headers` is an iterable of (name, value) pairs."""
     def measure(self, requests: Iterable[Sequence[object]], rounds: int = 1) -> float:

@@ -95,21 +95,26 @@ cdef class _Slices:
 
 @cython.final
 cdef class _Conditions:
-    """An array of header and query conditions, with the bytes objects that it points into."""
+    """An array of a route's conditions, with the bytes objects that it points into."""
 
     cdef list references
     cdef fc_router_cond *items
     cdef uint32_t length
 
-    def __cinit__(self, headers, query):
+    def __cinit__(self, headers, query, scheme, listeners):
         self.references = []
-        self.items = <fc_router_cond *>calloc(len(headers) + len(query) + 1, sizeof(fc_router_cond))
+        self.items = <fc_router_cond *>calloc(len(headers) + len(query) + 2, sizeof(fc_router_cond))
         if self.items == NULL:
             raise MemoryError
         for name, condition in headers.items():
             self.append(FC_COND_HEADER, encoded(name), condition)
         for name, condition in query.items():
             self.append(FC_COND_QUERY, encoded(name), condition)
+        if scheme is not None:
+            self.append(FC_COND_SCHEME, b"scheme", scheme)
+        if names := sorted(set(listeners)):
+            any_name = names[0] if len(names) == 1 else regex_module.compile("|".join(map(re.escape, names)))
+            self.append(FC_COND_LISTENER, b"listener", any_name)
 
     def __dealloc__(self):
         free(self.items)
@@ -187,6 +192,8 @@ cdef class RouterBuilder:
         methods=(),
         headers=None,
         query=None,
+        scheme=None,
+        listeners=(),
         int32_t priority=0,
         guards=(),
         access_guards=(),
@@ -200,6 +207,8 @@ cdef class RouterBuilder:
             regex: A pattern or a compiled Regex.
             headers: Conditions by name: True (present), False (absent), str or bytes (equal), or a Regex (full match).
             query: Conditions on query parameters, in the same form as `headers`.
+            scheme: "http" or "https". None matches both.
+            listeners: Names of the listeners whose requests match. Empty matches all.
             guards: Hashable values that name the route's protections, such as authentication. They prevent bypasses: a
                 request that matches a route without one of these guards is rejected as "ambiguous" if an upstream could
                 interpret it as a request for this route.
@@ -249,7 +258,7 @@ cdef class RouterBuilder:
                 others.append(method)
         cdef _Slices host_slices = _Slices(hosts)
         cdef _Slices method_slices = _Slices(others)
-        cdef _Conditions conds = _Conditions(headers or {}, query or {})
+        cdef _Conditions conds = _Conditions(headers or {}, query or {}, scheme, listeners)
         access_ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in access_guards})
         ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in guards}.union(access_ids))
         cdef bytes packed_ids = struct.pack(f"{len(ids)}I", *ids)
@@ -314,9 +323,10 @@ cdef class _Request:
     cdef bytes buf
     cdef fc_http1_field *fields
 
-    def __cinit__(self, method, host, path, query, headers):
+    def __cinit__(self, method, host, path, query, headers, scheme="http", listener=None):
         cdef uint32_t at = 0
         self.references = [encoded(method), encoded(host or b""), encoded(path), encoded(query or b"")]
+        self.references += [encoded(scheme), encoded(listener or b"")]
         pairs = [(encoded(name), encoded(value)) for name, value in headers]
         self.buf = b"".join(name + value for name, value in pairs)
         self.fields = <fc_http1_field *>calloc(len(pairs) + 1, sizeof(fc_http1_field))
@@ -332,6 +342,8 @@ cdef class _Request:
             host=as_slice(self.references[1]),
             path=as_slice(self.references[2]),
             query=as_slice(self.references[3]),
+            scheme=as_slice(self.references[4]),
+            listener=as_slice(self.references[5]),
             fields=self.fields,
             fields_len=len(pairs),
             buf=self.buf,
@@ -361,9 +373,9 @@ cdef class Router:
         fc_router_unref(self.table)
         fc_router_scratch_free(self.scratch)
 
-    def match(self, method, host, path, query=None, headers=()):
+    def match(self, method, host, path, query=None, headers=(), *, scheme="http", listener=None):
         """Route one request and return a Match. `headers` is an iterable of (name, value) pairs."""
-        cdef _Request request = _Request(method, host, path, query, headers)
+        cdef _Request request = _Request(method, host, path, query, headers, scheme, listener)
         cdef fc_router_match out
         cdef fc_router_param *param
         outcome = fc_router_find(self.table, &request.q, &out, self.scratch)

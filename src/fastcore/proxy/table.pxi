@@ -171,6 +171,7 @@ cdef class _Table:
         fill_statuses(&r.retry.statuses, spec.retry.statuses)
         r.retry.any_method = spec.retry.any_method
         r.log = spec.log
+        r.allows_http = spec.allows_http
         r.auth = self.policies.auth(spec.auth)
         return 0
 

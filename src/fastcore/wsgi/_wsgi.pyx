@@ -50,6 +50,7 @@ cdef tuple METHODS = tuple(sys.intern((<bytes>fc_http_method_name(m)).decode("as
 cdef class Listener:
     """A listening socket, its C server, and the environ keys that all its requests share."""
     cdef fc_http_server http
+    cdef fc_http_listener_settings settings
     cdef WSGIServer server
     cdef dict template          # The initial environ, which is copied for each request.
     # Whether SERVER_NAME and SERVER_PORT are taken from the Host header. True for Unix sockets.
@@ -204,7 +205,8 @@ cdef class WSGIServer:
         l.http.admin = admin
         l.http.borrows = admin and borrow
         l.http.stalled = on_stalled
-        cdef int rc = fc_http_server_listen(&l.http, sock.fileno(), &tls.slot.securer if tls is not None else NULL)
+        l.settings.securer = &tls.slot.securer if tls is not None else NULL
+        cdef int rc = fc_http_server_listen(&l.http, sock.fileno(), &l.settings)
         if rc < 0:
             raise OSError(-rc, f"cannot watch the listening socket {name!r}: {os.strerror(-rc)}")
         l.running = True

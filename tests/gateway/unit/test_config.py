@@ -38,7 +38,7 @@ def test_minimal_config_loads_with_defaults() -> None:
     loaded = load(MINIMAL)
     assert loaded.problems == []
     settings = loaded.settings
-    assert settings.listen == (Address("127.0.0.1", 8080),)
+    assert [listener.address for listener in settings.listen] == [Address("127.0.0.1", 8080)]
     assert settings.access_log.path == "off"
     assert settings.upstreams["hello"].targets[0].address == Address("127.0.0.1", 9100)
     assert settings.routes[0].upstream == "hello"
@@ -253,7 +253,7 @@ def test_precedence_is_flag_then_environment_then_file_then_default() -> None:
     loaded = load(MINIMAL + "timeouts: {connect: 9s, idle: 8s}\n", environ, {("workers",): ("--workers", "5")})
     settings = loaded.settings
     assert (settings.workers, settings.timeouts.connect, settings.timeouts.idle) == (5, 1000, 8000)
-    assert [address.port for address in settings.listen] == [1, 2]
+    assert [listener.address.port for listener in settings.listen] == [1, 2]
     assert settings.control_token.get_secret_value() == "0123"
     assert settings.upstreams["hello"].targets[0].address == Address("b", 2)
     described = describe_settings(loaded)

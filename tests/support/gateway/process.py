@@ -52,6 +52,8 @@ def _environment() -> dict[str, str]:
 class Gateway(LoggedProcess):
     """A gateway process. `settings` is YAML without `listen` and `control`, which are set to free ports.
 
+    `listeners` are further entries of `listen`.
+
     `log` collects the server's log lines. `access` collects the parsed access log entries if `access_log` is "-".
     """
 
@@ -62,11 +64,13 @@ class Gateway(LoggedProcess):
         *,
         workers: int = 1,
         ready: bool = True,
+        listeners: tuple[str, ...] = (),
         limit: Callable[[], None] | None = None,
     ):
         self.port, self.control = free_ports(2)
         self.file = directory / f"gateway-{self.port}.yaml"
         self.workers = workers
+        self._listeners = "".join(f", {listener}" for listener in listeners)
         self.write(settings)
         super().__init__()
         self.access: list[dict[str, Any]] = []
@@ -83,7 +87,7 @@ class Gateway(LoggedProcess):
     def text(self, settings: str) -> str:
         """Return the complete config file for `settings`."""
         return (
-            f"listen: ['127.0.0.1:{self.port}']\ncontrol: '127.0.0.1:{self.control}'\n"
+            f"listen: ['127.0.0.1:{self.port}'{self._listeners}]\ncontrol: '127.0.0.1:{self.control}'\n"
             f"workers: {self.workers}\n{settings}"
         )
 

@@ -112,6 +112,10 @@ changes(
     client_certificates={"ca_file": "$dir/ca.pem"},
     **TLS_VALUES,
 )
+LISTENERS = {"listen": ["$listen", {"address": "$spare", "name": "inner"}], "trusted_proxies": ["127.0.0.1"]}
+changes("listen.1", LISTENERS, address="$spare", name="other", proxy_protocol=True, behind_tls=True)
+changes("routes.0", LISTENERS, scheme="https", listeners=["inner"])
+changes("https_redirect", {"https_redirect.port": 443}, enabled=False, port=8443, status=301)
 changes("tls.certificates.0", TLS, file=Also("$dir/b.pem", key="$dir/b.key"), key="$dir/a-copy.key")
 changes(
     "tls.client_certificates",

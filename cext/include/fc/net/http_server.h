@@ -7,6 +7,8 @@
  *
  *     accept -> HEAD -> BODY -> TRAILERS -> RESPONSE -> HEAD, LINGER or closed
  *
+ * On a listener that uses the PROXY protocol, PROXY_HEADER precedes HEAD and the TLS handshake.
+ *
  * A request without a body, or with an invalid head, goes directly to RESPONSE. fc_http_tunnel switches to TUNNEL,
  * which relays raw bytes until either side closes.
  *
@@ -92,7 +94,16 @@ typedef struct fc_http_settings {
 /* Return the default settings. */
 fc_http_settings fc_http_settings_default(void);
 
+/* The properties of a listening socket. */
+typedef struct fc_http_listener_settings {
+    fc_securer *securer; /* Adds TLS (fc/net/tls.h); NULL means plaintext. */
+    fc_slice name;       /* For the application; may be empty. */
+    bool https;          /* For the application: clients use TLS, to this server or to a load balancer before it. */
+    bool proxy_protocol; /* Each connection must start with a PROXY header. Requires fc_http_server.trusts. */
+} fc_http_listener_settings;
+
 typedef struct fc_http_stats {
+    uint64_t proxy_protocol_errors; /* Connections closed for an untrusted peer, or an invalid or late PROXY header. */
     uint64_t accepted, requests, refused, accept_errors;
     uint64_t h2_sessions, h2_failed; /* HTTP/2 sessions started, and those ended by a protocol error or limit. */
     uint32_t open, idle;             /* Current connection counts. */
@@ -124,6 +135,10 @@ struct fc_http_server {
     /* Optional. Called when a client is disconnected because it read nothing for write_timeout_ms, even if the
      * application has already finished the request. */
     void (*stalled)(fc_http_server *server, const fc_addr *peer);
+    /* Return whether `peer` may send a PROXY header. */
+    bool (*trusts)(fc_http_server *server, const fc_addr *peer);
+    /* The reason and the peer of the latest of stats.proxy_protocol_errors, for the log. */
+    char proxy_protocol_error[128];
 };
 
 struct fc_http_req {
@@ -152,12 +167,14 @@ enum fc_http_state {
     FC_HTTP_RESPONSE,
     FC_HTTP_TUNNEL,
     FC_HTTP_LINGER,
-    FC_HTTP_SESSION
+    FC_HTTP_SESSION,
+    FC_HTTP_PROXY_HEADER
 };
 
 struct fc_http_conn {
     fc_conn conn;
     fc_http_server *server;
+    const fc_http_listener_settings *listener;
     fc_http_conn *next, **link;
     fc_http_req *req;
     fc_buf *in; /* Unprocessed input is in->data[pos .. in->used). */
@@ -183,22 +200,23 @@ struct fc_http_conn {
     bool borrowed;
     bool in_header_block; /* An HTTP/2 header block has been partly received. */
     fc_h2 *h2;            /* The connection's HTTP/2 session, while it is in state FC_HTTP_SESSION. */
-    fc_addr peer;
+    fc_addr peer;         /* The source address of the PROXY header if there is one, and otherwise the socket's peer. */
 };
 
 /* --- server ----------------------------------------------------------------------------------------------------- */
 void fc_http_server_init(fc_http_server *server, fc_loop *loop, const fc_http_ops *ops, void *app,
                          const fc_http_settings *settings);
-/* Accept connections from a non-blocking listening socket, which the caller still owns. `securer` adds TLS
- * (fc/net/tls.h) and must outlive the server; NULL means plaintext. Returns 0 or -errno. */
-int fc_http_server_listen(fc_http_server *server, int fd, fc_securer *securer);
+/* Accept connections from a non-blocking listening socket, which the caller still owns. `settings` must
+ * outlive the server; NULL means plaintext. Returns 0 or -errno. */
+int fc_http_server_listen(fc_http_server *server, int fd, const fc_http_listener_settings *settings);
 /* Shut down gracefully: stop accepting, finish active requests with Connection: close and close idle connections. Calls
  * `drained` when done. */
 void fc_http_server_drain(fc_http_server *server);
 /* Close every connection now (requests fail with FC_HTTP_SHUTDOWN) and stop accepting. */
 void fc_http_server_stop(fc_http_server *server);
 /* Serve a socket that was accepted elsewhere. Returns 0 or -errno. */
-int fc_http_server_adopt(fc_http_server *server, int fd, const fc_addr *peer, fc_securer *securer);
+int fc_http_server_adopt(fc_http_server *server, int fd, const fc_addr *peer,
+                         const fc_http_listener_settings *settings);
 
 /* --- request ---------------------------------------------------------------------------------------------------- */
 static inline void *fc_http_app(fc_http_req *req)

@@ -164,6 +164,7 @@ struct fc_route {
     uint32_t attempts; /* Maximum sends of a request, including the first. Failed connects do not count. */
     fc_retry_policy retry;
     bool log;
+    bool allows_http;              /* The route is exempt from the table's HTTPS redirect. */
     const fc_route_limits *limits; /* Rate and concurrency limits, or NULL. */
     const fc_route_auth *auth;     /* NULL for a public route. */
     /* Transforms of request headers, the query and response headers; each may be NULL. */
@@ -189,6 +190,8 @@ struct fc_route_table {
     const fc_slice *secret_parameters; /* query parameters that carry credentials: their values are not logged */
     uint32_t secret_parameters_len;
     bool has_cors; /* At least one route has a CORS policy. */
+    /* The status and the target port of the redirect from HTTP to HTTPS. Status 0 disables it. */
+    uint16_t https_redirect_status, https_port;
     /* Frees the routes and their data. Called when the last reference to the table is released. */
     void (*release)(fc_route_table *table);
 };

@@ -9,7 +9,7 @@
  *    2. Host: exact, then the longest wildcard, then any.
  *    3. Path: exact, template, regex, prefix. Templates compare segments from left to right: literal, then parameter,
  *       then catch-all. Among regexes the longer literal prefix wins, and among prefixes the longer one.
- *    4. More conditions. The method set and each header or query condition count as one.
+ *    4. More conditions. The method set and each other condition count as one.
  *    5. A rule that lists HEAD without GET, so that a rule for GET does not hide it.
  *    6. Insertion order.
  * Each (rule, host) pair is an entry, and its position in this order is its rank. A lookup finds the matching entry
@@ -30,6 +30,7 @@
  *
  * Conditions. A header condition holds if any header with that name satisfies it (FC_COND_ABSENT: if there is none).
  * Query conditions work in the same way, after decoding %XX and '+'. Regexes must match the whole value.
+ * Scheme and listener conditions test values that the caller supplies, so they are never ambiguous.
  *
  * Methods. A rule for GET also matches HEAD (RFC 9110 9.3.2).
  *
@@ -92,7 +93,7 @@ typedef enum fc_router_kind {
     FC_ROUTER_PREFIX,
 } fc_router_kind;
 
-typedef enum fc_cond_source { FC_COND_HEADER = 0, FC_COND_QUERY } fc_cond_source;
+typedef enum fc_cond_source { FC_COND_HEADER = 0, FC_COND_QUERY, FC_COND_SCHEME, FC_COND_LISTENER } fc_cond_source;
 typedef enum fc_cond_test { FC_COND_PRESENT = 0, FC_COND_ABSENT, FC_COND_EQUALS, FC_COND_REGEX } fc_cond_test;
 
 typedef struct fc_router_cond {
@@ -188,10 +189,12 @@ bool fc_router_tested_has(const fc_router_tested *tested, fc_slice name);
 
 typedef struct fc_router_request {
     fc_http_method method_id;
-    fc_slice method; /* The method name. Used only for extension methods (FC_METHOD_OTHER). */
-    fc_slice host;   /* The request's host, with or without a port; empty if there is none. */
-    fc_slice path;   /* The request path as the client sent it, before normalization. */
-    fc_slice query;  /* The query string without '?'; empty if there is none. */
+    fc_slice method;   /* The method name. Used only for extension methods (FC_METHOD_OTHER). */
+    fc_slice host;     /* The request's host, with or without a port; empty if there is none. */
+    fc_slice path;     /* The request path as the client sent it, before normalization. */
+    fc_slice query;    /* The query string without '?'; empty if there is none. */
+    fc_slice scheme;   /* "http" or "https". */
+    fc_slice listener; /* The name of the listener that accepted the connection; empty if it has none. */
     const fc_http1_field *fields;
     uint32_t fields_len;
     const char *buf; /* Start of the request text. The offsets in `fields` are relative to it. */

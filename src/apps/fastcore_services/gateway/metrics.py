@@ -78,6 +78,9 @@ class EngineMetrics:
                 f"{prefix}_http2_failures", "HTTP/2 client connections closed for a protocol error or flooding"
             ),
         }
+        self._proxy_protocol_errors = metrics.counter(
+            f"{prefix}_proxy_protocol_errors", "Connections closed for an untrusted peer or a bad PROXY protocol header"
+        )
         self._lost = metrics.counter(f"{prefix}_log_lost", "Access log lines lost to a failing disk")
 
     def publish(self) -> None:
@@ -100,6 +103,11 @@ class EngineMetrics:
             self.gauges[name].set(value)
         for name, counter in self._http2.items():
             counter.inc(self._delta(None, "http2", name, stats[name]))
+        if errors := self._delta(None, "proxy_protocol", "errors", stats["proxy_protocol_errors"]):
+            self._proxy_protocol_errors.inc(errors)
+            log.warning(
+                "proxy_protocol: closed %d connections, the last because %s", errors, self._proxy.proxy_protocol_error
+            )
         if log_stats:
             self._lost.inc(self._delta(None, "log", "lost", log_stats["dropped_error"]))
         is_leader = self._metrics.is_leader()

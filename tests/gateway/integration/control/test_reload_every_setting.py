@@ -234,7 +234,7 @@ def change_under_traffic(directory: Path, placeholders: dict[str, str], method: 
             assert gateway.results() == new, change.path
             assert gateway.admin(gateway.settings, "GET", "/readyz")[0] == 200, change.path
             for address in gateway.settings["listen"]:
-                assert gateway.probe(PROBES[-1], address) == new[-1], change.path
+                assert isinstance(address, dict) or gateway.probe(PROBES[-1], address) == new[-1], change.path
             for address in gateway.settings.get("tls", {}).get("listen", ()):
                 assert "client_certificates" in gateway.settings["tls"] or ssl.get_server_certificate(
                     ("127.0.0.1", gateway.port(address)), timeout=SECONDS

@@ -76,7 +76,7 @@ def run(arguments: argparse.Namespace) -> int:
     raise_file_limit(INHERITED_FILES_MAX)
     refuse_database_directory(Path(arguments.var))
     with files.lock() as lock:
-        front = (*settings.listen, settings.control)
+        front = (*(each.address for each in settings.listen), settings.control)
         listeners.probe(front)
         addresses = ServiceAddresses(*(_free_address(preferred, front) for preferred in ServiceAddresses()))
         with_demo = config is None
@@ -169,17 +169,17 @@ def is_private(settings: Gateway) -> bool:
 
     Only then may it expose the unauthenticated /tasks/jobs route, which lets any client run jobs on the task workers.
     """
-    return all(address.is_loopback for address in settings.listen)
+    return all(each.address.is_loopback for each in settings.listen)
 
 
 def greeting(settings: Gateway, addresses: ServiceAddresses, files: Files, with_demo: bool) -> str:
     """Return the start-up banner, with the address of each service and example commands."""
-    front = next((url(address) for address in settings.listen if not address.path), "")
+    front = next((url(each.address) for each in settings.listen if not each.address.path), "")
     control = url(settings.control, tls=settings.control_tls is not None)
     queue, live = url(addresses.tasks_control), url(addresses.realtime)
     lines = ["", "fastcore is up.", ""]
-    lines += [f"  gateway        {url(address) or address}" for address in settings.listen]
-    lines += [f"  gateway        {url(address, tls=True) or address}" for address in settings.tls.listen]
+    lines += [f"  gateway        {url(each.address) or each.address}" for each in settings.listen]
+    lines += [f"  gateway        {url(each.address, tls=True) or each.address}" for each in settings.tls.listen]
     lines += [f"  web UI         {control or settings.control}   /metrics, /readyz, /config"]
     lines += [f"  task queue     {addresses.tasks}   Faktory's protocol, and fastcore.tasks"]
     lines += [f"  web UI         {queue}/   jobs, workers, schedules"]

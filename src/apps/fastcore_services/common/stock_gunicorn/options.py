@@ -1,16 +1,20 @@
 """Translates gunicorn's options into a service's settings, and rejects the combinations that cannot work."""
 
+import contextlib
 import functools
 import logging
 import math
+import os
 from collections.abc import Sequence
 from typing import Any
 
 from gunicorn.config import Config
 
-from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
+from fastcore_services.common.config.base import Section
+from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
 from fastcore_services.common.config.service_settings import Flags
-from fastcore_services.common.config.units import Address
+from fastcore_services.common.config.settings_file import read_settings
+from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
 
 log = logging.getLogger("fastcore")
@@ -29,7 +33,7 @@ def load_settings(
         FileError: The config file cannot be read.
     """
     _reject_unsupported(service, cfg, bound)
-    addresses = [str(address) for address in bound]
+    addresses = _with_listener_options(service, file, bound)
     flags: dict[Any, tuple[str, Any]] = {
         (service.http_setting,): ("--bind", addresses if service.http_setting == "listen" else addresses[0])
     }
@@ -52,6 +56,22 @@ def load_settings(
     for warning in loaded.warnings:
         log.warning("%s", warning)
     return loaded, flags
+
+
+def _with_listener_options(service: ServiceDescriptor[Any], file: str | None, bound: Sequence[Address]) -> list[Any]:
+    """Return the `bound` addresses as settings, keeping the options, such as a name, that the file has for them."""
+    entries: dict[Address, Any] = {address: str(address) for address in bound}
+    text = read_settings(file) if file and service.http_setting == "listen" else ""
+    raw = load(Section, service.config_variable, text=text, file=file or "", environ=os.environ)
+    for index, entry in enumerate(listen if isinstance(listen := raw.data.get("listen"), list) else ()):
+        if isinstance(entry, dict):
+            with contextlib.suppress(ValueError):
+                if (address := parse_address(entry.get("address"))) in entries:
+                    entries[address] = entry
+                    continue
+            message = "a listener with options must have one of the addresses of gunicorn's --bind"
+            raise InvalidSettingsError.of([raw.problem(("listen", index), message)])
+    return list(entries.values())
 
 
 def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Sequence[Address]) -> None:

@@ -18,6 +18,7 @@ from fastcore_services.gateway.config.compression import check_compress
 from fastcore_services.gateway.config.hooks import check_hooks, check_imports
 from fastcore_services.gateway.config.http2 import check_http2
 from fastcore_services.gateway.config.limits import RateLimit, check_limit, check_limit_names
+from fastcore_services.gateway.config.listeners import check_listeners
 from fastcore_services.gateway.config.model import Gateway, Route, Upstream
 from fastcore_services.gateway.config.route_table import check_table
 from fastcore_services.gateway.config.tls import GatewayTls, check_gateway_tls
@@ -41,7 +42,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     if settings := loaded.settings:
         # Use the loaded auth providers instead of copies, because the keys read during validation are stored on them.
         upstreams, routes, providers = settings.upstreams, dict(enumerate(settings.routes)), settings.auth.providers
-        listen, control, tls = settings.listen, settings.control, settings.tls
+        listen, control, tls = tuple(each.address for each in settings.listen), settings.control, settings.tls
     else:
         upstreams = _valid_sections(Upstream, raw_upstreams.items())
         routes = _valid_sections(Route, enumerate(raw_routes))
@@ -50,11 +51,12 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
         tls = _valid_sections(GatewayTls, [("tls", data.get("tls", {}))]).get("tls", GatewayTls())
     if control is not None:
         has_token = data.get("control_token") is not None or data.get("control_token_file") is not None
-        yield from check_addresses(listen, tls.listen, control, has_token)
+        yield from check_addresses(listen, tuple(each.address for each in tls.listen), control, has_token)
     yield from check_gateway_tls(tls)
     if settings:
         yield from check_control_tls(settings.control_tls, settings.control)
         yield from check_tracing(settings.tracing)
+        yield from check_listeners(settings)
         yield from check_http2(settings.http2)
         yield from check_compress(("compress",), settings.compress)
     for name, upstream in upstreams.items():
@@ -75,10 +77,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     yield from validation.check_names(routes)
     yield from _limit_findings(loaded, routes)
     yield from _auth_findings(providers, set(raw_providers), routes, environ)
-    default_limits = settings.default_rate_limits if settings else ()
-    yield from check_table(
-        routes, default_limits, lambda at, text: loaded.warnings.append(str(loaded.problem(at, text)))
-    )
+    yield from check_table(routes, settings, lambda at, text: loaded.warnings.append(str(loaded.problem(at, text))))
 
 
 def _auth_findings(
@@ -128,10 +127,11 @@ def _valid_addresses(data: Mapping[str, Any]) -> tuple[tuple[Address, ...], Addr
     raw = data.get("listen")
     listen = [address for text in _as_list(listed(raw)) if (address := _address(text))]
     control = _address(data["control"]) if "control" in data else defaults.control
-    return tuple(listen) if raw is not None else defaults.listen, control
+    return tuple(listen) if raw is not None else (defaults.listen[0].address,), control
 
 
-def _address(text: Any) -> Address | None:
+def _address(value: Any) -> Address | None:
+    text = value.get("address") if isinstance(value, dict) else value
     try:
         return parse_address(text.strip() if isinstance(text, str) else text)
     except ValueError:

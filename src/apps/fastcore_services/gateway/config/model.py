@@ -32,6 +32,7 @@ from fastcore_services.gateway.config.hooks import Hooks, HookSettings
 from fastcore_services.gateway.config.http2 import Http2, Http2OrSwitch
 from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.config.limits import DEFAULT_KEYS, Names, RateLimit, TableKeys
+from fastcore_services.gateway.config.listeners import HttpsRedirectOrSwitch, Listener, Listeners
 from fastcore_services.gateway.config.patterns import regex_parameters, rewrite_parameters, template_parameters
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.config.reload import Reload
@@ -354,6 +355,10 @@ class Route(Section):
     parameters."""
     methods: Annotated[tuple[Method, ...], Listed] = ()
     """Methods to match. An empty list matches all methods, and GET also matches HEAD."""
+    scheme: Literal["http", "https"] | None = None
+    """Scheme to match. `X-Forwarded-Proto` counts only from `trusted_proxies`. By default, both schemes match."""
+    listeners: Annotated[tuple[Name, ...], Listed] = ()
+    """Names of the listeners whose requests match. An empty list matches all listeners."""
     headers: dict[FieldToken, Annotated[Condition, short_for("equals")]] = {}
     """Header fields that must match, by name."""
     query: dict[str, Annotated[Condition, short_for("equals")]] = {}
@@ -425,12 +430,16 @@ class Route(Section):
 class Gateway(ProcessSettings):
     """All settings of `fastcore gateway`."""
 
-    listen: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=64)] = (Address("127.0.0.1", 8080),)
+    listen: Listeners = (Listener(address=Address("127.0.0.1", 8080)),)
     """Cleartext addresses of the data plane: `host:port`, `[ipv6]:port`, `:port` (all interfaces) or `unix:/path`. Use
     `[]` to serve only TLS.
     """
     tls: GatewayTls = GatewayTls()
     """TLS addresses and certificates of the data plane."""
+    https_redirect: HttpsRedirectOrSwitch | None = None
+    """Redirect HTTP requests to HTTPS: `true` or a mapping. ACME challenges and routes with `scheme: http` or
+    `listeners` are exempt.
+    """
     http2: Http2OrSwitch = Http2()
     """HTTP/2 for clients, on both cleartext and TLS addresses."""
     control: SocketAddress = Address("127.0.0.1", 8081)
@@ -492,4 +501,4 @@ class Gateway(ProcessSettings):
 
     def addresses(self) -> tuple[Address, ...]:
         """Return every address that the workers listen on."""
-        return (*self.listen, *self.tls.listen, self.control)
+        return (*(listener.address for listener in (*self.listen, *self.tls.listen)), self.control)

@@ -4,6 +4,7 @@ Wherever a route accepts any value (path segments, host labels, method, header v
 that only a wildcard would match. If other routes capture all the samples, they capture all real requests too.
 """
 
+import itertools
 import re
 import string
 from collections.abc import Iterator, Mapping
@@ -12,7 +13,8 @@ from urllib.parse import quote, urlencode
 
 from fastcore._internal import regex
 from fastcore.proxy.router import VISIBLE, Router
-from fastcore_services.gateway.config.model import Condition, Route
+from fastcore_services.gateway.config.listeners import allows_http, https_redirect_of, schemes_by_listener
+from fastcore_services.gateway.config.model import Condition, Gateway, Route
 
 _WORD = "q7zx0probe"
 # Sample URL path segments for testing route patterns. Only a catch-all regex matches all of them.
@@ -38,15 +40,19 @@ class Shadow:
     complete: bool
 
 
-def find_shadows(routes: Mapping[int, Route], router: Router) -> Iterator[Shadow]:
+def find_shadows(routes: Mapping[int, Route], router: Router, settings: Gateway | None) -> Iterator[Shadow]:
     """Yield a `Shadow` record for each route that loses its requests to matching routes with higher precedence.
 
     `router` must have been built from `routes`.
     """
+    pairs = sorted(schemes_by_listener(settings), key=str) if settings else []
     for index, route in routes.items():
         winners = []
-        for winner in _winners(route, routes, router):
-            if winner is None:
+        own = [pair for pair in pairs if _accepts(route, *pair)] or itertools.product(
+            route.listeners or (None,), (route.scheme,) if route.scheme else ("http", "https")
+        )
+        for winner in (found for pair in own for found in _match_samples(route, router, *pair)):
+            if winner is None or not _hides(routes[winner], route):
                 break
             winners.append(winner)
         else:
@@ -56,18 +62,35 @@ def find_shadows(routes: Mapping[int, Route], router: Router) -> Iterator[Shadow
             yield Shadow(index, frozenset(winners[:1]), complete=False)
 
 
-def _winners(route: Route, routes: Mapping[int, Route], router: Router) -> Iterator[int | None]:
-    """Match sample requests that are meant for `route`, and yield for each the index of the route that takes it
-    instead.
-
-    Yields None for a request that no other route is known to take.
+def find_fallbacks(routes: Mapping[int, Route], router: Router, settings: Gateway) -> Iterator[tuple[int, int]]:
+    """Yield (route, fallback) if a more general route to the same upstream takes the schemes or listeners that a route
+    excludes. Both are positions in the config file.
     """
+    pairs, redirects = sorted(schemes_by_listener(settings), key=str), https_redirect_of(settings) is not None
+    for index, route in routes.items():
+        for listener, scheme in (pair for pair in pairs if not _accepts(route, *pair)):
+            if (found := next(_match_samples(route, router, listener, scheme))) is None:
+                continue
+            other = routes[found]
+            is_redirected = redirects and scheme == "http" and not allows_http(other)
+            is_deliberate = next(_paths(other)) == next(_paths(route)) and _hosts(other) == _hosts(route)
+            if other.upstream and other.upstream == route.upstream and not is_redirected and not is_deliberate:
+                yield index, found
+                break
+
+
+def _accepts(route: Route, listener: str | None, scheme: str) -> bool:
+    return route.scheme in (None, scheme) and (not route.listeners or listener in route.listeners)
+
+
+def _match_samples(route: Route, router: Router, listener: str | None, scheme: str) -> Iterator[int | None]:
+    """Match sample requests that are meant for `route`, and yield for each the index of its route, or None."""
     headers, query = _values(route.headers), urlencode(_values(route.query))
     for host in _hosts(route) or (f"{_WORD}.invalid",):
         for method in route.methods or (_WORD.upper(),):
             for path in _paths(route):
-                index = router.match(method, host.replace("*", _WORD), path, query, headers).index
-                yield index if index is not None and _hides(routes[index], route) else None
+                name = host.replace("*", _WORD)
+                yield router.match(method, name, path, query, headers, scheme=scheme, listener=listener).index
 
 
 def _hides(winner: Route, route: Route) -> bool:

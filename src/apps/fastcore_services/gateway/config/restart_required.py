@@ -14,6 +14,7 @@ LIVE = frozenset(
         "default_rate_limits",
         "security_headers",
         "compress",
+        "https_redirect",
         "control_token",
         "control_token_file",
         "control_hosts",

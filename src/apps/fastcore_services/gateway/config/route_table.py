@@ -7,7 +7,7 @@ from fastcore._internal import regex
 from fastcore.proxy.router import RouterBuilder
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
-from fastcore_services.gateway.config.reachability import find_shadows
+from fastcore_services.gateway.config.reachability import find_fallbacks, find_shadows
 from fastcore_services.gateway.config.transforms import edits_of
 
 
@@ -68,13 +68,15 @@ def guards_of(route: Route, default_limits: tuple[str, ...]) -> set[Hashable]:
 
 
 def check_table(
-    routes: Mapping[int, Route], default_limits: tuple[str, ...], warn: Callable[[Path, str], None]
+    routes: Mapping[int, Route], settings: Gateway | None, warn: Callable[[Path, str], None]
 ) -> Iterator[tuple[Path, str]]:
     """Validate the route table as a whole, and yield (key path, message) for each error.
 
     Errors are rules that the router rejects, duplicate routes, and routes that are shadowed by a route with fewer
-    protections, such as authentication. Other shadowed routes are reported through `warn`.
+    protections, such as authentication. Other shadowed routes are reported through `warn`. `settings` is None if
+    they are invalid.
     """
+    default_limits = settings.default_rate_limits if settings else ()
     builder = RouterBuilder()
     added = {}
     for index, route in routes.items():
@@ -90,7 +92,15 @@ def check_table(
     except ValueError as error:
         yield ("routes",), str(error)
         return
-    for shadow in find_shadows(added, router):
+    for index, fallback in find_fallbacks(added, router, settings) if settings else ():
+        route, guards = routes[index], access_guards_of(routes[fallback])
+        if not access_guards_of(route) <= guards or (route.listeners and not guards):
+            warn(
+                ("routes", index),
+                f"with another scheme or listener, its requests reach the same upstream through routes[{fallback}]; "
+                "to prevent that, add a route for the same path with `respond: {status: 404}`",
+            )
+    for shadow in find_shadows(added, router, settings):
         at, route = ("routes", shadow.index), routes[shadow.index]
         guards = guards_of(route, default_limits)
         unprotected = any(not guards <= guards_of(routes[index], default_limits) for index in shadow.winners)
@@ -120,6 +130,8 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
         methods=route.methods,
         headers=conditions(route.headers),
         query=conditions(route.query),
+        scheme=route.scheme,
+        listeners=route.listeners,
         priority=route.priority,
         guards=guards,
         access_guards=access_guards_of(route),

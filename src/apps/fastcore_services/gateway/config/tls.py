@@ -3,17 +3,15 @@
 from collections.abc import Iterator
 from typing import Annotated, Literal
 
-from pydantic import Field
-
 from fastcore.tls import ClientContext
 from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.config.tls import ClientTls, Tls, check_client_tls, check_tls
-from fastcore_services.common.config.units import SocketAddress
+from fastcore_services.gateway.config.listeners import Listeners
 
 
 class GatewayTls(Tls):
-    listen: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=64)] = ()
+    listen: Listeners = ()
     """Data plane addresses that use TLS, in addition to the cleartext addresses in the top-level `listen`."""
 
 

@@ -184,7 +184,7 @@ class SecurityHeaders(Section):
 
 class Redirect(Section):
     to: Template
-    """Redirect URL, such as `https://{request.host}{request.path}`. `redirect: URL` is short for `redirect: {to:
+    """Redirect URL, such as `https://example.com{request.path}`. `redirect: URL` is short for `redirect: {to:
     URL}`.
     """
     status: Literal[301, 302, 303, 307, 308] = 302

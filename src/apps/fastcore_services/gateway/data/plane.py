@@ -23,6 +23,7 @@ from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context
 from fastcore_services.gateway.auth.authenticator import AuthService
+from fastcore_services.gateway.config.listeners import https_redirect_of
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_table import router_of
 from fastcore_services.gateway.data.caching import open_cache, purge, statistics
@@ -122,8 +123,11 @@ class DataPlane:
             self._tls = ListenerTls(
                 settings.tls, settings.http2.protocols(), self._region, self.metrics_registry, PREFIX
             )
+        by_address = {listener.address: listener for listener in (*settings.listen, *settings.tls.listen)}
         for sock in data_listeners:
-            self.proxy.listen(sock, self._tls.context if self._tls and assigned[sock] in settings.tls.listen else None)
+            own = by_address[assigned[sock]]
+            context = self._tls.context if self._tls and own in settings.tls.listen else None
+            self.proxy.listen(sock, context, name=own.name, https=own.behind_tls, proxy_protocol=own.proxy_protocol)
         self._publisher = background.spawn(self._publish_forever)
         if settings.statsd is not None:
             self._statsd = StatsdPush(settings.statsd, self.metrics_registry)
@@ -301,6 +305,7 @@ class DataPlane:
                 limits.engine,
                 identity_headers=self.auth.claimed if self.auth else (),
                 secret_parameters=[*masking.SECRET_PARAMETERS, *settings.auth.key_parameters],
+                https_redirect=https_redirect_of(settings),
                 maybe_yield=maybe_yield,
             )
         except BaseException:

@@ -13,6 +13,7 @@ from fastcore.proxy.resilience import Retry
 from fastcore_services.common.config import masking
 from fastcore_services.gateway.config.auth import RouteAuth
 from fastcore_services.gateway.config.health import Retries, failure_status_codes
+from fastcore_services.gateway.config.listeners import allows_http
 from fastcore_services.gateway.config.model import Gateway, Rewrite, Route
 from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.config.transforms import edits_of
@@ -149,6 +150,7 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         "name": route_name(index, route),
         "body_bytes_max": settings.limits.body_bytes if route.limits.body_bytes is None else route.limits.body_bytes,
         "log": route.access_log,
+        "allows_http": allows_http(route),
         "limits": limits_of(settings, route),
         "auth": dependencies.auth(route.auth) if route.auth is not None and dependencies.auth is not None else None,
         "reply_edits": reply_edits(settings, route),

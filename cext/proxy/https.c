@@ -1,0 +1,77 @@
+/* The request's scheme, and the redirect from HTTP to HTTPS. */
+#include <stdio.h>
+
+#include "exchange.h"
+
+bool exchange_is_https(const fc_http_req *req)
+{
+    /* Use the last value, which the trusted proxy wrote. Earlier ones may come from the client. */
+    for (uint32_t i = exchange_peer_is_trusted(req) ? req->head.fields_len : 0; i-- > 0;) {
+        if (req->head.fields[i].id != FC_FIELD_X_FORWARDED_PROTO)
+            continue;
+        fc_slice value = fc_http_slice(req, req->head.fields[i].value);
+        const char *comma = memrchr(value.p, ',', value.n);
+        if (comma)
+            value = fc_slice_trim((fc_slice){comma + 1, (size_t)(value.p + value.n - comma - 1)});
+        /* Traefik sends "wss" for a WebSocket handshake. */
+        return fc_slice_is_nocase(value, "https") || fc_slice_is_nocase(value, "wss");
+    }
+    return req->conn->listener->https;
+}
+
+/* Return the token if the request is an ACME HTTP-01 challenge (RFC 8555 8.3), and otherwise an empty slice. */
+static fc_slice challenge_token(const fc_http_req *req)
+{
+    static const char prefix[] = "/.well-known/acme-challenge/";
+    static const fc_slice none;
+    fc_slice path = fc_http_slice(req, req->head.path);
+    if (req->head.method_id != FC_METHOD_GET || path.n < sizeof prefix ||
+        memcmp(path.p, prefix, sizeof prefix - 1) != 0)
+        return none;
+    fc_slice token = {path.p + sizeof prefix - 1, path.n - (sizeof prefix - 1)};
+    for (size_t i = 0; i < token.n; i++) {
+        char c = fc_ascii_lower(token.p[i]);
+        if (!((c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '-' || c == '_'))
+            return none;
+    }
+    return token;
+}
+
+static void send_redirect(fc_exchange *ex, fc_slice host)
+{
+    fc_slice path = fc_http_slice(ex->req, ex->req->head.path), query = fc_http_slice(ex->req, ex->req->head.query);
+    fc_buf *buf = proxy_alloc_response(ex, 256 + host.n + path.n + query.n + exchange_route_headers_size(ex));
+    if (!buf)
+        return;
+    fc_text out = fc_text_at(buf->data, buf->cap);
+    put_status_line(&out, ex->table->https_redirect_status, (fc_slice){"Redirect", 8});
+    FC_TEXT_LIT(&out, "Location: https://");
+    fc_text_slice(&out, host);
+    if (ex->table->https_port != 443) {
+        char port[sizeof ":65535"];
+        fc_text_put(&out, port, (size_t)snprintf(port, sizeof port, ":%u", ex->table->https_port));
+    }
+    fc_text_slice(&out, path);
+    if (query.n) {
+        FC_TEXT_LIT(&out, "?");
+        fc_text_slice(&out, query);
+    }
+    FC_TEXT_LIT(&out, "\r\nContent-Length: 0\r\n");
+    proxy_send_response(ex, buf, &out, ex->table->https_redirect_status, (fc_slice){NULL, 0});
+}
+
+bool exchange_redirect_to_https(fc_exchange *ex, fc_router_result result, const fc_router_match *match)
+{
+    /* A request without a route is redirected too, because its route may match only HTTPS. */
+    if (exchange_is_https(ex->req) || result == FC_ROUTER_BAD_PATH || result == FC_ROUTER_AMBIGUOUS ||
+        (result == FC_ROUTER_FOUND && ex->table->routes[match->index].allows_http) || challenge_token(ex->req).n)
+        return false;
+    char lower[FC_HOST_MAX];
+    fc_slice host = exchange_host(ex->req, lower);
+    if (host.n)
+        send_redirect(ex, host);
+    else
+        proxy_send_error(ex, PROBLEM_BAD_REQUEST, "the request must have a Host header to be redirected to HTTPS",
+                         NULL);
+    return true;
+}

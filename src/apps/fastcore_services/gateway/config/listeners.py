@@ -1,0 +1,107 @@
+"""The settings of the data plane's listeners, and of the redirect from HTTP to HTTPS."""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+from pydantic import BeforeValidator, Field, SerializerFunctionWrapHandler, WrapSerializer
+
+from fastcore_services.common.config.base import BoolAsEnabled, Finding, Listed, Name, Section, did_you_mean
+from fastcore_services.common.config.units import SocketAddress, Whole, parse_address
+
+if TYPE_CHECKING:
+    from fastcore_services.gateway.config.model import Gateway, Route
+
+HTTPS_PORT = 443
+
+
+class Listener(Section):
+    """An address of the data plane. A plain address is short for `{address: ADDRESS}`."""
+
+    address: SocketAddress
+    """`host:port`, `[ipv6]:port`, `:port` (all interfaces) or `unix:/path`."""
+    name: Name | None = None
+    """The name that routes match with `listeners`. Several listeners may have the same name."""
+    proxy_protocol: bool = False
+    """Require a PROXY protocol header (version 1 or 2) on each connection, and take the client's address from it. Only
+    `trusted_proxies` may connect.
+    """
+    behind_tls: bool = False
+    """Treat requests as HTTPS, because a load balancer that sends no trusted `X-Forwarded-Proto` has terminated TLS."""
+
+
+def _shortest_form(listener: Listener, serialize: SerializerFunctionWrapHandler) -> Any:
+    return str(listener.address) if listener.model_fields_set == {"address"} else serialize(listener)
+
+
+ListenerOrAddress = Annotated[
+    Listener,
+    BeforeValidator(
+        lambda value: value if isinstance(value, dict) else {"address": parse_address(value)},
+        json_schema_input_type=Listener | SocketAddress,
+    ),
+    WrapSerializer(_shortest_form),
+]
+Listeners = Annotated[tuple[ListenerOrAddress, ...], Listed, Field(max_length=64)]
+
+
+class HttpsRedirect(Section):
+    """The redirect from HTTP to HTTPS."""
+
+    enabled: bool = True
+    """Whether to redirect. `https_redirect: true` is short for `{enabled: true}`."""
+    port: Annotated[int, Field(ge=1, le=65535), Whole] | None = None
+    """The port that clients use for HTTPS. The default is 443 if `tls.listen` has that port or none, and otherwise its
+    first port.
+    """
+    status: Literal[301, 302, 307, 308] = 308
+    """The status of the redirect. After 301 or 302, clients may change the method to GET."""
+
+
+HttpsRedirectOrSwitch = Annotated[HttpsRedirect, BoolAsEnabled]
+
+
+def https_redirect_of(settings: "Gateway") -> tuple[int, int] | None:
+    """Return the status and the port of the redirect to HTTPS, or None if it is disabled."""
+    redirect = settings.https_redirect
+    if redirect is None or not redirect.enabled:
+        return None
+    ports = [listener.address.port for listener in settings.tls.listen if listener.address.port]
+    return redirect.status, redirect.port or (ports[0] if ports and HTTPS_PORT not in ports else HTTPS_PORT)
+
+
+def allows_http(route: "Route") -> bool:
+    """Return whether the route is exempt from the redirect to HTTPS."""
+    return route.scheme == "http" or bool(route.listeners)
+
+
+def schemes_by_listener(settings: "Gateway") -> set[tuple[str | None, str]]:
+    """Return each (listener name, scheme) with which a request can arrive."""
+    pairs = {(listener.name, "https" if listener.behind_tls else "http") for listener in settings.listen}
+    pairs |= {(listener.name, "https") for listener in settings.tls.listen}
+    return {(name, scheme) for name, _ in pairs for scheme in ("http", "https")} if settings.trusted_proxies else pairs
+
+
+def check_listeners(settings: "Gateway") -> Iterator[Finding]:
+    """Yield the errors in the listeners, in the routes' references to them, and in `https_redirect`."""
+    for at, listeners in ((("listen",), settings.listen), (("tls", "listen"), settings.tls.listen)):
+        for index, listener in enumerate(listeners):
+            if listener.proxy_protocol and not listener.address.path and not settings.trusted_proxies:
+                yield (*at, index, "proxy_protocol"), "trusted_proxies must list the load balancers that may connect"
+    pairs = schemes_by_listener(settings)
+    redirect = settings.https_redirect
+    if redirect and redirect.enabled and redirect.port is None and all(scheme == "http" for _, scheme in pairs):
+        yield (
+            ("https_redirect",),
+            "every request would be redirected: set tls.listen, or trusted_proxies if a load balancer terminates TLS, "
+            "or https_redirect.port if another server handles HTTPS",
+        )
+    names = {name for name, _ in pairs if name}
+    for index, route in enumerate(settings.routes):
+        for name in sorted(set(route.listeners) - names):
+            yield ("routes", index, "listeners"), f"unknown listener {name!r}{did_you_mean(name, names)}"
+        schemes = {scheme for name, scheme in pairs if name in route.listeners or not route.listeners}
+        if route.scheme and schemes and route.scheme not in schemes:
+            yield (
+                ("routes", index, "scheme"),
+                f"unreachable: no listener of this route serves {route.scheme}, and trusted_proxies is empty",
+            )
