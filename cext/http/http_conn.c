@@ -9,6 +9,9 @@
 /* Duration of a lingering close. Closing with unread input would send a reset, which can destroy the response in
  * transit (RFC 9112 9.6). The server therefore sends a FIN and discards up to FC_HTTP_LINGER_BYTES first. */
 #define LINGER_MS 2000
+/* Maximum number of requests that continue after their HTTP/2 stream was reset. They count towards neither the stream
+ * limit nor the connection limit, so they need their own. */
+#define ORPHANS_MAX 256
 
 static const fc_conn_ops conn_ops;
 
@@ -185,6 +188,7 @@ static void on_closed(fc_conn *conn)
         server->stats.streams--;
     else
         server->stats.open--;
+    server->stats.orphans -= c->orphan;
     bool stream = c->stream;
     free(c);
     fc_http_server_conn_closed(server, stream);
@@ -433,11 +437,30 @@ void fc_http_conn_flush(fc_http_conn *c)
     write_deadline(c);
 }
 
-static void on_read(fc_conn *conn)
+/* Close a connection that the client has reset, unless the application wants its request to continue. */
+static void handle_reset(fc_http_conn *c)
+{
+    bool continues = c->req && c->req->ignore_reset && c->state == FC_HTTP_RESPONSE && !c->conn.out.len;
+    if (continues && c->stream && !c->orphan) {
+        continues = c->orphan = c->server->stats.orphans < ORPHANS_MAX;
+        c->server->stats.orphans += c->orphan;
+    }
+    if (!continues)
+        fc_http_conn_kill(c, FC_HTTP_CLIENT_CLOSED);
+}
+
+static void on_hangup(fc_conn *conn)
 {
     fc_http_conn *c = http_conn_of(conn);
+    bool dispatched = c->req && !c->req->ended && c->state != FC_HTTP_HEAD;
+    if (dispatched && c->server->ops->hangup)
+        c->server->ops->hangup(c->req);
+}
+
+static void read_input(fc_http_conn *c)
+{
     if (c->conn.reset && (c->state >= FC_HTTP_RESPONSE || c->conn.out.len)) {
-        fc_http_conn_kill(c, FC_HTTP_CLIENT_CLOSED);
+        handle_reset(c);
         return;
     }
     switch ((enum fc_http_state)c->state) {
@@ -476,6 +499,13 @@ static void on_read(fc_conn *conn)
      * drain callback will follow, so resume parsing here. */
     else if (c->state == FC_HTTP_HEAD && input_len(c) > c->last_len && !fc_conn_full(&c->conn))
         fc_conn_force_read(&c->conn);
+}
+
+static void on_read(fc_conn *conn)
+{
+    read_input(http_conn_of(conn));
+    if (FC_UNLIKELY(conn->peer_closed) && !conn->dead)
+        on_hangup(conn);
 }
 
 static void on_sent(fc_conn *conn)
@@ -569,7 +599,7 @@ static void on_timeout(fc_conn *conn)
 static void on_broken(fc_conn *conn, int err)
 {
     (void)err;
-    fc_http_conn_kill(http_conn_of(conn), FC_HTTP_CLIENT_CLOSED);
+    handle_reset(http_conn_of(conn));
 }
 
 static const fc_conn_ops conn_ops = {
@@ -578,6 +608,7 @@ static const fc_conn_ops conn_ops = {
     .sent = on_sent,
     .timeout = on_timeout,
     .broken = on_broken,
+    .hangup = on_hangup,
     .closed = on_closed,
 };
 

@@ -123,6 +123,8 @@ void fc_conn_event(fc_conn *c, uint32_t events)
     }
     if (c->readable && !c->paused)
         c->ops->read(c);
+    else if (c->paused && c->peer_closed && c->ops->hangup)
+        c->ops->hangup(c);
 }
 
 static void on_events(fc_loop *loop, fc_io *io, uint32_t events)

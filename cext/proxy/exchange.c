@@ -13,6 +13,8 @@ void exchange_finish(fc_exchange *ex)
     fc_proxy *proxy = proxy_of(req);
     fc_loop_timer_cancel(proxy->server.loop, &ex->total);
     fc_lease_cancel(&ex->lease);
+    if (ex->invalidates && ex->sends)
+        exchange_cache_invalidate(ex, NULL, NULL);
     if (ex->wait.pending)
         fc_auth_cancel(&ex->wait);
     if (ex->mirror)
@@ -172,6 +174,40 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
         ex->status = 499; /* nginx's "client closed request" status, used only for logging. */
     ex->error = failures[why].log_code;
     exchange_finish(ex);
+}
+
+/* Cancel the exchange if the client has closed its side of the connection, and return whether it was cancelled. A
+ * half-close cannot be distinguished from a client that has left. */
+static bool cancel_if_client_left(fc_exchange *ex)
+{
+    fc_http_req *req = ex->req;
+    if (FC_LIKELY(!req->conn->conn.peer_closed) || ex->route->ignore_client_abort)
+        return false;
+    bool truncated = ex->response_started;
+    on_failed(req, FC_HTTP_CLIENT_CLOSED);
+    if (truncated)
+        fc_http_abort(req);
+    else
+        fc_http_end(req, false); /* The responses to earlier pipelined requests are still sent. */
+    return true;
+}
+
+static void on_hangup(fc_http_req *req)
+{
+    fc_exchange *ex = exchange_of(req);
+    switch (ex->state) {
+    case EX_AUTH_WAIT:
+    case EX_QUOTA:
+    case EX_CACHE_WAIT:
+    case EX_HOOK:
+    case EX_LEASE:
+    case EX_AWAIT:
+    case EX_RELAY:
+        cancel_if_client_left(ex);
+        break;
+    default: /* A tunnel forwards the FIN, and a response that needs no upstream is sent until a write fails. */
+        break;
+    }
 }
 
 /* Generate a request ID of 64 random bits, enough to identify a request among billions of log lines. */
@@ -379,6 +415,8 @@ static bool overrides_with_write(const fc_http_req *req)
 
 void exchange_send_upstream(fc_exchange *ex)
 {
+    if (cancel_if_client_left(ex))
+        return;
     if (ex->route->upstream->adaptive && !ex->admitted_ns && !exchange_admit(ex))
         return;
     ex->invalidates =
@@ -503,6 +541,7 @@ static void on_request(fc_http_req *req)
         proxy_send_error(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);
         return;
     }
+    req->ignore_reset = ex->route->ignore_client_abort;
     ex->upgrade = may_upgrade(req);
     ex->request_chunked = head->framing == FC_BODY_CHUNKED;
     uint32_t total_ms = ex->route->total_ms, grpc_ms = ex->grpc ? exchange_grpc_timeout(req) : 0;
@@ -521,4 +560,5 @@ const fc_http_ops exchange_http_ops = {
     .body_end = exchange_on_body_end,
     .drain = on_drain,
     .failed = on_failed,
+    .hangup = on_hangup,
 };

@@ -433,7 +433,8 @@ void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query);
 bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match);
 /* Returns whether the method may change a resource (RFC 9110 9.2.1). */
 bool exchange_is_unsafe(const fc_http_req *req);
-/* Invalidates the URLs that this response to an unsafe request affects (RFC 9111 4.4). */
+/* Invalidates the URLs that this response to an unsafe request affects (RFC 9111 4.4). `head` is NULL if the request
+ * ended without a response, in which case the upstream may have executed it. */
 void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1_head *head);
 /* Pass the upstream's response head to the cache. `reusable` is whether its connection can be pooled. Returns true if
  * the cache has responded or resent the request, in which case the caller must not use `ex` again. This and the

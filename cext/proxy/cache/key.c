@@ -487,7 +487,10 @@ static void invalidate_reference(fc_exchange *ex, url_parts request, const canon
 
 void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
-    if (head->status < 200 || head->status >= 400)
+    if (head && head->status < 200)
+        return;
+    ex->invalidates = false;
+    if (head && head->status >= 400)
         return;
     url_parts request = public_url(ex->req);
     request.prefix.n = 0;
@@ -495,7 +498,7 @@ void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1
     if (!canonical_url(ex->table, request, &url))
         return;
     invalidate_tag(proxy_of(ex->req)->cache, FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
-    for (uint32_t i = 0; i < head->fields_len; i++) {
+    for (uint32_t i = 0; head && i < head->fields_len; i++) {
         fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
         if (value.n && (fc_slice_is_nocase(name, "Location") || fc_slice_is_nocase(name, "Content-Location")))
             invalidate_reference(ex, request, &url, value);

@@ -305,6 +305,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint32_t share_percent
         uint32_t attempts
         fc_retry_policy retry
+        bint ignore_client_abort
         bint log
         bint allows_http
         const fc_route_limits *limits

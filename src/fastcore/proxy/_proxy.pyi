@@ -311,6 +311,7 @@ class Route:
         attempts: Maximum number of endpoints to try for one request.
         retry: The failures that cause another attempt.
         allows_http: Exempts the route from the redirect to HTTPS.
+        ignore_client_abort: Keep waiting for the upstream after the client has left.
         limits: Names of the rate and concurrency limits that apply.
         auth: Authentication requirements. None allows all clients.
         request_edits: Transforms of the request headers.
@@ -333,6 +334,7 @@ class Route:
     share: int = 100
     attempts: int = 1
     retry: Retry = ...
+    ignore_client_abort: bool = False
     log: bool = True
     allows_http: bool = False
     limits: tuple[str, ...] = ()

@@ -170,6 +170,7 @@ cdef class _Table:
             r.retry.on |= <uint32_t>RETRY_ON[word]
         fill_statuses(&r.retry.statuses, spec.retry.statuses)
         r.retry.any_method = spec.retry.any_method
+        r.ignore_client_abort = spec.ignore_client_abort
         r.log = spec.log
         r.allows_http = spec.allows_http
         r.auth = self.policies.auth(spec.auth)

@@ -87,7 +87,8 @@ def setup(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Setup]:
     with contextlib.closing(RawUpstream(tls=pki.server()).serve(serve)) as upstream:
         gateway = Gateway(
             directory,
-            f"tls: {pki.block(f'listen: 127.0.0.1:{port}')}\naccess_log: '-'\nroutes: [{{path: /, upstream: u}}]\n"
+            f"tls: {pki.block(f'listen: 127.0.0.1:{port}')}\naccess_log: '-'\n"
+            "routes: [{path: /, upstream: u, ignore_client_abort: true}]\n"
             f"upstreams: {{u: {{targets: [{upstream.address}], tls: {{ca_file: {pki.ca_file}}}}}}}\n",
         )
         yield Setup(gateway, port, pki)

@@ -385,6 +385,7 @@ changes(
     access_log=False,
     retries=False,
     retry_any_method=True,
+    ignore_client_abort=True,
     response_headers={"set": {"X-Added": "yes"}},
 )
 changes("routes.0.headers.X-Probe", equals="no", prefix="y", regex="n.*", present=False)

@@ -80,6 +80,8 @@ typedef struct fc_conn_ops {
     void (*timeout)(fc_conn *c);   /* Called when the deadline set by fc_conn_deadline expires. */
     /* Called after a connection reset or a failed write; `err` is -errno. The callback must close the connection. */
     void (*broken)(fc_conn *c, int err);
+    /* Optional. Called instead of `read` if the peer has closed its side while reading is paused. */
+    void (*hangup)(fc_conn *c);
     void (*closed)(fc_conn *c); /* The owner may now free the connection. */
 } fc_conn_ops;
 

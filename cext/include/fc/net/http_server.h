@@ -68,6 +68,9 @@ typedef struct fc_http_ops {
      * callback may send an error response with fc_http_send and fc_http_end(req, false). Otherwise the connection is
      * closed. */
     void (*failed)(fc_http_req *req, fc_http_failure why);
+    /* Optional. Called, possibly several times, if the client has sent a FIN or close_notify before the end of the
+     * response. It has either left or half-closed. The request continues unless the callback ends it. */
+    void (*hangup)(fc_http_req *req);
 } fc_http_ops;
 
 typedef struct fc_http_settings {
@@ -108,6 +111,7 @@ typedef struct fc_http_stats {
     uint64_t h2_sessions, h2_failed; /* HTTP/2 sessions started, and those ended by a protocol error or limit. */
     uint32_t open, idle;             /* Current connection counts. */
     uint32_t streams;                /* Open HTTP/2 streams. */
+    uint32_t orphans;                /* Streams that were reset, but whose requests continue (ignore_reset). */
 } fc_http_stats;
 
 struct fc_http_server {
@@ -157,6 +161,8 @@ struct fc_http_req {
     bool continue_sent; /* A "100 Continue" response has been sent. */
     bool ended;
     bool no_body_timeout; /* Set for streaming requests, whose body may pause indefinitely. */
+    /* Set by the application: once the body is complete, a reset fails the request only when a write fails. */
+    bool ignore_reset;
     /* The header array and the application's state (app_bytes) follow in memory. */
 };
 
@@ -198,6 +204,7 @@ struct fc_http_conn {
     /* This admin connection uses a file descriptor from the range meant for ordinary clients, and is closed if they
      * need it. */
     bool borrowed;
+    bool orphan;          /* This stream is counted in stats.orphans. */
     bool in_header_block; /* An HTTP/2 header block has been partly received. */
     fc_h2 *h2;            /* The connection's HTTP/2 session, while it is in state FC_HTTP_SESSION. */
     fc_addr peer;         /* The source address of the PROXY header if there is one, and otherwise the socket's peer. */

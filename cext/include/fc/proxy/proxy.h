@@ -163,6 +163,7 @@ struct fc_route {
     uint32_t share_percent;
     uint32_t attempts; /* Maximum sends of a request, including the first. Failed connects do not count. */
     fc_retry_policy retry;
+    bool ignore_client_abort; /* Keep waiting for the upstream after the client has left. */
     bool log;
     bool allows_http;              /* The route is exempt from the table's HTTPS redirect. */
     const fc_route_limits *limits; /* Rate and concurrency limits, or NULL. */

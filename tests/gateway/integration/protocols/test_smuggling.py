@@ -48,7 +48,7 @@ upstreams:
   scripted: {{targets: ['{scripted.address}']}}
 routes:
   - {{path: /scripted, upstream: scripted}}
-  - {{path: /, upstream: echo}}
+  - {{path: /, upstream: echo, ignore_client_abort: true}}
 """
     )
 

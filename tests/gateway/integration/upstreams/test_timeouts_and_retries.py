@@ -44,6 +44,7 @@ routes:
   - {{path: /one/total, upstream: one, timeouts: {{total: {total}, first_byte: 1m, between_bytes: 1m}}}}
   - {{path: /one/slow, upstream: one, timeouts: {{first_byte: {pause}, between_bytes: {pause}}}}}
   - {{path: /one/deaf, upstream: one, timeouts: {{first_byte: 200ms, between_bytes: 200ms}}}}
+  - {{path: /one/patient, upstream: one, ignore_client_abort: true}}
   - {{path: /one/mute, upstream: one}}
   - {{path: /one/pause, upstream: one, timeouts: {{first_byte: 1m}}}}
   - {{path: /left-right/never, upstream: left-right, retries: false}}
@@ -212,8 +213,10 @@ def test_half_close_inside_request_body_aborts_and_logs_499(
     assert (line["status"], line["error"]) == (499, "client_closed")
 
 
-def test_half_close_after_complete_request_still_gets_response(client: Wire, targets: dict[str, RawUpstream]) -> None:
-    client.send(get("/one"))
+def test_half_close_after_complete_request_gets_response_with_ignore_client_abort(
+    client: Wire, targets: dict[str, RawUpstream]
+) -> None:
+    client.send(get("/one/patient"))
     client.finish()
     with targets["one"].accept() as target:
         target.read_head()

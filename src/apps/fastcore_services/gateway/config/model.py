@@ -425,6 +425,10 @@ class Route(Section):
     """Whether failed requests on this route may be retried according to the upstream's `retries` policy."""
     retry_any_method: bool = False
     """Also retry non-idempotent methods such as POST and PATCH. Enable it only if repeating a request is safe."""
+    ignore_client_abort: bool = False
+    """Let a complete request continue when its client disconnects or half-closes, like nginx's
+    `proxy_ignore_client_abort`. By default, the upstream request is cancelled.
+    """
 
 
 class Gateway(ProcessSettings):

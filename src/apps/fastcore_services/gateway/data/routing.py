@@ -151,6 +151,7 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
         "body_bytes_max": settings.limits.body_bytes if route.limits.body_bytes is None else route.limits.body_bytes,
         "log": route.access_log,
         "allows_http": allows_http(route),
+        "ignore_client_abort": route.ignore_client_abort,
         "limits": limits_of(settings, route),
         "auth": dependencies.auth(route.auth) if route.auth is not None and dependencies.auth is not None else None,
         "reply_edits": reply_edits(settings, route),
