@@ -37,6 +37,10 @@ void fc_http_conn_stalled(fc_http_conn *c);
 void fc_http_conn_close(fc_http_conn *c);
 /* Continue with the next request after a response, or close the connection. */
 void fc_http_conn_after_response(fc_http_conn *c);
+/* Create a connection for a single request, with the peer of `session`. The caller sets its transport and state.
+ * Returns NULL if out of memory. */
+fc_http_conn *fc_http_conn_new_stream(const fc_http_conn *session);
+fc_http_req *fc_http_conn_req_new(fc_http_conn *c);
 void fc_http_conn_req_free(fc_http_conn *c);
 
 /* Ensure that the input buffer has space for `want` more bytes. This may move the unprocessed input to another address.
@@ -63,7 +67,7 @@ void fc_http_proxy_header_reject(fc_http_conn *c, const char *reason);
 
 /* --- http2_session.c */
 /* Create a connection for an HTTP/2 stream. Returns 0 or -errno. */
-int fc_http_conn_start_stream(fc_http_server *server, fc_http_conn *session, fc_h2_stream *stream);
+int fc_http_conn_start_stream(fc_http_conn *session, fc_h2_stream *stream);
 /* Detect HTTP/2 before the first request; requires settings.h2. Returns 1 if the connection switched to HTTP/2, 0 for
  * HTTP/1, or -EAGAIN if more input is needed. */
 int fc_http_session_detect(fc_http_conn *c);

@@ -10,7 +10,7 @@ static int on_opened(fc_h2 *h2, fc_h2_stream *stream)
     fc_http_conn *c = fc_h2_owner(h2);
     c->requests++;
     c->idle_extended = false;
-    return fc_http_conn_start_stream(c->server, c, stream);
+    return fc_http_conn_start_stream(c, stream);
 }
 
 /* Update the session's read deadline and idle state, and enforce requests_max. */

@@ -134,7 +134,7 @@ ssize_t fc_http_conn_input_read(fc_http_conn *c)
 
 /* --- request allocation --- */
 
-static fc_http_req *req_new(fc_http_conn *c)
+fc_http_req *fc_http_conn_req_new(fc_http_conn *c)
 {
     fc_http_server *server = c->server;
     uint32_t fields = server->settings.fields_max;
@@ -352,7 +352,7 @@ static bool parse_head(fc_http_conn *c)
     if (!c->req) {
         fc_http_conn_idle(c, false);
         fc_http_conn_read_deadline(c, c->server->settings.header_timeout_ms);
-        if (!(c->req = req_new(c))) {
+        if (!(c->req = fc_http_conn_req_new(c))) {
             fc_http_conn_kill(c, FC_HTTP_NO_MEMORY);
             return false;
         }
@@ -650,18 +650,28 @@ int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, cons
     return 0;
 }
 
-int fc_http_conn_start_stream(fc_http_server *server, fc_http_conn *session, fc_h2_stream *stream)
+fc_http_conn *fc_http_conn_new_stream(const fc_http_conn *session)
 {
+    fc_http_server *server = session->server;
     fc_http_conn *c = calloc(1, sizeof *c);
     if (!c)
-        return -ENOMEM;
-    fc_conn_open_over(&c->conn, server->loop, fc_h2_transport(stream, &c->conn), false, &conn_ops);
+        return NULL;
+    fc_conn_open_over(&c->conn, server->loop, NULL, false, &conn_ops);
     register_conn(c, server, &session->peer);
     c->secure = session->secure;
     c->listener = session->listener;
     c->stream = true;
-    c->extra_stream = fc_h2_streams(session->h2) > 1;
     server->stats.streams++;
+    return c;
+}
+
+int fc_http_conn_start_stream(fc_http_conn *session, fc_h2_stream *stream)
+{
+    fc_http_conn *c = fc_http_conn_new_stream(session);
+    if (!c)
+        return -ENOMEM;
+    c->conn.transport = fc_h2_transport(stream, &c->conn);
+    c->extra_stream = fc_h2_streams(session->h2) > 1;
     c->state = FC_HTTP_HEAD;
     return 0;
 }
@@ -670,6 +680,8 @@ void fc_http_conn_drain(fc_http_conn *c)
 {
     if (c->h2)
         fc_http_session_drain(c);
+    else if (c->background)
+        fc_http_conn_kill(c, FC_HTTP_SHUTDOWN);
     else if (c->idle)
         fc_http_conn_read_deadline(c, c->server->settings.drain_idle_ms);
 }

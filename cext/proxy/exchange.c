@@ -33,7 +33,7 @@ void exchange_finish(fc_exchange *ex)
     if (ex->admitted_ns)
         exchange_admit_end(ex);
     uint64_t *row = proxy->metrics.row;
-    if (row) {
+    if (row && !ex->background) {
         unsigned class = ex->response_started ? ex->status / 100u - 1 : FC_STATUS_CLASSES - 1;
         row[(ex->route ? ex->route->cells : proxy->metrics.unrouted)[class]]++;
         row[proxy->metrics.cell[FC_CELL_BYTES_IN]] += req->body_in;
@@ -45,7 +45,7 @@ void exchange_finish(fc_exchange *ex)
             fc_hist_record(FC_HIST_LATENCY_US, row + ex->route->upstream_us,
                            (ex->first_byte_ns - ex->leased_ns) / FC_NS_PER_US);
     }
-    if (proxy->log)
+    if (proxy->log && !ex->background)
         proxy_write_access_log(ex);
     if (ex->trace.sampled && proxy->tracing.spans)
         exchange_trace_end(ex);
@@ -164,7 +164,7 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
     fc_exchange *ex = exchange_of(req);
     if (ex->finished)
         return;
-    count(proxy_of(req), FC_CELL_CLIENT_ABORTS, 1);
+    count(proxy_of(req), FC_CELL_CLIENT_ABORTS, !ex->background);
     fc_lease_cancel(&ex->lease);
     if (failures[why].text && !ex->response_started && !req->ended) {
         proxy_send_error(ex, failures[why].problem, failures[why].text, NULL);
@@ -232,6 +232,27 @@ static fc_exchange *begin(fc_http_req *req)
     proxy_of(req)->active++;
     if (proxy_of(req)->tracing.on)
         exchange_trace_begin(ex);
+    return ex;
+}
+
+fc_exchange *exchange_begin_background(const fc_exchange *from)
+{
+    fc_http_req *req = fc_http_background(from->req);
+    if (!req)
+        return NULL;
+    fc_exchange *ex = begin(req);
+    ex->background = ex->request_done = true;
+    ex->table = from->table;
+    ex->table->refs++;
+    ex->route = from->route;
+    ex->hash = from->hash;
+    ex->head_out = fc_buf_ref(from->head_out);
+    ex->head_out_len = from->head_out_len;
+    ex->hook_changed_headers = from->hook_changed_headers;
+    memcpy(ex->request_id, from->request_id, sizeof ex->request_id);
+    ex->request_id_len = from->request_id_len;
+    ex->trace = from->trace;
+    ex->trace.sampled = false; /* The client's exchange exports the span. */
     return ex;
 }
 

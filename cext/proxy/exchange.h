@@ -98,6 +98,7 @@ struct fc_exchange {
     struct exchange_mirror *mirror; /* The copy of this request that is being sent to a mirror upstream, or NULL. */
     struct cached_context *cache;   /* NULL if the request does not use the cache. */
     fc_buf *cache_mem;
+    bool background;  /* The exchange has no client, and only refreshes a cache entry. */
     bool invalidates; /* Whether a successful response must invalidate the cache entries for this URL. */
     fc_router_tested tested_headers;
 };
@@ -455,7 +456,7 @@ void exchange_put_cache_headers(const fc_exchange *ex, fc_text *out);
 /* Return whether `name` is a conditional request header or Range. */
 bool exchange_is_condition(fc_slice name);
 void exchange_cache_end(fc_exchange *ex);
-/* Return the cache status for the access log: "hit", "stale", "revalidated", "miss" or NULL. */
+/* Return the cache status for the access log: "hit", "stale", "revalidated", "miss", "refresh" or NULL. */
 const char *exchange_cache_log_status(const fc_exchange *ex);
 
 /* Return whether a response header is end-to-end and so is forwarded. Defined in headers.c. */
@@ -468,6 +469,9 @@ void proxy_write_access_log(fc_exchange *ex);
 /* --- exchange.c: lifecycle ---------------------------------------------------------------------------------------- */
 
 extern const fc_http_ops exchange_http_ops;
+/* Begin an exchange without a client that has the route and upstream request of `from`. Returns NULL on failure.
+ * REQUIRES from->head_out. */
+fc_exchange *exchange_begin_background(const fc_exchange *from);
 /* Return the request's method, host, path, query and headers in the form that the router takes. */
 fc_router_request exchange_router_request(fc_exchange *ex);
 /* Resume a suspended exchange at the authentication stage. */

@@ -195,7 +195,7 @@ static int number(const char *p, int digits)
 static int64_t seconds_of(const char *day, const char *month, const char *year, int year_digits, const char *clock)
 {
     struct tm tm = {0};
-    while (tm.tm_mon < 12 && strncmp(months + 3 * tm.tm_mon, month, 3) != 0)
+    while (tm.tm_mon < 12 && !fc_slice_equal_nocase((fc_slice){months + 3 * tm.tm_mon, 3}, (fc_slice){month, 3}))
         tm.tm_mon++;
     tm.tm_mday = number(day, 2);
     int y = number(year, year_digits);
@@ -219,14 +219,14 @@ int64_t fc_http_date(fc_slice t)
 {
     const char *p = t.p;
     if (t.n == 29 && p[3] == ',' && p[4] == ' ' && p[7] == ' ' && p[11] == ' ' && p[16] == ' ' &&
-        memcmp(p + 25, " GMT", 4) == 0)
+        fc_slice_is_nocase((fc_slice){p + 25, 4}, " GMT"))
         return seconds_of(p + 5, p + 8, p + 12, 4, p + 17);
     /* asctime format: Sun Nov  6 08:49:37 1994 */
     if (t.n == 24 && p[3] == ' ' && p[7] == ' ' && p[10] == ' ' && p[19] == ' ')
         return seconds_of(p + 8, p + 4, p + 20, 4, p + 11);
     const char *comma = memchr(p, ',', t.n); /* RFC 850: Sunday, 06-Nov-94 08:49:37 GMT */
     if (comma && t.n - (size_t)(comma - p) == 24 && comma[1] == ' ' && comma[4] == '-' && comma[8] == '-' &&
-        comma[11] == ' ' && memcmp(comma + 20, " GMT", 4) == 0)
+        comma[11] == ' ' && fc_slice_is_nocase((fc_slice){comma + 20, 4}, " GMT"))
         return seconds_of(comma + 2, comma + 5, comma + 9, 2, comma + 12);
     return -1;
 }
@@ -259,16 +259,18 @@ static void add_vary(fc_response_info *f, fc_slice list)
 void fc_response_info_parse(const fc_http1_head *head, const char *base, int64_t now, fc_response_info *f)
 {
     fc_cache_control targeted = {0};
-    bool malformed = false;
+    bool malformed = false, has_age = false;
     memset(f, 0, sizeof *f);
     f->status = head->status;
     f->date = f->expires = f->last_modified = -1;
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
         if (fc_slice_is_nocase(name, "Age")) {
-            uint32_t age;
-            if (parse_delta(value, &age) && age > f->age)
-                f->age = age;
+            /* Only the first member counts, and an invalid one is ignored (RFC 9111 5.1). */
+            for (fc_slice member; !has_age && next_member(&value, &member);) {
+                has_age = member.n > 0;
+                parse_delta(member, &f->age);
+            }
         } else if (fc_slice_is_nocase(name, "Date")) {
             f->date = fc_http_date(value);
         } else if (fc_slice_is_nocase(name, "ETag")) {
@@ -336,15 +338,21 @@ void fc_request_info_parse(const fc_http1_head *head, const char *base, fc_reque
 
 /* --- storing ------------------------------------------------------------------------------------------------------ */
 
-/* Return whether responses with this status may be cached without explicit directives (RFC 9110 15.1). The same
- * statuses count as understood for `Cache-Control: must-understand`. */
-static bool understood(unsigned status)
+/* Return whether responses with this status may be cached without explicit directives (RFC 9110 15.1). */
+static bool cacheable_by_default(unsigned status)
 {
     static const uint16_t statuses[] = {200, 203, 204, 300, 301, 308, 404, 405, 410, 414, 451, 501};
     for (size_t i = 0; i < FC_ARRAY_LEN(statuses); i++)
         if (statuses[i] == status)
             return true;
     return false;
+}
+
+/* Return whether the cache knows the caching rules of this status, as `must-understand` requires. */
+static bool understood(unsigned status)
+{
+    return cacheable_by_default(status) || status == 302 || status == 303 || status == 307 || status == 400 ||
+           status == 403 || (status >= 500 && status <= 504);
 }
 
 /* Return whether the status describes one particular request rather than the resource, as 401 and 429 do. Such
@@ -396,7 +404,7 @@ bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_
         *why = "vary";
     else if (r->set_cookie && !policy->store_cookies)
         *why = "set-cookie";
-    else if (!has_rules && !understood(r->status))
+    else if (!has_explicit_lifetime(r) && !cc->is_public && !cacheable_by_default(r->status))
         *why = "no-lifetime";
     /* A response without a freshness lifetime is revalidated on every use, and may be specific to one user.
      * Revalidation alone does not keep users apart, because their documents can have the same date or ETag. Store such
@@ -422,7 +430,8 @@ uint32_t fc_lifetime(const fc_response_info *r, const fc_cache_policy *policy)
         s = r->expires > r->date ? (uint64_t)(r->expires - r->date) : 0;
     else if (policy->default_ttl_s)
         s = policy->default_ttl_s;
-    else if (r->last_modified >= 0 && r->last_modified < r->date && (understood(r->status) || cc->is_public)) {
+    else if (r->last_modified >= 0 && r->last_modified < r->date &&
+             (cacheable_by_default(r->status) || cc->is_public)) {
         s = (uint64_t)(r->date - r->last_modified) / 10;
         s = s < policy->heuristic_max_s ? s : policy->heuristic_max_s;
     } else
@@ -450,7 +459,7 @@ fc_reuse fc_may_reuse(const fc_stored_info *s, const fc_cache_control *q, bool i
     bool fresh = s->lifetime > s->age && !s->no_cache && !s->invalidated;
     if (q->no_cache || s->no_cache)
         return FC_REUSE_VALIDATE;
-    if (q->has_max_age && s->age > q->max_age && !q->has_max_stale)
+    if (q->has_max_age && (s->age > q->max_age || (!fresh && !q->has_max_stale))) /* RFC 9111 5.2.1.1 */
         return FC_REUSE_VALIDATE;
     if (q->has_min_fresh && (!fresh || s->lifetime - s->age < q->min_fresh))
         return FC_REUSE_VALIDATE;

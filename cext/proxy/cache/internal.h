@@ -7,7 +7,7 @@
  *
  * A lookup has these outcomes:
  *   - Fresh: serve the entry.
- *   - Within stale-while-revalidate: serve the entry while another request revalidates it.
+ *   - Within stale-while-revalidate: serve the entry and revalidate it in the background.
  *   - Stale: revalidate. A 304 renews the entry; after an error, stale-if-error may allow serving it.
  *   - Miss: claim the key, fetch the response, and store it while relaying it.
  *   - Claimed by another request: wait briefly and repeat the lookup.
@@ -41,6 +41,7 @@ enum cached_kind { CACHED_RESPONSE = 1, CACHED_VARIES, CACHED_PASS };
 typedef struct cached_head {
     uint64_t stored_ns;    /* Monotonic time at which the response was stored. Its age was then `initial_age`. */
     int64_t last_modified; /* Unix time, or -1 if absent. */
+    int64_t date;          /* The Date header as Unix time. */
     uint32_t initial_age, lifetime, while_revalidate, if_error;
     /* Offsets and lengths of the ETag and Last-Modified values in the stored headers. The length is 0 if the header is
      * absent. */
@@ -72,9 +73,11 @@ typedef struct cached_context {
      * that a purge that happens during the request also invalidates that response. */
     uint64_t epoch, generation;
     fc_cache_put put;
+    uint64_t claimed_until; /* When this request's claim on `key` expires, or 0 if it has none. */
     struct fc_exchange *exchange;
-    bool found, validating, claimed, storing, hit, waited, unsafe, renewed;
+    bool found, validating, storing, hit, waited, unsafe, renewed;
     bool bypass;         /* The response is not stored, because another request is revalidating the entry. */
+    bool withdrawn;      /* The upstream no longer allows storing the entry. It is deleted when the exchange ends. */
     const char *forward; /* The `fwd` reason for Cache-Status, or NULL if the request was not forwarded. */
     const char *detail;
     uint32_t age; /* Age of the entry, in seconds. */
@@ -91,6 +94,30 @@ typedef struct cached_context {
 
 /* Return whether the entry in ex->cache->item has been neither purged nor replaced since the lookup. */
 bool cached_entry_exists(const struct fc_exchange *ex);
+/* Create ex->cache, whose timer calls `on_timer`. Returns NULL if no buffer is available. */
+cached_context *cached_begin(struct fc_exchange *ex, void (*on_timer)(fc_timer *timer, void *ctx));
+/* Record the purge counters and add the validators, before the request is sent upstream. */
+void cached_prepare_fetch(struct fc_exchange *ex);
+
+/* --- claim.c: one fetch per entry --------------------------------------------------------------------------------- */
+
+/* Claim ex->cache->key until the monotonic time `until`. Returns the result of fc_cache_claim. */
+int cached_claim(struct fc_exchange *ex, uint64_t until);
+/* These two functions do nothing unless the request still holds its claim. */
+void cached_extend_claim(struct fc_exchange *ex, uint64_t until);
+void cached_release_claim(struct fc_exchange *ex);
+/* Release the claim if a slow client is delaying the response, so that a waiting request can take over. Otherwise set
+ * the timer for the next check. */
+void cached_watch_client(struct fc_exchange *ex);
+
+/* --- refresh.c: background revalidation --------------------------------------------------------------------------- */
+
+/* Start to refresh the stale entry that `client` found, unless it is claimed. REQUIRES: cached_parse_forwarded
+ * succeeded. */
+void cached_refresh(struct fc_exchange *client);
+/* Return whether `ex` is a refresh, and another request has stored a newer response in the meantime. */
+bool cached_refresh_superseded(const struct fc_exchange *ex);
+void cached_refresh_end(struct fc_exchange *ex);
 
 /* --- request.c: the request as forwarded -------------------------------------------------------------------------- */
 
@@ -98,8 +125,8 @@ bool cached_entry_exists(const struct fc_exchange *ex);
  * REQUIRES: ex->head_out is built. */
 bool cached_parse_forwarded(struct fc_exchange *ex);
 /* Rebuilds the upstream request in ex->head_out. If ex->cache->validating is set, the cached response's validators
- * (ETag, Last-Modified) replace the client's conditional headers; if they do not fit, that flag is cleared. REQUIRES:
- * cached_parse_forwarded succeeded. */
+ * (ETag, Last-Modified) replace the client's conditional headers; if they do not fit, that flag is cleared. A refresh
+ * never sends the client's conditions. REQUIRES: cached_parse_forwarded succeeded. */
 void cached_set_validators(struct fc_exchange *ex);
 
 /* --- key.c: keys and tags ----------------------------------------------------------------------------------------- */

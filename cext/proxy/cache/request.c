@@ -71,12 +71,12 @@ static void put_conditional(const fc_exchange *ex, fc_text *out)
         if (!exchange_is_condition(name))
             put_named_header(out, name, fc_slice_at(base, f->value));
     }
-    if (use->head.etag_len)
+    if (use->validating && use->head.etag_len)
         put_header(out, "If-None-Match: ", (fc_slice){stored + use->head.etag_at, use->head.etag_len});
     /* Send If-Modified-Since only if the cached response has a freshness lifetime. A response without one may be
      * user-specific, and a date cannot distinguish two users' documents, so a 304 could make us serve the wrong user's
      * copy. */
-    if (use->head.modified_len && use->head.lifetime)
+    if (use->validating && use->head.modified_len && use->head.lifetime)
         put_header(out, "If-Modified-Since: ", (fc_slice){stored + use->head.modified_at, use->head.modified_len});
     if (ex->route->host_mode != FC_HOST_UPSTREAM)
         FC_TEXT_LIT(out, "\r\n");
@@ -90,7 +90,7 @@ void cached_set_validators(fc_exchange *ex)
      * appended later. */
     size_t capacity =
         use->forwarded_len + use->forwarded->fields_len + use->head.etag_len + use->head.modified_len + 1024;
-    if (use->validating && (ex->head_out = fc_buf_get(exchange_loop(ex)->bufs, capacity))) {
+    if ((use->validating || ex->background) && (ex->head_out = fc_buf_get(exchange_loop(ex)->bufs, capacity))) {
         fc_text out = fc_text_at(ex->head_out->data, ex->head_out->cap);
         put_conditional(ex, &out);
         ex->head_out_len = (uint32_t)fc_text_len(&out);

@@ -11,6 +11,17 @@
 
 static uint64_t now_ns(const fc_exchange *ex) { return ex->req->server->loop->now_ns; }
 
+cached_context *cached_begin(fc_exchange *ex, void (*on_timer)(fc_timer *timer, void *ctx))
+{
+    if (!(ex->cache_mem = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_context))))
+        return NULL;
+    cached_context *use = ex->cache = (cached_context *)(void *)ex->cache_mem->data;
+    memset(use, 0, sizeof *use);
+    use->exchange = ex;
+    use->timer.fn = on_timer;
+    return use;
+}
+
 void exchange_cache_end(fc_exchange *ex)
 {
     cached_context *use = ex->cache;
@@ -18,16 +29,12 @@ void exchange_cache_end(fc_exchange *ex)
     fc_loop_timer_cancel(exchange_loop(ex), &use->timer);
     if (use->storing)
         fc_cache_put_abort(cache, &use->put);
-    /* This request was fetching the entry for all waiting requests, but stored nothing. Release its claim, so that
-     * others stop waiting. */
-    if (use->claimed) {
-        fc_cache_item item;
-        fc_cache_state state = fc_cache_find(cache, key_slice(use->key), now_ns(ex), &item);
-        if (state == FC_CACHE_PENDING)
-            fc_cache_delete(cache, key_slice(use->key), now_ns(ex));
-        else if (state == FC_CACHE_STALE)
-            fc_cache_touch(cache, key_slice(use->key), item.fresh_until, item.keep_until, NULL, now_ns(ex));
-    }
+    if (use->withdrawn && cached_entry_exists(ex))
+        fc_cache_delete(cache, key_slice(use->key), now_ns(ex));
+    if (use->claimed_until)
+        cached_release_claim(ex);
+    if (ex->background)
+        cached_refresh_end(ex);
     fc_buf_clear(&use->text);
     if (use->body)
         cached_body_close(proxy_of(ex->req), use->body);
@@ -125,7 +132,8 @@ static void apply_conditions(fc_exchange *ex, fc_http1_head *head, const char *b
     head->content_length = n;
     if (head->status != 200)
         return;
-    if (fc_not_modified(q, use->forwarded_base, etag, use->head.last_modified)) {
+    /* Without Last-Modified, If-Modified-Since is compared with Date (RFC 9111 4.3.2). */
+    if (fc_not_modified(q, use->forwarded_base, etag, modified.n ? use->head.last_modified : use->head.date)) {
         keep_for_304(head, base);
         use->body_left = 0;
         return;
@@ -218,12 +226,23 @@ bool cached_entry_exists(const fc_exchange *ex)
            fc_cache_unchanged(cache, &ex->cache->item);
 }
 
+static uint32_t current_age(const fc_exchange *ex)
+{
+    const cached_head *h = &ex->cache->head;
+    /* Another worker may have stored the entry after this worker last read the clock, so guard against a negative
+     * age. */
+    uint64_t resident_ns = now_ns(ex) > h->stored_ns ? now_ns(ex) - h->stored_ns : 0,
+             age = h->initial_age + resident_ns / FC_NS_PER_S;
+    return age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;
+}
+
 bool exchange_cache_serve_stale(fc_exchange *ex, const char *why)
 {
     cached_context *use = ex->cache;
     const cached_head *h = &use->head;
-    if (!use->found || !use->text || ex->response_started)
+    if (!use->found || !use->text || ex->response_started || ex->background)
         return false;
+    use->age = current_age(ex); /* The upstream may have taken long to fail. */
     fc_stored_info info = {.lifetime = h->lifetime,
                            .age = use->age,
                            .if_error = h->if_error,
@@ -320,12 +339,19 @@ static bool may_differ_for_user(fc_exchange *ex)
     return fc_request_is_personal(&ex->cache->request, ex->route->cache);
 }
 
+/* Return whether the response to this request could be stored at all. */
+static bool may_fill(const fc_exchange *ex)
+{
+    return ex->req->head.method_id == FC_METHOD_GET &&
+           (!ex->cache->request.cc.no_store || ex->route->cache->ignore_client);
+}
+
 /* Return whether this request may share one upstream fetch with concurrent requests for the same response (request
  * collapsing). */
 static bool may_claim(const fc_exchange *ex)
 {
     const cached_context *use = ex->cache;
-    return ex->route->cache->collapse && ex->req->head.method_id == FC_METHOD_GET && !use->request.authorized &&
+    return ex->route->cache->collapse && may_fill(ex) && !use->request.authorized &&
            (use->validating || !forwards_any(use, exchange_is_condition));
 }
 
@@ -342,14 +368,11 @@ static enum lookup_result fetch(fc_exchange *ex, const char *why)
 {
     cached_context *use = ex->cache;
     fc_loop *loop = exchange_loop(ex);
-    fc_cache *cache = proxy_of(ex->req)->cache;
     if (!may_claim(ex) || (use->wait_until_ns && now_ns(ex) >= use->wait_until_ns))
         return forward_to_origin(ex, why);
     uint64_t wait_ns = ex->route->cache->wait_ms * FC_NS_PER_MS;
-    if (fc_cache_claim(cache, key_slice(use->key), now_ns(ex) + wait_ns, now_ns(ex)) != 0) {
-        use->claimed = true;
+    if (cached_claim(ex, now_ns(ex) + wait_ns) != 0)
         return forward_to_origin(ex, why);
-    }
     /* An entry without a freshness lifetime must be revalidated for every request, so waiting for another request's
      * revalidation would gain nothing. Bypass the cache instead. */
     if (use->found && !use->head.lifetime) {
@@ -375,16 +398,12 @@ static bool only_if_cached(const fc_exchange *ex)
     return ex->cache->request.cc.only_if_cached && !ex->route->cache->ignore_client;
 }
 
-static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
+static enum lookup_result decide(fc_exchange *ex, const fc_router_match *match, fc_cache_state state)
 {
     cached_context *use = ex->cache;
     const cached_head *h = &use->head;
     const fc_cache_policy *policy = ex->route->cache;
-    /* Another worker may have stored the entry after this worker last read the clock, so guard against a negative
-     * age. */
-    uint64_t resident_ns = now_ns(ex) > h->stored_ns ? now_ns(ex) - h->stored_ns : 0,
-             age = h->initial_age + resident_ns / FC_NS_PER_S;
-    use->age = age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;
+    use->age = current_age(ex);
     use->found = true;
     fc_stored_info info = {.lifetime = h->lifetime,
                            .age = use->age,
@@ -398,15 +417,13 @@ static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
     case FC_REUSE_STALE:
         return exchange_cache_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
     case FC_REUSE_WHILE_REVALIDATE:
-        /* One request revalidates the entry, while the others get the stale response. */
-        if (ex->req->head.method_id != FC_METHOD_GET || only_if_cached(ex) ||
-            fc_cache_claim(proxy_of(ex->req)->cache, key_slice(use->key), now_ns(ex) + policy->wait_ms * FC_NS_PER_MS,
-                           now_ns(ex)) == 0) {
-            count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
-            return exchange_cache_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
+        if (may_fill(ex) && !only_if_cached(ex)) {
+            if (!build_forwarded(ex, match))
+                return CACHE_HANDLED;
+            cached_refresh(ex);
         }
-        use->validating = use->claimed = true;
-        return forward_to_origin(ex, "stale");
+        count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
+        return exchange_cache_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
     case FC_REUSE_VALIDATE:
         if (only_if_cached(ex))
             return CACHE_UNUSABLE;
@@ -415,9 +432,9 @@ static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
     use->validating = ex->req->head.method_id == FC_METHOD_GET && (h->etag_len || h->modified_len);
     bool fresh = info.lifetime > info.age && !info.invalidated && !info.no_cache;
     const char *why = fresh ? "request" : "stale"; /* The `fwd` reason for Cache-Status (RFC 9211 2.2). */
-    /* If the entry is fresh but must be revalidated anyway, contact the upstream directly. Concurrent requests can
-     * share a fetch only for stale or missing entries. */
-    return state == FC_CACHE_FRESH ? forward_to_origin(ex, why) : fetch(ex, why);
+    /* If only this client's directives rule out the entry, do not claim it: other requests can still use it. */
+    bool usable = state == FC_CACHE_FRESH || fc_may_reuse(&info, &use->request.cc, true) == FC_REUSE_WHILE_REVALIDATE;
+    return usable ? forward_to_origin(ex, why) : fetch(ex, why);
 }
 
 static bool is_present(fc_cache_state state) { return state == FC_CACHE_FRESH || state == FC_CACHE_STALE; }
@@ -435,6 +452,16 @@ static enum lookup_result miss(fc_exchange *ex, bool coalesce)
         return CACHE_HANDLED;
     }
     return coalesce ? fetch(ex, why) : forward_to_origin(ex, why);
+}
+
+void cached_prepare_fetch(fc_exchange *ex)
+{
+    fc_cache_stamp stamp;
+    detect_identity(ex);
+    fc_cache_stamp_now(proxy_of(ex->req)->cache, &stamp);
+    ex->cache->epoch = stamp.epoch;
+    ex->cache->generation = stamp.generation;
+    cached_set_validators(ex);
 }
 
 /* Look up the request in the cache. Returns true if a response was sent or the request is waiting, or false if
@@ -455,7 +482,7 @@ static bool lookup(fc_exchange *ex, const fc_router_match *match)
     if (!is_present(state))
         result = miss(ex, true);
     else if (use->item.flags != CACHED_RESPONSE || !read_head(ex) || use->request.has_precondition ||
-             may_differ_for_user(ex) || (result = decide(ex, state)) == CACHE_UNUSABLE)
+             may_differ_for_user(ex) || (result = decide(ex, match, state)) == CACHE_UNUSABLE)
         result = miss(ex, false);
     if (result == CACHE_HANDLED)
         return true;
@@ -463,12 +490,7 @@ static bool lookup(fc_exchange *ex, const fc_router_match *match)
      * route lookup overwrites. */
     if (!build_forwarded(ex, match) || result == CACHE_WAITING)
         return true;
-    detect_identity(ex);
-    fc_cache_stamp stamp;
-    fc_cache_stamp_now(cache, &stamp);
-    use->epoch = stamp.epoch;
-    use->generation = stamp.generation;
-    cached_set_validators(ex);
+    cached_prepare_fetch(ex);
     return false;
 }
 
@@ -478,6 +500,10 @@ static void on_timer(fc_timer *timer, void *ctx)
     fc_exchange *ex = FC_CONTAINER_OF(timer, cached_context, timer)->exchange;
     if (ex->state == EX_CACHED) {
         exchange_cache_drain(ex);
+        return;
+    }
+    if (ex->state != EX_CACHE_WAIT) {
+        cached_watch_client(ex);
         return;
     }
     ex->state = EX_ROUTE;
@@ -507,12 +533,9 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
                  !ex->upgrade && head->framing == FC_BODY_NONE && !(ex->has_body && ex->body.bytes);
     if (!reads && !exchange_is_unsafe(req))
         return false;
-    if (!(ex->cache_mem = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_context))))
+    cached_context *use = cached_begin(ex, on_timer);
+    if (!use)
         return false; /* The request can still be served without the cache. */
-    cached_context *use = ex->cache = (cached_context *)(void *)ex->cache_mem->data;
-    memset(use, 0, sizeof *use);
-    use->exchange = ex;
-    use->timer.fn = on_timer;
     use->unsafe = !reads;
     if (use->unsafe) {
         use->forward = "method";
@@ -550,8 +573,10 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
 const char *exchange_cache_log_status(const fc_exchange *ex)
 {
     const cached_context *use = ex->cache;
+    if (ex->background)
+        return "refresh";
     if (use->hit)
-        return use->renewed ? "revalidated" : use->age > use->head.lifetime ? "stale" : "hit";
+        return use->renewed ? "revalidated" : use->age >= use->head.lifetime ? "stale" : "hit";
     return use->unsafe ? NULL : "miss";
 }
 

@@ -48,6 +48,7 @@ static void fill_head(fc_exchange *ex, const fc_response_info *info, cached_head
     memset(h, 0, sizeof *h);
     h->stored_ns = now;
     h->last_modified = info->last_modified;
+    h->date = info->date;
     h->initial_age = fc_initial_age(info, wall_s(), delay_s);
     h->lifetime = fc_lifetime(info, policy);
     /* Apply the route's default stale-while-revalidate and stale-if-error only if the response has a freshness
@@ -86,8 +87,16 @@ static bool set_vary(fc_exchange *ex, const fc_response_info *info, const fc_cac
                       .stamp = stamp,
                       .fresh_until = FC_CACHE_NEVER,
                       .keep_until = FC_CACHE_NEVER};
+    uint64_t old_key[2] = {use->key[0], use->key[1]}, claimed_until = use->claimed_until;
     cached_variant_key(ex, list);
-    return fc_cache_set(cache, &n, false, exchange_loop(ex)->now_ns) == 1;
+    /* Move the claim to the variant before waiting requests can find it, or one of them would fetch it again. */
+    bool moves = claimed_until && memcmp(old_key, use->key, sizeof old_key) != 0;
+    if (moves)
+        cached_claim(ex, claimed_until);
+    bool stored = fc_cache_set(cache, &n, false, exchange_loop(ex)->now_ns) == 1;
+    if (moves)
+        fc_cache_update_claim(cache, key_slice(old_key), claimed_until, 0);
+    return stored;
 }
 
 /* If this request was fetching on behalf of others, store a short-lived "uncacheable" marker (hit-for-pass) under its
@@ -102,13 +111,13 @@ static void mark_uncacheable(fc_exchange *ex)
                       .fresh_until = now + CACHED_PASS_NS,
                       .keep_until = now + CACHED_PASS_NS,
                       .stamp = &stamp};
-    if (use->claimed) {
+    if (use->claimed_until) {
         /* cached_stamp adds the tags by which a purge finds this entry. Its failure is harmless here, because the entry
          * holds no response and only marks the URL as uncacheable. */
         cached_stamp(ex, &stamp);
         fc_cache_set(proxy_of(ex->req)->cache, &n, false, now);
     }
-    use->claimed = false;
+    use->claimed_until = 0;
 }
 
 static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, const fc_cache_stamp *stamp,
@@ -186,6 +195,8 @@ static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, 
     }
     if (!use->storing)
         mark_uncacheable(ex);
+    else if (!ex->background)
+        cached_watch_client(ex);
 }
 
 void exchange_cache_store(fc_exchange *ex, const char *p, size_t n)
@@ -197,6 +208,8 @@ void exchange_cache_store(fc_exchange *ex, const char *p, size_t n)
         use->storing = false;
         fc_cache_put_abort(cache, &use->put);
         mark_uncacheable(ex);
+        if (ex->background) /* The timer ends the refresh. */
+            fc_loop_timer(exchange_loop(ex), &use->timer, fc_loop_now_ms(exchange_loop(ex)));
     }
 }
 
@@ -204,8 +217,10 @@ void exchange_cache_commit(fc_exchange *ex)
 {
     cached_context *use = ex->cache;
     use->storing = false;
-    if (fc_cache_put_commit(proxy_of(ex->req)->cache, &use->put, exchange_loop(ex)->now_ns) == 1) {
-        use->claimed = false;
+    if (cached_refresh_superseded(ex)) {
+        fc_cache_put_abort(proxy_of(ex->req)->cache, &use->put);
+    } else if (fc_cache_put_commit(proxy_of(ex->req)->cache, &use->put, exchange_loop(ex)->now_ns) == 1) {
+        use->claimed_until = 0;
         count(proxy_of(ex->req), FC_CELL_CACHE_STORED, 1);
     }
 }
@@ -235,7 +250,8 @@ static bool lists_dependencies(fc_slice name)
 static bool describes_body(fc_slice name)
 {
     return fc_slice_is_nocase(name, "Content-Type") || fc_slice_is_nocase(name, "Content-Encoding") ||
-           fc_slice_is_nocase(name, "ETag");
+           fc_slice_is_nocase(name, "Content-Range") || fc_slice_is_nocase(name, "Content-MD5") ||
+           fc_slice_is_nocase(name, "Content-Digest") || fc_slice_is_nocase(name, "ETag");
 }
 
 /* Merge the cached headers `old` with the headers `fresh` of a 304 response into `out` (RFC 9111 3.2). The offsets in
@@ -246,6 +262,8 @@ static void merge(const fc_http1_head *old, const char *old_base, const fc_http1
     uint32_t n = 0;
     for (uint32_t i = 0; i < old->fields_len; i++) {
         fc_slice name = fc_slice_at(old_base, old->fields[i].name);
+        if (old->fields[i].id == FC_FIELD_DATE)
+            continue; /* A 304 without Date has the time of its receipt (RFC 9110 6.6.1). */
         if (lists_dependencies(name) || describes_body(name) || !has_header(fresh, base, name, NULL))
             out->fields[n++] = old->fields[i];
     }
@@ -279,6 +297,13 @@ static bool copy_body(fc_exchange *ex)
     return true;
 }
 
+static bool forbids_storing(const fc_exchange *ex, const fc_response_info *info)
+{
+    const fc_request_info *request = &ex->cache->request;
+    return (info->cc.no_store || (info->cc.is_private && !request->keyed_by_user)) &&
+           !fc_request_is_personal(request, ex->route->cache);
+}
+
 /* Make `head`, the cached headers as updated by a 304 response, the headers to serve. If the result is cacheable, also
  * store it together with the existing body. Returns false if the headers do not fit in a buffer. */
 static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
@@ -295,7 +320,9 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
     use->age = use->head.initial_age;
     if (!fc_may_store(&use->request, info, ex->route->cache, &use->detail) ||
         (use->detail = begin(ex, base, head, info, text, use->item.value_len)) || !copy_body(ex)) {
-        /* The updated response was not stored, so the cache entry stays stale and the next request revalidates it. */
+        /* The updated response was not stored. The old entry can stay until the next revalidation, unless that would
+         * happen in the background again, or the upstream has forbidden storing for everybody who uses this key. */
+        use->withdrawn = ex->background || forbids_storing(ex, info);
         return true;
     }
     exchange_cache_commit(ex);
@@ -357,11 +384,56 @@ static void serve_revalidated(fc_exchange *ex, const char *base, const fc_http1_
     count(proxy, FC_CELL_CACHE_REVALIDATED, 1);
     fc_lease_release(&ex->lease, reusable, exchange_loop(ex)->now_ns - ex->leased_ns, false);
     exchange_drop_input(ex);
+    if (ex->background && (usable || !cached_entry_exists(ex))) {
+        exchange_end(ex);
+        return;
+    }
     if (usable && exchange_cache_serve(ex))
         return;
     use->validating = use->found = use->renewed = false;
     cached_set_validators(ex);
     exchange_send_upstream(ex);
+}
+
+/* Apply a 200 response to HEAD to the stored response (RFC 9111 4.3.5): make it stale if the two differ, and renew it
+ * if its validator shows that they do not. */
+static void update_from_head(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
+{
+    cached_context *use = ex->cache;
+    const cached_head *h = &use->head;
+    uint64_t now = exchange_loop(ex)->now_ns;
+    fc_response_info info;
+    fc_response_info_parse(head, base, wall_s(), &info);
+    bool same = h->status == 200 && confirms_entry(use, base, head) &&
+                (info.last_modified < 0 || info.last_modified == h->last_modified) &&
+                (!head->has_length || head->content_length == use->item.value_len);
+    if (same && (h->etag_len ? info.has_etag : info.last_modified >= 0))
+        renew(ex, base, head, head_len);
+    else if (!same && use->item.state == FC_CACHE_FRESH)
+        fc_cache_touch(proxy_of(ex->req)->cache, key_slice(use->key), 0, use->item.keep_until, NULL, now);
+}
+
+/* Return whether the status reports a failure of the upstream or of one request, and not a change of the resource. */
+static bool is_transient(unsigned status)
+{
+    return status >= 500 || status == 400 || status == 408 || status == 429 || status == 431;
+}
+
+/* Handle a full response to a refresh. Returns true if the exchange has ended, because the body is not needed. */
+static bool on_refresh_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
+                             bool reusable)
+{
+    ex->status = head->status;
+    ex->first_byte_ns = exchange_loop(ex)->now_ns;
+    if (is_transient(head->status))
+        ex->error = "refresh_status";
+    else if (!cached_refresh_superseded(ex))
+        store(ex, base, head, head_len);
+    if (ex->cache->storing)
+        return false;
+    fc_lease_release(&ex->lease, reusable, ex->latency_ns, false);
+    exchange_end(ex);
+    return true;
 }
 
 bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
@@ -375,6 +447,8 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
         serve_revalidated(ex, base, head, head_len, reusable);
         return true;
     }
+    if (ex->background)
+        return on_refresh_reply(ex, base, head, head_len, reusable);
     if (use->found && is_failure(head->status) && exchange_cache_serve_stale(ex, "stale-if-error"))
         return true;
     if (!ex->lease.conn) {
@@ -385,5 +459,7 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
     }
     if (ex->req->head.method_id == FC_METHOD_GET && !use->bypass)
         store(ex, base, head, head_len);
+    else if (!use->bypass && use->found && head->status == 200 && cached_entry_exists(ex))
+        update_from_head(ex, base, head, head_len);
     return false;
 }

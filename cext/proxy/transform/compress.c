@@ -103,7 +103,7 @@ void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_
     ex->coding_varies = !info.immutable && (can_compress || can_decompress);
     bool has_body = ex->req->head.method_id != FC_METHOD_HEAD &&
                     (head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || head->content_length);
-    if (!ex->coding_varies || !has_body || proxy->coders >= proxy->settings.coders_max)
+    if (!ex->coding_varies || !has_body || ex->background || proxy->coders >= proxy->settings.coders_max)
         return;
     if (can_compress)
         encode_begin(ex);

@@ -178,6 +178,24 @@ int fc_cache_claim(fc_cache *c, fc_slice key, uint64_t until, uint64_t now)
     return result;
 }
 
+int fc_cache_update_claim(fc_cache *c, fc_slice key, uint64_t from, uint64_t until)
+{
+    uint64_t hash = fc_hash(&c->options.key, key.p, key.n);
+    uint32_t shard_index = cache_shard_no(c, hash);
+    cache_shard *s = cache_acquire_shard(c, shard_index);
+    if (s == NULL)
+        return FC_CACHE_EBUSY;
+    uint32_t b = cache_lookup(c, s, hash, key);
+    cache_entry *e = b != 0 ? cache_entry_of(c, s, b) : NULL;
+    int held = e && (e->pending ? e->keep_until : e->claimed) == from;
+    if (held && e->pending && until == 0)
+        cache_remove(c, s, b);
+    else if (held)
+        cache_word_put(e->pending ? &e->keep_until : &e->claimed, until);
+    cache_unlock(c, shard_index);
+    return held;
+}
+
 uint64_t fc_cache_expire(fc_cache *c, uint64_t now)
 {
     uint64_t freed = 0;

@@ -26,7 +26,8 @@ typedef struct fc_cache_control {
 /* Parse one Cache-Control header value and merge its directives into `cc`. */
 void fc_cache_control_add(fc_cache_control *cc, fc_slice value);
 
-/* Returns the Unix time of an HTTP-date in any of its three forms (RFC 9110 5.6.7), or -1 if `text` is invalid. */
+/* Returns the Unix time of an HTTP-date in any of its three forms (RFC 9110 5.6.7) and in any letter case (4.2), or -1
+ * if `text` is invalid. */
 int64_t fc_http_date(fc_slice text);
 
 typedef struct fc_response_info {
@@ -113,7 +114,7 @@ typedef struct fc_stored_info {
 typedef enum fc_reuse {
     FC_REUSE_FRESH,
     FC_REUSE_STALE,            /* Stale, but allowed by the request's max-stale. */
-    FC_REUSE_WHILE_REVALIDATE, /* Stale, but usable while another request revalidates it. */
+    FC_REUSE_WHILE_REVALIDATE, /* Stale, but usable while it is revalidated in the background. */
     FC_REUSE_VALIDATE,         /* The cached response must be revalidated with the origin before it is served. */
 } fc_reuse;
 

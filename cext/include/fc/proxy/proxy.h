@@ -219,6 +219,9 @@ typedef enum fc_proxy_cell {
     FC_CELL_CACHE_STALE,       /* Stale responses served. */
     FC_CELL_CACHE_REVALIDATED, /* Cached responses served after successful revalidation with the origin. */
     FC_CELL_CACHE_STORED,
+    FC_CELL_CACHE_REFRESHES,
+    FC_CELL_CACHE_REFRESHES_FAILED,
+    FC_CELL_CACHE_REFRESHES_SKIPPED,
     FC_CELL_CACHE_COLLAPSED,   /* Requests that waited for another request's fetch. */
     FC_CELL_SPANS,             /* Sampled trace spans queued for export. */
     FC_CELL_SPANS_DROPPED,     /* Spans dropped because the export queue was full. */
@@ -295,6 +298,7 @@ struct fc_proxy {
     /* This worker's copies of the large cached bodies that it is currently sending to clients. */
     struct cached_body *downloads;
     uint64_t download_bytes; /* Total size of `downloads`. */
+    uint32_t refreshes;      /* Number of running background revalidations. */
     uint32_t coders;         /* Number of active compressors and decompressors. */
     uint64_t log_second;     /* The Unix time that is formatted in `log_time`. */
     char log_time[sizeof "2000-01-01T00:00:00"];

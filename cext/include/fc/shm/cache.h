@@ -194,6 +194,9 @@ int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t kee
  * replaces. Returns 1 if the caller should fetch the value, 0 if it is fresh or already claimed, or a negative error
  * code. */
 int fc_cache_claim(fc_cache *c, fc_slice key, uint64_t until, uint64_t now);
+/* Move the expiry of a claim from `from` to `until`, or release the claim if `until` is 0. Returns 1 on success, 0 if
+ * the key no longer has that claim, or a negative error code. */
+int fc_cache_update_claim(fc_cache *c, fc_slice key, uint64_t from, uint64_t until);
 
 /* A streaming insertion, invisible until it is committed. Only the process that began it may use it. */
 typedef struct fc_cache_put {

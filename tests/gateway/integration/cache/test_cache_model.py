@@ -25,6 +25,7 @@ from tests.support.upstream import RawUpstream
 
 PROXY = "127.0.0.2"
 CACHE = ", cache: {default_ttl: 10m}"
+PER_USER_CACHE = ", cache: {default_ttl: 10m, per_user: true}"
 ROUTES = {
     "plain": "upstream: a",
     "auth": "upstream: a, auth: {providers: users, required: false}",
@@ -32,6 +33,7 @@ ROUTES = {
     "query": 'upstream: a, auth: users, request_query: {set: {who: "{user}"}}, rewrite: {strip_prefix: /query}',
     "session": 'upstream: a, hooks: {on_request: "hook_functions:check_session", timeout: 1m}',
     "tenant": 'upstream: a, hooks: {on_request: "hook_functions:select_tenant", timeout: 1m}',
+    "user": "upstream: a, auth: {providers: users, required: false}",
     "split": 'split: {shares: [a, b], by: "header:X-Tenant"}',
     "edited": 'upstream: a, auth: users, response_headers: {set: {X-For: "{user}"}}, cors: {origins: ["https://o.test"]}',
 }
@@ -42,6 +44,7 @@ RESOURCES = {
     "fresh": "Cache-Control: max-age=600, stale-if-error=600",
     "validated": "Cache-Control: s-maxage=0",
     "stale": "Cache-Control: public, max-age=9, stale-if-error=600, stale-while-revalidate=600\r\nAge: 10",
+    "replaced": "Cache-Control: public, max-age=9, stale-while-revalidate=600\r\nAge: 10",
     "private": "Cache-Control: private, max-age=600\r\nCDN-Cache-Control: max-age=600, &",
     "silent": "X-Nothing: 1",
     "dated": "Cache-Control: s-maxage=600",
@@ -86,9 +89,11 @@ class Origin:
             validator, condition, value = "ETag", "If-None-Match", '"1"'
         else:
             validator, condition, value = "ETag", "If-None-Match", f'"{hashlib.sha256(body).hexdigest()}"'
-        lines = [RESOURCES[resource], f"Vary: {', '.join(VARY)}", f"{validator}: {value}"]
+        # Per-user keys must separate the users without help from the upstream.
+        vary = [header for header in VARY if header != "X-User" or not request.target.startswith("/user/")]
+        lines = [RESOURCES[resource], f"Vary: {', '.join(vary)}", f"{validator}: {value}"]
         lines += ["Content-Type: text/plain", f"Cache-Tag: {','.join(TAGS)},{resource}"]
-        if request[condition] == value:
+        if request[condition] == value and resource != "replaced":
             return self._not_modified(lines)
         return build_response(body, *lines, f"X-Step: {self.step}")
 
@@ -210,8 +215,15 @@ def test_responses_through_the_cache_are_indistinguishable_from_upstream_respons
         f"trusted_proxies: [{PROXY}]\nhooks: {{directory: '{HOOKS_DIRECTORY}'}}\ncompress: true\n{AUTH}"
         f"upstreams: {{a: {{targets: ['{a}']}}, b: {{targets: ['{b}']}}}}\nroutes:\n"
         f"  - {{path: /plain, headers: {{X-Version: '2'}}, upstream: b, auth: users{CACHE}}}\n"
-    ) + "".join(f"  - {{path: /{name}, {route}{CACHE}}}\n" for name, route in ROUTES.items())
-    model = Model(start_gateway(settings, workers=2), start_gateway(settings.replace(CACHE, "")), origin)
+    ) + "".join(
+        f"  - {{path: /{name}, {route}{PER_USER_CACHE if name == 'user' else CACHE}}}\n"
+        for name, route in ROUTES.items()
+    )
+    model = Model(
+        start_gateway(settings, workers=2),
+        start_gateway(settings.replace(CACHE, "").replace(PER_USER_CACHE, "")),
+        origin,
+    )
     paths = [f"/{route}/1/2/3/4/5/6/7/{resource}" for route in ROUTES for resource in RESOURCES]
     for _ in range(steps):
         origin.step += 1
@@ -230,3 +242,4 @@ def test_responses_through_the_cache_are_indistinguishable_from_upstream_respons
             model.purge("tag", rng.choice([*RESOURCES, TAGS[-1]]))
     for outcome in (*ROUTES, "fwd-status=304", "stale-if-error"):
         assert model.outcomes[outcome] > 0, model.outcomes
+    assert model.cached.metrics()["cache_refreshes_total"] > 0

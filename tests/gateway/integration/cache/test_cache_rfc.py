@@ -121,6 +121,10 @@ CASES = [
     stored("4.2.3", "a future Date adds no age", FRESH, f"Date: {date(50)}"),
     fetched_again("4.2.3", "the larger of Age and Date", FRESH, "Age: 5", f"Date: {date(-101)}", 'ETag: "x"'),
     stored("5.1", "a non-numeric Age is ignored", FRESH, "Age: old"),
+    fetched_again("5.1", "the first member of Age applies (G24)", FRESH, "Age: 7200, 0"),
+    fetched_again("5.1", "an empty member of Age is skipped", FRESH, "Age: , 7200"),
+    stored("5.1", "later members of Age are discarded", FRESH, "Age: 0, 7200", "Age: 7200"),
+    stored("4.2", "dates are case-insensitive", "Expires: THU, 18 AUG 2095 02:01:18 gmt"),
     # --- 5.2.2: response directives ---
     fetched_again("5.2.2.4", "no-cache: not without validation", "Cache-Control: no-cache, max-age=100", 'ETag: "x"'),
     fetched_again("5.2.2.4", "qualified no-cache applies to the whole response", 'Cache-Control: no-cache="x-a", max-age=100', 'ETag: "x"'),
@@ -143,6 +147,7 @@ CASES = [
     fetched_again("5.2.2.7", "qualified private applies to the whole response", 'Cache-Control: private="x-a", max-age=100'),
     stored("5.2.2.3", "must-understand overrides no-store for a status that is understood", "Cache-Control: must-understand, no-store, max-age=100"),
     fetched_again("5.2.2.3", "must-understand forbids storing an unknown status", "Cache-Control: must-understand, max-age=100", status=299, last_status=299),
+    stored("5.2.2.3", "a temporary redirect is understood", "Cache-Control: must-understand, no-store, max-age=100", status=307, last_status=307),
     stored("5.2.2.9", "public", "Cache-Control: public, max-age=100"),
     stored("5.2.2.6", "no-transform allows storing", "Cache-Control: no-transform, max-age=100"),
     # --- 5.2.1: request directives ---
@@ -152,6 +157,10 @@ CASES = [
     fetched_again("5.2.1.1", "the entry is older than max-age", FRESH, "Age: 50", requests=[{}, {"Cache-Control": "max-age=40"}]),
     stored("5.2.1.1", "the entry is younger than max-age", FRESH, "Age: 50", requests=[{}, {"Cache-Control": "max-age=90"}]),
     fetched_again("5.2.1.1", "max-age=0", FRESH, "Age: 1", requests=[{}, {"Cache-Control": "max-age=0"}]),
+    fetched_again("5.2.1.1", "max-stale does not lift max-age", FRESH, "Age: 50", requests=[{}, {"Cache-Control": "max-age=40, max-stale"}]),
+    fetched_again("5.2.1.1", "max-age rules out a stale response", FRESH + ", stale-while-revalidate=900", "Age: 150", requests=[{}, {"Cache-Control": "max-age=900"}], fields={"Cache-Status": "fastcore; fwd=stale*"}),
+    fetched_again("5.2.1.5", "no-store does not displace a stale entry", FRESH, "Age: 150", 'ETag: "x"', requests=[{}, {"Cache-Control": "no-store"}, {"Cache-Control": "max-stale"}]),
+    stored("5.2.1.5", "no-store does not start a refresh", FRESH + ", stale-while-revalidate=900", "Age: 150", requests=[{}, {"Cache-Control": "no-store"}]),
     fetched_again("5.2.1.3", "min-fresh that is not met", FRESH, "Age: 50", requests=[{}, {"Cache-Control": "min-fresh=60"}]),
     stored("5.2.1.3", "min-fresh that is met", FRESH, "Age: 50", requests=[{}, {"Cache-Control": "min-fresh=30"}]),
     stored("5.2.1.2", "staleness within max-stale", FRESH, "Age: 150", 'ETag: "x"', requests=[{}, {"Cache-Control": "max-stale=100"}]),
@@ -184,6 +193,8 @@ CASES = [
     stored("RFC 9110, 13.1.2", "* matches any stored response", FRESH, 'ETag: "x"', requests=[{}, {"If-None-Match": "*"}], last_status=304),
     stored("4.3.2", "If-None-Match that does not match", FRESH, 'ETag: "x"', requests=[{}, {"If-None-Match": '"y"'}]),
     stored("4.3.2", "If-Modified-Since not before Last-Modified", FRESH, f"Last-Modified: {date(-100)}", requests=[{}, {"If-Modified-Since": date(-100)}], last_status=304),
+    stored("4.3.2", "Date stands in for Last-Modified", FRESH, f"Date: {date(-9)}", requests=[{}, {"If-Modified-Since": date(-9)}], last_status=304),
+    stored("4.3.2", "If-Modified-Since before Date", FRESH, f"Date: {date(-9)}", requests=[{}, {"If-Modified-Since": date(-10)}]),
     stored("4.3.2", "If-Modified-Since before Last-Modified", FRESH, f"Last-Modified: {date(-100)}", requests=[{}, {"If-Modified-Since": date(-101)}]),
     stored("RFC 9110, 13.1.3", "If-None-Match overrides If-Modified-Since", FRESH, 'ETag: "x"', f"Last-Modified: {date(-100)}", requests=[{}, {"If-None-Match": '"y"', "If-Modified-Since": date(0)}]),
     stored("RFC 9110, 13.1.3", "an invalid If-Modified-Since is ignored", FRESH, f"Last-Modified: {date(-100)}", requests=[{}, {"If-Modified-Since": "yesterday"}]),
@@ -279,6 +290,8 @@ def test_cache_passes_each_http_caching_rfc_conformance_case(gateway: Gateway, o
     responses[path] = f"HTTP/1.1 {case.status} X\r\n{lines}Content-Length: 4\r\n\r\nbody".encode()
     for fields in case.requests:
         response = fetch(gateway, path, case.method, {name: expand_dates(value, now) for name, value in fields.items()})
+    if "stale-while-revalidate" in lines:
+        gateway.wait_idle()
     assert requested_paths.count(path) == case.fetched
     assert response.status == (case.last_status or 200)
     for name, expected in case.fields.items():

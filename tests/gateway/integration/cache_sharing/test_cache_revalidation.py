@@ -273,3 +273,45 @@ def test_304_does_not_renew_cached_error_or_redirect(
         not_modified(validator) if request["If-None-Match"] or request["If-Modified-Since"] else build_response()
     )
     assert site.request("/x").status == 200
+
+
+def test_304_without_date_resets_the_age(site: Site, origin: Origin) -> None:
+    origin.headers = (SHARED, 'ETag: "1"', f"Date: {formatdate(time.time() - 900, usegmt=True)}")
+    site.request("/x")
+    origin.handler = lambda request: not_modified()
+    assert [site.hits("/x"), site.hits("/x")] == [False, True]
+
+
+@pytest.mark.parametrize("control", ["no-store", "private"])
+def test_304_that_forbids_storing_removes_a_fresh_entry(site: Site, origin: Origin, control: str) -> None:
+    origin.headers = (SHARED, 'ETag: "1"')
+    site.fill("/x")
+    origin.handler = lambda request: not_modified(f"Cache-Control: {control}", "Content-MD5: wrong")
+    response = site.request("/x", "Cache-Control: no-cache")
+    origin.handler = None
+    assert not site.hits("/x")
+    assert (response.status, response["Content-MD5"]) == (200, None)
+
+
+@pytest.mark.parametrize(
+    ("age", "headers", "hits"),
+    [
+        (900, 'ETag: "1"\r\nContent-Length: 2', True),
+        (900, "Content-Length: 2", False),
+        (900, 'ETag: "1"\r\nSet-Cookie: a=b', False),
+        (0, "Content-Length: 2", True),
+        (0, 'ETag: "2"', False),
+        (0, 'ETag: "1"\r\nContent-Length: 3', False),
+    ],
+)
+def test_response_to_head_renews_a_matching_entry_and_expires_another(
+    site: Site, origin: Origin, age: int, headers: str, hits: bool
+) -> None:
+    origin.handler = lambda request: (
+        f"HTTP/1.1 200 OK\r\n{headers}\r\n\r\n".encode()
+        if request.start.startswith("HEAD")
+        else build_response(b"ok", SHARED, 'ETag: "1"', f"Age: {age}")
+    )
+    site.request("/x")
+    assert site.request("/x", "Cache-Control: no-cache", method="HEAD").status == 200
+    assert site.hits("/x") == hits

@@ -38,8 +38,8 @@ class RouteCache(Section):
     max_ttl: Duration = 0
     """Upper limit on the freshness lifetime of a response. 0 means no limit."""
     stale_while_revalidate: Duration = 0
-    """How long a stale response is served while one request refreshes it. The response's own directive takes precedence
-    (RFC 5861).
+    """How long a stale response is served while it is refreshed in the background. The response's own directive takes
+    precedence (RFC 5861).
     """
     stale_if_error: Duration = 0
     """How long a stale response is served if the upstream fails. The response's own directive takes precedence."""

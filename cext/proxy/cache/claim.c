@@ -1,0 +1,37 @@
+/* Claims: the right of one request, among all workers, to fetch a missing or stale entry. */
+#include "internal.h"
+#include "proxy/exchange.h"
+
+#define CLIENT_CHECK_INTERVAL_MS 100
+
+int cached_claim(fc_exchange *ex, uint64_t until)
+{
+    int rc = fc_cache_claim(proxy_of(ex->req)->cache, key_slice(ex->cache->key), until, exchange_loop(ex)->now_ns);
+    ex->cache->claimed_until = rc == 1 ? until : 0;
+    return rc;
+}
+
+void cached_extend_claim(fc_exchange *ex, uint64_t until)
+{
+    cached_context *use = ex->cache;
+    if (!use->claimed_until)
+        return;
+    int rc = fc_cache_update_claim(proxy_of(ex->req)->cache, key_slice(use->key), use->claimed_until, until);
+    if (rc >= 0)
+        use->claimed_until = rc ? until : 0;
+}
+
+void cached_release_claim(fc_exchange *ex)
+{
+    cached_extend_claim(ex, 0);
+    ex->cache->claimed_until = 0;
+}
+
+void cached_watch_client(fc_exchange *ex)
+{
+    fc_loop *loop = exchange_loop(ex);
+    if (ex->lease.conn && exchange_upstream(ex)->paused && fc_http_full(ex->req))
+        cached_release_claim(ex);
+    else if (ex->cache->claimed_until)
+        fc_loop_timer(loop, &ex->cache->timer, fc_loop_now_ms(loop) + CLIENT_CHECK_INTERVAL_MS);
+}
