@@ -496,6 +496,12 @@ void fc_h2_drain(fc_h2 *h2, bool last)
     h2_schedule(h2);
 }
 
+void fc_h2_ping(fc_h2 *h2)
+{
+    nghttp2_submit_ping(h2->session, NGHTTP2_FLAG_NONE, NULL);
+    h2_schedule(h2);
+}
+
 void fc_h2_terminate(fc_h2 *h2, uint32_t code)
 {
     put_goaway(h2, code);

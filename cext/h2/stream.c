@@ -115,6 +115,8 @@ fc_transport *fc_h2_transport(fc_h2_stream *s, fc_conn *conn)
 
 static bool is_stream(const fc_conn *c) { return c->transport && c->transport->ops == &transport_ops; }
 
+fc_conn *fc_h2_underlying(fc_conn *c) { return is_stream(c) && stream_of(c)->h2 ? stream_of(c)->h2->conn : c; }
+
 bool fc_h2_refused(const fc_conn *c) { return is_stream(c) && stream_of(c)->error == -ECONNREFUSED; }
 
 bool fc_h2_rejected(const fc_conn *c) { return is_stream(c) && stream_of(c)->rejected; }

@@ -15,6 +15,9 @@
 #define GRACE_MS 10
 /* Bytes that fc_conn_send passes to a transport at once: one TLS record. */
 #define SEND_STEP 16384u
+#define KEEPALIVE_IDLE_S 60
+#define KEEPALIVE_INTERVAL_S 10
+#define KEEPALIVE_PROBES 3
 
 static void on_task(fc_loop *loop, fc_task *task);
 static void on_timer(fc_timer *timer, void *ctx);
@@ -143,7 +146,7 @@ static void init_conn(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops)
     c->task = (fc_task){.fn = on_task};
     c->readable = c->peer_closed = c->reset = c->paused = c->over_high = c->write_blocked = c->aborting = c->dead =
         false;
-    c->graced = c->handshaking = c->finishing = false;
+    c->graced = c->handshaking = c->finishing = c->keepalive = false;
     c->transport = NULL;
     fc_outq_init(&c->out);
 }
@@ -401,6 +404,17 @@ uint64_t fc_conn_progress_ms(fc_conn *c)
     else
         sample_unread(c);
     return c->progress_ms;
+}
+
+void fc_conn_keepalive(fc_conn *c)
+{
+    if (c->keepalive || c->io.fd < 0)
+        return;
+    c->keepalive = true;
+    setsockopt(c->io.fd, IPPROTO_TCP, TCP_KEEPIDLE, &(int){KEEPALIVE_IDLE_S}, sizeof(int));
+    setsockopt(c->io.fd, IPPROTO_TCP, TCP_KEEPINTVL, &(int){KEEPALIVE_INTERVAL_S}, sizeof(int));
+    setsockopt(c->io.fd, IPPROTO_TCP, TCP_KEEPCNT, &(int){KEEPALIVE_PROBES}, sizeof(int));
+    setsockopt(c->io.fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
 }
 
 size_t fc_conn_backlog(const fc_conn *c)

@@ -242,7 +242,8 @@ void proxy_write_access_log(fc_exchange *ex)
     fc_proxy *proxy = proxy_of(ex->req);
     if (ex->route && !ex->route->log)
         return;
-    bool failure = ex->error || ex->status >= 500 || exchange_dry_run_limit(ex);
+    bool failure =
+        ex->error || ex->status >= 500 || (ex->grpc && exchange_grpc_failed(ex)) || exchange_dry_run_limit(ex);
     if (!failure && proxy->settings.log_sample < 1.0) {
         /* Sample with an accumulator, which gives an exact rate without random numbers. */
         proxy->log_share += proxy->settings.log_sample;

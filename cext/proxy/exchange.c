@@ -30,6 +30,8 @@ void exchange_finish(fc_exchange *ex)
         exchange_decode_free(&ex->response_decoder);
     if (ex->request_decoder)
         exchange_decode_free(&ex->request_decoder);
+    if (ex->grpc)
+        exchange_grpc_end(ex);
     if (ex->admitted_ns)
         exchange_admit_end(ex);
     uint64_t *row = proxy->metrics.row;
@@ -136,7 +138,7 @@ void exchange_drained(fc_exchange *ex)
     }
     if (!ex->lease.conn || !exchange_upstream(ex)->paused || ex->state == EX_HOOK)
         return;
-    exchange_set_timeout(ex, ex->state == EX_TUNNEL ? ex->route->tunnel_idle_ms : ex->route->between_bytes_ms);
+    exchange_restart_timeout(ex);
     if (ex->state == EX_AWAIT && ex->request_done)
         fc_lease_resume(&ex->lease);
     fc_conn_resume(exchange_upstream(ex));
@@ -525,7 +527,7 @@ static void on_request(fc_http_req *req)
     if (exchange_peer_is_trusted(req))
         exchange_adopt_request_id(ex);
     ex->request_done = req->body_done;
-    ex->grpc = req->no_body_timeout = exchange_is_grpc(req);
+    ex->grpc = exchange_is_grpc(req);
     if (head->method_id == FC_METHOD_CONNECT || head->method_id == FC_METHOD_TRACE) {
         /* CONNECT would make the gateway an open relay, and TRACE enables cross-site tracing. */
         proxy_send_error(ex, PROBLEM_METHOD, "the CONNECT and TRACE methods are not allowed", "Allow: GET, HEAD\r\n");

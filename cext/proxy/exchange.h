@@ -46,6 +46,7 @@ struct fc_exchange {
     bool response_started; /* a final response head has been queued for the client */
     bool upgrade;          /* The client's Upgrade header is forwarded. */
     bool grpc;             /* The request is a gRPC call. */
+    bool grpc_timeouts;    /* The timeouts in route->grpc apply. */
     int8_t grpc_status;    /* The response's grpc-status, or -1 if unknown. */
     bool keep_client;
     bool reply_chunked; /* The response body is sent with chunked encoding. */
@@ -272,8 +273,14 @@ bool exchange_is_grpc(const fc_http_req *req);
 uint32_t exchange_grpc_timeout(const fc_http_req *req);
 /* Write the grpc-status and grpc-message headers for `problem`. REQUIRES ex->grpc. */
 void exchange_put_grpc_headers(fc_exchange *ex, enum problem problem, const char *detail, fc_text *out);
-/* Set ex->grpc_status from the upstream's headers or trailers. REQUIRES ex->grpc. */
-void exchange_grpc_read_status(fc_exchange *ex, const char *base, const fc_http1_head *fields);
+/* Handle the upstream's final response head in place of exchange_retry_status, with the same result. This and the
+ * following functions REQUIRE ex->grpc. */
+bool exchange_grpc_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head);
+void exchange_grpc_on_trailers(fc_exchange *ex, const char *base, const fc_http1_head *trailers);
+/* Settle ex->grpc_status for a finished call, and count it. */
+void exchange_grpc_end(fc_exchange *ex);
+/* Return whether the call ended with a status that OpenTelemetry classifies as a server error. */
+bool exchange_grpc_failed(const fc_exchange *ex);
 /* End a partially sent gRPC response with error trailers. Returns false if trailers cannot be sent. */
 bool exchange_grpc_abort(fc_exchange *ex, enum problem problem);
 
@@ -520,6 +527,16 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n);
 void exchange_on_body_end(fc_http_req *req, const char *base, const fc_http1_head *trailers);
 void exchange_on_flush(fc_loop *loop, fc_task *task);
 void exchange_pass_fin(fc_exchange *ex);
+static inline uint32_t exchange_first_byte_ms(const fc_exchange *ex)
+{
+    return ex->grpc_timeouts ? ex->route->grpc.first_byte_ms : ex->route->first_byte_ms;
+}
+static inline uint32_t exchange_between_bytes_ms(const fc_exchange *ex)
+{
+    return ex->grpc_timeouts ? ex->route->grpc.between_bytes_ms : ex->route->between_bytes_ms;
+}
+/* Restart the upstream timeout that applies in the current state. */
+void exchange_restart_timeout(fc_exchange *ex);
 /* Set the upstream connection to time out after `in_ms`. 0 disables the timeout. */
 void exchange_set_timeout(fc_exchange *ex, uint32_t in_ms);
 int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, const fc_http1_head *trailers);
@@ -533,6 +550,10 @@ bool exchange_report_error(fc_exchange *ex, enum problem problem);
 /* Report the response status to the upstream's health tracking, and set ex->latency_ns. Returns false, and reports
  * nothing, if the client may have caused the status, for example by an unfinished upload. */
 bool exchange_report_status(fc_exchange *ex, uint32_t status);
+/* Set ex->latency_ns for the head of a gRPC response, whose outcome depends on its grpc-status. */
+void exchange_report_grpc_head(fc_exchange *ex);
+/* Report the outcome of a gRPC call. Returns false, and reports nothing, for a failure after the client's deadline. */
+bool exchange_report_grpc_outcome(fc_exchange *ex, fc_outcome outcome);
 
 /* --- upstream/retry.c --------------------------------------------------------------------------------------------- */
 
@@ -542,6 +563,8 @@ void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n);
  * means that the retry has taken over, and the caller must not use `ex` again. */
 bool exchange_retry_lost(fc_exchange *ex);
 bool exchange_retry_timeout(fc_exchange *ex);
+/* Likewise after a Trailers-Only response with the gRPC status UNAVAILABLE. */
+bool exchange_retry_unavailable(fc_exchange *ex);
 /* Record the response status, and retry if the policy allows it. `reusable` is whether the connection can be pooled. If
  * this returns true, the caller must not use `ex` again. */
 bool exchange_retry_status(fc_exchange *ex, uint32_t status, bool reusable);

@@ -11,6 +11,26 @@ void exchange_set_timeout(fc_exchange *ex, uint32_t in_ms)
     fc_conn_deadline(exchange_upstream(ex), in_ms ? fc_loop_now_ms(exchange_loop(ex)) + in_ms : 0);
 }
 
+void exchange_restart_timeout(fc_exchange *ex)
+{
+    if (ex->state == EX_TUNNEL)
+        exchange_set_timeout(ex, ex->route->tunnel_idle_ms);
+    else if (ex->state == EX_AWAIT && ex->request_done)
+        exchange_set_timeout(ex, exchange_first_byte_ms(ex));
+    else
+        exchange_set_timeout(ex, exchange_between_bytes_ms(ex));
+}
+
+/* Select the timeouts for an attempt. If it may be quiet indefinitely, TCP keepalive detects a vanished peer. */
+static void select_timeouts(fc_exchange *ex)
+{
+    ex->grpc_timeouts = ex->req->no_body_timeout = ex->grpc && ex->route->grpc.enabled;
+    if (FC_UNLIKELY(ex->grpc_timeouts || !ex->route->first_byte_ms || !ex->route->between_bytes_ms)) {
+        fc_conn_keepalive(fc_h2_underlying(&ex->req->conn->conn));
+        fc_conn_keepalive(fc_h2_underlying(exchange_upstream(ex)));
+    }
+}
+
 /* --- flushing ----------------------------------------------------------------------------------------------------- */
 
 static void flush_request(fc_exchange *ex)
@@ -80,6 +100,7 @@ void exchange_on_ready(fc_lease *lease)
     ex->state = EX_AWAIT;
     ex->write_failed = false;
     ex->sends++;
+    select_timeouts(ex);
     if (!exchange_finalize_request(ex) ||
         fc_conn_write(&c->conn, ex->head_out, ex->head_out->data, ex->head_out->used) < 0 ||
         (ex->has_body && exchange_hook_put_body(ex, &c->conn.out) < 0) ||
@@ -88,10 +109,10 @@ void exchange_on_ready(fc_lease *lease)
         return;
     }
     if (ex->request_done) {
-        exchange_set_timeout(ex, ex->route->first_byte_ms);
+        exchange_set_timeout(ex, exchange_first_byte_ms(ex));
         flush_request(ex);
     } else {
-        exchange_set_timeout(ex, ex->route->between_bytes_ms);
+        exchange_set_timeout(ex, exchange_between_bytes_ms(ex));
         fc_lease_suspend(lease);
         flush_later(ex);
         fc_http_resume(req);
@@ -194,7 +215,7 @@ int exchange_put_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
     if (n && frame_body(ex, to, buf, p, n) < 0)
         return -ENOMEM;
     if (ex->state == EX_AWAIT)
-        exchange_set_timeout(ex, ex->route->between_bytes_ms);
+        exchange_set_timeout(ex, exchange_between_bytes_ms(ex));
     if (fc_conn_full(to))
         flush_or_pause(ex);
     else
@@ -371,7 +392,7 @@ void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_hea
         return;
     }
     if (ex->state == EX_AWAIT) {
-        exchange_set_timeout(ex, ex->route->first_byte_ms);
+        exchange_set_timeout(ex, exchange_first_byte_ms(ex));
         fc_lease_resume(&ex->lease);
     }
     flush_request(ex);

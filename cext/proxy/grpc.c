@@ -1,4 +1,4 @@
-/* gRPC support: call detection, deadlines, and translation of gateway errors to gRPC statuses. */
+/* gRPC support: call detection, deadlines, outcomes, and translation of gateway errors to gRPC statuses. */
 
 #include "exchange.h"
 #include "fc/base/slice.h"
@@ -6,20 +6,20 @@
 
 /* The subset of google.rpc.Code that the gateway uses. */
 enum {
+    CANCELLED = 1,
     UNKNOWN = 2,
     DEADLINE_EXCEEDED = 4,
     PERMISSION_DENIED = 7,
     UNIMPLEMENTED = 12,
     INTERNAL = 13,
     UNAVAILABLE = 14,
+    DATA_LOSS = 15,
     UNAUTHENTICATED = 16
 };
 
-/* Apply gRPC's standard mapping from HTTP statuses, except that a total timeout becomes DEADLINE_EXCEEDED. */
-static int status_of(uint16_t status, enum problem problem)
+/* Apply gRPC's standard mapping from HTTP statuses. */
+static int status_of(uint16_t status)
 {
-    if (problem == PROBLEM_TOTAL_TIMEOUT)
-        return DEADLINE_EXCEEDED;
     switch (status) {
     case 400:
         return INTERNAL;
@@ -39,19 +39,22 @@ static int status_of(uint16_t status, enum problem problem)
     }
 }
 
-bool exchange_is_grpc(const fc_http_req *req)
+static bool has_grpc_type(const char *base, const fc_http1_head *head)
 {
-    if (!req->conn->stream || req->head.method_id != FC_METHOD_POST)
-        return false;
-    for (uint32_t i = 0; i < req->head.fields_len; i++) {
-        if (req->head.fields[i].id != FC_FIELD_CONTENT_TYPE)
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        if (head->fields[i].id != FC_FIELD_CONTENT_TYPE)
             continue;
-        fc_slice type = fc_http_slice(req, req->head.fields[i].value);
+        fc_slice type = fc_slice_at(base, head->fields[i].value);
         /* Check the character after the prefix to exclude application/grpc-web, which is a different protocol. */
         return fc_slice_starts_with_nocase(type, "application/grpc") &&
                (type.n == 16 || type.p[16] == '+' || type.p[16] == ';' || type.p[16] == ' ');
     }
     return false;
+}
+
+bool exchange_is_grpc(const fc_http_req *req)
+{
+    return req->conn->stream && req->head.method_id == FC_METHOD_POST && has_grpc_type(req->base, &req->head);
 }
 
 uint32_t exchange_grpc_timeout(const fc_http_req *req)
@@ -105,10 +108,11 @@ static void put_status(fc_exchange *ex, int status, const char *detail, fc_text 
 
 void exchange_put_grpc_headers(fc_exchange *ex, enum problem problem, const char *detail, fc_text *out)
 {
-    put_status(ex, status_of(ex->status, problem), detail, out);
+    put_status(ex, problem == PROBLEM_TOTAL_TIMEOUT ? DEADLINE_EXCEEDED : status_of(ex->status), detail, out);
 }
 
-void exchange_grpc_read_status(fc_exchange *ex, const char *base, const fc_http1_head *fields)
+/* Return the grpc-status in headers or trailers, or -1 if there is none. An invalid one counts as UNKNOWN. */
+static int read_status(const char *base, const fc_http1_head *fields)
 {
     for (uint32_t i = 0; i < fields->fields_len; i++) {
         const fc_http1_field *f = &fields->fields[i];
@@ -116,9 +120,69 @@ void exchange_grpc_read_status(fc_exchange *ex, const char *base, const fc_http1
             continue;
         const char *v = base + f->value.off;
         bool digits = f->value.len && v[0] >= '0' && v[0] <= '9' && (f->value.len == 1 || (v[1] >= '0' && v[1] <= '9'));
-        if (digits && f->value.len <= 2)
-            ex->grpc_status = (int8_t)(f->value.len == 1 ? v[0] - '0' : (v[0] - '0') * 10 + v[1] - '0');
+        if (!digits || f->value.len > 2)
+            return UNKNOWN;
+        int status = f->value.len == 1 ? v[0] - '0' : (v[0] - '0') * 10 + v[1] - '0';
+        return status < FC_GRPC_STATUSES ? status : UNKNOWN;
     }
+    return -1;
+}
+
+static bool report_status(fc_exchange *ex, int status)
+{
+    if (ex->route->grpc.failures >> status & 1)
+        return exchange_report_grpc_outcome(ex, FC_OUTCOME_FAILURE);
+    return status != CANCELLED && status != DEADLINE_EXCEEDED && exchange_report_grpc_outcome(ex, FC_OUTCOME_SUCCESS);
+}
+
+static void use_ordinary_timeouts(fc_exchange *ex)
+{
+    fc_http_req *req = ex->req;
+    ex->grpc_timeouts = req->no_body_timeout = false;
+    if (!req->body_done && !req->conn->conn.paused) { /* Resuming starts the body timeout. */
+        fc_http_pause(req);
+        fc_http_resume(req);
+    }
+}
+
+bool exchange_grpc_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head)
+{
+    int status = read_status(base, head);
+    if (head->status != 200 || (status < 0 && !has_grpc_type(base, head))) {
+        use_ordinary_timeouts(ex);
+        if (exchange_retry_status(ex, head->status, false))
+            return true;
+    } else {
+        exchange_report_grpc_head(ex);
+        if (status >= 0 && report_status(ex, status) && status == UNAVAILABLE && exchange_retry_unavailable(ex))
+            return true;
+    }
+    ex->grpc_status = (int8_t)status;
+    return false;
+}
+
+void exchange_grpc_on_trailers(fc_exchange *ex, const char *base, const fc_http1_head *trailers)
+{
+    int status = read_status(base, trailers);
+    if (status < 0)
+        return;
+    ex->grpc_status = (int8_t)status;
+    report_status(ex, status);
+}
+
+void exchange_grpc_end(fc_exchange *ex)
+{
+    /* Without a grpc-status, use the one that the client's library derives. */
+    if (ex->grpc_status < 0)
+        ex->grpc_status = (int8_t)(ex->req->conn->conn.reset ? CANCELLED : status_of(ex->status));
+    if (ex->route && ex->route->upstream)
+        ex->route->upstream->grpc_calls[ex->grpc_status]++;
+}
+
+bool exchange_grpc_failed(const fc_exchange *ex)
+{
+    int status = ex->grpc_status;
+    return status == UNKNOWN || status == DEADLINE_EXCEEDED || (status >= UNIMPLEMENTED && status <= DATA_LOSS);
 }
 
 bool exchange_grpc_abort(fc_exchange *ex, enum problem problem)

@@ -115,7 +115,7 @@ static enum relayed relay_trailers(fc_exchange *ex)
         return RELAY_BAD;
     ex->pos += (uint32_t)rc;
     if (ex->grpc)
-        exchange_grpc_read_status(ex, base, &head);
+        exchange_grpc_on_trailers(ex, base, &head);
     /* Drop trailers if the body is not chunked, or is decompressed or buffered for a hook. */
     if (!ex->reply_chunked || ex->response_decoder || ex->hook_buffering)
         return RELAY_DONE;
@@ -277,8 +277,6 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     ex->reply_left = head->framing == FC_BODY_LENGTH ? head->content_length : 0;
     if (head->framing == FC_BODY_CHUNKED)
         fc_chunked_init(&ex->reply_chunks, proxy->settings.http.chunk_ext_max);
-    if (ex->grpc)
-        exchange_grpc_read_status(ex, base, head);
     ex->upstream_reusable = head->keep_alive && head->framing != FC_BODY_CLOSE;
     const fc_route_hooks *hooks = ex->route->hooks;
     bool hooked = hooks && hooks->response >= 0;
@@ -315,7 +313,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
         if (!buffers_body)
             return false;
         ex->state = EX_RELAY;
-        exchange_set_timeout(ex, ex->route->between_bytes_ms);
+        exchange_set_timeout(ex, exchange_between_bytes_ms(ex));
         if (!complete || ex->reply_left)
             return relay(ex);
         exchange_hook_body_end(ex);
@@ -336,7 +334,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
         exchange_complete(ex);
         return false;
     }
-    exchange_set_timeout(ex, ex->route->between_bytes_ms);
+    exchange_set_timeout(ex, exchange_between_bytes_ms(ex));
     return relay(ex);
 }
 
@@ -352,7 +350,7 @@ void exchange_after_response_hook(fc_exchange *ex, bool complete)
         return;
     }
     fc_conn *from = exchange_upstream(ex);
-    exchange_set_timeout(ex, ex->route->between_bytes_ms);
+    exchange_set_timeout(ex, exchange_between_bytes_ms(ex));
     if ((ex->in && ex->in->used > ex->pos && !relay(ex)) || ex->finished ||
         (ex->response_decoder && exchange_decode_pending(ex)))
         return;
@@ -399,7 +397,8 @@ static bool parse_head(fc_exchange *ex)
         ex->pos += (uint32_t)rc;
         ex->last_len = 0;
         if (head.status == 101 || head.status >= 200) {
-            if (exchange_retry_status(ex, head.status, is_fully_received(ex, &head)))
+            if (ex->grpc ? exchange_grpc_on_reply(ex, base, &head)
+                         : exchange_retry_status(ex, head.status, is_fully_received(ex, &head)))
                 return false;
         }
         if (head.status == 101)
@@ -490,7 +489,7 @@ static void on_read(fc_lease *lease)
             if (!parse_head(ex))
                 return;
         } else {
-            exchange_set_timeout(ex, ex->state == EX_TUNNEL ? ex->route->tunnel_idle_ms : ex->route->between_bytes_ms);
+            exchange_restart_timeout(ex);
             if (!relay(ex))
                 return;
         }
@@ -509,7 +508,7 @@ static void on_drain(fc_lease *lease)
 {
     fc_exchange *ex = exchange_of_lease(lease);
     if (ex->state == EX_AWAIT) {
-        exchange_set_timeout(ex, ex->route->between_bytes_ms);
+        exchange_restart_timeout(ex);
         if (!ex->request_done)
             fc_lease_suspend(lease);
     }
@@ -536,8 +535,8 @@ static void on_timeout(fc_lease *lease)
         fc_conn *client = &ex->req->conn->conn;
         active = max_ms(active, max_ms(fc_conn_progress_ms(client), client->received_ms));
     }
-    uint32_t limit_ms = ex->state == EX_AWAIT && fc_conn_backlog(c) ? ex->route->between_bytes_ms : ex->timeout_ms;
-    uint64_t at = active + limit_ms, now = fc_loop_now_ms(c->loop);
+    uint32_t limit_ms = ex->state == EX_AWAIT && fc_conn_backlog(c) ? exchange_between_bytes_ms(ex) : ex->timeout_ms;
+    uint64_t at = limit_ms ? active + limit_ms : UINT64_MAX, now = fc_loop_now_ms(c->loop);
     /* The connection has not been idle for limit_ms yet, so rearm the timer. Wait no longer than ex->timeout_ms,
      * because that limit replaces between_bytes_ms as soon as the queued request bytes have been sent. */
     if (at > now) {

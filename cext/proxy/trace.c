@@ -96,6 +96,7 @@ void exchange_trace_end(fc_exchange *ex)
     s->upstream_response_ns = ex->first_byte_ns ? wall - (now - ex->first_byte_ns) : 0;
     s->sent_bytes = req->bytes_out;
     s->status = ex->response_started ? ex->status : 0;
+    s->grpc_status = ex->grpc ? (uint8_t)(ex->grpc_status + 1) : 0;
     s->tries = ex->sends < 255 ? (uint8_t)ex->sends : 255;
     memcpy(s->version, fc_http_version(req), sizeof s->version);
     s->secure = fc_http_secure(req);

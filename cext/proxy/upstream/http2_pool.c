@@ -11,14 +11,18 @@
 /* Requests with more header bytes than this do not share a connection. nginx advertises no limit, but closes the whole
  * connection when a header exceeds this size. */
 #define SHARED_HEADER_LIST_MAX 8192u
+/* Time to wait for any input after a PING, unless the ping interval is shorter. This is gRPC's default. */
+#define PING_TIMEOUT_MS 20000u
 
 typedef struct fc_upstream_session {
     fc_conn conn;
     fc_h2 *h2;
     fc_endpoint *endpoint;
     struct fc_upstream_session *next, **link; /* Links in the endpoint's session list. */
-    uint32_t idle_timeout_ms;
-    bool connected; /* The TCP and TLS handshakes are complete. */
+    uint32_t idle_timeout_ms, ping_interval_ms;
+    uint64_t ping_deadline_ms; /* When to send a PING or, if `pinged`, to give up. 0 if pings are disabled. */
+    bool pinged;               /* Nothing has arrived since the last PING. */
+    bool connected;            /* The TCP and TLS handshakes are complete. */
     bool retired;
 } fc_upstream_session;
 
@@ -36,8 +40,8 @@ static void close_session(fc_upstream_session *session)
 
 /* --- session callbacks -------------------------------------------------------------------------------------------- */
 
-/* Update the HTTP/2 session's idle timeout, which runs only while it has no streams. An idle session that may not be
- * used for new requests is closed immediately. */
+/* Update the HTTP/2 session's deadline: the ping timer while it has streams, and otherwise the idle timeout. An idle
+ * session that may not be used for new requests is closed immediately. */
 static void on_changed(fc_h2 *h2)
 {
     fc_upstream_session *session = fc_h2_owner(h2);
@@ -45,7 +49,7 @@ static void on_changed(fc_h2 *h2)
         return; /* The handshake is unfinished, so leave the connect timeout in place. */
     uint64_t now = fc_loop_now_ms(session->conn.loop);
     if (fc_h2_streams(h2))
-        fc_conn_deadline(&session->conn, 0);
+        fc_conn_deadline(&session->conn, session->ping_deadline_ms);
     else
         fc_conn_deadline(&session->conn,
                          session->retired || fc_h2_is_draining(h2) ? now : now + session->idle_timeout_ms);
@@ -82,11 +86,21 @@ static const fc_h2_ops session_ops = {
 
 /* --- connection callbacks ----------------------------------------------------------------------------------------- */
 
+static bool is_in_use(const fc_upstream_session *session)
+{
+    return fc_h2_is_connected(session->h2) && fc_h2_streams(session->h2);
+}
+
 static void on_read(fc_conn *conn)
 {
     fc_upstream_session *session = session_of(conn);
     if (!session->connected)
         return; /* A failed connect also reports readability. The EPOLLOUT handler deals with it. */
+    session->pinged = false;
+    if (session->ping_interval_ms)
+        session->ping_deadline_ms = fc_loop_now_ms(conn->loop) + session->ping_interval_ms;
+    if (is_in_use(session))
+        fc_conn_deadline(conn, session->ping_deadline_ms);
     int rc = fc_h2_read(session->h2);
     if (rc < 0)
         fail_session(session, rc, "the target closed the connection during the HTTP/2 handshake");
@@ -106,7 +120,21 @@ static void on_connected(fc_conn *conn)
     fc_h2_begin(session->h2);
 }
 
-static void on_timeout(fc_conn *conn) { fail_session(session_of(conn), -ETIMEDOUT, NULL); }
+static void on_timeout(fc_conn *conn)
+{
+    fc_upstream_session *session = session_of(conn);
+    bool in_use = is_in_use(session);
+    if (!in_use || session->pinged) {
+        session->endpoint->ping_timeouts += in_use;
+        fail_session(session, -ETIMEDOUT, NULL);
+        return;
+    }
+    uint32_t wait_ms = session->ping_interval_ms < PING_TIMEOUT_MS ? session->ping_interval_ms : PING_TIMEOUT_MS;
+    session->pinged = true;
+    session->ping_deadline_ms = fc_loop_now_ms(conn->loop) + wait_ms;
+    fc_conn_deadline(conn, session->ping_deadline_ms);
+    fc_h2_ping(session->h2);
+}
 
 static void on_broken(fc_conn *conn, int err)
 {
@@ -152,6 +180,7 @@ static int connect_session(fc_endpoint *e, fc_upstream_session **out)
     session->conn.out_high = s->out_high;
     session->conn.out_low = s->out_low;
     session->idle_timeout_ms = s->idle_timeout_ms;
+    session->ping_interval_ms = s->ping_interval_ms;
     session->endpoint = e;
     e->refs++;
     e->connects++;
@@ -193,7 +222,7 @@ int fc_endpoint_open_stream(fc_endpoint *e, const fc_lease *lease, fc_upconn *c,
     c->established = fc_h2_is_connected(session->h2);
     fc_conn_open_over(&c->conn, session->conn.loop, fc_h2_transport(stream, &c->conn), !c->established, ops);
     if (c->established)
-        fc_conn_deadline(&session->conn, 0);
+        fc_conn_deadline(&session->conn, session->ping_deadline_ms);
     return 0;
 }
 

@@ -14,6 +14,12 @@ static uint64_t elapsed_ms(fc_exchange *ex, uint64_t since_ns)
     return (exchange_loop(ex)->now_ns - since_ns) / FC_NS_PER_MS;
 }
 
+static bool client_deadline_expired(fc_exchange *ex)
+{
+    uint64_t deadline_ms = exchange_grpc_timeout(ex->req);
+    return deadline_ms && elapsed_ms(ex, ex->req->started_ns) + DEADLINE_SLACK_MS >= deadline_ms;
+}
+
 bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem)
 {
     const fc_lease *lease = &ex->lease;
@@ -26,8 +32,7 @@ bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem)
         return false;
     if (lease->conn->conn.paused)
         return false; /* The client caused the delay by not reading 1xx responses, so the upstream is not at fault. */
-    uint64_t deadline_ms = exchange_grpc_timeout(ex->req);
-    if (deadline_ms && elapsed_ms(ex, ex->req->started_ns) + DEADLINE_SLACK_MS >= deadline_ms)
+    if (client_deadline_expired(ex))
         return false;
     switch (problem) {
     case PROBLEM_BAD_RESPONSE:
@@ -56,12 +61,17 @@ bool exchange_report_error(fc_exchange *ex, enum problem problem)
     return failed;
 }
 
+static uint64_t measure_latency(fc_exchange *ex)
+{
+    uint64_t since = ex->lease.started_ns > ex->leased_ns ? ex->lease.started_ns : ex->leased_ns;
+    return ex->request_done ? exchange_loop(ex)->now_ns - since : 0;
+}
+
 bool exchange_report_status(fc_exchange *ex, uint32_t status)
 {
     fc_lease *lease = &ex->lease;
     bool counts = status < 300 || exchange_upstream_at_fault(ex, PROBLEM_BAD_RESPONSE);
-    uint64_t since = lease->started_ns > ex->leased_ns ? lease->started_ns : ex->leased_ns;
-    ex->latency_ns = counts && ex->request_done ? exchange_loop(ex)->now_ns - since : 0;
+    ex->latency_ns = counts ? measure_latency(ex) : 0;
     if (counts) {
         if (FC_UNLIKELY(!lease->started_ns))
             /* Health tracking is suspended while the client uploads the body, but the upstream has already responded
@@ -72,4 +82,20 @@ bool exchange_report_status(fc_exchange *ex, uint32_t status)
     /* Stop timing the upstream, because the client's read speed determines how long the body takes. */
     fc_lease_suspend(lease);
     return counts;
+}
+
+void exchange_report_grpc_head(fc_exchange *ex)
+{
+    ex->latency_ns = measure_latency(ex);
+    fc_lease_suspend(&ex->lease); /* A stream may last for days, so it must not hold a half-open breaker's trial. */
+}
+
+bool exchange_report_grpc_outcome(fc_exchange *ex, fc_outcome outcome)
+{
+    if (outcome == FC_OUTCOME_FAILURE && client_deadline_expired(ex))
+        return false;
+    fc_lease_resume(&ex->lease); /* Become a trial again if a breaker is half-open. */
+    fc_lease_record(&ex->lease, outcome);
+    fc_lease_suspend(&ex->lease);
+    return true;
 }

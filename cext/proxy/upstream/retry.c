@@ -35,10 +35,14 @@ static bool idempotent(const fc_exchange *ex)
 }
 
 /* Return whether the request can be sent again in full, and the client has seen nothing of a response. */
+static bool can_resend(const fc_exchange *ex)
+{
+    return ex->state == EX_AWAIT && ex->interims == 0 && !ex->body_lost && ex->sends < ex->route->attempts;
+}
+
 static bool repeatable(const fc_exchange *ex)
 {
-    return ex->state == EX_AWAIT && ex->interims == 0 && !ex->body_lost && ex->sends < ex->route->attempts &&
-           (ex->route->retry.any_method || idempotent(ex) || fc_h2_refused(&ex->lease.conn->conn));
+    return can_resend(ex) && (ex->route->retry.any_method || idempotent(ex) || fc_h2_refused(&ex->lease.conn->conn));
 }
 
 static void send_again(fc_exchange *ex, bool reusable, bool fresh, bool failed)
@@ -80,6 +84,12 @@ bool exchange_retry_lost(fc_exchange *ex)
             return exchange_report_error(ex, PROBLEM_UPSTREAM_CLOSED) && retry_on_other_endpoint(ex, false);
     }
     return false;
+}
+
+/* Every gRPC call is a POST, so listing this condition is what declares the calls safe to repeat. */
+bool exchange_retry_unavailable(fc_exchange *ex)
+{
+    return ex->route->retry.on & FC_RETRY_UNAVAILABLE && can_resend(ex) && retry_on_other_endpoint(ex, false);
 }
 
 bool exchange_retry_timeout(fc_exchange *ex)

@@ -31,12 +31,14 @@ cdef extern from "fc/base/addr.h" nogil:
 
 
 cdef extern from "fc/proxy/upstream.h" nogil:
+    const int FC_GRPC_STATUSES
     ctypedef struct fc_upstream_settings:
         fc_balance_policy balance
         double load_factor
         uint32_t keepalive, connections_max, pending_max, connect_timeout_ms, idle_timeout_ms, fail_timeout_ms
         uint32_t out_high, out_low
         fc_securer *securer
+        uint32_t ping_interval_ms
         bint h2
         fc_h2_settings streams
     ctypedef struct fc_endpoint_spec:
@@ -48,7 +50,7 @@ cdef extern from "fc/proxy/upstream.h" nogil:
     ctypedef struct fc_endpoint:
         fc_endpoint_spec spec
         uint32_t idle_count, open, in_use
-        uint64_t down_until_ms, connects, connect_failures, reuses, requests
+        uint64_t down_until_ms, connects, connect_failures, reuses, requests, ping_timeouts
         fc_health_cell *cell
         uint64_t ejections, opened
     ctypedef struct fc_adaptive_options:
@@ -62,6 +64,7 @@ cdef extern from "fc/proxy/upstream.h" nogil:
     ctypedef struct fc_upstream:
         fc_adaptive *adaptive
         uint64_t shed
+        uint64_t *grpc_calls
         fc_endpoint **endpoints
         uint32_t endpoints_len
         uint32_t waiting_len "waiting.len"
@@ -225,12 +228,16 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     ctypedef enum fc_retry_on:
         FC_RETRY_RESET
         FC_RETRY_TIMEOUT
+        FC_RETRY_UNAVAILABLE
     enum:
         FC_STATUS_CLASSES
     ctypedef struct fc_retry_policy:
         uint32_t on
         fc_status_set statuses
         bint any_method
+    ctypedef struct fc_grpc_policy:
+        bint enabled
+        uint32_t first_byte_ms, between_bytes_ms, failures
     ctypedef enum fc_split_on:
         FC_SPLIT_RANDOM
         FC_SPLIT_CLIENT_IP
@@ -305,6 +312,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint32_t share_percent
         uint32_t attempts
         fc_retry_policy retry
+        fc_grpc_policy grpc
         bint ignore_client_abort
         bint log
         bint allows_http

@@ -282,6 +282,18 @@ class Compression:
     decompress_requests: bool = False
 
 @dataclass(frozen=True)
+class GrpcPolicy:
+    """Settings for the gRPC calls on a route. The timeouts replace the route's, and 0 disables one.
+
+    Attributes:
+        failures: gRPC status codes that count for circuit breakers and outlier ejection.
+    """
+
+    failures: tuple[int, ...]
+    first_byte_timeout: float = 0.0
+    between_bytes_timeout: float = 0.0
+
+@dataclass(frozen=True)
 class Mirror:
     """Settings for sending copies of a route's requests to a second upstream, whose responses are discarded.
 
@@ -310,6 +322,7 @@ class Route:
             value are shed first.
         attempts: Maximum number of endpoints to try for one request.
         retry: The failures that cause another attempt.
+        grpc: Settings for gRPC calls. None if the upstream does not serve gRPC.
         allows_http: Exempts the route from the redirect to HTTPS.
         ignore_client_abort: Keep waiting for the upstream after the client has left.
         limits: Names of the rate and concurrency limits that apply.
@@ -334,6 +347,7 @@ class Route:
     share: int = 100
     attempts: int = 1
     retry: Retry = ...
+    grpc: GrpcPolicy | None = None
     ignore_client_abort: bool = False
     log: bool = True
     allows_http: bool = False
@@ -504,6 +518,8 @@ class Upstream:
         Returns:
             The resulting state, "healthy" or "unhealthy", or None if there is no such endpoint.
         """
+    def grpc_calls(self) -> list[int]:
+        """Return this worker's number of finished gRPC calls, indexed by status code."""
     def adaptive(self) -> dict[str, int] | None:
         """Return the state of this process's adaptive concurrency limit, or None if the upstream has none.
 
@@ -581,6 +597,7 @@ class Proxy:
         tls: Context | None = None,
         adaptive: Adaptive | None = None,
         http2: bool = False,
+        ping_interval: float = 0.0,
     ) -> Upstream:
         """Create an upstream without endpoints. Timeouts are in seconds.
 
@@ -592,6 +609,7 @@ class Proxy:
             tls: A ClientContext for all connections, or None for plaintext.
             adaptive: Adaptive concurrency settings, or None to disable that limit.
             http2: Multiplex requests over a few HTTP/2 connections per endpoint.
+            ping_interval: Time without input after which an HTTP/2 connection in use is checked. 0 means never.
         """
     hooks: Hooks | None
     def use_hooks(self, hooks: Hooks) -> None:

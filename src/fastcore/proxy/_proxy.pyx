@@ -87,7 +87,7 @@ cdef extern from *:
 
 BALANCE = dict(_POLICIES)
 
-RETRY_ON = {"reset": FC_RETRY_RESET, "timeout": FC_RETRY_TIMEOUT}
+RETRY_ON = {"reset": FC_RETRY_RESET, "timeout": FC_RETRY_TIMEOUT, "unavailable": FC_RETRY_UNAVAILABLE}
 
 # Number of entries in the 1 MB table through which workers share health state. Each upstream and each endpoint needs
 # one entry, and during a reload the old configuration's entries count too. If the table is full, each worker tracks the
@@ -320,7 +320,7 @@ cdef class Proxy:
 
     def upstream(self, str name, *, balance="round_robin", load_factor=0.0, keepalive=64, connections=0, pending=1024,
                  connect_timeout=5.0, idle_timeout=60.0, fail_timeout=1.0, buffer_bytes=131072, health=None,
-                 Context tls=None, adaptive=None, http2=False):
+                 Context tls=None, adaptive=None, http2=False, ping_interval=0.0):
         """Create an upstream without endpoints. Timeouts are in seconds.
 
         Args:
@@ -331,6 +331,7 @@ cdef class Proxy:
             tls: A ClientContext for all connections, or None for plaintext.
             adaptive: Adaptive concurrency settings, or None to disable that limit.
             http2: Multiplex requests over a few HTTP/2 connections per endpoint.
+            ping_interval: Time without input after which an HTTP/2 connection in use is checked. 0 means never.
         """
         cdef fc_adaptive_options adapt
         cdef fc_upstream_settings s = fc_upstream_settings_default()
@@ -349,6 +350,7 @@ cdef class Proxy:
         s.out_low = s.out_high // 2
         s.securer = &tls.slot.securer if tls is not None else NULL
         s.h2 = http2
+        s.ping_interval_ms = _ms(ping_interval, "ping_interval")
         s.streams.head_bytes_max = self.handle.server.settings.parse.head_bytes_max
         upstream.tls = tls
         upstream.name = name

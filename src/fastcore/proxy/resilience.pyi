@@ -90,7 +90,8 @@ class Retry:
     """Conditions for retrying a request on another target after it has been sent.
 
     Attributes:
-        on: "reset" (connection lost before the first response byte) and/or "timeout" (first-byte timeout).
+        on: "reset" (connection lost before the first response byte), "timeout" (first-byte timeout) and/or
+            "unavailable" (that gRPC status in a Trailers-Only response).
         statuses: Response statuses to retry.
         any_method: Also retry methods that are not idempotent.
     """

@@ -71,6 +71,19 @@ class Compression:
 
 
 @dataclass(frozen=True)
+class GrpcPolicy:
+    """Settings for the gRPC calls on a route. The timeouts replace the route's, and 0 disables one.
+
+    Attributes:
+        failures: gRPC status codes that count for circuit breakers and outlier ejection.
+    """
+
+    failures: tuple[int, ...]
+    first_byte_timeout: float = 0.0
+    between_bytes_timeout: float = 0.0
+
+
+@dataclass(frozen=True)
 class Mirror:
     """Settings for sending copies of a route's requests to a second upstream, whose responses are discarded.
 
@@ -100,6 +113,7 @@ class Route:
             value are shed first.
         attempts: Maximum number of endpoints to try for one request.
         retry: The failures that cause another attempt.
+        grpc: Settings for gRPC calls. None if the upstream does not serve gRPC.
         allows_http: Exempts the route from the redirect to HTTPS.
         ignore_client_abort: Keep waiting for the upstream after the client has left.
         limits: Names of the rate and concurrency limits that apply.
@@ -124,6 +138,7 @@ class Route:
     share: int = 100
     attempts: int = 1
     retry: Retry = Retry()
+    grpc: GrpcPolicy | None = None
     ignore_client_abort: bool = False
     log: bool = True
     allows_http: bool = False

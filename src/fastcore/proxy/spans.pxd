@@ -21,7 +21,7 @@ cdef extern from "fc/proto/trace.h" nogil:
         uint8_t trace[16]
         uint64_t span, parent, client, start_ns, end_ns, upstream_start_ns, upstream_response_ns, sent_bytes
         uint16_t status
-        uint8_t tries
+        uint8_t tries, grpc_status
         char version[3]
         bint secure, cached
         char method[18]

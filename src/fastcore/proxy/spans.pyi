@@ -30,6 +30,7 @@ class Span(NamedTuple):
         upstream_start: Start of the last upstream attempt, or 0.
         upstream_response: Arrival of that attempt's response head, or 0.
         status: Response status, or 0 if no response was sent.
+        grpc_status: Status of a gRPC call, or None for any other request.
     """
 
     trace: int
@@ -54,6 +55,7 @@ class Span(NamedTuple):
     host: str
     client_address: str
     path: str
+    grpc_status: int | None = None
 
 @disjoint_base
 class SpanQueue:

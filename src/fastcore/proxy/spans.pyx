@@ -33,6 +33,7 @@ class Span(NamedTuple):
         upstream_start: Start of the last upstream attempt, or 0.
         upstream_response: Arrival of that attempt's response head, or 0.
         status: Response status, or 0 if no response was sent.
+        grpc_status: Status of a gRPC call, or None for any other request.
     """
 
     trace: int
@@ -57,6 +58,7 @@ class Span(NamedTuple):
     host: str
     client_address: str
     path: str
+    grpc_status: int | None = None
 
 
 cdef str text(const char *p):
@@ -87,6 +89,7 @@ cdef object span_of(const fc_trace_span *s):
         host=text(s.host),
         client_address=text(s.client_address),
         path=text(s.path),
+        grpc_status=s.grpc_status - 1 if s.grpc_status else None,
     )
 
 

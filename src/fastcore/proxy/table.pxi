@@ -170,6 +170,11 @@ cdef class _Table:
             r.retry.on |= <uint32_t>RETRY_ON[word]
         fill_statuses(&r.retry.statuses, spec.retry.statuses)
         r.retry.any_method = spec.retry.any_method
+        if spec.grpc is not None:
+            r.grpc.enabled = True
+            r.grpc.first_byte_ms = _ms(spec.grpc.first_byte_timeout, "grpc.first_byte_timeout")
+            r.grpc.between_bytes_ms = _ms(spec.grpc.between_bytes_timeout, "grpc.between_bytes_timeout")
+            r.grpc.failures = sum({1 << status for status in spec.grpc.failures})
         r.ignore_client_abort = spec.ignore_client_abort
         r.log = spec.log
         r.allows_http = spec.allows_http

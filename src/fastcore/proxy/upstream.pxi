@@ -128,6 +128,7 @@ cdef class Upstream:
                 "connects": e.connects,
                 "reuses": e.reuses,
                 "connect_failures": e.connect_failures,
+                "ping_timeouts": e.ping_timeouts,
             }
             if self.handle.health is not NULL:
                 view |= target_view(&self.handle.health.settings, e.cell, now_ms)
@@ -185,6 +186,10 @@ cdef class Upstream:
                 state = fc_health_record_probe(&self.handle.health.settings.probe, e.cell, self.now_ms(), passed)
                 return probe_name(state)
         return None
+
+    def grpc_calls(self):
+        """Return this worker's number of finished gRPC calls, indexed by status code."""
+        return [self.handle.grpc_calls[status] for status in range(FC_GRPC_STATUSES)]
 
     def adaptive(self):
         """Return the state of this process's adaptive concurrency limit, or None if the upstream has none.

@@ -90,7 +90,7 @@ def test_status_code_list_expands_patterns_like_2xx_and_removes_duplicates() -> 
         ),
         (
             "retries: {on: [bad]}",
-            "4:20: upstreams.u.retries.on[0]: invalid retry condition 'bad': must be reset, timeout, or a",
+            "4:20: upstreams.u.retries.on[0]: invalid retry condition 'bad': must be reset, timeout, unavailable, or a",
         ),
         (
             "retries: {per_try_timeout: 1s}",
@@ -141,3 +141,22 @@ def test_status_code_list_expands_patterns_like_2xx_and_removes_duplicates() -> 
 def test_invalid_health_setting_is_reported_with_location(upstream: str, problem: str) -> None:
     (found,) = map(str, load(upstream).problems)
     assert problem in found
+
+
+@pytest.mark.parametrize(
+    "upstream",
+    [
+        "grpc: true",
+        "retries: {on: [unavailable]}",
+        "http2: true\n    grpc: {failure_statuses: [OK]}",
+        "http2: true\n    grpc: {enabled: false, ping_interval: 1m}",
+    ],
+)
+def test_grpc_settings_that_cannot_work_are_rejected(upstream: str) -> None:
+    assert len(load(upstream).problems) == 1
+
+
+def test_per_try_timeout_applies_when_first_byte_is_unlimited() -> None:
+    retries = "http2: true\n    retries: {on: [timeout], per_try_timeout: 2s}"
+    route = engine_route(settings(retries, "{path: /, upstream: u, timeouts: {first_byte: 0}}"))
+    assert route.first_byte_timeout == route.grpc.first_byte_timeout == 2

@@ -338,6 +338,13 @@ changes(
     unhealthy=5,
 )
 changes(
+    "upstreams.idle.grpc",
+    {"upstreams.idle": {"targets": ["$closed"], "http2": True}},
+    enabled=False,
+    failure_statuses=["INTERNAL"],
+    ping_interval="10m",
+)
+changes(
     "upstreams.idle.health_check",
     {"upstreams.idle": {"targets": ["$closed"], "http2": True}},
     service=Also("a", type="grpc"),

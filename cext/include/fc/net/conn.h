@@ -105,6 +105,7 @@ struct fc_conn {
     /* The deadline expired while the event loop was blocked, and has been extended once so that the peer is not timed
      * out for our delay. */
     bool graced;
+    bool keepalive;          /* TCP keepalive is enabled. */
     bool handshaking;        /* The transport's handshake is in progress on an outgoing connection. */
     bool finishing;          /* The FIN is delayed until the transport has sent its shutdown message. */
     fc_transport *transport; /* NULL for a plain socket. */
@@ -169,6 +170,9 @@ static inline const char *fc_conn_error_text(const fc_conn *c)
 /* Return the event loop time, in milliseconds, at which the peer last accepted output, or 0 if it never has. This makes
  * system calls, so call it only when a timeout expires, to check whether the peer is still reading. */
 uint64_t fc_conn_progress_ms(fc_conn *c);
+/* Enable TCP keepalive, which resets a quiet connection about 90 seconds after its peer's host has disappeared. Only
+ * the first call makes system calls. */
+void fc_conn_keepalive(fc_conn *c);
 /* Return the number of unsent bytes in the output queue and the kernel's send buffer. Makes a system call. */
 size_t fc_conn_backlog(const fc_conn *c);
 

@@ -99,6 +99,7 @@ bool fc_h2_is_draining(const fc_h2 *h2);
 /* Send GOAWAY for a graceful shutdown (RFC 9113 6.8). If `last` is false, the frame only warns the peer to stop opening
  * streams. If it is true, any further streams are refused. */
 void fc_h2_drain(fc_h2 *h2, bool last);
+void fc_h2_ping(fc_h2 *h2);
 /* Send GOAWAY with the NGHTTP2 error `code` immediately. Does not call ops->failed. */
 void fc_h2_terminate(fc_h2 *h2, uint32_t code);
 
@@ -114,6 +115,8 @@ bool fc_h2_is_connected(const fc_h2 *h2);
 void fc_h2_fail_connect(fc_h2 *h2, int error, const char *why);
 /* Bind `conn` to a stream that has no connection yet, and return the transport for fc_conn_open_over. */
 fc_transport *fc_h2_transport(fc_h2_stream *stream, fc_conn *conn);
+/* Return the connection that carries `c` if it is a stream of a live session, and otherwise `c` itself. */
+fc_conn *fc_h2_underlying(fc_conn *c);
 /* Return whether `c` is an HTTP/2 stream whose request the peer has not processed, so that it can be retried whatever
  * its method (RFC 9113 8.7). This holds if the stream was reset with REFUSED_STREAM, if its ID is above the last one
  * that a GOAWAY accepted, or if it was never sent. */

@@ -44,7 +44,9 @@ typedef struct fc_trace_span {
     uint8_t tries;   /* Number of upstream attempts. */
     char version[3]; /* HTTP version: 1.0, 1.1 or 2.0. */
     bool secure, cached;
-    char method[18], error[32], route[64], upstream[64], endpoint[64], host[64], client_address[46], path[130];
+    char method[18], error[31];
+    uint8_t grpc_status; /* The status of a gRPC call plus 1, or 0 for any other request. */
+    char route[64], upstream[64], endpoint[64], host[64], client_address[46], path[130];
 } fc_trace_span;
 
 #endif

@@ -84,8 +84,9 @@ typedef struct fc_route_auth {
 /* Conditions for retrying a request on another endpoint. Failover after a failed connect is not a retry, because
  * nothing was sent. */
 typedef enum fc_retry_on {
-    FC_RETRY_RESET = 1,   /* The connection closed before any response byte arrived. */
-    FC_RETRY_TIMEOUT = 2, /* The upstream did not begin its response within first_byte_ms. */
+    FC_RETRY_RESET = 1,       /* The connection closed before any response byte arrived. */
+    FC_RETRY_TIMEOUT = 2,     /* The upstream did not begin its response within first_byte_ms. */
+    FC_RETRY_UNAVAILABLE = 4, /* A gRPC call got UNAVAILABLE in a Trailers-Only response. */
 } fc_retry_on;
 
 typedef struct fc_retry_policy {
@@ -137,6 +138,13 @@ typedef struct fc_mirror {
     uint32_t max_concurrent; /* Maximum in-flight mirrored requests per worker. */
 } fc_mirror;
 
+/* How a route treats gRPC calls. */
+typedef struct fc_grpc_policy {
+    bool enabled; /* The upstream may serve gRPC. If false, a call has the timeouts of any other request. */
+    uint32_t first_byte_ms, between_bytes_ms; /* These replace the route's timeouts; 0 disables one. */
+    uint32_t failures; /* Bitmask of the statuses that count for breakers and outlier ejection. */
+} fc_grpc_policy;
+
 struct fc_route {
     fc_slice name;
     /* The upstream to forward to. NULL if the route responds by itself (`fixed`) or uses several upstreams
@@ -163,6 +171,7 @@ struct fc_route {
     uint32_t share_percent;
     uint32_t attempts; /* Maximum sends of a request, including the first. Failed connects do not count. */
     fc_retry_policy retry;
+    fc_grpc_policy grpc;
     bool ignore_client_abort; /* Keep waiting for the upstream after the client has left. */
     bool log;
     bool allows_http;              /* The route is exempt from the table's HTTPS redirect. */

@@ -25,6 +25,8 @@
 #include "fc/proxy/balance.h"
 #include "fc/proxy/health.h"
 
+#define FC_GRPC_STATUSES 17 /* The codes range from 0 (OK) to 16 (UNAUTHENTICATED). */
+
 typedef struct fc_upstream fc_upstream;
 typedef struct fc_endpoint fc_endpoint;
 typedef struct fc_upconn fc_upconn;
@@ -46,6 +48,7 @@ typedef struct fc_upstream_settings {
      * connections_max limits the number of streams. */
     bool h2;
     fc_h2_settings streams;
+    uint32_t ping_interval_ms; /* Send a PING after this long without input while streams are open; 0 disables. */
 } fc_upstream_settings;
 
 fc_upstream_settings fc_upstream_settings_default(void);
@@ -70,6 +73,7 @@ struct fc_endpoint {
     int32_t index; /* Index in the balancer, or -1 once removed. */
     uint64_t down_until_ms;
     uint64_t connects, connect_failures, reuses, requests;
+    uint64_t ping_timeouts;     /* HTTP/2 connections closed because a PING got no reply. */
     fc_health_cell *cell;       /* NULL if health tracking is disabled. */
     uint64_t key;               /* Key of `cell` in the health table. */
     uint64_t ejections, opened; /* Ejections and breaker trips triggered by this worker. */
@@ -113,9 +117,10 @@ struct fc_upstream {
     bool out_of_descriptors; /* The request at the head of the wait queue is waiting for a free file descriptor. */
     fc_fd_pool fd_pool;
     uint64_t rejected, timed_out;
-    fc_upstream_health *health; /* NULL if health tracking is disabled. */
-    fc_adaptive *adaptive;      /* NULL if adaptive concurrency is disabled. */
-    uint64_t shed;              /* Requests rejected by the adaptive concurrency limit. */
+    fc_upstream_health *health;            /* NULL if health tracking is disabled. */
+    fc_adaptive *adaptive;                 /* NULL if adaptive concurrency is disabled. */
+    uint64_t shed;                         /* Requests rejected by the adaptive concurrency limit. */
+    uint64_t grpc_calls[FC_GRPC_STATUSES]; /* Finished gRPC calls by status. */
 };
 
 typedef enum fc_lease_failure {

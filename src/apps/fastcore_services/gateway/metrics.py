@@ -8,6 +8,7 @@ from typing import Any
 from fastcore import __version__
 from fastcore.metrics import Counter, Gauge, Metrics
 from fastcore.proxy import Proxy, Upstream
+from fastcore_services.gateway.config.grpc import GRPC_STATUSES
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
 
@@ -114,6 +115,8 @@ class EngineMetrics:
         published: set[tuple[str, str, str]] = set()
         for member in self._upstreams:
             self._publish_upstream(member.engine, is_leader, published)
+            if member.model.grpc_settings():
+                self._publish_grpc(member.engine)
         for removed in self._endpoint_gauges.keys() - published:
             self._endpoint_gauges.pop(removed).set(0)
 
@@ -199,6 +202,21 @@ class EngineMetrics:
             text = "1 while the upstream's breaker is not closed"
             is_open = health["breaker"] != "closed"
             self._upstream_gauge(engine, "breaker_open", text, published).set(int(is_leader and is_open))
+
+    def _publish_grpc(self, engine: Upstream) -> None:
+        for status, total in zip(GRPC_STATUSES, engine.grpc_calls(), strict=True):
+            if total or status in ("OK", "UNAVAILABLE"):  # Series are limited, so the others appear on first use.
+                self._metrics.counter(
+                    f"{self._prefix}_grpc_calls", "gRPC calls by upstream and status", upstream=engine.name, code=status
+                ).inc(self._delta(engine, "", status, total))
+        text = "HTTP/2 connections closed because a PING got no reply"
+        counter = self._metrics.counter(f"{self._prefix}_upstream_ping_timeouts", text, upstream=engine.name)
+        for endpoint in engine.endpoints():
+            if closed := self._delta(engine, endpoint["address"], "ping_timeouts", endpoint["ping_timeouts"]):
+                counter.inc(closed)
+                log.warning(
+                    "upstream %s: %s did not reply to a PING; connection closed", engine.name, endpoint["address"]
+                )
 
     def _count_upstream(self, engine: Upstream, key: str, text: str, total: int) -> None:
         name = f"{self._prefix}_upstream_{COUNTER_NAMES.get(key, key)}"

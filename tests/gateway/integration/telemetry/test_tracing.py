@@ -19,6 +19,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 
 from fastcore_services.common.runtime.process_directory import is_alive
 from fastcore_services.gateway.config import load_settings
+from tests.support.gateway import http2_frames as h2
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import build_response, get
 from tests.support.ports import free_ports
@@ -255,6 +256,21 @@ def test_failed_static_and_cached_responses_have_only_a_server_span(gateway: Gat
     eventually(lambda: len(collector.spans_for("/kept/a")) == 5)
     kept = collector.spans_for("/kept/a")
     assert [to_dict(span.attributes).get("fastcore.cached", False) for span in kept[:3]] == [False, False, True]
+
+
+def test_spans_of_a_grpc_call_have_its_status(gateway: Gateway, collector: Collector) -> None:
+    """G27. The target responds with 200 but without grpc-status, which means UNKNOWN."""
+    headers = ("content-type", "application/grpc"), ("traceparent", f"00-{TRACE}-{PARENT}-01")
+    with h2.Client(gateway.connect()) as client:
+        client.read_response(client.send_request(h2.request("/shop.Cart/Add", *headers, method="POST")))
+    for span in collector.wait_for_spans("/shop.Cart/Add"):
+        attributes = to_dict(span.attributes)
+        assert [attributes[f"rpc.{key}"] for key in ("service", "method", "grpc.status_code")] == [
+            "shop.Cart",
+            "Add",
+            2,
+        ]
+        assert span.status.code == Status.STATUS_CODE_ERROR
 
 
 def test_long_span_attributes_are_truncated(gateway: Gateway, collector: Collector) -> None:

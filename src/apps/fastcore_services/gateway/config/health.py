@@ -25,13 +25,13 @@ def _status(value: Any) -> str:
 
 
 def _retry_condition(value: Any) -> str:
-    if value in ("reset", "timeout"):
+    if value in ("reset", "timeout", "unavailable"):
         return str(value)
     try:
         return _status(value)
     except ValueError:
         raise ValueError(
-            f"invalid retry condition {value!r}: must be reset, timeout, or a status such as 503 or 5xx"
+            f"invalid retry condition {value!r}: must be reset, timeout, unavailable, or a status such as 503 or 5xx"
         ) from None
 
 
@@ -199,7 +199,8 @@ class Retries(Section):
     on: Annotated[tuple[RetryCondition, ...], Listed] = ("reset",)
     """Conditions that trigger a retry: `reset` (the connection closed before the first response byte), `timeout` (the
     first byte did not arrive in time), and statuses such as 503 or 5xx. After a connect failure, the next target is
-    always tried.
+    always tried. `unavailable` retries a gRPC call that got that status before any headers or messages; use it only if
+    such calls are safe to repeat.
     """
     per_try_timeout: Timeout | None = None
     """Time to wait for the first response byte in each attempt. Applies if it is less than `timeouts.first_byte`."""

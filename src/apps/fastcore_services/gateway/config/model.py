@@ -19,6 +19,7 @@ from fastcore_services.common.config.units import Address, Duration, Size, Socke
 from fastcore_services.gateway.config.auth import Auth, RouteAuthOrName
 from fastcore_services.gateway.config.cache import Cache, RouteCacheOrTrue
 from fastcore_services.gateway.config.compression import CompressOrSwitch
+from fastcore_services.gateway.config.grpc import Grpc, GrpcOrSwitch
 from fastcore_services.gateway.config.health import (
     AdaptiveOrTrue,
     Breaker,
@@ -162,10 +163,12 @@ class Timeouts(Section):
     """Maximum time for which a client may stop reading a response."""
     connect: Timeout = 5_000
     """Timeout for connecting to a target."""
-    first_byte: Timeout = 60_000
-    """Maximum time from sending the last request byte to receiving the first response byte."""
-    between_bytes: Timeout = 60_000
-    """Maximum time between two reads of an upstream response."""
+    first_byte: Duration = 60_000
+    """Maximum time from sending the last request byte to receiving the first response byte. 0 means no limit. It does
+    not apply to gRPC calls.
+    """
+    between_bytes: Duration = 60_000
+    """Maximum time between two reads of an upstream response. 0 means no limit. It does not apply to gRPC calls."""
     total: Duration = 0
     """Maximum time from the end of the request headers to the last response byte. 0 means no limit."""
     upstream_idle: Timeout = 60_000
@@ -242,6 +245,8 @@ class Upstream(Section):
     Requests are multiplexed over a few connections per target, and `max_connections` limits concurrent requests
     instead.
     """
+    grpc: GrpcOrSwitch | None = None
+    """Handling of gRPC calls: a mapping, or `false` if the targets do not serve gRPC. `http2` enables it."""
     retries: Retries = Retries()
     """Retry policy for failed requests."""
     health_check: HealthCheck | None = None
@@ -265,6 +270,11 @@ class Upstream(Section):
     """
     slow_start: Duration = 0
     """Time over which a recovered target ramps up to its full share of traffic. 0 disables slow start."""
+
+    def grpc_settings(self) -> Grpc | None:
+        """Return the settings for gRPC calls, or None if the upstream does not serve gRPC."""
+        settings = self.grpc or Grpc()
+        return settings if self.http2 and settings.enabled else None
 
 
 class Condition(Section):
@@ -290,10 +300,10 @@ class Rewrite(Section):
 
 
 class RouteTimeouts(Section):
-    first_byte: Timeout | None = None
-    """Overrides `timeouts.first_byte`."""
-    between_bytes: Timeout | None = None
-    """Overrides `timeouts.between_bytes`."""
+    first_byte: Duration | None = None
+    """Overrides `timeouts.first_byte`, and also applies to gRPC calls. 0 means no limit."""
+    between_bytes: Duration | None = None
+    """Overrides `timeouts.between_bytes`, and also applies to gRPC calls. 0 means no limit."""
     total: Duration | None = None
     """Overrides `timeouts.total`. 0 means no limit."""
 

@@ -14,6 +14,7 @@ from fastcore_services.common.config.units import Address
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.auth import Provider
 from fastcore_services.gateway.config.compression import check_compress
+from fastcore_services.gateway.config.grpc import check_grpc
 from fastcore_services.gateway.config.health import check_health, check_retries
 from fastcore_services.gateway.config.json_transforms import check_json
 from fastcore_services.gateway.config.model import Condition, Route, Upstream
@@ -64,6 +65,7 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
     breakers = {"breaker": upstream.breaker, "target_breaker": upstream.target_breaker}
     yield from check_health(at, upstream.health_check, upstream.outlier, breakers, upstream.http2)
     yield from check_retries(at, upstream.retries)
+    yield from check_grpc(at, upstream.grpc, upstream.http2, upstream.retries)
     if upstream.tls is not None:
         yield from check_upstream_tls(name, upstream.tls)
 

@@ -5,13 +5,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from fastcore.proxy import Edit, Literal, Mirror, Parameter, Part, Split, Tail, Upstream
+from fastcore.proxy import Edit, GrpcPolicy, Literal, Mirror, Parameter, Part, Split, Tail, Upstream
 from fastcore.proxy import Route as EngineRoute
 from fastcore.proxy import RouteAuth as EngineAuth
 from fastcore.proxy import RouteHooks as EngineHooks
 from fastcore.proxy.resilience import Retry
 from fastcore_services.common.config import masking
 from fastcore_services.gateway.config.auth import RouteAuth
+from fastcore_services.gateway.config.grpc import GRPC_STATUSES
 from fastcore_services.gateway.config.health import Retries, failure_status_codes
 from fastcore_services.gateway.config.listeners import allows_http
 from fastcore_services.gateway.config.model import Gateway, Rewrite, Route
@@ -166,23 +167,29 @@ def _engine_route(settings: Gateway, index: int, route: Route, dependencies: Rou
     def seconds(override: int | None, default: int) -> float:
         return (default if override is None else override) / 1000
 
+    def first_byte(default: int) -> float:
+        limits = seconds(overrides.first_byte, default), seconds(target.retries.per_try_timeout, 0)
+        return min(filter(None, limits), default=0)
+
     compress = settings.compress if route.compress is None else route.compress
-    first_byte = seconds(overrides.first_byte, timeouts.first_byte)
-    if target.retries.per_try_timeout is not None:
-        first_byte = min(first_byte, target.retries.per_try_timeout / 1000)
+    grpc = None
+    if calls := target.grpc_settings():
+        failures = tuple(map(GRPC_STATUSES.index, calls.failure_statuses))
+        grpc = GrpcPolicy(failures, first_byte(0), seconds(overrides.between_bytes, 0))
     return EngineRoute(
         **common,
         upstream=dependencies.upstream(route.upstream),
         path=rewritten_path(route),
         host=route.rewrite.host,
         hash_on=tuple((target.hash_on or "client_ip").split(":", 1)),
-        first_byte_timeout=first_byte,
+        first_byte_timeout=first_byte(timeouts.first_byte),
         between_bytes_timeout=seconds(overrides.between_bytes, timeouts.between_bytes),
         total_timeout=seconds(overrides.total, timeouts.total),
         tunnel_idle_timeout=TUNNEL_IDLE_SECONDS,
         share=IMPORTANCE_PERCENT[route.importance],
         attempts=1 + (target.retries.attempts if route.retries else 0),
         retry=_retry(target.retries, route.retry_any_method),
+        grpc=grpc,
         request_edits=request_edits(route),
         query_edits=tuple(edits_of(route.request_query)),
         cache=route.cache.policy(route_id(route, target, settings.auth.key_parameters)) if route.cache else None,

@@ -44,6 +44,16 @@ tests:
       - expr: ALERTS{alertname="GatewayErrors",alertstate="firing"}
         eval_time: 8m
         exp_samples: [{labels: 'ALERTS{alertname="GatewayErrors", alertstate="firing", instance="g", route="a", severity="page"}', value: 1}]
+  - name: GatewayGrpcErrors
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_gateway_grpc_calls_total{instance="g",upstream="a",code="UNAVAILABLE"}', values: '0+6x20'}
+      - {series: 'fastcore_gateway_grpc_calls_total{instance="g",upstream="a",code="OK"}', values: '0+54x20'}
+      - {series: 'fastcore_gateway_grpc_calls_total{instance="g",upstream="b",code="NOT_FOUND"}', values: '0+60x20'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="GatewayGrpcErrors",alertstate="firing"}
+        eval_time: 8m
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayGrpcErrors", alertstate="firing", instance="g", upstream="a", severity="page"}', value: 1}]
   - name: GatewaySlow
     interval: 1m
     input_series:

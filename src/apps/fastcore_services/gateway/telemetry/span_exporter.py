@@ -26,14 +26,17 @@ from fastcore_services.common.runtime.helper_process import configure_helper_log
 
 BATCH_SIZE = 512
 SCOPE = InstrumentationScope("fastcore.gateway", __version__)
+# UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS are errors in a server span.
+GRPC_SERVER_ERRORS = (2, 4, 12, 13, 14, 15)
 
 
 def to_otel_spans(span: Span, resource: Resource) -> Iterator[ReadableSpan]:
     """Yield a request's server span and, if it was forwarded, a child client span.
 
-    Attribute names follow OpenTelemetry's semantic conventions for HTTP.
+    Attribute names follow OpenTelemetry's semantic conventions for HTTP and gRPC.
     """
-    failed = bool(span.error) or span.status >= 500
+    failed = bool(span.error) or span.status >= 500 or span.grpc_status in GRPC_SERVER_ERRORS
+    status = str(span.grpc_status or span.status)
     yield ReadableSpan(
         name=f"{span.method} {span.route}".strip() or "HTTP",
         context=_context(span.trace, span.span),
@@ -49,11 +52,12 @@ def to_otel_spans(span: Span, resource: Resource) -> Iterator[ReadableSpan]:
                 "network.protocol.version": span.protocol,
                 "http.response.status_code": span.status,
                 "http.response.size": span.sent_bytes,
-                "error.type": span.error or (str(span.status) if failed else ""),
+                "error.type": span.error or (status if failed else ""),
                 "fastcore.route": span.route,
                 "fastcore.cached": span.cached,
             }
-        ),
+        )
+        | _grpc_attributes(span),
         kind=SpanKind.SERVER,
         instrumentation_scope=SCOPE,
         status=Status(StatusCode.ERROR if failed else StatusCode.UNSET),
@@ -63,7 +67,7 @@ def to_otel_spans(span: Span, resource: Resource) -> Iterator[ReadableSpan]:
     if span.client:
         address, _, port = span.endpoint.rpartition(":")
         # OpenTelemetry's HTTP conventions treat a 4xx status as an error in client spans, but not in server spans.
-        client_failed = failed or span.status >= 400
+        client_failed = failed or span.status >= 400 or bool(span.grpc_status)
         yield ReadableSpan(
             name=span.method,
             context=_context(span.trace, span.client),
@@ -76,16 +80,29 @@ def to_otel_spans(span: Span, resource: Resource) -> Iterator[ReadableSpan]:
                     "server.port": int(port) if port.isdigit() else 0,
                     "http.response.status_code": span.status if span.upstream_response else 0,
                     "http.request.resend_count": max(0, span.tries - 1),
-                    "error.type": span.error or (str(span.status) if client_failed else ""),
+                    "error.type": span.error or (status if client_failed else ""),
                     "fastcore.upstream": span.upstream,
                 }
-            ),
+            )
+            | _grpc_attributes(span),
             kind=SpanKind.CLIENT,
             instrumentation_scope=SCOPE,
             status=Status(StatusCode.ERROR if client_failed else StatusCode.UNSET),
             start_time=span.upstream_start or span.start,
             end_time=span.end,
         )
+
+
+def _grpc_attributes(span: Span) -> dict[str, Any]:
+    if span.grpc_status is None:
+        return {}
+    service, _, method = span.path.removeprefix("/").rpartition("/")
+    return {
+        "rpc.system": "grpc",
+        "rpc.service": service,
+        "rpc.method": method,
+        "rpc.grpc.status_code": span.grpc_status,
+    }
 
 
 def _context(trace: int, span: int, *, remote: bool = False) -> SpanContext:

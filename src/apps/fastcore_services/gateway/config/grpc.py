@@ -1,0 +1,72 @@
+"""Settings for gRPC upstreams."""
+
+from collections.abc import Iterator
+from typing import Annotated, Any
+
+from pydantic import BeforeValidator
+
+from fastcore_services.common.config.base import BoolAsEnabled, Finding, Listed, Section
+from fastcore_services.common.config.units import Duration
+from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.gateway.config.health import Retries
+
+# The names of the gRPC statuses, indexed by code.
+GRPC_STATUSES = (
+    "OK",
+    "CANCELLED",
+    "UNKNOWN",
+    "INVALID_ARGUMENT",
+    "DEADLINE_EXCEEDED",
+    "NOT_FOUND",
+    "ALREADY_EXISTS",
+    "PERMISSION_DENIED",
+    "RESOURCE_EXHAUSTED",
+    "FAILED_PRECONDITION",
+    "ABORTED",
+    "OUT_OF_RANGE",
+    "UNIMPLEMENTED",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "UNAUTHENTICATED",
+)
+
+
+def _error_status(value: Any) -> str:
+    for code, name in enumerate(GRPC_STATUSES):
+        if code and str(value).upper() in (name, str(code)):
+            return name
+    raise ValueError(f"invalid gRPC error status {value!r}: must be a name such as UNAVAILABLE, or a code from 1 to 16")
+
+
+class Grpc(Section):
+    enabled: bool = True
+    """Whether the targets may serve gRPC. With `grpc: false`, a request that claims to be a gRPC call has the same
+    timeouts as any other.
+    """
+    failure_statuses: Annotated[tuple[Annotated[str, BeforeValidator(_error_status)], ...], Listed] = (
+        "UNAVAILABLE",
+        "DATA_LOSS",
+    )
+    """gRPC statuses, by name or code, that count as failures for `outlier` and the breakers. Clients can provoke most
+    others, such as INTERNAL with a malformed message.
+    """
+    ping_interval: Duration = 300_000
+    """Time without input after which a connection with open streams is checked with a PING. It is closed if nothing
+    arrives within 20s, or within this interval if that is shorter. 0 disables pings. By default, gRPC servers
+    disconnect a client that pings more often than every 5m.
+    """
+
+
+GrpcOrSwitch = Annotated[Grpc, BoolAsEnabled]
+
+
+def check_grpc(at: Path, grpc: Grpc | None, http2: bool, retries: Retries) -> Iterator[Finding]:
+    """Yield errors for gRPC settings on an upstream that cannot serve gRPC."""
+    disabled = grpc is not None and not grpc.enabled
+    if grpc is not None and grpc.enabled and not http2:
+        yield (*at, "grpc"), "grpc requires `http2: true` on the upstream"
+    if disabled and grpc != Grpc(enabled=False):
+        yield (*at, "grpc"), "the other grpc settings have no effect with `enabled: false`"
+    if "unavailable" in retries.on and (disabled or not http2):
+        yield (*at, "retries", "on"), "`unavailable` requires an upstream with `http2: true` and without `grpc: false`"
